@@ -1,20 +1,16 @@
-// `npm run check [-- BASE]`: checks the changes since BASE (default: HEAD) in about a minute.
-import { affectedTests, changedFiles } from "./changed.ts";
+// `npm run check [-- BASE]`: checks the changes since BASE (default: HEAD).
+import { execFileSync } from "node:child_process";
+import { existsSync } from "node:fs";
 import { Runner } from "./runner.ts";
-import { changeStage, UNIT_TEST_FILES } from "./tiers.ts";
+import { changeStage } from "./tiers.ts";
 
-/** A change in agent/base/ affects nearly all tests, which take minutes. */
-const TEST_FILES_MAX = 6;
-
-const changed = changedFiles(process.argv[2] ?? "HEAD");
+const git = (...args: string[]): string => execFileSync("git", args, { encoding: "utf8" });
+const base = git("merge-base", "HEAD", process.argv[2] ?? "HEAD").trim();
+const changed = (git("diff", "--name-only", base) + git("ls-files", "--others", "--exclude-standard")).split("\n").filter(existsSync);
 if (changed.length === 0) {
   console.error("no file has changed: to check your commits, run `npm run check -- main`");
   process.exit(1);
 }
-const affected = affectedTests(changed);
-const tests = affected
-  .filter((file) => UNIT_TEST_FILES.has(`./${file}`))
-  .filter((file, rank) => rank < TEST_FILES_MAX || changed.includes(file));
 const runner = new Runner(
   {
     testTimeoutMs: 180_000,
@@ -25,9 +21,6 @@ const runner = new Runner(
   },
   console.log,
 );
-const { passed, failed } = await runner.run([changeStage(changed, tests)]);
-console.log(
-  `ran the nearest ${tests.length} of ${affected.length} affected test files; run \`npm test\` before you submit`,
-);
+const { passed, failed } = await runner.run([changeStage(changed, base)]);
 console.log(`${passed} passed, ${failed} failed`);
 process.exit(failed === 0 ? 0 : 1);

@@ -31,7 +31,7 @@ test("a skip is listed with its remedy, and fails only on request", async () => 
   );
   const result = await run([job]);
   expect(result).toMatchObject({ passed: 1, failed: 0 });
-  expect(result.output).toMatch(/needs x \(as root: get x\)\n.*sample.test.ts: uses x/);
+  expect(result.output).toMatch(/needs x \(as root: get x\)\n +suite\n1 skipped/);
   expect(await run([job], { failsOnSkip: true })).toMatchObject({ passed: 1, failed: 1 });
 });
 

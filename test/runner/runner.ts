@@ -3,7 +3,7 @@ import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { closeSync, mkdirSync, openSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { failureExcerpt, parseBunOutput, type SkippedFile } from "./bun-output.ts";
+import { readReport, type TestResult } from "./junit.ts";
 
 export type Job = { readonly name: string; readonly env?: Readonly<Record<string, string>> } & (
   | { /** Counts as one test. */ readonly command: readonly string[] }
@@ -24,20 +24,27 @@ export interface RunnerConfig {
   readonly jobTimeoutMs: number;
   readonly progressIntervalMs: number;
   readonly failsOnSkip: boolean;
-  /** Emptied at the start. It keeps each job's whole output. */
+  /** Emptied at the start. It keeps each job's output, and its JUnit report with each test's time. */
   readonly logDirectory: string;
 }
 
-/** For a file with more skipped tests, the summary has only their number. */
-const SKIPPED_NAMES_MAX = 3;
+const LOG_LINES_MAX = 200;
 const FAILURE_NAMES_MAX = 40;
+
+/** The end of a log, without the tests that passed and the files that have only those. */
+const excerpt = (log: string): string =>
+  log
+    .split("\n")
+    .filter((line) => !/^(\((pass|skip)\)|$)/.test(line))
+    .filter((line, i, all) => !(line.endsWith(".test.ts:") && all[i + 1]?.endsWith(".test.ts:")))
+    .slice(-LOG_LINES_MAX)
+    .join("\n");
 
 export class Runner {
   readonly #config: RunnerConfig;
   readonly #print: (line: string) => void;
-  readonly #counts = { pass: 0, fail: 0, skip: 0 };
-  readonly #failures: string[] = [];
-  readonly #skips: SkippedFile[] = [];
+  readonly #results: TestResult[] = [];
+  readonly #skips: { readonly suite: string; readonly reason: string }[] = [];
   readonly #running = new Set<Job>();
   #finishedJobs = 0;
 
@@ -56,10 +63,10 @@ export class Runner {
     for (const stage of stages) await Promise.all(stage.map((queue) => this.#runQueue(queue)));
     clearInterval(timer);
     this.#printSkips();
-    for (const failure of this.#failures.slice(0, FAILURE_NAMES_MAX))
-      this.#print(`(fail) ${failure}`);
-    const { pass, fail, skip } = this.#counts;
-    return { passed: pass, failed: fail + (failsOnSkip ? skip : 0) };
+    const failures = this.#names("failed");
+    for (const name of failures.slice(0, FAILURE_NAMES_MAX)) this.#print(`(fail) ${name}`);
+    const skipped = failsOnSkip ? this.#names("skipped").length : 0;
+    return { passed: this.#names("passed").length, failed: failures.length + skipped };
   }
 
   async #runQueue({ jobs, concurrency }: Queue): Promise<void> {
@@ -73,12 +80,11 @@ export class Runner {
   async #runJob(job: Job): Promise<void> {
     const { testTimeoutMs, jobTimeoutMs } = this.#config;
     const startMs = performance.now();
+    const flags = [`--timeout=${testTimeoutMs}`, "--reporter=junit", `--reporter-outfile=${this.#path(job, "xml")}`];
     const [file = "", ...args] =
-      "command" in job
-        ? job.command
-        : [process.execPath, "test", `--timeout=${testTimeoutMs}`, ...job.tests];
+"command" in job ? job.command : [process.execPath, "test", ...flags, ...job.tests];
     // A file, because a process that a test leaves behind would keep a pipe open.
-    const log = openSync(this.#logPath(job), "a");
+    const log = openSync(this.#path(job, "log"), "a");
     const child = spawn(file, args, {
       stdio: ["ignore", log, log],
       env: { ...process.env, ...job.env },
@@ -98,57 +104,54 @@ export class Runner {
   }
 
   #record(job: Job, exit: number | string, seconds: number): void {
-    const text = readFileSync(this.#logPath(job), "utf8");
-    const { counts, hasSummary, failures, skips } = parseBunOutput(text);
-    const isCommand = "command" in job;
-    this.#counts.pass += counts.pass;
-    this.#counts.skip += counts.skip;
-    this.#skips.push(...skips);
-    // A test that calls process.exit(0) ends the run without a summary.
-    if (exit !== 0 || !(isCommand || hasSummary)) {
-      this.#counts.fail += Math.max(1, counts.fail);
-      this.#failures.push(...(failures.length > 0 ? failures : [job.name]));
-      this.#print(`FAIL  ${job.name} (${seconds} s, exit: ${exit}, log: ${this.#logPath(job)})`);
-      this.#print(failureExcerpt(text));
-    } else if (isCommand) {
-      this.#counts.pass += 1;
-      this.#print(`ok    ${job.name} (${seconds} s)`);
+    const { name } = job;
+    const path = this.#path(job, "log");
+    const log = readFileSync(path, "utf8");
+    const report = "tests" in job ? readReport(this.#path(job, "xml")) : [];
+    this.#results.push(...(report ?? []));
+    // test/support/base/skip.ts prints these lines, because a report has no reasons.
+    for (const [, suite = "", reason = ""] of log.matchAll(/^SKIPPED (.*?): (.*)/gm))
+      this.#skips.push({ suite, reason });
+    // A test that calls process.exit(0) ends the run without a report.
+    if (exit !== 0 || report === undefined) {
+      if (!report?.some(({ outcome }) => outcome === "failed"))
+        this.#results.push({ name, outcome: "failed" });
+      this.#print(`FAIL  ${name} (${seconds} s, exit: ${exit}, log: ${path})`);
+      this.#print(excerpt(log));
+    } else if ("command" in job) {
+      this.#results.push({ name, outcome: "passed" });
+      this.#print(`ok    ${name} (${seconds} s)`);
     } else {
-      const skipped = counts.skip > 0 ? `, ${counts.skip} skipped` : "";
-      this.#print(`ok    ${job.name}: ${counts.pass} tests${skipped} (${seconds} s)`);
+      const passed = report.filter(({ outcome }) => outcome === "passed").length;
+      const skipped = passed < report.length ? `, ${report.length - passed} skipped` : "";
+      this.#print(`ok    ${name}: ${passed} tests${skipped} (${seconds} s)`);
     }
   }
 
-  #logPath({ name }: Job): string {
-    return join(this.#config.logDirectory, `${name.replace(/\W+/g, "-")}.log`);
+  #path({ name }: Job, extension: "log" | "xml"): string {
+    return join(this.#config.logDirectory, `${name.replace(/\W+/g, "-")}.${extension}`);
+  }
+
+  #names(wanted: TestResult["outcome"]): string[] {
+    return this.#results.filter(({ outcome }) => outcome === wanted).map(({ name }) => name);
   }
 
   #printProgress(jobCount: number): void {
-    let { pass, fail } = this.#counts;
-    const names: string[] = [];
-    for (const job of this.#running) {
-      const { counts, currentFile } = parseBunOutput(readFileSync(this.#logPath(job), "utf8"));
-      pass += counts.pass;
-      fail += counts.fail;
-      names.push(currentFile ?? job.name);
-    }
-    this.#print(
-      `...   jobs ${this.#finishedJobs}/${jobCount}, tests ok ${pass}, not ok ${fail}; running ${names.join(", ")}`,
-    );
+    const names = [...this.#running].map(({ name }) => name).join(", ");
+    this.#print(`...   jobs ${this.#finishedJobs}/${jobCount}; running ${names}`);
   }
 
   #printSkips(): void {
-    if (this.#counts.skip === 0) return;
-    const skips = this.#skips.toSorted((a, b) => a.file.localeCompare(b.file));
-    for (const [reason, files] of Map.groupBy(skips, ({ reasons }) => [...reasons].join("; "))) {
-      this.#print(`skip  ${reason || "no reason given"}`);
-      for (const { file, tests } of files)
-        for (const name of tests.length > SKIPPED_NAMES_MAX ? [`${tests.length} tests`] : tests)
-          this.#print(`        ${file}: ${name}`);
+    const count = this.#names("skipped").length;
+    if (count === 0) return;
+    if (this.#skips.length === 0) this.#print("skip  no reason given");
+    for (const [reason, skips] of Map.groupBy(this.#skips, (skip) => skip.reason)) {
+      this.#print(`skip  ${reason}`);
+      for (const suite of new Set(skips.map((skip) => skip.suite))) this.#print(`        ${suite}`);
     }
     const { failsOnSkip, logDirectory } = this.#config;
     this.#print(
-      `${this.#counts.skip} skipped${failsOnSkip ? ", and counted as failures" : ""}; the logs in ${logDirectory} name each test`,
+      `${count} skipped${failsOnSkip ? ", and counted as failures" : ""}; the reports in ${logDirectory} name each test`,
     );
   }
 }

@@ -188,13 +188,15 @@ function large(): Stage[] {
 
 export const TIERS = { fast, full, large };
 
-/** The tests that need no root, no Consul and no build. */
-export const UNIT_TEST_FILES: ReadonlySet<string> = new Set(
-  [...UNIT_TESTS, RUNTIME_TESTS].flatMap((job) => ("tests" in job ? job.tests : [])),
-);
+/** A command, because Bun writes no report if no test imports a file that changed since `base`. */
+function onlyAffected(job: Job, base: string): Job {
+  if ("command" in job) return job;
+  const { tests, ...rest } = job;
+  return { ...rest, command: [process.execPath, "test", "--timeout=180000", `--changed=${base}`, ...tests] };
+}
 
 /** The jobs of `npm run check`. */
-export function changeStage(changed: readonly string[], tests: readonly string[]): Stage {
+export function changeStage(changed: readonly string[], base: string): Stage {
   // The skipped rules scan the whole project. `npm run lint` has them.
   const biome =
     "node_modules/.bin/biome check --skip=project --skip=types --diagnostic-level=error --no-errors-on-unmatched";
@@ -204,7 +206,7 @@ export function changeStage(changed: readonly string[], tests: readonly string[]
     ...(hasPage ? [tool("the dashboard's types", "tsc -p registry/dashboard/page")] : []),
     { name: "format and lint", command: [...biome.split(" "), ...changed] },
     suite("imports and docs", files("test/architecture", "test/docs/documents")),
-    ...eachFile(tests),
+    ...[...UNIT_TESTS.map(shortRun), RUNTIME_TESTS].map((job) => onlyAffected(job, base)),
   ];
   return [queue(3, jobs)];
 }

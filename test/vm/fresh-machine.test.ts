@@ -18,7 +18,7 @@ const CASES: [string, BareHost, RegExp][] = [
   [
     "Debian 13 without root or apt",
     { suite: "trixie", user: "user", without },
-    /^skip {2}needs consul .*\.ci\/consul/m,
+    /^skip {2}needs consul .*peers\/consul/m,
   ],
 ];
 

@@ -17,7 +17,7 @@ const quiet: StreamHandler = {
 };
 
 const hasUring = new Loop().batch !== undefined;
-if (!hasUring) console.error("SKIPPED: this kernel refuses io_uring, so only epoll is tested");
+if (!hasUring) console.error("SKIPPED io_uring: this kernel refuses io_uring, so only epoll is tested");
 
 describe("plain system calls", () => suite(false));
 describe.skipIf(!hasUring)("small calls through io_uring", () => suite(true));
