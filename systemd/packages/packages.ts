@@ -109,7 +109,7 @@ function layOut(input: PackageInput, tree: string, sbom: string): readonly strin
   return ["/usr/bin/meshctl", ...Object.keys(texts)].sort();
 }
 
-const FOR_CONTRIBUTORS = /^docs\/(decisions\/|design\/|development\/|architecture\.md|next\.md)/;
+const FOR_CONTRIBUTORS = /^docs\/(decisions\/|design\/|development\/|architecture\.md)/;
 
 /**
  * The man pages, the shell completions, the JSON Schema and the users' pages, by installed path. The

@@ -8,9 +8,6 @@ import { FILES, PAGES, textOf } from "./pages.ts";
 /** Names of other programs, and of files that only a build or an example has. */
 const FOREIGN = new Set([
   "index.ts", // of the names that STYLE.md forbids
-  "ticketKeys", // Node's, which Bun lacks (record 28)
-  "setTicketKeys",
-  "getTicketKeys",
   "BUN_JSC_logGC",
   "http2_protocol_options.allow_connect", // Envoy's
 ]);
@@ -105,7 +102,7 @@ test("every message that a users' page quotes exists", () => {
     !/^(meshctl|npm|sudo|systemctl|nft|ip|consul|nomad|promtool) /.test(text);
   const quoted = MENTIONS.filter(
     ({ document, text }) =>
-      !/^docs\/(decisions|design|development|next)/.test(document) && isMessage(text),
+      !/^docs\/(decisions|design|development)/.test(document) && isMessage(text),
   );
   expect(quoted.length).toBeGreaterThan(10);
   expect(quoted.filter(({ text }) => !known.includes(text)).map(describeMention)).toEqual([]);

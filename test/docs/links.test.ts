@@ -62,7 +62,7 @@ test("every decision record that a page or a comment cites exists", () => {
   const numbers = PAGES.flatMap((page) => /^docs\/decisions\/0*(\d+)/.exec(page)?.[1] ?? []);
   const citations = [...PAGES, ...FILES.filter((file) => file.endsWith(".ts"))].flatMap((file) => {
     const text = textOf(file);
-    const prose = file.endsWith(".ts") ? (text.match(/(\/\/|\*) .*/g) ?? []).join("\n") : text;
+    const prose = file.endsWith(".ts") ? (text.match(/(?<=\/\/|\*) .*/g) ?? []).join("") : text;
     return (prose.match(/\b(?:records?|ADR) \d+(?:(?:, | and | to )\d+)*/gi) ?? [])
       .flatMap((citation) => citation.match(/\d+/g) ?? [])
       .map((number) => ({ file, number }));
@@ -81,7 +81,7 @@ test("an index links to every page", () => {
 
 test("no page for users cites a decision record, an issue or a commit", () => {
   const forContributors =
-    /^(CONTRIBUTING|STYLE)\.md$|^docs\/(decisions\/|design\/|development\/|architecture\.md|next\.md)/;
+    /^(CONTRIBUTING|STYLE)\.md$|^docs\/(decisions\/|design\/|development\/|architecture\.md)/;
   const citation = /\b(?:(?:records?|ADR|issues?) \d+|commit [0-9a-f]{7})|decisions\/\d/gi;
   const citations = PAGES.filter((page) => !forContributors.test(page)).flatMap((page) =>
     (textOf(page).match(citation) ?? []).map((text) => `${page}: ${text}`),

@@ -18,7 +18,7 @@ const isShipped = (file: string): boolean => `/usr/share/doc/ironmesh/${file}` i
 test("the packages install exactly the pages of the users' index", () => {
   const indexed = new Set(["SECURITY.md", "docs/README.md", ...linksOf("docs/README.md")]);
   expect(new Set(PAGES.filter(isShipped))).toEqual(indexed);
-  const forContributors = /^docs\/(decisions|design|development|architecture|next)\b/;
+  const forContributors = /^docs\/(decisions|design|development|architecture)\b/;
   expect(FILES.filter((file) => forContributors.test(file) && isShipped(file))).toEqual([]);
 });
 

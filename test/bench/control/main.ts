@@ -121,9 +121,9 @@ const INTRO = `Written by \`npm run bench:control\`; do not edit. The mesh is in
 
 - Agents are light stand-ins with real mTLS sessions, except in the last two cases. They acknowledge at once, do not gossip, and share the machine with the servers.
 - With \`--old\`, the executables take turns. Figures of changes are medians. An executable skips its remaining rounds after 15 s of one kind of change.
-- Three servers, joins in bulk and real traffic are measured for the new executable only. Record 86 defines the cases of outages.
+- Three servers, joins in bulk and real traffic are measured for the new executable only.
 - Bytes are counted on the server's network interface, with all headers. CPU is the scheduler's count for the server's process.
-- Record 85 has the figures of gossip by the number of hosts, from \`test/simulation/large-pool.test.ts\`.`;
+- The design page on gossip has the figures of gossip by the number of hosts, from \`test/simulation/large-pool.test.ts\`.`;
 
 const isWhole = [values.only, values.agents, values.services, values.rollout].every((one) => !one);
 const writes = values.write || isWhole;
