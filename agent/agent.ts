@@ -41,7 +41,7 @@ const UNWIND_WITHIN_MS = 2_000;
 
 /**
  * Throws an error for the operator if the agent cannot start. By then it has stopped everything
- * that it started. The firewall rules stay, and so does all that a predecessor uses (ADR 156).
+ * that it started. The firewall rules stay, and so does all that a predecessor uses.
  */
 export async function startAgent(options: AgentOptions, manager: ServiceManager): Promise<Agent> {
   const unwind = new AsyncDisposableStack();

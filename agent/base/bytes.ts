@@ -1,9 +1,9 @@
 // Byte array helpers: conversion between bytes and text, and concatenation.
 //
-// Policies, routes, claims and logs hold text, and the wire holds bytes (ADR 101). readText() and
-// bytesOf() convert between them without loss, so two texts are equal exactly if their bytes are.
-// The same holds for prefixes and suffixes. A byte outside valid UTF-8 becomes a lone surrogate
-// from U+DC80 to U+DCFF, as with Python's surrogateescape (PEP 383).
+// Policies, routes, claims and logs hold text, and the wire holds bytes (docs/design/policies.md).
+// readText() and bytesOf() convert between them without loss, so two texts are equal exactly if
+// their bytes are. The same holds for prefixes and suffixes. A byte outside valid UTF-8 becomes a
+// lone surrogate from U+DC80 to U+DCFF, as with Python's surrogateescape (PEP 383).
 
 const encoder = new TextEncoder();
 

@@ -1,5 +1,6 @@
 // The envelope of all queries from a server to an agent, and from an agent to a data thread
-// (ADR 151). Matches replies to their queries, and drops late and unsolicited ones.
+// (docs/design/config-server.md). Matches replies to their queries, and drops late and unsolicited
+// ones.
 import type { Timers } from "./clock.ts";
 import { err, ok, type Result } from "./result.ts";
 

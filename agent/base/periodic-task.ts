@@ -1,5 +1,5 @@
 // Background work of the agent and the server, which runs at an interval or on request. Runs never
-// overlap, and an exception ends only its own run (ADR 157).
+// overlap, and an exception ends only its own run (docs/design/threads.md).
 import { Backoff } from "./backoff.ts";
 import { type Timer, type Timers, within } from "./clock.ts";
 import { messageOf, stackOf } from "./errors.ts";

@@ -1,5 +1,5 @@
-// The limits of plug-ins, which the MeshConfig's `pluginLimits` sets (ADR 176). The schema, the
-// defaults and the failure messages all derive from one table.
+// The limits of plug-ins, which the MeshConfig's `pluginLimits` sets (docs/design/plugins.md). The
+// schema, the defaults and the failure messages all derive from one table.
 
 export const MIB = 1024 * 1024;
 

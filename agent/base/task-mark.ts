@@ -1,5 +1,5 @@
 // The label and annotation that mark a Workload generated for a task by the config server
-// (registry/model/task-members.ts). See ADR 82.
+// (registry/model/task-members.ts). See docs/design/sources.md.
 import { tryParseJson } from "./format/json.ts";
 import { CGROUPS_MAX, isCgroupPath } from "./net/cgroup-path.ts";
 import { isContainerName } from "./net/containers-line.ts";

@@ -1,5 +1,5 @@
 // How this program starts itself again. It runs from the sources, or from one file: an executable
-// that Bun or Deno compiled, or the script for Deno (ADR 146).
+// that Bun or Deno compiled, or the script for Deno (docs/design/runtimes.md).
 
 /** The URL below which the script for Deno serves its modules. No such directory exists. */
 export const SCRIPT_ROOT = "file:///$ironmesh/";

@@ -1,4 +1,4 @@
-// Decides which identities a certificate under a trusted root may have (ADR 135, 188). Other CAs can
+// Decides which identities a certificate under a trusted root may have (ADR 135). Other CAs can
 // share that root, so the servers also sign each certificate with an endorsement key.
 //
 // A trust anchor is PEM text: the root's CERTIFICATE, then the endorsement's PUBLIC KEY (Ed25519).

@@ -1,5 +1,5 @@
 // The prober's follow-up work on members that do not reply: retries with backoff, and the steps
-// that only large pools need (ADR 85).
+// that only large pools need (docs/design/gossip.md).
 //
 // A rumour costs every member the same, and a larger pool has more slow hosts. In a large pool a
 // suspicion therefore stays local to the accuser, which keeps probing. Only a death is gossiped.

@@ -2,14 +2,14 @@
 //
 // Up to DENSE_POOL_MAX it has a record of every member. Beyond that it talks to a fixed number of
 // contacts, so its memory, its packets and the kernel's neighbour table do not grow with the pool
-// (ADR 85). It then keeps records only of contacts, senders and subjects of rumours.
+// (docs/design/gossip.md). It then keeps records only of contacts, senders and subjects of rumours.
 import type { Random } from "#agent/base/clock.ts";
 import { Member } from "./member.ts";
 import { ringHash } from "./neighbour-order.ts";
 import { type MemberAddress, Roster } from "./roster.ts";
 
 /**
- * Number of other members above which a pool is large and gossips more sparingly (swim.ts, ADR 87).
+ * Number of other members above which a pool is large and gossips more sparingly (swim.ts).
  */
 export const SMALL_POOL_MAX = 32;
 /** Number of other members above which an agent's table is sparse. */

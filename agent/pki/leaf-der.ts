@@ -1,6 +1,6 @@
 // A fast DER (X.690) writer for leaf certificates (RFC 5280 4.1) and the agent's own CSRs (RFC
 // 2986). A burst of joins needs hundreds of them a second, and the ASN.1 library takes 14 ms per
-// pair (ADR 85). leaf-der.test.ts checks both against that library's output. This file parses no
+// pair. leaf-der.test.ts checks both against that library's output. This file parses no
 // DER: it recognises a CSR by writing it again and comparing the bytes.
 import {
   createHash,

@@ -1,5 +1,6 @@
 // Verifies token signatures (JWS, RFC 7515 and 7518 3) with the runtime's cryptography. A fast check
-// runs on the calling thread, because the thread pool would cost more than the check (ADR 167).
+// runs on the calling thread, because the thread pool would cost more than the check
+// (docs/design/policies.md).
 import type { VerifyKeyObjectInput, webcrypto } from "node:crypto";
 import type { PublicKey } from "#agent/api/security/jwks.ts";
 import type { Clock } from "#agent/base/clock.ts";

@@ -1,5 +1,6 @@
 // A plug-in's clock. Plug-ins seed ids from its microseconds, but a precise clock would help timing
-// attacks on the thread's other workloads. So only the milliseconds are real (ADR 175).
+// attacks on the thread's other workloads. So only the milliseconds are real
+// (docs/design/plugins.md).
 import type { Random } from "#agent/base/clock.ts";
 
 /** Leaves room for at least 200 distinct readings in each millisecond. */

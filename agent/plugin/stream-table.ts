@@ -1,6 +1,6 @@
 // The open streams of one VM, by context id. It is no Map, because the earlier tables of a Map in
 // JavaScriptCore keep their entries and link to their successors. Closed streams then survive each
-// minor collection, and force a full one (ADR 176).
+// minor collection, and force a full one (docs/design/plugins.md).
 
 /** Ids stay small integers. They repeat only after this many, so a module's stale id finds nothing. */
 const ID_MAX = 0x3fff_ffff;

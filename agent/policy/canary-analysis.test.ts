@@ -1,5 +1,5 @@
 // Tests the error rates of canary analysis by simulation with fixed seeds. The full tier uses more
-// seeds. docs/decisions/0062-rollouts.md has the figures.
+// seeds.
 import { describe, expect, test } from "bun:test";
 import { stoppedAfter, type Version } from "#test/support/policy/canary-traffic.ts";
 import {

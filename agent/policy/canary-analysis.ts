@@ -1,6 +1,6 @@
 // Canary analysis: a sequential likelihood-ratio test of whether the new version is worse than the
 // old one. It compares the counts of two groups that served the same traffic at the same time. It
-// may be re-run after every response. Confidence and detection time are in ADR 62.
+// may be re-run after every response (docs/design/safe-changes.md).
 
 import { ROLLOUT_COUNTERS } from "#agent/api/ironmesh/rollout-status.ts";
 import {

@@ -1,4 +1,5 @@
-// The compiled ListenerPolicies of a workload, and their lookup for one connection (ADR 180).
+// The compiled ListenerPolicies of a workload, and their lookup for one connection
+// (docs/design/gateways.md).
 import type { LocalWorkload } from "./local-workload.ts";
 import { wildcardMatches } from "./match/hosts.ts";
 import { type CalledPort, isInScope, type PolicyScope } from "./policy-scope.ts";

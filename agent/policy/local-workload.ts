@@ -277,7 +277,7 @@ export const hasExportedPort = ({ ports }: LocalWorkload): boolean =>
 
 /**
  * The identity that a host presents to a client without SNI.
- * The host stands in for several exported identities, whose ServiceEntries accept it (ADR 187).
+ * The host stands in for several exported identities, whose ServiceEntries accept it.
  * Without exports the oldest workload wins, so that a new one does not break its clients.
  */
 export function chooseDefaultIdentity({

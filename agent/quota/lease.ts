@@ -1,5 +1,5 @@
 // A host's lease of one key: tokens of a large budget that it keeps for an outage of the servers
-// (ADR 138). The host states its demand, and the leader decides the size.
+// (docs/design/quotas.md). The host states its demand, and the leader decides the size.
 
 /** A host asks for this much of its demand, and renews at RENEW_PART. That leaves over ten minutes. */
 const LEASE_MS = 900_000;

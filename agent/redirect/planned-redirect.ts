@@ -1,5 +1,5 @@
 // The redirect plan for a snapshot. Endpoints of packed services are listed only while a kernel
-// update needs them (ADR 84).
+// update needs them (docs/design/config-push.md).
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { changedParts, wholeSnapshot } from "#agent/policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";

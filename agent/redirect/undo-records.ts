@@ -1,5 +1,5 @@
 // Persists the automatic revert (dead-man's switch): one file in the agent's state directory for
-// each change that must be confirmed (ADR 72).
+// each change that must be confirmed (docs/design/safe-changes.md).
 //
 //   asked --watchdog runs--> armed --confirm--> confirmed
 //                              +----deadline, undo, reboot--> undoing --rules restored--> undone

@@ -1,5 +1,5 @@
-// Serves the SPIFFE Workload API on the main thread (ADR 126). Every local user can connect, so
-// each tenant has its own share of the connections and of the thread's time.
+// Serves the SPIFFE Workload API on the main thread (docs/design/trust.md). Every local user can
+// connect, so each tenant has its own share of the connections and of the thread's time.
 
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import { stackOf } from "#agent/base/errors.ts";

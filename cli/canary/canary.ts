@@ -1,5 +1,5 @@
 // Implements `meshctl upgrade --canary`: finds the hosts with an installed build that is not
-// running, and upgrades them in waves (ADR 74).
+// running, and upgrades them in waves (docs/design/upgrade.md).
 
 import type { HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
 import { NOT_CONNECTED, TRAFFIC_WINDOW_SECONDS_MAX } from "#agent/api/session/upgrades.ts";

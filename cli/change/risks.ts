@@ -1,5 +1,6 @@
 // The risks of a change that need an operator's confirmation, and the one function that requires
-// it (ADR 162). A command without a terminal fails where a terminal would prompt.
+// it (docs/design/safe-changes.md). A command without a terminal fails where a terminal would
+// prompt.
 
 import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
 import { breaksLiveCalls } from "#agent/api/operator/prediction.ts";

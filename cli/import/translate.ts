@@ -1,5 +1,5 @@
-// Translates Consul's config entries and intentions into our resources, and lists the losses (ADR
-// 78).
+// Translates Consul's config entries and intentions into our resources, and lists the losses
+// (docs/design/plugins.md).
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import { writeApiGateways } from "./api-gateways.ts";

@@ -1,5 +1,5 @@
 // Implements `meshctl join --wait`, the unattended join that ironmesh-join.service runs at each
-// boot and then once a minute (ADR 75).
+// boot and then once a minute (docs/design/trust.md).
 //
 //   member, or no verdict ----------------------------------------------> exit 0
 //   removed_by_operator ------------------------------------------------> exit 1

@@ -1,4 +1,5 @@
-// The state of a restored server, from its new epoch to an operator's confirmation (ADR 127).
+// The state of a restored server, from its new epoch to an operator's confirmation
+// (docs/design/trust.md).
 //
 //   new epoch --> pending: hosts get nothing, and send evidence --confirm(id of the findings)--> serving
 //

@@ -1,7 +1,8 @@
 // The mesh's certificate authority (CA). The root signs intermediates, and the intermediate signs
-// everything else. The first start creates both, unless an operator has imported a CA (ADR 123).
-// A host gets only its own identity and those in its grant. The built-in root is valid far into
-// the past and can always sign a new intermediate, so a corrected clock heals the CA (ADR 96).
+// everything else. The first start creates both, unless an operator has imported a CA
+// (docs/design/trust.md). A host gets only its own identity and those in its grant. The built-in
+// root is valid far into the past and can always sign a new intermediate, so a corrected clock
+// heals the CA.
 
 import { X509Certificate } from "node:crypto";
 import {

@@ -1,6 +1,6 @@
-// Assigns each port of an address that several hosts have, or had, to one of them (ADR 137). Agents
-// dial the address itself, so this selects only the identity that they require there. A wrong
-// choice fails a handshake, and never leads to plaintext.
+// Assigns each port of an address that several hosts have, or had, to one of them
+// (docs/design/sources.md). Agents dial the address itself, so this selects only the identity that
+// they require there. A wrong choice fails a handshake, and never leads to plaintext.
 
 import { addTo } from "#agent/base/add-to.ts";
 import { formatListenAddress } from "#agent/base/net/listen-address.ts";

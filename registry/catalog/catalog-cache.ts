@@ -1,5 +1,6 @@
 // Builds each catalog from the last one if only the endpoints of discovered services differ, which
-// is most changes of a mesh with a cluster (ADR 185). The result always equals buildCatalog()'s.
+// is most changes of a mesh with a cluster (docs/design/sources.md). The result always equals
+// buildCatalog()'s.
 import { type DiscoveredService, isShard } from "#agent/api/operator/discovered.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import { ok, type Problem, type Result } from "#agent/base/result.ts";

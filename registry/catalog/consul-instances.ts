@@ -1,5 +1,5 @@
 // Turns a service's instances in Consul into endpoints. They lead where Consul's DNS leads, because
-// the mesh answers for `NAME.service.consul` in its place (decision record 147).
+// the mesh answers for `NAME.service.consul` in its place.
 import { isIPv4 } from "node:net";
 import type { DiscoveredEndpoint, DiscoveredService } from "#agent/api/operator/discovered.ts";
 import type { Instance } from "#registry/consul/catalog-api.ts";

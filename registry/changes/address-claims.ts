@@ -1,5 +1,6 @@
-// Computes the changes to host records for a host's report of its addresses (ADR 137). A host keeps
-// its claim on an address that it has lost, so that agents go on requiring mTLS there.
+// Computes the changes to host records for a host's report of its addresses
+// (docs/design/sources.md). A host keeps its claim on an address that it has lost, so that agents
+// go on requiring mTLS there.
 
 import type { AddressesRequest } from "#agent/api/messages/host-requests.ts";
 import { type AddressClaim, PORT_CONFLICTS_MAX } from "#agent/api/session/session.ts";

@@ -1,4 +1,4 @@
-// Sets each resource's creationTimestamp. It orders conflicting rules (ADR 182).
+// Sets each resource's creationTimestamp. It orders conflicting rules (docs/design/policies.md).
 import { refOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 

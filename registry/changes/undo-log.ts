@@ -1,5 +1,6 @@
-// Records the resources before and after each change, for diffs and `meshctl resource undo` (ADR 92). They
-// are compressed, encrypted and stored with the audit record in the change's transaction.
+// Records the resources before and after each change, for diffs and `meshctl resource undo`
+// (docs/design/safe-changes.md). They are compressed, encrypted and stored with the audit record in
+// the change's transaction.
 import { deflateRawSync, inflateRawSync } from "node:zlib";
 import type { LoggedRecord } from "#agent/api/operator/audit.ts";
 import { canonicalJson, refOf, titleOf } from "#agent/api/resource.ts";

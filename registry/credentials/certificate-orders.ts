@@ -264,7 +264,7 @@ const changeOf = (parts: Partial<AccessChange>, atMs: number): AccessChange => (
   ...parts,
 });
 
-/** A claim from further in the future than servers' clocks differ came from a wrong clock (ADR 96). */
+/** A claim from further in the future than servers' clocks differ came from a wrong clock. */
 const isClaimed = ({ claimedUntilMs = 0 }: Order, nowMs: number): boolean =>
   nowMs < claimedUntilMs && claimedUntilMs <= nowMs + CLAIM_MS + BACKDATE_MS;
 

@@ -42,7 +42,7 @@ export class ServerSigner implements ManifestSigner {
 
 /**
  * Compares the certificate with the clock at each check, instead of scheduling a wall time. A
- * corrected clock therefore leads to a new certificate at once (ADR 96).
+ * corrected clock therefore leads to a new certificate at once.
  */
 export function startCertificateRenewal(
   issuer: Issuer,

@@ -1,6 +1,6 @@
-// Dashboard routes for recordings and denied requests (ADR 93). Every operator can see that an edge
-// failed and which client was denied. Individual requests require the tap role, checked on every
-// read, and the audit log records the reader.
+// Dashboard routes for recordings and denied requests (docs/design/telemetry.md). Every operator
+// can see that an edge failed and which client was denied. Individual requests require the tap
+// role, checked on every read, and the audit log records the reader.
 
 import { type Context, Hono } from "hono";
 import { createMiddleware } from "hono/factory";

@@ -1,5 +1,5 @@
-// Collects recent denials from all hosts for the dashboard (ADR 93). Hosts are queried only while a
-// dashboard is polling, and all dashboards share one round of queries.
+// Collects recent denials from all hosts for the dashboard (docs/design/telemetry.md). Hosts are
+// queried only while a dashboard is polling, and all dashboards share one round of queries.
 import type { DecisionRecord } from "#agent/api/messages/decision.ts";
 import { type HostGap, RECORDING_LINES_MAX } from "#agent/api/session/recordings.ts";
 import { type Clock, type Timers, within } from "#agent/base/clock.ts";

@@ -1,4 +1,5 @@
-// Joins the gateway hosts' own reports with the conditions of their resources (ADR 160).
+// Joins the gateway hosts' own reports with the conditions of their resources
+// (docs/design/gateways.md).
 
 import type { GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
 import { kindOf } from "#agent/api/kinds.ts";

@@ -1,5 +1,6 @@
 // Builds the mesh's one list of problems, which `meshctl status`, the dashboard and the alerts
-// read (ADR 161). Pure. Every entry is an alarm, so a mere observation does not belong here.
+// read (docs/design/telemetry.md). Pure. Every entry is an alarm, so a mere observation does not
+// belong here.
 
 import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts";

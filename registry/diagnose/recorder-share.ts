@@ -1,5 +1,5 @@
-// Merges the recordings and denials of all config servers (ADR 94). Other servers send them
-// unfiltered, and the reader's server applies the roles.
+// Merges the recordings and denials of all config servers (docs/design/config-server.md). Other
+// servers send them unfiltered, and the reader's server applies the roles.
 import * as z from "zod";
 import { decisionRecord } from "#agent/api/messages/decision.ts";
 import { failedCall, sanitized } from "#agent/api/messages/failed-call.ts";

@@ -1,6 +1,6 @@
-// Server side of the flight recorder (ADR 93). When an edge turns red, it fetches the last failed
-// requests from hosts at both ends and stores them in bounded memory. Without failures it costs one
-// comparison per reported edge, and no timer.
+// Server side of the flight recorder (docs/design/telemetry.md). When an edge turns red, it fetches
+// the last failed requests from hosts at both ends and stores them in bounded memory. Without
+// failures it costs one comparison per reported edge, and no timer.
 import { randomBytes } from "node:crypto";
 import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
 import type { FailedCall } from "#agent/api/messages/failed-call.ts";

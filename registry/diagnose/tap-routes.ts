@@ -1,6 +1,6 @@
-// API routes for `meshctl tap` and `meshctl logs` (agent/api/session/taps.ts, ADR 90). The
-// server stores no state for a tap. A sealed ticket proves that the tap was audited. The operator's
-// token and roles are rechecked at each poll.
+// API routes for `meshctl tap` and `meshctl logs` (agent/api/session/taps.ts,
+// docs/design/telemetry.md). The server stores no state for a tap. A sealed ticket proves that the
+// tap was audited. The operator's token and roles are rechecked at each poll.
 
 import { type Context, Hono } from "hono";
 import * as z from "zod";

@@ -1,5 +1,5 @@
 // API routes that drain a host or one of its workloads, report the remaining traffic, and end a
-// drain (ADR 163).
+// drain (docs/design/safe-changes.md).
 
 import { type Context, Hono } from "hono";
 import * as z from "zod";

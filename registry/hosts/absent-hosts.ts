@@ -1,4 +1,4 @@
-// Removes hosts that have been absent for longer than their `removeAfterMs` (ADR 75).
+// Removes hosts that have been absent for longer than their `removeAfterMs` (docs/design/trust.md).
 //
 //   present --no session on any server, no gossip reply--> absent --removeAfterMs--> overdue --> removed
 //                                                                                      \--most hosts are absent--> deferred

@@ -1,7 +1,7 @@
 // Lets a host renew with an expired certificate during a grace period, for example after being
-// powered off (ADR 55). The certificate proves which host it was. The checks on whether it may be
-// that host again are stricter than for a valid certificate. A certificate that a wrong clock dated
-// in the future is treated alike (ADR 96).
+// powered off (docs/design/trust.md). The certificate proves which host it was. The checks on
+// whether it may be that host again are stricter than for a valid certificate. A certificate that a
+// wrong clock dated in the future is treated alike.
 
 import { SERVER_OPTIONS } from "#agent/api/options/server-options.ts";
 import { durationMs } from "#agent/api/schema/duration.ts";

@@ -1,5 +1,6 @@
-// Batches joins, so that a burst costs one commit and one config version for many hosts (ADR 85). A
-// single join is committed at once. Each join gets its own verdict.
+// Batches joins, so that a burst costs one commit and one config version for many hosts
+// (docs/design/config-server.md). A single join is committed at once. Each join gets its own
+// verdict.
 
 import type { Clock, Timers } from "#agent/base/clock.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";

@@ -174,7 +174,7 @@ export class Sessions {
     }
     const stopPinging = keepAlive(ws, this.#deps.timers, silentMs);
     // TLS checks dates by the real clock too. A peer that sends none of these frames is dropped.
-    // After a clock was set back, the session would make the renewing host its own clone (ADR 96).
+    // After a clock was set back, the session would make the renewing host its own clone.
     const closeIfInvalid = (): boolean => {
       const wallMs = Date.now();
       if (notBeforeMs <= wallMs && wallMs < notAfterMs) return false;

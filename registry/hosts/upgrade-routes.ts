@@ -1,5 +1,5 @@
-// Relays an operator's upgrade orders to agents (ADR 74). The server stores no upgrade state; each
-// agent tracks its own deadline.
+// Relays an operator's upgrade orders to agents (docs/design/upgrade.md). The server stores no
+// upgrade state; each agent tracks its own deadline.
 
 import { Hono } from "hono";
 import * as z from "zod";

@@ -1,5 +1,5 @@
 // Writes an audit record when an operator reads individual recorded requests, in the dashboard or
-// with `meshctl explain ID` (ADR 93).
+// with `meshctl explain ID` (docs/design/telemetry.md).
 
 import type { Context } from "hono";
 import type { Clock } from "#agent/base/clock.ts";

@@ -23,7 +23,7 @@ const TOKEN_FILE = "operator-token";
 /** Stores the hash of the token file's last content, so that its removal is detected. */
 const SEEN_FILE = "operator-token-sha256";
 const FIRST_NAME = "admin";
-/** Keeps an expired token of FIRST_NAME, which is valid again if the clock was ahead (ADR 96). */
+/** Keeps an expired token of FIRST_NAME, which is valid again if the clock was ahead. */
 const PREVIOUS_NAME = "admin-previous";
 
 interface Deps {

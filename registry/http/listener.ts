@@ -45,7 +45,7 @@ export interface ListenerDeps {
   upgrade(request: IncomingMessage, socket: TLSSocket, head: Buffer, bindings: Bindings): void;
   /** False: the address has exceeded its connection rate, and gets no handshake. */
   admits?(remoteAddress: string | undefined): boolean;
-  /** Makes connections to the bound port use small TCP segments (ADR 142). */
+  /** Makes connections to the bound port use small TCP segments. */
   clampMssOfPort?(port: number): void;
   /** Bounds the time spent on accepting connections. Returns a function that stops it. */
   continueInBatches?(server: TlsServer): () => void;

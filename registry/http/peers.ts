@@ -1,5 +1,5 @@
-// Routes for queries between config servers (ADR 94). They require the servers' identity. The
-// requesting server has checked the roles of its operator.
+// Routes for queries between config servers (docs/design/config-server.md). They require the
+// servers' identity. The requesting server has checked the roles of its operator.
 
 import { type Context, Hono } from "hono";
 import * as z from "zod";

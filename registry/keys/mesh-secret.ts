@@ -1,5 +1,5 @@
 // The secret that all config servers of a mesh share, and the symmetric keys that derive from it. It
-// is independent of the CA, so a server needs no root key to read its store (ADR 122).
+// is independent of the CA, so a server needs no root key to read its store (docs/design/trust.md).
 import { hkdfSync, randomBytes } from "node:crypto";
 import { existsSync, mkdirSync, readFileSync, renameSync } from "node:fs";
 import { dirname, join } from "node:path";

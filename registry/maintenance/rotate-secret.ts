@@ -1,5 +1,6 @@
-// Replaces the mesh secret while all servers are stopped (ADR 122). The new secret is on disk before
-// its first use, and each step skips finished work. So a second run completes an interrupted one.
+// Replaces the mesh secret while all servers are stopped (docs/design/trust.md). The new secret is
+// on disk before its first use, and each step skips finished work. So a second run completes an
+// interrupted one.
 import { messageOf } from "#agent/base/errors.ts";
 import { ok } from "#agent/base/result.ts";
 import type { ConsulAccess } from "#agent/io/consul/access.ts";

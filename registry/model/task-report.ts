@@ -1,4 +1,5 @@
-// The unprotected tasks of a mesh, for `meshctl status`, the dashboard and the metric. See ADR 144.
+// The unprotected tasks of a mesh, for `meshctl status`, the dashboard and the metric. See
+// docs/design/sources.md.
 import type { HostStatus } from "#agent/api/operator/operator-api.ts";
 import type { Problem } from "#agent/base/result.ts";
 

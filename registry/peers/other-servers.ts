@@ -1,6 +1,6 @@
-// Queries the mesh's other config servers for host status and traffic figures (ADR 94). Each
-// reports only on its own agents. Responses are cached for a few seconds. With a single server,
-// nothing is sent and no timer runs.
+// Queries the mesh's other config servers for host status and traffic figures
+// (docs/design/config-server.md). Each reports only on its own agents. Responses are cached for a
+// few seconds. With a single server, nothing is sent and no timer runs.
 
 import * as z from "zod";
 import type { ServerList } from "#agent/api/session/server-list.ts";

@@ -1,6 +1,6 @@
 // Distributes the gossip pool to agents: the keys, every joined host's address, and this server at
 // the address that the agent connected to. Changes are batched into rounds, and each round sends a
-// delta to every agent (ADR 85).
+// delta to every agent (docs/design/gossip.md).
 import type { KeysProof, PoolAccess, PoolTags } from "#agent/api/session/gossip.ts";
 import type { ServerMessage } from "#agent/api/session/session.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";

@@ -1,6 +1,7 @@
-// Queries agents at any config server (ADR 151). For hosts that are not connected here, it first
-// locates their servers, and then sends each query to one URL. An order therefore runs at most once.
-// The caller checks the operator's roles and writes the audit record, before it queries.
+// Queries agents at any config server (docs/design/config-server.md). For hosts that are not
+// connected here, it first locates their servers, and then sends each query to one URL. An order
+// therefore runs at most once. The caller checks the operator's roles and writes the audit record,
+// before it queries.
 
 import * as z from "zod";
 import {

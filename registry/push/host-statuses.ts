@@ -1,5 +1,5 @@
 // Builds each host's status from this server's sessions, and merges those of other servers
-// (ADR 94).
+// (docs/design/config-server.md).
 
 import type { SeenAt, SessionStatus } from "#agent/api/messages/session-status.ts";
 import type { HostStatus } from "#agent/api/operator/operator-api.ts";

@@ -1,5 +1,6 @@
-// Gives one view of the agents' sessions at all config servers (ADR 103). The rule: a statement
-// about "all connected agents" covers every server, or names the servers that it lacks.
+// Gives one view of the agents' sessions at all config servers (docs/design/config-server.md). The
+// rule: a statement about "all connected agents" covers every server, or names the servers that it
+// lacks.
 import * as z from "zod";
 import { CAPABILITIES_MAX } from "#agent/api/messages/agent-messages.ts";
 import { sessionStatus, wallTime } from "#agent/api/messages/session-status.ts";

@@ -1,5 +1,5 @@
-// Predicts the calls of pods that a change of an export breaks (ADR 186). Pods learn of a change after
-// the hosts, and their proxies do not resend a refused call as agents do.
+// Predicts the calls of pods that a change of an export breaks (docs/design/sources.md). Pods learn
+// of a change after the hosts, and their proxies do not resend a refused call as agents do.
 import type { ConnectionAttributes, RequestAttributes } from "#agent/api/messages/call-record.ts";
 import { clustersIn } from "#agent/api/security/trusted-namespaces.ts";
 import { parseIpv4 } from "#agent/base/net/ip-text.ts";

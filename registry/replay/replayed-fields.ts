@@ -1,5 +1,6 @@
 // The fields whose effect on recorded calls replay evaluates. Every other field is reported as
-// unchecked when it changes, so a new field or kind needs no entry here (ADR 162).
+// unchecked when it changes, so a new field or kind needs no entry here
+// (docs/design/safe-changes.md).
 
 import type { Kind } from "#agent/api/kinds.ts";
 

@@ -1,5 +1,6 @@
-// Stops a server whose watch lags from replacing another server's newer rows (ADR 193). A server's
-// view is at least as new as the rows that were stored before it listed, and as those that it wrote.
+// Stops a server whose watch lags from replacing another server's newer rows
+// (docs/design/sources.md). A server's view is at least as new as the rows that were stored before
+// it listed, and as those that it wrote.
 import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
 import { serviceKey } from "#agent/api/operator/discovered.ts";
 import { findRow } from "#registry/store/sorted-rows.ts";

@@ -1,5 +1,6 @@
-// Signs JWT-SVIDs (ADR 126). The keys are random and independent of the CA's. The first use creates
-// one, and all servers read them from the store. Each key passes these states by the wall clock:
+// Signs JWT-SVIDs (docs/design/trust.md). The keys are random and independent of the CA's. The
+// first use creates one, and all servers read them from the store. Each key passes these states by
+// the wall clock:
 //
 //   published --its signsFromMs--> signing --the next key's signsFromMs--> published --RETAINED_MS--> gone
 import {

@@ -1,6 +1,6 @@
 // The logic of the Store: commits, tokens, joins and access. Reads come from memory. A backend
-// (sqlite.ts, consul.ts) extends this class, stores rows, and knows no table (ADR 150).
-// test/contract/store.contract.ts tests it on both.
+// (sqlite.ts, consul.ts) extends this class, stores rows, and knows no table
+// (docs/design/config-server.md). test/contract/store.contract.ts tests it on both.
 
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { type AuditDetail, type AuditSearch, auditAfter, searchAudit } from "./audit/reader.ts";

@@ -128,7 +128,7 @@ export interface HostRecord extends HostSettings {
   readonly memberSinceMs: number;
   /**
    * Certificates that were issued earlier are rejected too. Each return with an invalid certificate
-   * sets it (ADR 55). Unlike a new `memberSinceMs`, it ends no membership.
+   * sets it. Unlike a new `memberSinceMs`, it ends no membership.
    */
   readonly minIssuedAtMs?: number;
   /** The public key of its latest join: SubjectPublicKeyInfo in base64. It outlasts a root (ADR 125). */

@@ -1,6 +1,7 @@
-// Stores each service's traffic by version, endpoint and route for an hour (ADR 133). A row sums all
-// hosts' reports, so the number of rows does not grow with the number of clients. Hosts are not
-// trusted: a name that the configuration does not explain counts as OTHER.
+// Stores each service's traffic by version, endpoint and route for an hour
+// (docs/design/telemetry.md). A row sums all hosts' reports, so the number of rows does not grow
+// with the number of clients. Hosts are not trusted: a name that the configuration does not explain
+// counts as OTHER.
 
 import type { BreakdownSample } from "#agent/api/messages/edge-report.ts";
 import { LOCAL_REPLY, OTHER } from "#agent/api/session/breakdown.ts";

@@ -1,6 +1,6 @@
-// Tracks the outages of all edges, slot by slot, and describes them (ADR 161). Pure.
-// An edge has one detector for its replies and one for its new connections, so that a busy pool
-// cannot hide that no client can connect.
+// Tracks the outages of all edges, slot by slot, and describes them (docs/design/telemetry.md).
+// Pure. An edge has one detector for its replies and one for its new connections, so that a busy
+// pool cannot hide that no client can connect.
 
 import { latencyText } from "#agent/api/operator/latency-text.ts";
 import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";

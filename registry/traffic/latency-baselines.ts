@@ -1,6 +1,7 @@
 // Learns each edge's usual latency from the whole mesh's minutes, and compares a window with it
-// (ADR 133). A baseline is a histogram that decays over about an hour of traffic. It skips slow
-// minutes, so a lasting slowness does not become its own baseline. It is empty after a restart.
+// (docs/design/telemetry.md). A baseline is a histogram that decays over about an hour of traffic.
+// It skips slow minutes, so a lasting slowness does not become its own baseline. It is empty after
+// a restart.
 import { HISTOGRAM_BOUNDS, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import { SLOW_RESPONSE_MIN_MS } from "#agent/base/statistics/quantile.ts";
 import { quantileOf } from "./edge-figures.ts";

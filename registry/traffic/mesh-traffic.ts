@@ -1,6 +1,6 @@
-// Merges the traffic of all config servers' agents (ADR 94). Servers exchange each host's own sums,
-// because the two ends of a request may report to different servers. An agent sends each increment
-// to only one server, so the sums of a host that moved add up.
+// Merges the traffic of all config servers' agents (docs/design/config-server.md). Servers exchange
+// each host's own sums, because the two ends of a request may report to different servers. An agent
+// sends each increment to only one server, so the sums of a host that moved add up.
 import type { BreakdownView } from "#agent/api/session/breakdown.ts";
 import { EDGE_REPORT_INTERVAL_MS, type GraphNotes } from "#agent/api/session/edges.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";

@@ -1,5 +1,5 @@
 // Finds an outage in one sequence of calls, such as an edge's requests or its new connections
-// (ADR 161). It receives one slot of SLOT_MS at a time. Pure.
+// (docs/design/telemetry.md). It receives one slot of SLOT_MS at a time. Pure.
 //
 // Failures need no baseline. Every other sign also occurs in healthy traffic, so it counts only in
 // a decline: consecutive slots in which steady successes have stopped, or turned into other outcomes.

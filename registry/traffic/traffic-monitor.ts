@@ -1,5 +1,6 @@
-// Feeds each completed slot of the whole mesh's traffic to the detection of outages (ADR 161).
-// Every server does so, from the same shares, so that any of them can list the problems.
+// Feeds each completed slot of the whole mesh's traffic to the detection of outages
+// (docs/design/telemetry.md). Every server does so, from the same shares, so that any of them can
+// list the problems.
 
 import { isDrainedBy } from "#agent/api/session/drain.ts";
 import { EDGE_REPORT_INTERVAL_MS, UNKNOWN } from "#agent/api/session/edges.ts";

@@ -1,8 +1,8 @@
 // Time series of the last hour's and day's traffic, for the mesh and each service, in fixed-size
-// memory (ADR 91). Each step is computed from the edge history, so the series count the same
-// requests as the graph. There is no timer: a report or a read closes the steps that have ended.
-// With several servers, mesh-traffic.ts supplies each minute for the whole mesh, which replaces
-// this server's own sums.
+// memory (docs/design/telemetry.md). Each step is computed from the edge history, so the series
+// count the same requests as the graph. There is no timer: a report or a read closes the steps that
+// have ended. With several servers, mesh-traffic.ts supplies each minute for the whole mesh, which
+// replaces this server's own sums.
 
 import { REPORT_OVER_MAX_MS } from "#agent/api/messages/edge-report.ts";
 import type { Measure, SeriesRange, SeriesView } from "#agent/api/operator/series.ts";

@@ -1,5 +1,6 @@
-// The format in which a server sends its share of the traffic to another server (ADR 94). Every
-// string, list and number is bounded, and unknown fields are rejected.
+// The format in which a server sends its share of the traffic to another server
+// (docs/design/config-server.md). Every string, list and number is bounded, and unknown fields are
+// rejected.
 
 import * as z from "zod";
 import { edgeSample } from "#agent/api/messages/edge-report.ts";

@@ -1,5 +1,5 @@
-// Packs the bundle into one executable script for Deno (ADR 146). The file is both a shell script
-// and a JavaScript module:
+// Packs the bundle into one executable script for Deno (docs/design/runtimes.md). The file is both
+// a shell script and a JavaScript module:
 //
 //   #!/bin/bash -p
 //   ":" //; exec deno run "$0"     the shell ends here, and Deno sees a string and a comment

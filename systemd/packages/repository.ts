@@ -1,5 +1,5 @@
 // Adds the packages of one build to a signed repository for apt and dnf, which any static web
-// server can serve (ADR 74).
+// server can serve (docs/design/upgrade.md).
 //
 //   ironmesh.asc                         the public keys
 //   SHA256SUMS, SHA256SUMS.asc           all packages and SBOMs

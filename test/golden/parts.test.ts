@@ -1,5 +1,5 @@
 // Compares an agent that packs services and compiles incrementally with one that compiles
-// everything (ADR 84). Also tests snapshot persistence and the compiler thread.
+// everything. Also tests snapshot persistence and the compiler thread.
 
 import { afterAll, expect, test } from "bun:test";
 import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";

@@ -1,4 +1,4 @@
-// Pins the number of base chains, because every packet of the host pays for each one (ADR 120).
+// Pins the number of base chains, because every packet of the host pays for each one.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { applyGuarded } from "#agent/redirect/guard/apply.ts";
 import { GUARD_TABLE, guardCommands } from "#agent/redirect/guard/ruleset.ts";

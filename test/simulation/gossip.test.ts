@@ -1,6 +1,5 @@
 // Seeded simulation of gossip pools in virtual time. SEED, GOSSIP_SEEDS, GOSSIP_MEMBERS and
-// GOSSIP_LARGE_SEEDS select other runs. All 100 large runs take an hour on one core;
-// docs/development/test-status.md records when they last ran.
+// GOSSIP_LARGE_SEEDS select other runs. All 100 large runs take an hour on one core.
 import { expect, test } from "bun:test";
 import { encodePacket } from "#agent/membership/codec.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";

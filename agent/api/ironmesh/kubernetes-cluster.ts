@@ -1,5 +1,5 @@
 // Schema of ironmesh.dev/v1 KubernetesCluster. The API server's address and token are not part of
-// it, because every host and every reader receives the resource (ADR 189).
+// it, because every host and every reader receives the resource (docs/design/sources.md).
 
 import * as z from "zod";
 import {

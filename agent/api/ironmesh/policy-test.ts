@@ -1,5 +1,6 @@
-// Schema of ironmesh.dev/v1 PolicyTest: requests that the policies must allow or deny (ADR 132).
-// Istio has no such kind. It follows the `tests` of Tailscale's policy file.
+// Schema of ironmesh.dev/v1 PolicyTest: requests that the policies must allow or deny
+// (docs/design/safe-changes.md). Istio has no such kind. It follows the `tests` of Tailscale's
+// policy file.
 import * as z from "zod";
 import {
   destinationHost,

@@ -1,4 +1,4 @@
-// The state of the gateways on one host, as its agent reports it (ADR 160).
+// The state of the gateways on one host, as its agent reports it (docs/design/gateways.md).
 import * as z from "zod";
 import type { Parsed } from "./parsed.ts";
 

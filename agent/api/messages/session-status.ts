@@ -1,4 +1,4 @@
-// Schema of the part of a host's status that servers exchange (ADR 94).
+// Schema of the part of a host's status that servers exchange (docs/design/config-server.md).
 import * as z from "zod";
 import { STORAGE_PROBLEM_CHARS_MAX } from "#agent/api/session/session.ts";
 import { NACK_REASON_CHARS_MAX, NACK_REASONS_MAX } from "./agent-messages.ts";

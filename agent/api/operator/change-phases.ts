@@ -1,5 +1,5 @@
 // The phases, actions and exit codes that staged changes, Rollouts, `adopt` and canary upgrades
-// share (ADR 155). Only a Rollout can pause, or start again.
+// share (docs/design/safe-changes.md). Only a Rollout can pause, or start again.
 //
 //   running --checks pass, `promote`--> promoted
 //      +-----harm, deadline, `abort`--> rolled_back

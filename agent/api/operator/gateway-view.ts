@@ -1,4 +1,5 @@
-// The view of gateways, for `meshctl status --gateways` and the dashboard (ADR 160).
+// The view of gateways, for `meshctl status --gateways` and the dashboard
+// (docs/design/gateways.md).
 import type { Condition } from "#agent/api/gateway-api/status.ts";
 import type {
   GatewayProblem,

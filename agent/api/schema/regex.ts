@@ -1,6 +1,6 @@
 // Validates the RE2 regexes of resources, and bounds their cost by the size of the compiled program,
-// as Envoy does (ADR 102). A regex matches bytes (ADR 101). The schemas share this file with agents,
-// which load no schema.
+// as Envoy does (ADR 102). A regex matches bytes (docs/design/policies.md). The schemas share this
+// file with agents, which load no schema.
 import { RE2Set } from "re2js";
 import { toByteString } from "#agent/base/bytes.ts";
 import { messageOf } from "#agent/base/errors.ts";

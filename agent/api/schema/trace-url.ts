@@ -1,6 +1,6 @@
 // The MeshConfig annotation with the URL template that links the dashboard to a trace. It is not a
 // spec field because only the server reads it. Older agents would also treat an unknown MeshConfig
-// field as a security setting and fail closed (ADR 93).
+// field as a security setting and fail closed (docs/design/telemetry.md).
 export const TRACE_URL = "ironmesh.dev/trace-url";
 
 const PLACEHOLDER = "{traceId}";

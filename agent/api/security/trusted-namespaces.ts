@@ -1,4 +1,4 @@
-// The namespaces in which other CAs under the mesh's root may issue identities (ADR 188).
+// The namespaces in which other CAs under the mesh's root may issue identities (ADR 135).
 import type { KubernetesClusterSpec } from "#agent/api/ironmesh/kubernetes-cluster.ts";
 import { specOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";

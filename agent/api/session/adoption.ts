@@ -1,5 +1,5 @@
 // Types and limits for one step of `meshctl adopt --apply`: the operator's request, the unit sent
-// to agents, and their reports (ADR 72).
+// to agents, and their reports (docs/design/safe-changes.md).
 //
 //   preparing --host armed auto-revert--> applying --host runs the step--> watching --host disarmed--> promoted
 //        +----------------------------------+------------------------------------+--failure, deadline, operator--> rolled_back

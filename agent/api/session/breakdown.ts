@@ -1,4 +1,5 @@
-// Types for the breakdown of a service's traffic by version, endpoint and route (ADR 133).
+// Types for the breakdown of a service's traffic by version, endpoint and route
+// (docs/design/telemetry.md).
 import type { Dimension, Figures, Health } from "./edges.ts";
 
 /** The row for names beyond a limit, and for names that the server cannot verify. */

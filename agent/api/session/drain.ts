@@ -1,4 +1,5 @@
-// The drains of one host (ADR 163). Each entry is a Workload's `NAMESPACE/NAME`, or WHOLE_HOST.
+// The drains of one host (docs/design/safe-changes.md). Each entry is a Workload's
+// `NAMESPACE/NAME`, or WHOLE_HOST.
 
 import type { CatalogEndpoint } from "./session.ts";
 

@@ -46,7 +46,7 @@ export interface GossipView {
 }
 
 /**
- * A delta between two member lists (ADR 85). Tags are hashes of the content, so all servers of a
+ * A delta between two member lists. Tags are hashes of the content, so all servers of a
  * mesh agree on them.
  */
 export interface MemberChange {

@@ -1,5 +1,5 @@
 // An agent's report about itself. The server requests it only while an operator has a view of hosts
-// or certificates open (ADR 92).
+// or certificates open (docs/design/safe-changes.md).
 
 export const REPORT_TEXT_CHARS_MAX = 400;
 export const REPORT_PROBLEMS_MAX = 8;

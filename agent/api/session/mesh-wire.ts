@@ -11,7 +11,7 @@ export const MESH_ALPN_STREAMS: MeshAlpn = "ironmesh/3+streams";
  * Key exchange and liveness for datagrams, which travel over UDP on the same port number (docs/design/mesh-protocol.md).
  */
 export const MESH_ALPN_DATAGRAMS: MeshAlpn = "ironmesh/1+datagrams";
-/** HBONE, from and to peers that are not agents (ADR 30). */
+/** HBONE, from and to peers that are not agents. */
 export const MESH_ALPN_HBONE: MeshAlpn = "h2";
 /** The accepted protocols, in order of preference. */
 export const MESH_ALPNS: readonly MeshAlpn[] = [

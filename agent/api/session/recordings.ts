@@ -1,5 +1,5 @@
-// Types for the flight recorder and the list of denied calls (ADR 93). Agents keep their latest
-// failed and denied calls in memory. A server reads them with the query `recall`.
+// Types for the flight recorder and the list of denied calls (docs/design/telemetry.md). Agents
+// keep their latest failed and denied calls in memory. A server reads them with the query `recall`.
 
 import type { DecisionCause, DecisionRecord } from "#agent/api/messages/decision.ts";
 import type { EdgeEnd, EdgeSample } from "#agent/api/messages/edge-report.ts";

@@ -1,4 +1,5 @@
-// The messages between agents and a config server that was restored, or has a new address (ADR 127).
+// The messages between agents and a config server that was restored, or has a new address
+// (docs/design/trust.md).
 import type { Summary } from "./revocations.ts";
 
 /** WebSocket close code of a server that waits for `meshctl server confirm`. The agent then sends evidence. */

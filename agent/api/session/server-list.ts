@@ -1,4 +1,5 @@
-// The list of config servers that a server sends to its agents, for failover (ADR 86).
+// The list of config servers that a server sends to its agents, for failover
+// (docs/design/config-push.md).
 import { err, ok, type Result } from "#agent/base/result.ts";
 
 /** Maximum number of servers in a list, and of URLs per server. */

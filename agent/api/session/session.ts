@@ -47,7 +47,7 @@ export const PROCESS_HEADER = "ironmesh-process";
 /** Maximum number of port conflicts that one host reports. */
 export const PORT_CONFLICTS_MAX = 256;
 
-/** A host has proven that it receives an address's packets (ADR 137). */
+/** A host has proven that it receives an address's packets. */
 export interface AddressClaim {
   readonly address: string;
   /** The positions of the host's first and latest proof, among all hosts' proofs of this address. */

@@ -1,6 +1,6 @@
-// Types for live traffic taps: `meshctl tap` and `meshctl logs` (ADR 90). The CLI starts a tap,
-// and then polls any one server with its ticket. That server queries the agents of all servers.
-// Only agents keep state, and only for TAP_LEASE_MS after the last poll.
+// Types for live traffic taps: `meshctl tap` and `meshctl logs` (docs/design/telemetry.md). The CLI
+// starts a tap, and then polls any one server with its ticket. That server queries the agents of
+// all servers. Only agents keep state, and only for TAP_LEASE_MS after the last poll.
 
 /** An agent drops a tap that is not polled for this long. */
 export const TAP_LEASE_MS = 15_000;

@@ -1,6 +1,6 @@
-// Types for canary upgrades of agents (ADR 74): the orders that an operator sends through the
-// config server, and the agents' replies. An order names no path and carries no code. It selects
-// among the builds that root has installed on the host.
+// Types for canary upgrades of agents (docs/design/upgrade.md): the orders that an operator sends
+// through the config server, and the agents' replies. An order names no path and carries no code.
+// It selects among the builds that root has installed on the host.
 
 /** The package's version and eight digits of the executable's SHA-256: `0.1.0+20261224131601-1f0c9a77`. */
 export const isBuildName = (text: string): boolean => /^[0-9][0-9A-Za-z.+~-]{0,95}$/.test(text);

@@ -1,6 +1,7 @@
-// Parses and type-checks the CEL expressions of log filters and metric tags (ADR 114). The library
-// has a parser and an evaluator, but no checker. An agent loads this file only if it has an
-// expression. https://github.com/google/cel-spec/blob/master/doc/langdef.md
+// Parses and type-checks the CEL expressions of log filters and metric tags
+// (docs/design/telemetry.md). The library has a parser and an evaluator, but no checker. An agent
+// loads this file only if it has an expression.
+// https://github.com/google/cel-spec/blob/master/doc/langdef.md
 import { type CelEnv, celEnv, parse } from "@bufbuild/cel";
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import { regexReason } from "#agent/api/schema/regex.ts";

@@ -1,5 +1,6 @@
-// Encodes an access log line of bounded length as UTF-8, into a buffer that is reused (ADR 166).
-// A value is copied without an allocation, unless it needs escaping or truncation.
+// Encodes an access log line of bounded length as UTF-8, into a buffer that is reused
+// (docs/design/telemetry.md). A value is copied without an allocation, unless it needs escaping or
+// truncation.
 import { bytesOf, readText } from "#agent/base/bytes.ts";
 import { escapeJsonForTerminal } from "#agent/base/log.ts";
 import {

@@ -1,4 +1,5 @@
-// The phases into which the access log and `meshctl tap` split a request's duration (ADR 133).
+// The phases into which the access log and `meshctl tap` split a request's duration
+// (docs/design/telemetry.md).
 
 /** The order is part of the mesh protocol. docs/tasks/latency.md defines each phase. */
 export const PHASES = [

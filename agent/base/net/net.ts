@@ -345,7 +345,7 @@ export interface KeepaliveTimes {
 
 /**
  * Probes as often as Go's sockets do, so that firewalls keep the flow. Drops a silent peer after 15
- * minutes, about when Linux gives up on unacknowledged data (ADR 139).
+ * minutes, about when Linux gives up on unacknowledged data.
  */
 export const KEEPALIVE_DEFAULTS = { idleSeconds: 15, intervalSeconds: 15, probes: 59 } as const;
 

@@ -1,4 +1,5 @@
-// The TCP segment size for paths that may silently drop large packets (ADR 142).
+// The TCP segment size for paths that may silently drop large packets
+// (docs/design/mesh-protocol.md).
 
 /** In bytes. The kernel's own probing falls back to the same value (net.ipv4.tcp_base_mss). */
 export const SMALL_MSS = 1_024;

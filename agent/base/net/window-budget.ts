@@ -86,7 +86,7 @@ export const limitsReads = (budget: Pick<WindowBudget, "bufferBytesMax">): boole
 
 /**
  * Frees a pool's large buffer at once while reads are limited, because neither free lists nor garbage
- * count in the budget (ADR 191). Returns true if it did. `buffer` must own its whole ArrayBuffer.
+ * count in the budget. Returns true if it did. `buffer` must own its whole ArrayBuffer.
  */
 export function freeIfLimited(
   buffer: Uint8Array,

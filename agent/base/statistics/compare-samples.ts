@@ -1,6 +1,7 @@
 // The rule for "this change does harm" of staged changes, Rollouts, `adopt` and canary upgrades
-// (ADR 155). A share of bad calls is worse if its rise is large, and unlikely by chance. Pure, and
-// it allocates nothing. Each caller chooses its samples, and what counts as bad.
+// (docs/design/safe-changes.md). A share of bad calls is worse if its rise is large, and unlikely
+// by chance. Pure, and it allocates nothing. Each caller chooses its samples, and what counts as
+// bad.
 
 /** Counts may be fractional. `bad` is at most `calls`. */
 export interface CallCounts {

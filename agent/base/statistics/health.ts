@@ -1,5 +1,6 @@
-// The model of health (ADR 158): health needs evidence of success, and the absence of errors is none.
-// `healthOf` rates one period, and `hasVanished` and `isVerified` rate the period after a change. Pure.
+// The model of health (docs/design/safe-changes.md): health needs evidence of success, and the
+// absence of errors is none. `healthOf` rates one period, and `hasVanished` and `isVerified` rate
+// the period after a change. Pure.
 import { compareSamples } from "./compare-samples.ts";
 
 /** The calls of one period. Counts may be fractional. */

@@ -1,4 +1,4 @@
-// Runs each large compile in a short-lived worker thread (ADR 87). The main
+// Runs each large compile in a short-lived worker thread (docs/design/config-push.md). The main
 // thread stays responsive, and the compile's garbage does not share pages with long-lived objects.
 import type { Log } from "#agent/base/log.ts";
 import { err } from "#agent/base/result.ts";

@@ -1,5 +1,5 @@
 // Packs (compresses) the compiled services that the core does not need into parts. These replace
-// the parts that were unpacked for this compile (ADR 84).
+// the parts that were unpacked for this compile (docs/design/config-push.md).
 import { networksOfHosts } from "#agent/api/networks.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { ConfigUnit, UnitBody } from "#agent/api/session/session.ts";

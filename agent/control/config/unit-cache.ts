@@ -1,5 +1,5 @@
 // The in-memory cache of a version's config units. Core units are stored as received; all others
-// are packed (compressed) in parts (ADR 84).
+// are packed (compressed) in parts (docs/design/config-push.md).
 import type { ConfigUnit, UnitBody } from "#agent/api/session/session.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import { reachOf } from "#agent/policy/compile/unit-reach.ts";

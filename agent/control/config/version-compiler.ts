@@ -1,6 +1,6 @@
 // Compiles the units of a version into a snapshot. In a large mesh the compile is incremental: only
-// the core and the affected parts (ADR 84). If that fails or cannot be packed, a full compile
-// follows, so rejection reasons are the same in both modes.
+// the core and the affected parts (docs/design/config-push.md). If that fails or cannot be packed,
+// a full compile follows, so rejection reasons are the same in both modes.
 
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type {
@@ -27,8 +27,7 @@ import { affectedParts, openSources, type UnitCache, unitsOf } from "./unit-cach
 /** A mesh with fewer services is fully compiled at every change, and never packed. */
 export const PACKED_FROM_SERVICES = 100;
 
-// A compile of this many units, or of this much JSON, delays gossip and DNS, and fragments the heap
-// (ADR 87).
+// A compile of this many units, or this much JSON, delays gossip and DNS, and fragments the heap.
 const THREAD_COMPILE_FROM_UNITS = 1_000;
 const THREAD_COMPILE_FROM_CHARS = 500_000;
 

@@ -1,6 +1,6 @@
-// The gossip pool's keys and members, which the server sends in full or as deltas (ADR 85). They
-// are persisted (mode 0600), so that a restarted agent can rejoin without a server, and needs no
-// full list from one.
+// The gossip pool's keys and members, which the server sends in full or as deltas
+// (docs/design/gossip.md). They are persisted (mode 0600), so that a restarted agent can rejoin
+// without a server, and needs no full list from one.
 import {
   areKeysNewer,
   GOSSIP_MEMBERS_MAX,

@@ -1,5 +1,5 @@
 // Tells the config server about tasks whose processes or ports the redirect cannot match. Only the
-// task's own host can see that. See ADR 144.
+// task's own host can see that. See docs/design/sources.md.
 
 import type { TaskProblemsReport } from "#agent/api/messages/host-report.ts";
 import { REPORT_TEXT_CHARS_MAX } from "#agent/api/session/host-report.ts";

@@ -8,9 +8,9 @@
 // A rejected batch is retried one identity at a time, so that one identity outside the grant does
 // not block the others.
 //
-// A corrected clock heals everything (ADR 96). No wall time is scheduled: each poll compares the
-// certificates with the clock, and retries use monotonic time. The previous certificate is kept,
-// and is used while only it is valid.
+// A corrected clock heals everything (docs/design/trust.md). No wall time is scheduled: each poll
+// compares the certificates with the clock, and retries use monotonic time. The previous
+// certificate is kept, and is used while only it is valid.
 
 import type { CertificateRequest } from "#agent/api/messages/host-requests.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";

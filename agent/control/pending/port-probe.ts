@@ -93,7 +93,7 @@ const authorityOf = (address: string, port: number): string =>
   `${address.includes(":") ? `[${address}]` : address}:${port}`;
 
 /**
- * Connects by HBONE (ADR 30). The remote agent applies its policies and dials the app from this
+ * Connects by HBONE. The remote agent applies its policies and dials the app from this
  * host's address, as for any client.
  */
 function tunnel(

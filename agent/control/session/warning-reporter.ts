@@ -1,4 +1,5 @@
-// Reports the warnings of all subsystems to the config server, for the mesh's problems (ADR 161).
+// Reports the warnings of all subsystems to the config server, for the mesh's problems
+// (docs/design/telemetry.md).
 
 import type { WarningsReport } from "#agent/api/messages/host-report.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";

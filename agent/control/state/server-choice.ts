@@ -1,7 +1,7 @@
-// Config server failover: selects the server to dial next, and the delay (ADR 86). The URLs form a
-// queue. The first is in use, and moves to the end when it fails. Backoff starts only after a whole
-// round has failed. Each host orders the servers by rendezvous hashing, so the hosts of a lost
-// server spread over all others.
+// Config server failover: selects the server to dial next, and the delay
+// (docs/design/config-push.md). The URLs form a queue. The first is in use, and moves to the end
+// when it fails. Backoff starts only after a whole round has failed. Each host orders the servers
+// by rendezvous hashing, so the hosts of a lost server spread over all others.
 import { interleaved, SERVERS_MAX, type ServerList } from "#agent/api/session/server-list.ts";
 import { Backoff } from "#agent/base/backoff.ts";
 import type { Random } from "#agent/base/clock.ts";

@@ -1,5 +1,5 @@
-// Canary upgrades and rollbacks of a packaged agent between the builds on its host (ADR 74). Each
-// switch is an upgrade in place.
+// Canary upgrades and rollbacks of a packaged agent between the builds on its host
+// (docs/design/upgrade.md). Each switch is an upgrade in place.
 //
 //   pinned --try--> canary --keep--> pinned (the new build)
 //                     \--revert, deadline, crash, restart, reboot--> pinned (the old build)

@@ -1,5 +1,6 @@
 // Evaluates the CEL expressions of log filters and metric tags on a data thread, within a budget
-// for each call (ADR 114). A thread loads this file only if its host has an expression.
+// for each call (docs/design/telemetry.md). A thread loads this file only if its host has an
+// expression.
 import {
   type CelInput,
   CelScalar,

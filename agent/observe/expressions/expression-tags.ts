@@ -1,6 +1,6 @@
-// Counts traffic under the metric tags whose values are expressions (ADR 114). These tagged series
-// exist beside the standard ones, which the graph reads. An export shows one or the other
-// (metric-rules.ts), and the table limits their number (series.ts).
+// Counts traffic under the metric tags whose values are expressions (docs/design/telemetry.md).
+// These tagged series exist beside the standard ones, which the graph reads. An export shows one or
+// the other (metric-rules.ts), and the table limits their number (series.ts).
 import { HISTOGRAM_BOUNDS } from "#agent/api/session/edges.ts";
 import { ISTIO_METRICS } from "#agent/api/telemetry/metric-tags.ts";
 import { type LoggedCall, ownWorkloadOf, truncate } from "#agent/base/format/logged-call.ts";

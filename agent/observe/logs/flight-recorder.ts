@@ -1,5 +1,5 @@
-// The flight recorder of a data thread (ADR 93): ring buffers of the last failed and the last
-// rejected calls of each edge. Successful calls never reach it, and it has no timer.
+// The flight recorder of a data thread (docs/design/telemetry.md): ring buffers of the last failed
+// and the last rejected calls of each edge. Successful calls never reach it, and it has no timer.
 import type { DecisionRecord } from "#agent/api/messages/decision.ts";
 import type { FailedCall } from "#agent/api/messages/failed-call.ts";
 import { DENIAL_STATUSES, GRPC_AS_HTTP } from "#agent/api/session/edges.ts";

@@ -1,5 +1,5 @@
 // Passes the access log lines for one destination from a data thread to the main thread, through a
-// double buffer in shared memory (ADR 166). Neither thread waits for the other.
+// double buffer in shared memory (docs/design/telemetry.md). Neither thread waits for the other.
 //
 // One word holds the active half and its length. The data thread copies a line to the end of that
 // half, and publishes it with a compare-and-swap. The main thread switches halves, and then reads

@@ -1,6 +1,6 @@
-// Counts outbound traffic by endpoint and by route, for `meshctl stat` and the dashboard (ADR 133).
-// Istio's metrics have neither label. These series reach the config server in edge reports, and no
-// metrics export has them.
+// Counts outbound traffic by endpoint and by route, for `meshctl stat` and the dashboard
+// (docs/design/telemetry.md). Istio's metrics have neither label. These series reach the config
+// server in edge reports, and no metrics export has them.
 import { LOCAL_REPLY } from "#agent/api/session/breakdown.ts";
 import {
   DENIAL_STATUSES,

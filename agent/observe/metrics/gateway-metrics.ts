@@ -1,4 +1,5 @@
-// Counts the traffic that enters the mesh at a gateway port (ADR 160). No label comes from a client.
+// Counts the traffic that enters the mesh at a gateway port (docs/design/gateways.md). No label
+// comes from a client.
 
 import type { EdgeProtocol } from "#agent/api/session/edges.ts";
 import { GRPC_AS_HTTP } from "#agent/api/session/edges.ts";

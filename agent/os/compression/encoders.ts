@@ -1,6 +1,6 @@
-// gzip, Brotli and zstd encoders that run on the calling thread (ADR 171). A stream of node:zlib
-// sends each write to a thread pool, so this file calls the stream's native handle, as gzipSync()
-// does. That handle is undocumented: encoders.test.ts checks it under Bun and Deno.
+// gzip, Brotli and zstd encoders that run on the calling thread (docs/design/gateways.md). A stream
+// of node:zlib sends each write to a thread pool, so this file calls the stream's native handle, as
+// gzipSync() does. That handle is undocumented: encoders.test.ts checks it under Bun and Deno.
 import {
   constants,
   createBrotliCompress,

@@ -320,7 +320,7 @@ export class Loop implements Clock {
   }
   /**
    * Sleeps once in the runtime's loop instead of ours, which delays events like a collection. Only then does
-   * Bun return the free pages between this thread's allocations to the kernel (ADR 170).
+   * Bun return the free pages between this thread's allocations to the kernel.
    */
   sleepInRuntime(): void {
     this.#sleepsInRuntime = true;

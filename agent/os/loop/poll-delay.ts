@@ -1,5 +1,6 @@
-// Decides how long a busy thread sleeps before it polls for events (ADR 37). Events that arrive
-// meanwhile are handled in one iteration, which saves context switches and wake-ups of peers.
+// Decides how long a busy thread sleeps before it polls for events (docs/design/threads.md). Events
+// that arrive meanwhile are handled in one iteration, which saves context switches and wake-ups of
+// peers.
 //
 // The delay must not starve the peers. They would go to sleep and need a wake-up for each message,
 // which lowers throughput. So the thread compares arrival rates with and without the delay when it

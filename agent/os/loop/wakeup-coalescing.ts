@@ -1,6 +1,6 @@
 // Coalesces the wake-ups of a busy thread, so that one loop iteration does the work of several.
 // That saves context switches and wake-ups of peers. There are two methods, for two kinds of load
-// (ADR 37).
+// (docs/design/threads.md).
 //
 // High concurrency: each iteration already has several events, or one event carries several
 // messages. The thread sleeps briefly before it polls (poll-delay.ts).

@@ -1,5 +1,5 @@
 // Replaces the timeout of epoll_wait on a busy thread. The kernel starts and cancels a timer for
-// each sleep with a timeout. One timerfd (timerfd_create(2)) serves hundreds of sleeps (ADR 121).
+// each sleep with a timeout. One timerfd (timerfd_create(2)) serves hundreds of sleeps.
 import { ownedByThread } from "#agent/os/sys/ffi.ts";
 import { CLOCK_MONOTONIC, type Libc, SOCK_FLAGS } from "#agent/os/sys/libc.ts";
 import type { Scratch } from "./shared-socket.ts";

@@ -1,5 +1,5 @@
 // Manages the builds that the package installs on this host, and the links by which the agent
-// selects one (ADR 74).
+// selects one (docs/design/upgrade.md).
 //
 //   /usr/libexec/ironmesh/builds/NAME/meshctl   written by the package's script, owned by root
 //   /usr/libexec/ironmesh/installed             link to the build of the latest package

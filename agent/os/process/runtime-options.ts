@@ -1,7 +1,7 @@
 // Sets the options that the runtime reads from its environment at startup, by re-executing the
-// process (ADR 69). A systemd unit could set them, but an agent is also started by hand, by Mesos
-// and by its predecessor. Also, a runtime exits on an unknown option, and only the executable knows
-// its runtime.
+// process (docs/design/threads.md). A systemd unit could set them, but an agent is also started by
+// hand, by Mesos and by its predecessor. Also, a runtime exits on an unknown option, and only the
+// executable knows its runtime.
 
 import { useLateJit } from "#agent/os/sys/jit.ts";
 import { isBun } from "#agent/os/sys/runtime.ts";
@@ -11,7 +11,7 @@ export const RUNTIME_OPTIONS: Readonly<Record<string, string>> = {
   // The top-tier JIT optimises a function after 10,800 calls instead of 4,300. Optimising all
   // request-serving functions takes 1.5 s of CPU.
   BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "160000",
-  // A heap grows by a third between collections, or to 32 MiB (ADR 170). By default it doubles, or
+  // A heap grows by a third between collections, or to 32 MiB. By default it doubles, or
   // triples from 16 GB of RAM on. Its size includes 14 MB of shared tables that are mostly untouched.
   BUN_JSC_smallHeapGrowthFactor: "1.33",
   BUN_JSC_heapGrowthMaxIncrease: "0.33",
@@ -21,8 +21,7 @@ export const RUNTIME_OPTIONS: Readonly<Record<string, string>> = {
   BUN_JSC_minEdenToOldGenerationRatio: "0.18",
   // A helper thread would allocate the heap's blocks ahead of their use, which keeps more resident.
   BUN_JSC_useWarmUpMarkedBlocks: "0",
-  // By default the allocator scans for memory to release ten times a second, even when idle (ADR
-  // 36).
+  // By default the allocator scans for memory to release ten times a second, even when idle.
   MIMALLOC_PURGE_DELAY: "1000",
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "10000",
   // Each thread releases its free pages before it sleeps. The scavenger thread would do so only

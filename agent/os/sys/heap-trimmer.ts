@@ -1,4 +1,5 @@
-// Decides when a data thread runs a full collection, and when it discards its compiled code (ADR 170).
+// Decides when a data thread runs a full collection, and when it discards its compiled code
+// (docs/design/threads.md).
 //
 //   trimmed --load--> loaded --30 s of quiet--> shrunk --still quiet--> trimmed
 
@@ -63,7 +64,7 @@ export class HeapTrimmer {
     const nowMs = this.#deps.loop.nowMs();
     if (nowMs - this.#sampledMs < SAMPLE_MS) return;
     this.#sample(nowMs);
-    // The pools then free their large buffers (ADR 191).
+    // The pools then free their large buffers.
     if (this.#deps.isBacklogged()) this.#deps.releaseFreePages();
     const shrinkMs = Math.max(this.#loadedMs + SHRINK_AFTER_MS, this.#keepsCodeUntilMs);
     if (this.#state === "loaded" && nowMs >= shrinkMs) {

@@ -1,5 +1,6 @@
-// Detects path MTU black holes (RFC 2923 2.1) from the TLS handshakes that they stall (ADR 142).
-// Linux cannot lower the MSS of an open connection, so the dial is repeated with a small one.
+// Detects path MTU black holes (RFC 2923 2.1) from the TLS handshakes that they stall
+// (docs/design/mesh-protocol.md). Linux cannot lower the MSS of an open connection, so the dial is
+// repeated with a small one.
 //
 //   watching --a lost segment blocks it for STALL_MS--> comparing --only the second dial opens--> confirmed
 //

@@ -1,7 +1,7 @@
 // Fair queue for inbound TLS handshakes: round-robin across clients, FIFO within one client. The
 // runtime runs five handshake steps per loop iteration and defers the rest in LIFO order. Under
 // overload the earliest clients would wait for seconds. So the runtime gets only as many as it can
-// handle at once (ADR 39, ADR 44).
+// handle at once (ADR 44).
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { HANDSHAKE_STEPS } from "#agent/os/sys/runtime.ts";
 

@@ -1,7 +1,7 @@
 // TLS session cache for dialled mesh connections. The next connection to the same target then needs
-// no signature or certificate at either end (ADR 28). A server sees the identity that created the
-// session. A session is therefore reused only with the same certificate, target and peers. Any
-// change of our certificates or trust bundle clears the cache.
+// no signature or certificate at either end (docs/design/mesh-protocol.md). A server sees the
+// identity that created the session. A session is therefore reused only with the same certificate,
+// target and peers. Any change of our certificates or trust bundle clears the cache.
 
 /** About 2 KB each. The least recently stored session is evicted first. */
 export const SESSIONS_MAX = 256;

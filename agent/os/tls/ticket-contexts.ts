@@ -1,6 +1,6 @@
-// The TLS contexts that issue session tickets to external clients (ADR 174). The runtime creates one
-// ticket key for each context, and compares no server name on resumption. So each name has its own
-// context, and a new context rotates the key.
+// The TLS contexts that issue session tickets to external clients (docs/design/gateways.md). The
+// runtime creates one ticket key for each context, and compares no server name on resumption. So
+// each name has its own context, and a new context rotates the key.
 
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import { FairSet } from "#agent/base/fair-set.ts";

@@ -1,6 +1,6 @@
-// Shares a thread between its event loop and its plug-ins (ADR 176). All plug-ins together get one
-// time slice in each iteration of the loop. Instances that need more take turns: in round robin over
-// namespaces, then over each one's workloads, then over each one's plug-ins.
+// Shares a thread between its event loop and its plug-ins (docs/design/plugins.md). All plug-ins
+// together get one time slice in each iteration of the loop. Instances that need more take turns:
+// in round robin over namespaces, then over each one's workloads, then over each one's plug-ins.
 import type { PluginDeps } from "#agent/plugin/deps.ts";
 
 export const TIME_SLICE_MS = 2;

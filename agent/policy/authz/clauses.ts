@@ -267,7 +267,7 @@ export function conditionMatches(
 }
 
 /**
- * An app may read any one line of a repeated header, or the lines joined (ADR 101). An ALLOW
+ * An app may read any one line of a repeated header, or the lines joined. An ALLOW
  * condition must hold for each of these values, and a DENY condition for one of them.
  */
 function headerMatches(

@@ -1,6 +1,7 @@
-// Authorizes a call of which some attributes are unknown, for explanations and replays (ADR 154).
-// The enforcing matchers decide each clause whose attribute is known. The enforcing decide() then
-// runs on the best and the worst case of the other clauses. The verdict is known if both agree.
+// Authorizes a call of which some attributes are unknown, for explanations and replays
+// (docs/design/policies.md). The enforcing matchers decide each clause whose attribute is known.
+// The enforcing decide() then runs on the best and the worst case of the other clauses. The verdict
+// is known if both agree.
 import type {
   AuthorizationRule,
   AuthorizationRules,

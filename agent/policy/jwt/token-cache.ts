@@ -1,5 +1,6 @@
 // Caches the digests of verified tokens, in a hash table with linear probing outside the JavaScript
-// heap (ADR 167). Invalid tokens never enter, so a flood of them cannot evict valid ones.
+// heap (docs/design/policies.md). Invalid tokens never enter, so a flood of them cannot evict valid
+// ones.
 
 /** An entry has 32 bytes. Its key is the first 128 bits of the token's SHA-256, and the owner. */
 const DIGEST_WORDS = 4;

@@ -1,5 +1,5 @@
 // The claims and the headers of a verified token. TokenCache stores neither, so a request decodes
-// them from its token when they are first read (ADR 167).
+// them from its token when they are first read (docs/design/policies.md).
 import { assert } from "#agent/base/assert.ts";
 import { NO_BYTES, readText } from "#agent/base/bytes.ts";
 import { copyBytes } from "#agent/base/copy-bytes.ts";

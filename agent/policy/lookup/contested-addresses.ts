@@ -1,4 +1,5 @@
-// Finds the floating addresses that this host has, while clients expect a replica there (ADR 137).
+// Finds the floating addresses that this host has, while clients expect a replica there
+// (docs/design/sources.md).
 import { allEndpointsOf } from "#agent/policy/clusters.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { OpenedSnapshot, PART_KEYS } from "./snapshot-parts.ts";

@@ -45,7 +45,7 @@ type Input = AuthzInput & { readonly request: RequestView };
 type Descriptor = (readonly [key: string, value: string])[];
 
 /**
- * Apps differ in which line of a repeated header they read (ADR 101). So its first and its last
+ * Apps differ in which line of a repeated header they read. So its first and its last
  * line each yield a descriptor. The values can hold secrets, and must not be logged.
  */
 export function descriptorsOf({ descriptors }: ExternalRateLimit, input: Input): Descriptor[] {

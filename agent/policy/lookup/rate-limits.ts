@@ -56,7 +56,7 @@ export function claimText(user: EndUser | undefined, path: readonly string[]): s
 
 /**
  * Undefined if the header is absent or repeated. Apps differ in which line they read, so a further
- * line must not select a new bucket (ADR 101).
+ * line must not select a new bucket.
  */
 export function onlyValue(request: RequestView, name: string): string | undefined {
   const value = request.header(name);

@@ -1,6 +1,6 @@
-// Lazy unpacking of a large mesh's services (ADR 84). A part holds services that refer only to each
-// other, with their clusters and endpoints. Opening a part appends them to the lists of a private
-// copy of the snapshot, so existing indices stay valid.
+// Lazy unpacking of a large mesh's services (docs/design/config-push.md). A part holds services
+// that refer only to each other, with their clusters and endpoints. Opening a part appends them to
+// the lists of a private copy of the snapshot, so existing indices stay valid.
 import type { Cluster, Endpoint } from "#agent/policy/clusters.ts";
 import type { SidecarScope } from "#agent/policy/local-workload.ts";
 import { idsAt, idsOf, readRow } from "#agent/policy/packed-table.ts";

@@ -1,4 +1,4 @@
-// Counts the work of matching requests against routes and policies (ADR 106). A step takes up to
+// Counts the work of matching requests against routes and policies (ADR 102). A step takes up to
 // about 40 ns: one comparison, or one instruction of a regex at one position.
 //
 // Rule: code whose cost grows with the configuration counts its steps here. The routing queue then

@@ -1,6 +1,6 @@
-// Gives an HTTP/2 PING its end-to-end meaning (ADR 139). gRPC's keepalive relies on it to notice a
-// frozen process. The agent acknowledges a PING once the program at the far end of any open stream
-// has shown that it runs:
+// Gives an HTTP/2 PING its end-to-end meaning (docs/design/mesh-protocol.md). gRPC's keepalive
+// relies on it to notice a frozen process. The agent acknowledges a PING once the program at the
+// far end of any open stream has shown that it runs:
 //
 //   program --PING--> agent --`peerCheck`--> agent --empty SETTINGS--> program
 //

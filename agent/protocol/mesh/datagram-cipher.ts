@@ -55,7 +55,7 @@ export function sessionKeys(
 
 export type OpenRefusal = "forged" | "replayed";
 
-/** Alternates with each rekey of a session (ADR 109). */
+/** Alternates with each rekey of a session. */
 export type KeyPhase = 0 | 1;
 /** The key phase's value in the first 32 bits. */
 const PHASE_BIT = 0x8000_0000;

@@ -1,5 +1,6 @@
 // Measures the response times of an opaque connection: from the client's last byte to the server's
-// next (ADR 159). It sees only times and sizes, so it also works inside an app's own TLS.
+// next (docs/design/telemetry.md). It sees only times and sizes, so it also works inside an app's
+// own TLS.
 //
 //   idle --client's bytes--> waiting --server's bytes: a response--> idle
 //                            waiting --each second: poll(), which may count a stall--> waiting

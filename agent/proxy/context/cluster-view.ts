@@ -114,7 +114,7 @@ export function clusterView(
 
 /**
  * Warns if a ServiceEntry's address is a workload of another host. It is dialled without mTLS,
- * because an address or a DNS record must not choose the peer that sees the client's identity (ADR 112).
+ * because an address or a DNS record must not choose the peer that sees the client's identity.
  */
 function warnOfPlaintext(mesh: Mesh, { service }: Cluster, endpoint: Endpoint): void {
   const { snapshot, tables } = mesh;

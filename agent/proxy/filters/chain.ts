@@ -45,7 +45,7 @@ export const logsMetadata = ({ telemetry }: LocalWorkload): boolean =>
   /%(?:DYNAMIC_METADATA|FILTER_STATE)\(/.test(JSON.stringify(telemetry?.accessLogs ?? ""));
 export const logMetadata = new LazyFilter(logsMetadata);
 
-/** Requests pass the filters in this order, and responses in reverse order (ADR 111). */
+/** Requests pass the filters in this order, and responses in reverse order. */
 export const HTTP_FILTERS: FilterList = [
   peerAuthn,
   errorPage,

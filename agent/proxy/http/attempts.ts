@@ -4,7 +4,8 @@
 //
 // A request that no app has processed is resent, whatever its method and its route's retries
 // (ADR 99). Only TCP, HTTP/2 or the peer's agent can prove that, and never a response. Every other
-// resend uses one of the `attempts` that a route states, also at the peer's agent (ADR 172).
+// resend uses one of the `attempts` that a route states, also at the peer's agent
+// (docs/design/gateways.md).
 //
 //   idle -> waiting? -> connecting? -> sent -> (response) idle
 //             ^---- backing off <---------|
@@ -437,7 +438,7 @@ export class Attempts implements Waiter {
       this.#resend();
       return;
     }
-    // A waypoint accepts a tunnel to a service that it does not know, and then closes it (ADR 192).
+    // A waypoint accepts a tunnel to a service that it does not know, and then closes it.
     if (
       isSilent &&
       !wasReused &&

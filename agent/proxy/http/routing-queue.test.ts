@@ -1,4 +1,4 @@
-// Tests that requests with expensive routes or policies cannot fill one loop iteration (ADR 106).
+// Tests that requests with expensive routes or policies cannot fill one loop iteration (ADR 102).
 import { expect, spyOn, test } from "bun:test";
 import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
 import type { HttpRoute } from "#agent/policy/routing.ts";

@@ -1,4 +1,4 @@
-// Bounds the matching work of one loop iteration (ADR 106). The work of each request is bounded,
+// Bounds the matching work of one loop iteration (ADR 102). The work of each request is bounded,
 // but one read can carry hundreds of pipelined requests or HTTP/2 streams.
 //
 // Once an iteration has used its steps, further requests pause before any filter runs. Later

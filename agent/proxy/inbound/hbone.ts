@@ -3,7 +3,8 @@
 // connection of the peer that TLS authenticated. On a port declared as HTTP the bytes are parsed as
 // HTTP, so policies, limits, metrics and logs apply per request. An exported port without a protocol
 // detects it. On other ports the bytes are opaque.
-// The CONNECT headers that describe the client (baggage, forwarded) are ignored (ADR 30).
+// The CONNECT headers that describe the client (baggage, forwarded) are ignored
+// (docs/design/mesh-protocol.md).
 import { isIpv6Text, parseIpv4 } from "#agent/base/net/ip-text.ts";
 import type { MeshPeer, OriginalDestination, Stream } from "#agent/base/net/net.ts";
 import { hasExportedPort, type InboundPort } from "#agent/policy/local-workload.ts";
@@ -87,7 +88,7 @@ const isInspected = ({ isTls, protocol, isExported }: InboundPort): boolean =>
 const mayReach = ({ view, workload, at }: Inbound, peer: MeshPeer): boolean =>
   workload.identity === peer.as || (at.port.isExported === true && reachesAllExports(view, peer));
 
-/** True if the peer has verified the host's identity, or would on a new connection (ADR 187). */
+/** True if the peer has verified the host's identity, or would on a new connection. */
 function reachesAllExports({ snapshot, defaultIdentity }: MeshView, peer: MeshPeer): boolean {
   const { identity } = snapshot.host;
   return peer.serverName === "" && (peer.as === identity || defaultIdentity === identity);

@@ -1,6 +1,7 @@
-// Accepts the mTLS of Istio's sidecars and gateways on an exported app port (ADR 187). Their
-// ClientHello offers the ALPN protocol `istio`, and the app's bytes follow inside. The port selects
-// the certificate. Every other connection continues unchanged, including the app's own TLS.
+// Accepts the mTLS of Istio's sidecars and gateways on an exported app port
+// (docs/design/sources.md). Their ClientHello offers the ALPN protocol `istio`, and the app's bytes
+// follow inside. The port selects the certificate. Every other connection continues unchanged,
+// including the app's own TLS.
 import type { Stream } from "#agent/base/net/net.ts";
 import { readServerName } from "#agent/proxy/connection/server-name.ts";
 import {

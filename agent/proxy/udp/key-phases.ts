@@ -1,6 +1,6 @@
 // The keys of one end of a datagram session. Each TLS handshake yields one set of keys, which ends
 // with the peer's certificate in that handshake. During a rekey two sets exist, and each datagram
-// names its set by the key phase bit, as in QUIC (RFC 9001 6; ADR 109).
+// names its set by the key phase bit, as in QUIC (RFC 9001 6; docs/design/mesh-protocol.md).
 import type { Stream } from "#agent/base/net/net.ts";
 import type { PeerExpiry } from "#agent/base/net/peer-expiry.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";

@@ -4,8 +4,8 @@
 //   dialling --authenticated, READY--> ready --RETIRE, no new keys--> retired (only receives) --lingerMs--> over
 //       \--refused, dialTimeoutMs--> over        \--connection closed--> over
 //
-// A ready session replaces its keys in place, so that the app sees no new source port (ADR 109).
-// For the same reason it outlasts an outage of up to outageMs (ADR 142).
+// A ready session replaces its keys in place, so that the app sees no new source port
+// (docs/design/mesh-protocol.md). For the same reason it outlasts an outage of up to outageMs.
 import type { DatagramSocket, IpFields } from "#agent/base/net/datagrams.ts";
 import { TAG_BYTES } from "#agent/base/net/datagrams.ts";
 import { handshakeGraceMs, type MeshTarget, type Stream } from "#agent/base/net/net.ts";

@@ -9,7 +9,7 @@ const SUSPECT_AFTER = 2;
 const SUSPECT_EVERY = 15;
 
 export interface MonitoredPath {
-  /** True during an outage of the peer's host, which the session must outlast (ADR 142). */
+  /** True during an outage of the peer's host, which the session must outlast. */
   isSilent(): boolean;
   ping(): void;
   onSuspect(): void;

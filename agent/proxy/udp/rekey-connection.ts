@@ -1,6 +1,7 @@
 // The short mesh connection that gives a datagram session its next keys. Its handshake verifies the
 // current certificates of both ends. The acceptor confirms the keys on the session's own
-// connection, so this one carries only the acceptor's secret and REKEY (ADR 109).
+// connection, so this one carries only the acceptor's secret and REKEY
+// (docs/design/mesh-protocol.md).
 import type { MeshTarget, Stream } from "#agent/base/net/net.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";

@@ -1,4 +1,5 @@
-// The control messages of a datagram session, sent over its mesh connection (ADR 109, ADR 145).
+// The control messages of a datagram session, sent over its mesh connection
+// (docs/design/mesh-protocol.md).
 //
 // The acceptor begins each connection with its secret: SECRET_BYTES random bytes.
 //

@@ -1,5 +1,5 @@
 // Selects the endpoints of one request or TCP connection, and decides what follows a failed dial.
-// No app has received anything then, so these rules need no retry policy (ADR 99, 184).
+// No app has received anything then, so these rules need no retry policy (ADR 99).
 import { UNPROCESSED } from "#agent/base/net/net.ts";
 import { type Endpoint, isIstioPeer, isWaypoint } from "#agent/policy/clusters.ts";
 import { FAILOVERS_MAX, isDenial, isRejectedByAgent } from "#agent/resilience/retry.ts";
@@ -107,7 +107,7 @@ export class Failover {
 /**
  * The time after which an open tunnel without any byte must be replaced, or undefined. A waypoint
  * accepts a tunnel to a service that it has just lost or does not know yet, and waits for the
- * client's first byte. A client that waits for its server would hang (ADR 192).
+ * client's first byte. A client that waits for its server would hang.
  */
 export function silentTunnelMs(
   { waypointSinceMs }: UpstreamCluster,

@@ -1,4 +1,4 @@
-// The guard's rules for `--default-deny-ports` (ADR 108).
+// The guard's rules for `--default-deny-ports` (docs/design/redirect.md).
 //
 // Rule: a port in these ranges receives no new connection or flow until a Workload declares it. A
 // scheduler's task is therefore closed between its start and the agent's next update.

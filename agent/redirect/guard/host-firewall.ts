@@ -1,5 +1,5 @@
-// Presents redirected connections to the host's own firewall with their original destination (ADR
-// 56).
+// Presents redirected connections to the host's own firewall with their original destination
+// (docs/design/redirect.md).
 
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";

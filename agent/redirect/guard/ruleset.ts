@@ -206,7 +206,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
 
 /**
  * Every packet of the host passes these rules, so they only select the packets that need a check.
- * Each rule begins with its most selective match (ADR 120).
+ * Each rule begins with its most selective match.
  */
 function baseChains(
   { guard }: RedirectPlan,

@@ -1,5 +1,6 @@
 // Terminates the TLS of external clients on one data thread. The runtime cannot share ticket keys
-// between threads, so a gateway's client moves to the thread that issued its ticket (ADR 174).
+// between threads, so a gateway's client moves to the thread that issued its ticket
+// (docs/design/gateways.md).
 import type { Log } from "#agent/base/log.ts";
 import type { ThreadConfig } from "#agent/control/supervisor/thread-messages.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";

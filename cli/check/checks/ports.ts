@@ -8,7 +8,7 @@ import { type AgentPort, agentPorts } from "./agent-ports.ts";
 
 const { ok, error, unseen } = findingsFor("ports");
 
-/** systemd (pid 1) holds the listeners of a service that is down (ADR 9). */
+/** systemd (pid 1) holds the listeners of a service that is down. */
 const INIT = 1;
 
 export function checkPorts(facts: Facts): readonly Finding[] {

@@ -1,6 +1,6 @@
 // Parses the data subset of HCL 1, the format of `consul config write`
 // (https://github.com/hashicorp/hcl/tree/v1.0.0#syntax). It rejects everything else, such as
-// `${...}`. ADR 78 explains why no library is used.
+// `${...}`. docs/design/plugins.md explains why no library is used.
 import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 

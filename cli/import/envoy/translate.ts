@@ -1,5 +1,6 @@
-// Translates EnvoyFilters into our resources (ADR 177). A translator reads the fields that it can
-// express. Every field that stays unread is then reported, so none is lost silently.
+// Translates EnvoyFilters into our resources (docs/design/plugins.md). A translator reads the
+// fields that it can express. Every field that stays unread is then reported, so none is lost
+// silently.
 
 import { RE2JS } from "re2js";
 import { titleOf } from "#agent/api/resource.ts";

@@ -1,5 +1,5 @@
-// Computes the resources that an apply deletes, and the ApplySet of those that it stores (ADR 131).
-// Pure: Mesh runs it on the state that it is about to change.
+// Computes the resources that an apply deletes, and the ApplySet of those that it stores
+// (docs/design/safe-changes.md). Pure: Mesh runs it on the state that it is about to change.
 import {
   APPLY_SET,
   APPLY_SET_NAME,

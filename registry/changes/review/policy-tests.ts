@@ -1,5 +1,5 @@
-// Evaluates PolicyTests with the agents' compiler and `explain` (ADR 132). A name or port that does
-// not exist fails its case, so that a typo cannot pass as a denial.
+// Evaluates PolicyTests with the agents' compiler and `explain` (docs/design/safe-changes.md). A
+// name or port that does not exist fails its case, so that a typo cannot pass as a denial.
 import type { PolicyTestCase } from "#agent/api/ironmesh/policy-test.ts";
 import { specOf, titleOf } from "#agent/api/resource.ts";
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";

@@ -1,5 +1,5 @@
 // Finds the namespaces that a change gives to both a cluster and the mesh's hosts. There, the right
-// to create a service account in the cluster yields a VM's identity (ADR 188).
+// to create a service account in the cluster yields a VM's identity (ADR 135).
 import type { LostProtection } from "#agent/api/operator/operator-api.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { clustersIn, trustedNamespacesIn } from "#agent/api/security/trusted-namespaces.ts";

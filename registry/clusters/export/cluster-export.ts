@@ -1,5 +1,6 @@
-// Exports the mesh's services to one cluster (ADR 186). Every server runs it, and the holder of the
-// lease writes. Each namespace has its own task, so a failing or slow one delays no other.
+// Exports the mesh's services to one cluster (docs/design/sources.md). Every server runs it, and
+// the holder of the lease writes. Each namespace has its own task, so a failing or slow one delays
+// no other.
 import type { KubernetesClusterSpec } from "#agent/api/ironmesh/kubernetes-cluster.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import { Backoff } from "#agent/base/backoff.ts";

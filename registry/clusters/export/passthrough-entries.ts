@@ -1,6 +1,6 @@
 // ztunnel tunnels every connection to an endpoint's address, also to SSH or a gateway. A ServiceEntry
 // with that address and the resolution NONE takes precedence, and restores the direct connection
-// (ADR 192). Pure.
+// (docs/design/sources.md). Pure.
 import { OWNER_LABEL } from "./service-entry.ts";
 
 export type PassthroughEntry = ReturnType<typeof buildPassthroughEntries>[number];

@@ -1,4 +1,4 @@
-// Builds the ServiceEntry of an exported service (ADR 186). Pure.
+// Builds the ServiceEntry of an exported service (docs/design/sources.md). Pure.
 import * as z from "zod";
 import { hostIdentity, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";

@@ -1,5 +1,6 @@
-// Lets Vault sign the server's intermediate, and renews it at half of its lifetime (ADR 128). It only
-// writes the CA's files, which Issuer.renew() adopts. No certificate therefore waits for Vault.
+// Lets Vault sign the server's intermediate, and renews it at half of its lifetime
+// (docs/design/trust.md). It only writes the CA's files, which Issuer.renew() adopts. No
+// certificate therefore waits for Vault.
 import { X509Certificate } from "node:crypto";
 import { BACKDATE_MS } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";

@@ -1,5 +1,5 @@
 // Exchanges host status between config servers. Each server contributes the facts that only the
-// server with a host's session has (ADR 94).
+// server with a host's session has (docs/design/config-server.md).
 
 import * as z from "zod";
 import { hostReport } from "#agent/api/messages/host-report.ts";

@@ -1,5 +1,6 @@
 // Derives the status of Gateway API resources from one version of the mesh and from its hosts'
-// sessions (ADR 113). Nothing is stored, so a status is never stale and causes no new version.
+// sessions (docs/design/gateways.md). Nothing is stored, so a status is never stale and causes no
+// new version.
 import type { GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
 import { kindOf } from "#agent/api/kinds.ts";
 import type { HostStatus } from "#agent/api/operator/operator-api.ts";

@@ -1,5 +1,5 @@
 // Converts a cluster's objects to discovered services. After a change of pods or slices, it converts
-// only their Services again (ADR 185). Pure.
+// only their Services again (docs/design/sources.md). Pure.
 import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
 import { hostOfDiscovered } from "#registry/catalog/discovered.ts";
 import type { Part } from "#registry/sources/source.ts";

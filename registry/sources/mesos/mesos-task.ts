@@ -1,5 +1,6 @@
 // Converts a Mesos task, or all tasks of one Marathon pod, to a discovered task. Pure. The names and
-// ids follow Marathon's TaskBuilder.scala, TaskGroupBuilder.scala and Task.scala. See ADR 143.
+// ids follow Marathon's TaskBuilder.scala, TaskGroupBuilder.scala and Task.scala. See
+// docs/design/sources.md.
 import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
 import type { Task } from "#registry/sources/source.ts";
 import {

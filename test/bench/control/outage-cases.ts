@@ -1,5 +1,4 @@
-// Measures servers at rest, restarted and lost, with stand-ins that behave as agents do. ADR 86
-// explains the bounds.
+// Measures servers at rest, restarted and lost, with stand-ins that behave as agents do.
 import { setTimeout } from "node:timers/promises";
 import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
 import { both, type Fleets, type Results } from "./change-cases.ts";

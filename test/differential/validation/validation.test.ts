@@ -1,4 +1,4 @@
-// Compares our parser with Istio's CRDs and istiod's webhook (ADR 183). VALIDATION_MUTATIONS bounds
+// Compares our parser with Istio's CRDs and istiod's webhook (ADR 181). VALIDATION_MUTATIONS bounds
 // the number of mutations, and VALIDATION_FILES is a glob of further YAML files (`npm run test:validation`).
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";

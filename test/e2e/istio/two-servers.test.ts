@@ -10,7 +10,7 @@ import { IstioLab, inShop, TRUST_DOMAIN } from "./lab.ts";
 setDefaultTimeout(240_000);
 const suite = await describeInFull("two config servers with Istio");
 const LEDGER = "ledger.vms.mesh";
-/** Enough to split a service into shards (ADR 185). */
+/** Enough to split a service into shards. */
 const POD_COUNT = 24;
 
 suite("with two config servers on Consul", () => {

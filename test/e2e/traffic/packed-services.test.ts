@@ -1,4 +1,4 @@
-// Tests a mesh so large that agents keep its services packed (ADR 84): real requests, the kernel's
+// Tests a mesh so large that agents keep its services packed: real requests, the kernel's
 // sets, and starts without a server.
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";

@@ -1,4 +1,4 @@
-// Tests a path that silently drops packets over 1,400 bytes (ADR 142).
+// Tests a path that silently drops packets over 1,400 bytes.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";

@@ -1,5 +1,6 @@
 // Evaluates whether this host's gateways can serve, for readiness, warnings and the gateway view
-// (ADR 160). It reads only the host's own state, so no client can make a gateway look unavailable.
+// (docs/design/gateways.md). It reads only the host's own state, so no client can make a gateway
+// look unavailable.
 
 import type {
   GatewayProblem,

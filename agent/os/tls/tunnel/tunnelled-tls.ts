@@ -1,5 +1,5 @@
-// TLS to an app inside an opaque mesh stream (ADR 113). The runtime's TLS needs a descriptor, so a
-// socket pair connects it to the stream:
+// TLS to an app inside an opaque mesh stream (docs/design/gateways.md). The runtime's TLS needs a
+// descriptor, so a socket pair connects it to the stream:
 //
 //   owner <-> TunnelledTls <-> runtime's TLS <-> socket pair <-> mesh stream <-> the app's agent
 //

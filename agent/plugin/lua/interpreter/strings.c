@@ -1,5 +1,5 @@
 // Copies, compares and hashes strings in words. The sandbox checks its fuel in each iteration of a
-// loop, so loops over single bytes are slow (ADR 168). main.c includes this file.
+// loop, so loops over single bytes are slow (docs/design/plugins.md). main.c includes this file.
 typedef uint64_t __attribute__((aligned(1), may_alias)) Word;
 #define WORD(at) (*(Word *)(at))
 

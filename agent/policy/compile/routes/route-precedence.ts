@@ -1,4 +1,5 @@
-// Chooses among the VirtualServices for one host, for a client in the mesh (ADR 182).
+// Chooses among the VirtualServices for one host, for a client in the mesh
+// (docs/design/policies.md).
 import { addTo } from "#agent/base/add-to.ts";
 import type { WholeVirtualService } from "#agent/policy/compile/inputs/delegates.ts";
 import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";

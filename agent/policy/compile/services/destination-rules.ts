@@ -67,7 +67,7 @@ export class DestinationRules {
 
   /**
    * Searches the client's namespace, the service's and the root namespace, and each for the most
-   * specific host. A rule that does not apply to the client has no effect on the result (ADR 182).
+   * specific host. A rule that does not apply to the client has no effect on the result.
    */
   find(client: string, { host, namespace }: ServiceName): MergedRule | undefined {
     if (this.#byNamespace.size === 0) return undefined;

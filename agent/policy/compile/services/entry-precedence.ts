@@ -1,5 +1,5 @@
-// Chooses among the ServiceEntries for one host (ADR 182). A client uses the entries of one
-// namespace, and those merge.
+// Chooses among the ServiceEntries for one host (docs/design/policies.md). A client uses the
+// entries of one namespace, and those merge.
 import type { ServiceEntrySpec } from "#agent/api/networking/service-entry.ts";
 import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";

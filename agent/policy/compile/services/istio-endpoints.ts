@@ -1,6 +1,6 @@
 // Chooses how to dial an endpoint that has Istio's proxy instead of an agent: by HBONE, or by a
-// sidecar's mTLS (ADR 184). Discovery states that for a pod. For a ServiceEntry, its labels and its
-// DestinationRule decide.
+// sidecar's mTLS (docs/design/sources.md). Discovery states that for a pod. For a ServiceEntry, its
+// labels and its DestinationRule decide.
 import { MESH_PORT } from "#agent/api/schema/constants.ts";
 import { spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import { UNIX } from "#agent/base/net/net.ts";

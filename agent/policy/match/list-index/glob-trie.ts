@@ -1,6 +1,6 @@
-// Finds all globs that may match a value, in a radix trie that is stored in two arrays (ADR 165).
-// It may report too many, but never too few: it ignores case, takes all characters outside
-// printable ASCII as equal, and compares only the start of a long glob.
+// Finds all globs that may match a value, in a radix trie that is stored in two arrays
+// (docs/design/policies.md). It may report too many, but never too few: it ignores case, takes all
+// characters outside printable ASCII as equal, and compares only the start of a long glob.
 import { addTo } from "#agent/base/add-to.ts";
 import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
 

@@ -1,6 +1,7 @@
-// Skips the items of a list, such as routes or rules, that cannot match a request (ADR 165). Each
-// attribute of the request selects a bit set of items, and the candidates are their intersection
-// (Lakshman and Stiliadis 1998). The caller still matches each candidate, in the list's order.
+// Skips the items of a list, such as routes or rules, that cannot match a request
+// (docs/design/policies.md). Each attribute of the request selects a bit set of items, and the
+// candidates are their intersection (Lakshman and Stiliadis 1998). The caller still matches each
+// candidate, in the list's order.
 //
 //   for (let at = index.first(request); at < index.items.length; at = index.next(at)) ...
 import { CompiledCache } from "#agent/policy/match/compiled-cache.ts";

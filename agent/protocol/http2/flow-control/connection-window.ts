@@ -1,5 +1,5 @@
-// The receive window of an HTTP/2 connection (RFC 9113 5.2, ADR 121). It bounds the memory of all
-// its streams:
+// The receive window of an HTTP/2 connection (RFC 9113 5.2, docs/design/mesh-protocol.md). It
+// bounds the memory of all its streams:
 //
 //   the peer's credit + buffered bytes <= the initial window + reserved bytes + stalled bytes
 //
@@ -8,7 +8,8 @@
 // or the connection has closed.
 //
 // Stalled bytes wait within their streams' base windows, and count as the budget's backlog. As that
-// grows, SETTINGS lower the base window (ADR 141). A peer that ignores them runs out of credit here.
+// grows, SETTINGS lower the base window (docs/design/mesh-protocol.md). A peer that ignores them
+// runs out of credit here.
 import { BdpEstimator } from "#agent/base/net/bdp-estimator.ts";
 import { BUFFER_BYTES_MIN, type WindowBudget } from "#agent/base/net/window-budget.ts";
 import { CHUNK_OVERHEAD } from "#agent/protocol/http2/to-http1.ts";

@@ -1,6 +1,7 @@
-// The receive window of a virtual connection's current stream (RFC 9113 5.2, ADR 121). It follows
-// the bandwidth-delay product: it grows by extra credit, and shrinks by withheld credit. The
-// connection's window covers all growth, so a stream that stalls blocks no other.
+// The receive window of a virtual connection's current stream (RFC 9113 5.2,
+// docs/design/mesh-protocol.md). It follows the bandwidth-delay product: it grows by extra credit,
+// and shrinks by withheld credit. The connection's window covers all growth, so a stream that
+// stalls blocks no other.
 import { BdpEstimator } from "#agent/base/net/bdp-estimator.ts";
 import { KERNEL_BYTES } from "#agent/base/net/window-budget.ts";
 import type { ConnectionWindow } from "./connection-window.ts";
@@ -75,7 +76,7 @@ export class StreamWindow {
     const consumed = this.#consumedBytes;
     this.#consumedBytes = 0;
     connection.updateBase();
-    // A local peer's long round trip usually shows a busy host, and not a long link (ADR 191).
+    // A local peer's long round trip usually shows a busy host, and not a long link.
     const isLimited =
       connection.baseBytes < initial.stream || (deps.budget.isContended && deps.isLocal);
     this.#readWhileLimited = isLimited ? this.#readWhileLimited + consumed : 0;

@@ -29,7 +29,7 @@ const CODE_BY_STATUS: ReadonlyMap<number, string> = new Map([
 const CANCEL_WAIT_MS = 30_000;
 /**
  * ztunnel checks open tunnels when a policy arrives. A new policy with a selector applies only with
- * the pod's later update, which causes no such check (ADR 184).
+ * the pod's later update, which causes no such check.
  */
 const AUTHORIZATION_AGE_MAX_MS = 10_000;
 

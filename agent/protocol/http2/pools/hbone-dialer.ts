@@ -1,5 +1,6 @@
-// HBONE client for peers that are not agents, such as Istio's ztunnel (ADR 30). It is a Network
-// whose dials are tunnels over a few mTLS connections per pair of identities.
+// HBONE client for peers that are not agents, such as Istio's ztunnel
+// (docs/design/mesh-protocol.md). It is a Network whose dials are tunnels over a few mTLS
+// connections per pair of identities.
 import type {
   DialTarget,
   MeshTarget,

@@ -65,7 +65,7 @@ export class TunnelServer extends ServerConnection {
     const tunnel = new AcceptedTunnel(this, IGNORE, authority, this.stream?.mesh);
     this.adopt(id, tunnel);
     tunnel.start(id, isLast);
-    // Whatever the peer resets, it starts at most STREAMS_MAX tunnels per loop iteration (ADR 190).
+    // Whatever the peer resets, it starts at most STREAMS_MAX tunnels per loop iteration.
     this.soon(() => this.#serve(tunnel));
   }
 

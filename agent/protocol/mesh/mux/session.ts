@@ -349,7 +349,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     });
   }
 
-  /** The dialler cannot notice this, and only its next connection can have smaller segments (ADR 142). */
+  /** The dialler cannot notice this, and only its next connection can have smaller segments. */
   onBlackHole(): void {
     if (this.target === undefined && this.retirement === "none") this.abandon();
   }

@@ -1,6 +1,6 @@
-// Filter for BodyLimits (ADR 172). It denies a declared length at once, before any 100 Continue
-// (RFC 9110 10.1.1, 15.5.14). For any other body, it sets the limit that the Exchange enforces.
-// No header exempts a request. The bytes of a tunnel are no body, so they do not count.
+// Filter for BodyLimits (docs/design/gateways.md). It denies a declared length at once, before any
+// 100 Continue (RFC 9110 10.1.1, 15.5.14). For any other body, it sets the limit that the Exchange
+// enforces. No header exempts a request. The bytes of a tunnel are no body, so they do not count.
 import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
 import { isAnyOperation } from "#agent/policy/authz/clauses.ts";
 import { otherReadings } from "#agent/policy/authz/readings.ts";

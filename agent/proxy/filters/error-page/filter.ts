@@ -1,5 +1,5 @@
-// Filter for ErrorPages (ADR 172). It matches each request, because the head is gone when an error
-// occurs. A page replaces only the body, and the headers that describe it.
+// Filter for ErrorPages (docs/design/gateways.md). It matches each request, because the head is
+// gone when an error occurs. A page replaces only the body, and the headers that describe it.
 import { bytesOf, readText } from "#agent/base/bytes.ts";
 import { isAnyOperation } from "#agent/policy/authz/clauses.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";

@@ -17,7 +17,7 @@ import { BodyReader, type Framing } from "#agent/protocol/http1/body.ts";
 import type { BodyKind, Head } from "#agent/protocol/http1/head.ts";
 import { withoutBlanks } from "#agent/proxy/filters/mutations.ts";
 
-/** Converts a binary string to the text that policies compare (ADR 101). */
+/** Converts a binary string to the text that policies compare. */
 export const textOf = (binary: string): string =>
   readText(fromBinaryString(binary), 0, binary.length);
 

@@ -1,5 +1,6 @@
-// Splits one request's duration into phases (ADR 133). It exists only while an access log, a tap or
-// the client's agent needs it. Each moment belongs to one phase, so the phases add up to the duration.
+// Splits one request's duration into phases (docs/design/telemetry.md). It exists only while an
+// access log, a tap or the client's agent needs it. Each moment belongs to one phase, so the phases
+// add up to the duration.
 //
 //   queue -> connect? -> app -> transfer          `plugins` interrupts any phase
 //     ^------ retry <-----|

@@ -1,4 +1,4 @@
-// Tests how often an app receives a request, with pooled connections at either agent (ADR 172).
+// Tests how often an app receives a request, with pooled connections at either agent.
 import { describe, expect, test } from "bun:test";
 import { gateway, HTTP, rules, to } from "#test/support/gateway/gateway-api-yaml.ts";
 import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";

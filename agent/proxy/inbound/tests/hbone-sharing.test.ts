@@ -1,4 +1,4 @@
-// Tests that the tunnels of an HBONE connection cannot end each other, in either direction (ADR 190).
+// Tests that the tunnels of an HBONE connection cannot end each other, in either direction.
 import { describe, expect, test } from "bun:test";
 import type { Stream } from "#agent/base/net/net.ts";
 import { CODE, FLAG, FRAME } from "#agent/protocol/http2/frames/frame.ts";

@@ -1,4 +1,4 @@
-// Tests UDP flows whose session has fallen silent (ADR 142).
+// Tests UDP flows whose session has fallen silent.
 import { expect, test } from "bun:test";
 import type { Stream } from "#agent/base/net/net.ts";
 import { CLIENT_ID, cluster, endpoint, service } from "#test/support/mesh/mesh-fixture.ts";

@@ -1,4 +1,4 @@
-// Tests that a UDP flow keeps its socket at the app while its session gets new keys (ADR 109).
+// Tests that a UDP flow keeps its socket at the app while its session gets new keys.
 import { describe, expect, test } from "bun:test";
 import type { SessionRekey } from "#agent/base/net/datagrams.ts";
 import { SealedDatagrams } from "#agent/protocol/mesh/datagram-cipher.ts";
