@@ -382,6 +382,15 @@ test("a thread that stalls for 2 s is replaced, while the others keep running", 
   expect(thread(2).ended).toBeUndefined(); // Loading may take longer than a loop iteration.
 });
 
+test("a thread that spins on a quarter of a core is ended as soon as it has had enough CPU", () => {
+  const { clock, thread } = start(1);
+  const startMs = clock.nowMs();
+  using _ = spyOn(threadTime, "threadActivity").mockImplementation(() => ({ ranMs: clock.nowMs() / 4, isRunnable: true }));
+  thread(0).iterate();
+  clock.until(() => thread(0).ended !== undefined);
+  expect(clock.nowMs() - startMs).toBeWithin(3_000, 3_400);
+});
+
 test("a thread that cannot be ended ends the agent", () => {
   const { clock, unable, thread } = start(1);
   thread(0).iterate();

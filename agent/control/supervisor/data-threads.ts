@@ -32,7 +32,7 @@ import {
   newThread,
   type Thread,
 } from "./data-thread.ts";
-import { POLL_INTERVAL_MS, STALLED_POLLS_MAX } from "./stall-detector.ts";
+import { LATE_POLL_INTERVAL_MS, POLL_INTERVAL_MS, STALLED_POLLS_MAX } from "./stall-detector.ts";
 import type {
   FromThread,
   ThreadConfig,
@@ -136,9 +136,14 @@ export class DataThreads {
   }
 
   #schedulePoll(): void {
-    const everyMs = this.#autoscaler?.isBusy === true ? POLL_INTERVAL_MS : 2 * POLL_INTERVAL_MS;
+    const usualMs = this.#autoscaler?.isBusy === true ? POLL_INTERVAL_MS : 2 * POLL_INTERVAL_MS;
+    const everyMs = this.#hasLateThread ? LATE_POLL_INTERVAL_MS : usualMs;
     this.#pause = { fromMs: this.#deps.clock.nowMs(), everyMs };
-    this.#polls.schedule(everyMs, SLACK_MS);
+    this.#polls.schedule(everyMs, this.#hasLateThread ? 0 : SLACK_MS);
+  }
+
+  get #hasLateThread(): boolean {
+    return this.#threads.some(({ stallDetector }) => stallDetector.isLate);
   }
 
   #poll(): void {
@@ -148,7 +153,7 @@ export class DataThreads {
     for (const thread of this.#threads)
       if (thread.stallDetector.hasStalled(intervals, () => activityOf(thread)))
         this.#endStalled(thread);
-    this.#autoscaler?.poll();
+    if (everyMs >= POLL_INTERVAL_MS) this.#autoscaler?.poll();
     this.#schedulePoll();
   }
 

@@ -17,6 +17,10 @@ export const STALLED_POLLS_MAX = 4;
 /** The limit for a thread that is still loading its code: 15 s. */
 const STALLED_POLLS_AT_START_MAX = 30;
 
+const LATE_POLLS = 1.5;
+/** The poll interval while a thread is late. Its clients wait until the verdict. */
+export const LATE_POLL_INTERVAL_MS = 125;
+
 /** A runnable thread counts as stalled only after using this much CPU without a loop iteration. */
 const SPIN_MS = 300;
 
@@ -44,6 +48,11 @@ export class StallDetector {
     if (this.#stalledPolls < pollsMax || this.isStarved(activity())) return false;
     // A starved thread may have iterated and gone to sleep since the first load.
     return Atomics.load(this.#cell, 0) === now;
+  }
+
+  /** True if a started loop has missed an iteration. */
+  get isLate(): boolean {
+    return this.#last !== 0 && this.#stalledPolls >= LATE_POLLS;
   }
 
   countCpuFrom({ ranMs }: ThreadActivity): void {
