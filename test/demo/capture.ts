@@ -16,6 +16,9 @@ export interface Flow {
 /** Limit on the bytes stored per direction, far above the checks' traffic. */
 const FLOW_BYTES_MAX = 16_777_216;
 
+/** The kernel passes a partly filled block to tcpdump within two ticks of a 1 s timer. */
+const DELIVERY_MS = 2_200;
+
 export class Capture {
   readonly #child: ChildProcess;
   readonly #logFile: string;
@@ -30,8 +33,9 @@ export class Capture {
   /** Resolves once the capture runs. */
   static async start(lab: Lab, logFile: string): Promise<Capture> {
     // -p: promiscuous mode would need more privileges. DNS is not mesh traffic.
+    // With --immediate-mode, each packet takes 256 KiB of the buffer, so a busy machine loses some.
     const command =
-      "tcpdump -i any -B 65536 -p -n -s 0 -U --immediate-mode -Z root -w - tcp and not port 53";
+      "tcpdump -i any -B 65536 -p -n -s 0 -U -Z root -w - tcp and not port 53";
     const child = lab.spawn(ROUTER, command.split(" "), { uid: 0, stdio: "pipe", log: logFile });
     const capture = new Capture(child, logFile);
     // The file header is written once the capture runs.
@@ -44,6 +48,7 @@ export class Capture {
 
   async stop(): Promise<readonly Flow[]> {
     const ended = new Promise<void>((resolve) => this.#child.once("close", () => resolve()));
+    await Bun.sleep(DELIVERY_MS);
     this.#child.kill("SIGINT");
     await ended;
     // Fail on any dropped packet, because it might have been the plaintext one.

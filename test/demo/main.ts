@@ -29,6 +29,11 @@ const command = addDemoOptions(new Command("npm start -- --check"))
     ),
   )
   .addOption(
+    new Option("--hang-ups <n>", "the number of connections that close at once in step 5")
+      .argParser(parseUpTo(100_000))
+      .default(500),
+  )
+  .addOption(
     new Option("--power-losses <n>", "the number of power losses in step 6")
       .argParser(parseUpTo(100))
       .default(1),
@@ -40,7 +45,7 @@ const command = addDemoOptions(new Command("npm start -- --check"))
   );
 const args = command.parse().opts();
 const { registry, runtime } = args;
-const effort = { powerLosses: args.powerLosses, consulOutageSeconds: args.consulAway };
+const effort = { hangUps: args.hangUps, powerLosses: args.powerLosses, consulOutageSeconds: args.consulAway };
 const parts =
   args.part ?? (registry === "consul" ? STEP_NUMBERS.filter((n) => n !== 12) : STEP_NUMBERS);
 process.exit(

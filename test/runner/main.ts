@@ -17,6 +17,8 @@ if (stages.flat().every(({ jobs }) => jobs.length === 0)) {
 }
 
 addSystemPaths();
+// The fast tier downloads nothing, and Node would parse these certificates at each start.
+if (isFast) delete process.env["NODE_EXTRA_CA_CERTS"];
 const runner = new Runner(
   {
     testTimeoutMs: isFast ? 180_000 : 900_000,

@@ -51,6 +51,13 @@ const SHORT_RUN_ENV = {
 };
 const shortRun = (job: Job): Job => ({ ...job, env: SHORT_RUN_ENV });
 
+/** Tests on hosts start hundreds of processes that run most code once. */
+const SHORT_PROCESS_ENV = {
+  ...SHORT_RUN_ENV,
+  BUN_JSC_thresholdForJITAfterWarmUp: "3000",
+  MIMALLOC_ALLOW_THP: "0",
+};
+
 /** These mostly wait for Consul or for a server that restarts. */
 const WITH_CONSUL = files(
   "registry/tests/{on-consul,catalog-on-consul,kill-nine,restored-store}",
@@ -100,22 +107,32 @@ const MORE_HOSTS = files(
 
 function fast(): Stage[] {
   // A sample, the longest first. The full tier runs all tests on hosts, so a new file adds no time here.
-  const onHosts = files(
-    "test/netns/{guard,datagrams,redirect,dns}",
-    "test/e2e/security/{identity,port-access}",
-    "test/e2e/lifecycle/upgrade",
+  const onHosts = [
+    suite("the demo", files("test/e2e/demo/{demo,lab}")),
+    suite(
+      "tests in network namespaces",
+      files(
+        "test/netns/{guard,datagrams,redirect,dns}",
+        "test/netns/{firewall-backend,containers,forgotten,permission,cgroup-rules,own-listeners,local-address,nft-listing}",
+      ),
+    ),
+    ...eachFile(files("test/e2e/security/{identity,port-access}", "test/e2e/traffic/{http,http2,grpc}")),
+  ];
+  const withProductionOptions = files(
+    "test/e2e/lifecycle/{upgrade,executable}",
     "test/e2e/demo/rootless",
-    "test/e2e/traffic/{http,http2,grpc}",
-    "test/netns/{firewall-backend,containers,forgotten,permission,cgroup-rules,own-listeners,local-address,nft-listing}",
     "test/e2e/security/token-in-arguments",
-    "test/e2e/lifecycle/executable",
   );
-  const demo = suite("the demo", files("test/e2e/demo/{demo,lab}"));
   // The first queue needs the cores, and the second mostly waits.
   return [
     [
-      queue(3, UNIT_TESTS.map(shortRun)),
-      queue(2, [shortRun(CONSUL_TESTS), demo, RUNTIME_TESTS, ...eachFile(onHosts)]),
+      queue(2, UNIT_TESTS.map(shortRun)),
+      queue(2, [
+        shortRun(CONSUL_TESTS),
+        RUNTIME_TESTS,
+        ...onHosts.map((job) => ({ ...job, env: SHORT_PROCESS_ENV })),
+        ...eachFile(withProductionOptions),
+      ]),
     ],
   ];
 }

@@ -10,14 +10,16 @@ export async function until(
   condition: () => Promise<boolean>,
   last: () => string = () => "",
 ): Promise<void> {
-  const deadline = performance.now() + withinMs;
+  const startMs = performance.now();
   while (!(await condition())) {
-    if (performance.now() > deadline) {
+    const waitedMs = performance.now() - startMs;
+    if (waitedMs > withinMs) {
       const seen = last();
       throw new Error(
         `timed out after ${withinMs / 1000} s waiting for ${description}${seen === "" ? "" : ` (last: ${seen})`}; see the logs under ${LOGS}`,
       );
     }
-    await new Promise((resolve) => setTimeout(resolve, 20));
+    // Polls take CPU from the programs that they wait for.
+    await new Promise((resolve) => setTimeout(resolve, Math.min(250, 20 + waitedMs / 10)));
   }
 }

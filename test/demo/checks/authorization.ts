@@ -31,7 +31,6 @@ const POLICY = "reviews-only-productpage";
 const REVIEWS = { host: "reviews", port: HTTP_PORT };
 const PATH = "/reviews/0";
 const TIMES = 20;
-const HANG_UPS = 10_000;
 
 export const authorization: Step = {
   number: 5,
@@ -199,17 +198,18 @@ async function listenersAreCut(context: CheckContext): Promise<number> {
 }
 
 async function hangUpsBorrowNoIdentity(context: CheckContext): Promise<string> {
-  context.log(`${HANG_UPS} connections from another user that send and close immediately`);
+  const { hangUps } = context.effort;
+  context.log(`${hangUps} connections from another user that send and close immediately`);
   const before = await countsByPrincipal();
   const { outcomes, tookMs } = await measure(context, web, UID.otherUser, {
     is: "hang-up",
     ...REVIEWS,
     text: `GET ${PATH} HTTP/1.1\r\nhost: reviews:9080\r\n\r\n`,
-    times: HANG_UPS,
+    times: hangUps,
     atOnce: 32,
   });
   assertThat(
-    isOnly(outcomes, "sent", HANG_UPS),
+    isOnly(outcomes, "sent", hangUps),
     () => `the stranger's dials: ${formatOutcomes(outcomes)}`,
   );
   const after = await untilSettled();
@@ -226,8 +226,8 @@ async function hangUpsBorrowNoIdentity(context: CheckContext): Promise<string> {
     (sum, [principal, count]) => sum + count - (before.get(principal) ?? 0),
     0,
   );
-  assertThat(own >= HANG_UPS, () => `only ${own} of the other user's connections were counted`);
-  return `${HANG_UPS} hang-ups by another user in ${(tookMs / 1000).toFixed(1)} s, 0 of ${own} attributed to the wrong identity`;
+  assertThat(own >= hangUps, () => `only ${own} of the other user's connections were counted`);
+  return `${hangUps} hang-ups by another user in ${(tookMs / 1000).toFixed(1)} s, 0 of ${own} attributed to the wrong identity`;
 }
 
 /** A process outside any workload has the host's identity, or none. */

@@ -10,6 +10,8 @@ import type { MeasureJob, MeasureResult } from "#test/demo/parts/measure.ts";
 
 /** How much work some steps do. An interactive run needs less than a nightly one. */
 export interface Effort {
+  /** Number of connections that another user closes at once in step 5. */
+  readonly hangUps: number;
   /** Number of power losses in step 6. */
   readonly powerLosses: number;
   /** Duration of the Consul outage in step 12. */
