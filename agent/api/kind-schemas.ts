@@ -43,10 +43,10 @@ import { telemetrySchema } from "./telemetry/telemetry.ts";
 export interface KindSchema {
   /** Validates `spec`. It has no transforms or defaults, so input and output are the same value. */
   readonly spec: z.ZodType;
-  /** The kind's paragraph in docs/reference/resources.md. */
+  /** The kind's paragraph on its reference page. */
   readonly description: string;
-  /** The name of a file in docs/examples. */
-  readonly example?: string;
+  /** A file in docs/examples. Its first document of this kind opens that page. */
+  readonly example: string;
 }
 
 export const KIND_SCHEMAS = {

@@ -178,7 +178,7 @@ export function readRetries(fields: Fields): object {
     fields.report("RetryOn", [
       "differs",
       "agents do not know one of these retry conditions",
-      "choose from the conditions of retryOn in /usr/share/doc/ironmesh/docs/reference/resources.md",
+      "choose from the conditions of retryOn in /usr/share/doc/ironmesh/docs/reference/resources/virtualservice.md",
     ]);
   return known.length === 0 ? NO_RETRIES : { attempts, retryOn: known.join(",") };
 }

@@ -86,7 +86,7 @@ export function statTable({ nodes, edges }: GraphView, colours?: Colours): Table
     }),
     ...paintOf(colours, called),
     empty:
-      "no service is declared yet: apply a Workload (/usr/share/doc/ironmesh/docs/reference/resources.md)",
+      "no service is declared yet: apply a Workload (/usr/share/doc/ironmesh/docs/reference/resources/workload.md)",
   };
 }
 

@@ -33,49 +33,71 @@ const table = (heading: string, rows: readonly HelpEntry[]): string[] => {
   return rows.length === 0 ? [] : [[`| ${heading} | |`, "| --- | --- |", ...lines].join("\n")];
 };
 
-const inCode = (entries: readonly HelpEntry[]): HelpEntry[] =>
-  entries.map(([term, text]) => [`\`${term}\``, text]);
+const list = (entries: readonly HelpEntry[]): string[] =>
+  entries.map(([term, text]) => `- \`${term}\`: ${prose(text)}`);
 
-const links = (commands: readonly CommandHelp[]): HelpEntry[] =>
-  commands.map(({ name, summary }) => [`[${name}](#${name.replaceAll(" ", "-")})`, summary]);
+const linkTo = ({ name }: CommandHelp): string => `[${name}](#${name.replaceAll(" ", "-")})`;
 
-/** An option that this many commands share is described only under the first of them. */
-const SHARED_COMMANDS_MIN = 4;
+/** An option that this many commands share is described under "Common options". */
+const COMMON_COMMANDS_MIN = 8;
+/** This many options that an earlier command has too are described only there. */
+const LINKED_OPTIONS_MIN = 2;
 
-function describeOptions(help: CommandHelp, all: readonly CommandHelp[]): string[] {
-  const byCommand = Map.groupBy(help.options, (option) => {
-    const sharing = all.filter(({ options }) =>
-      options.some((other) => Bun.deepEquals(other, option)),
-    );
-    return sharing.length < SHARED_COMMANDS_MIN ? help : (sharing[0] ?? help);
-  });
-  const references = [...byCommand]
-    .filter(([command]) => command !== help)
-    .map(([{ name }, options]) => {
-      const flags = options.map(([term]) => `\`${/--[\w-]+/.exec(term)?.[0]}\``);
-      return `${flags.join(", ")} ([details](#${name.replaceAll(" ", "-")}))`;
-    });
+const flagOf = ([term]: HelpEntry): string => /--[\w-]+/.exec(term)?.[0] ?? term;
+
+const commandsWith = ([term, text]: HelpEntry, all: readonly CommandHelp[]): CommandHelp[] =>
+  all.filter(({ options }) => options.some((other) => other[0] === term && other[1] === text));
+
+const commonOptions = ({ options }: CommandHelp, all: readonly CommandHelp[]): HelpEntry[] =>
+  options.filter((option) => commandsWith(option, all).length >= COMMON_COMMANDS_MIN);
+
+function sectionOf(help: CommandHelp, all: readonly CommandHelp[]): string[] {
+  // The index has the summaries of the top-level commands.
+  const hasSummary =
+    help.group !== "" || help.description.toLowerCase().startsWith(help.summary.toLowerCase());
+  const summary = hasSummary
+    ? ""
+    : `${help.summary.replace(/^./, (first) => first.toUpperCase())}. `;
+  const heading = `${help.group === "" ? "###" : "##"} ${help.name}\n${prose(summary + help.description)}`;
+  const common = commonOptions(help, all);
+  const others = help.options.filter((option) => !common.includes(option));
+  const linked = [...Map.groupBy(others, (option) => commandsWith(option, all)[0] ?? help)].filter(
+    ([first, options]) => first !== help && options.length >= LINKED_OPTIONS_MIN,
+  );
+  const own = others.filter((option) => !linked.some(([, options]) => options.includes(option)));
+  const items = [
+    ...list([...help.args, ...own]),
+    ...linked.map(
+      ([first, options]) =>
+        `- ${options.map((option) => `\`${flagOf(option)}\``).join(", ")}: as for ${linkTo(first)}`,
+    ),
+  ];
+  const flags = common
+    .map((option) => ` [${option[0].replace(/^-\w, /, "").replace(" ", "=")}]`)
+    .join("");
+  const usage = help.usage.replace(" [options]", others.length > 0 ? `${flags} [options]` : flags);
+  const examples = help.examples.filter((example) => example !== help.name);
   return [
-    ...table("Option", inCode(byCommand.get(help) ?? [])),
-    ...(references.length === 0 ? [] : [`Shared options: ${references.join("; ")}.`]),
+    heading,
+    `Usage: \`${usage}\``,
+    ...(items.length === 0 ? [] : [items.join("\n")]),
+    ...(examples.length === 0 ? [] : [["```sh", ...examples, "```"].join("\n")]),
   ];
 }
-
-const sectionOf = (help: CommandHelp, all: readonly CommandHelp[]): string[] => [
-  `${help.group === "" ? "###" : "##"} ${help.name}\n${prose(help.description)}`,
-  `\`\`\`text\n${help.usage}\n\`\`\``,
-  ...table("Argument", inCode(help.args)),
-  ...describeOptions(help, all),
-  ...table("Command", links(help.commands)),
-  ...(help.examples.length === 0 ? [] : [["```sh", ...help.examples, "```"].join("\n")]),
-];
 
 export function commandDocs(): string {
   const { commands } = meshctlHelp();
   const index = [...Map.groupBy(commands, ({ group }) => group)].flatMap(([group, members]) =>
-    table(group, links(members)),
+    table(
+      group,
+      members.map((help): HelpEntry => [linkTo(help), help.summary]),
+    ),
   );
   const all = commands.flatMap(allCommands);
   const sections = all.flatMap((help) => sectionOf(help, all));
-  return `${[INTRODUCTION, ...index, ...sections].join("\n\n")}\n`;
+  const common = [
+    "## Common options\nThe usage line of a command names those that it accepts. `--state-dir` is the server's directory for `meshctl server` and `meshctl ca`, and otherwise the agent's.\n",
+    ...new Set(list(all.flatMap((help) => commonOptions(help, all)))),
+  ].join("\n");
+  return `${[INTRODUCTION, ...index, common, ...sections].join("\n\n")}\n`;
 }

@@ -1,19 +1,14 @@
 // Checks the links between pages, the pages that the code names, and the indexes.
 import { expect, test } from "bun:test";
 import { join } from "node:path";
-import { FILES, linksOf, PAGES, textOf, withoutCodeBlocks } from "./pages.ts";
+import { FILES, linksOf, PAGES, slugOf, textOf, withoutCodeBlocks } from "./pages.ts";
 
 const headingsOf = (page: string): string[] =>
   [...withoutCodeBlocks(textOf(page)).matchAll(/^#+ (.+)$/gm)].map(([, heading = ""]) => heading);
 
 /** Follows GitHub's rules: a repeated heading gets the suffix -1, -2, and so on. */
 function anchorsOf(page: string): string[] {
-  const slugs = headingsOf(page).map((heading) =>
-    heading
-      .toLowerCase()
-      .replace(/[^\p{L}\p{N}_ -]/gu, "")
-      .replaceAll(" ", "-"),
-  );
+  const slugs = headingsOf(page).map(slugOf);
   return slugs.map((slug, i) => {
     const earlier = slugs.slice(0, i).filter((other) => other === slug).length;
     return earlier === 0 ? slug : `${slug}-${earlier}`;
@@ -74,7 +69,7 @@ test("every decision record that a page or a comment cites exists", () => {
 test("an index links to every page", () => {
   const indexes = ["docs/README.md", "docs/development/README.md", "docs/decisions/README.md"];
   expect(linksOf("CONTRIBUTING.md")).toEqual(expect.arrayContaining(indexes.slice(1)));
-  const indexed = [...indexes, ...indexes.flatMap(linksOf)];
+  const indexed = [...indexes, ...[...indexes, "docs/reference/resources.md"].flatMap(linksOf)];
   const pages = PAGES.filter((page) => page.startsWith("docs/"));
   expect(pages.filter((page) => !indexed.includes(page))).toEqual([]);
 });

@@ -16,7 +16,8 @@ const INSTALLED = documentation("1.0");
 const isShipped = (file: string): boolean => `/usr/share/doc/ironmesh/${file}` in INSTALLED;
 
 test("the packages install exactly the pages of the users' index", () => {
-  const indexed = new Set(["SECURITY.md", "docs/README.md", ...linksOf("docs/README.md")]);
+  const indexes = ["docs/README.md", "docs/reference/resources.md"];
+  const indexed = new Set(["SECURITY.md", ...indexes, ...indexes.flatMap(linksOf)]);
   expect(new Set(PAGES.filter(isShipped))).toEqual(indexed);
   const forContributors = /^docs\/(decisions|design|development|architecture)\b/;
   expect(FILES.filter((file) => forContributors.test(file) && isShipped(file))).toEqual([]);
@@ -32,7 +33,10 @@ test("every link in an installed page leads to an installed file", () => {
 
 test("every page that a message names is installed at the path that the message gives", () => {
   // The descriptions of resources are not messages: only the reference page shows them.
-  const reference = textOf("docs/reference/resources.md");
+  const reference = linksOf("docs/reference/resources.md")
+    .map(textOf)
+    .join("\n")
+    .replace(/\[(docs\/\S+)\]\(\S+?\)/g, "$1");
   const sources = FILES.filter((file) => /^(agent|registry|cli)\/.*(?<!\.test)\.ts$/.test(file));
   const named = sources.flatMap((file) =>
     [

@@ -39,3 +39,10 @@ export function linksOf(page: string): string[] {
     .filter((link) => !/^[a-z]+:/.test(link))
     .map((link) => (link.startsWith("#") ? page + link : join(dirname(page), link)));
 }
+
+/** The anchor that GitHub gives to a heading. */
+export const slugOf = (heading: string): string =>
+  heading
+    .toLowerCase()
+    .replace(/[^\p{L}\p{N}_ -]/gu, "")
+    .replaceAll(" ", "-");

@@ -1,14 +1,17 @@
+// guarantee-tests.json maps the first sentence of each guarantee to a test file and text from it.
 import { expect, test } from "bun:test";
+import tests from "./guarantee-tests.json" with { type: "json" };
 import { FILES, textOf } from "./pages.ts";
 
-test("every security guarantee quotes a test that exists", () => {
-  const rows = textOf("docs/reference/security-guarantees.md")
+test("every security guarantee has a test that exists", () => {
+  const guarantees = textOf("docs/reference/security-guarantees.md")
     .split("\n")
-    .filter((line) => line.startsWith("|") && !/^\| (Actor|---) \|/.test(line));
-  expect(rows.length).toBeGreaterThan(10);
-  const missing = rows.filter((row) => {
-    const [, file = "", quotation = ""] = /`([^`]+\.test\.ts)`: (.+?) \|$/.exec(row) ?? [];
-    return !FILES.includes(file) || !textOf(file).includes(quotation);
-  });
+    .filter((line) => line.startsWith("|") && !/^\| (Actor|---) \|/.test(line))
+    .map((row) => row.split(" | ")[1]?.split(/(?<=\.) /)[0]);
+  expect(guarantees.length).toBeGreaterThan(10);
+  expect(guarantees).toEqual(Object.keys(tests));
+  const missing = Object.values(tests).filter(
+    ([file = "", quotation = ""]) => !FILES.includes(file) || !textOf(file).includes(quotation),
+  );
   expect(missing).toEqual([]);
 });

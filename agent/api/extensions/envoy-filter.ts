@@ -39,4 +39,5 @@ export const envoyFilterSchema = {
   spec: envoyFilterSpec,
   description:
     "Runs the Lua, Wasm and ext_proc filters of an existing Istio mesh as plug-ins. Any other patch is rejected: [translate it](../tasks/from-envoyfilters.md) into other resources. Only admins may write it. Write a TrafficExtension for a new plug-in.",
+  example: "envoy-filter.yaml",
 };

@@ -198,4 +198,5 @@ export const wasmPluginSchema = {
   ),
   description:
     "Istio's older form of a TrafficExtension with `wasm`. Both kinds share one order of phases and priorities.",
+  example: "wasm-plugin.yaml",
 };

@@ -73,16 +73,19 @@ export const tcpRouteSchema = {
   spec: tcpRouteSpec,
   description:
     "Routes connections that arrive at a TCP listener, at a TLS listener that the agent terminates, or at a Service from within the mesh. If a listener has several, the oldest applies.",
+  example: "gateway-protocols.yaml",
 };
 
 export const tlsRouteSchema = {
   spec: tlsRouteSpec,
   description:
     "Routes TLS connections by server name (SNI). It applies at a TLS listener, with or without termination, or at a Service's TLS and HTTPS ports within the mesh. A connection whose server name matches no TLSRoute is rejected.",
+  example: "gateway-protocols.yaml",
 };
 
 export const udpRouteSchema = {
   spec: udpRouteSpec,
   description:
     "Routes datagrams from a UDP listener to UDP ports of services. Datagrams from one client address and port go to the same backend until the flow is idle for 60 s. If a listener has several routes, the oldest applies.",
+  example: "gateway-protocols.yaml",
 };

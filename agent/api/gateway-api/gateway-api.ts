@@ -234,10 +234,12 @@ export const gatewayClassSchema = {
   spec: gatewayClassSpec,
   description:
     "Names the controller that serves the Gateways of a class. It is optional: the mesh serves a Gateway whose class is not defined.",
+  example: "gateway-protocols.yaml",
 };
 
 export const referenceGrantSchema = {
   spec: referenceGrantSpec,
   description:
     "Lets routes in other namespaces refer to Services in this one, and lets Gateways in other namespaces use its certificates. Certificates are identified by name only, and a name means the same certificate in every namespace.",
+  example: "namespaces.yaml",
 };

@@ -88,4 +88,5 @@ export const grpcRouteSchema = {
   spec: grpcRouteSpec,
   description:
     "Routes gRPC calls by service and method, at a Gateway API Gateway or at a Service from within the mesh. If a host also has HTTPRoutes, gRPC calls are matched against the GRPCRoutes first, and other requests skip them. Backends receive HTTP/2, whatever protocol their ports declare.",
+  example: "gateway-protocols.yaml",
 };

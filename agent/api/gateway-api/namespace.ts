@@ -11,4 +11,5 @@ export const namespaceSchema = {
   }),
   description:
     "Gives a namespace the labels in `metadata.labels`, by which a Gateway selects routes and ListenerSets. Only admins may write it. It needs no `spec`. A namespace works without this resource, and deleting it removes only the labels. `metadata.namespace` is always its own name.",
+  example: "namespaces.yaml",
 };

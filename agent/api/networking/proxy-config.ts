@@ -26,4 +26,5 @@ export const proxyConfigSchema = {
   spec: proxyConfigSpec,
   description:
     "Sets the number of threads that carry the traffic of workloads. The ProxyConfig that selects a workload applies, then its namespace's, then that of the root namespace `istio-system`.",
+  example: "proxy-config.yaml",
 };

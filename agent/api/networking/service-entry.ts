@@ -260,4 +260,5 @@ export const serviceEntrySchema = {
 export const workloadEntrySchema = {
   spec: workloadEntrySpec,
   description: "Declares a machine without an agent. A ServiceEntry selects it by its labels.",
+  example: "workload-entry.yaml",
 };

@@ -13,7 +13,7 @@ export const LIST_LENGTH_MAX = 4096;
 export type Strict<S extends z.ZodRawShape> = z.ZodObject<S, z.core.$strict>;
 
 export interface FieldsOptions {
-  /** Name of the shape in docs/reference/resources.md, where it is used in several places. */
+  /** Name of the shape in the resource reference, where it is used in several places. */
   readonly named?: string;
   /** Istio fields that are not supported yet, each with an alternative (which may be empty). */
   readonly notYet?: Readonly<Record<string, string>>;
