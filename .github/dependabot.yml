@@ -1,7 +1,7 @@
 version: 2
 updates:
   - package-ecosystem: npm
-    directory: /
+    directories: [/, /.github/site]
     schedule:
       interval: weekly
     # Most compromised releases are withdrawn within days.
