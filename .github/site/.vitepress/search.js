@@ -22,7 +22,7 @@ const SYNONYMS = [
   "configuration config",
   "kubernetes k8s",
   "remove delete decommission",
-  "deny block forbid forbidden denial",
+  "deny prevent block forbid forbidden denial",
   "memory ram",
   "app application",
   "client caller",
@@ -48,6 +48,7 @@ const SYNONYMS = [
   "raise increase",
   "plaintext unencrypted cleartext",
   "see view",
+  "call talk communicate",
 ];
 const PREFERRED = new Map(
   SYNONYMS.map((line) => line.split(" ").map(stemmer)).flatMap((stems) =>
@@ -68,6 +69,8 @@ const PHRASES = [
   [/\bhigh(?:ly)? availab\w+/gi, "ha"],
   [/\bcertificate authority\b/gi, "ca"],
   [/\bdata cent(?:er|re)/gi, "site"],
+  [/\bgo(?:ing)? back\b/gi, "rollback"],
+  [/\bout of (?:rotation|service)\b/gi, "drain"],
   [/\bturn on\b/gi, "enable"],
   [/\bturn off\b/gi, "disable"],
   [/\b(?:cannot|\w+n['’]t)\b/gi, "not"],
@@ -90,6 +93,14 @@ function keywordsOf(url) {
   return KEYWORDS[key] ?? "";
 }
 
+/** Introductions and sections with keywords rank first, and pages of links last. */
+function weightOf({ id, titles }) {
+  if (/\/(index\.html|features\.html)?#|#by-feature|resources\.html/.test(id)) return 0.4;
+  const isMain = titles.length === 0 || keywordsOf(id) !== "";
+  const isSpecial = /\/(reference\/|benchmarks|tasks\/(istio|mesos|platforms|from-|ansible))/.test(id);
+  return (isMain ? 1.5 : 1) * (isSpecial ? 0.75 : 1);
+}
+
 // VitePress sends the functions below to the browser as text, without their scope.
 // The theme imports this file, so that the global exists there too.
 globalThis.searchTerms = searchTerms;
@@ -101,9 +112,12 @@ export const search = {
     miniSearch: {
       options: {
         fields: ["heading", "titles", "text"],
+        storeFields: ["title", "titles", "weight"],
         // Only the build calls this function.
-        extractField: (section, field) =>
-          field === "heading" ? `${section.title} ${keywordsOf(section.id)}` : section[field],
+        extractField: (section, field) => {
+          if (field === "heading") return `${section.title} ${keywordsOf(section.id)}`;
+          return field === "weight" ? weightOf(section) : section[field];
+        },
         tokenize: (text) => globalThis.searchTerms(text),
       },
       searchOptions: {
@@ -113,12 +127,7 @@ export const search = {
         weights: { prefix: 0.15, fuzzy: 0.15 },
         boost: { heading: 1.5, titles: 0.6, text: 1 },
         bm25: { k: 1.4, b: 0.35, d: 0.2 },
-        // General instructions rank above the reference and the pages for one platform.
-        // Pages of links rank last.
-        boostDocument: (id) => {
-          if (/\/(index\.html|features\.html)?#|#by-feature|resources\.html/.test(id)) return 0.4;
-          return /\/reference\/|\/benchmarks|\/tasks\/(istio|mesos|platforms|from-|ansible)/.test(id) ? 0.75 : 1;
-        },
+        boostDocument: (_id, _term, { weight }) => weight,
       },
     },
   },
