@@ -10,8 +10,8 @@ import { parseJoinToken, writeJoinToken } from "#agent/api/session/join-token.ts
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { joinHost } from "#agent/control/identity/join.ts";
 import type { RegistryConfig } from "#registry/core/config.ts";
-import { type BulkOutcome, joinInBulk, joinRequests } from "#test/bench/bulk-joins.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { type BulkOutcome, joinInBulk, joinRequests } from "#test/support/server/bulk-joins.ts";
 import { apiRequest, type Credentials } from "#test/support/server/config-server-client.ts";
 import { TestConsul } from "#test/support/server/consul.ts";
 import { GroupServer, TRUST_DOMAIN } from "#test/support/server/group-server.ts";

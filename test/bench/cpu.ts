@@ -51,16 +51,11 @@ function readOf(pid: number, file: string): string {
   }
 }
 
-/** Seconds since the process started. */
-export const ageSeconds = (pid: number): number =>
-  Number(readFileSync("/proc/uptime", "latin1").split(" ")[0]) -
-  (fieldOf(pid, "starttime") * TICK_MICROS) / 1e6;
-
 const endedChildrenMicros = (pid: number): number =>
   (fieldOf(pid, "cutime") + fieldOf(pid, "cstime")) * TICK_MICROS;
 
 /** Field numbers of /proc/PID/stat in proc(5), counted from 1. */
-const FIELDS = { cutime: 16, cstime: 17, starttime: 22 };
+const FIELDS = { cutime: 16, cstime: 17 };
 
 /** Returns the field in ticks of 10 ms. */
 function fieldOf(pid: number, name: keyof typeof FIELDS): number {

@@ -7,24 +7,18 @@ export interface EnvoyHop {
   readonly port: number;
   /** HTTP filters that come before Istio's. */
   readonly filters?: readonly object[];
-  /** The clusters that those filters call. */
-  readonly clusters?: readonly object[];
   /** Default: one route to the cluster `to`. */
   readonly virtualHosts?: readonly object[];
   /** Further fields of the HTTP connection manager. */
   readonly connectionManager?: object;
-  /** Runtime settings, by key. */
-  readonly runtime?: object;
-  /** Fields that replace those of the cluster `to`. Each entry gives one cluster. */
-  readonly upstreams?: readonly object[];
+  /** Fields that replace those of the cluster `to`. */
+  readonly upstream?: object;
   /** Names of `NAME.crt` and `NAME.key` in the benchmark's directory. */
   readonly listenerTls?: {
     readonly certificate: string;
     readonly alpn?: readonly string[];
     readonly asksClients?: boolean;
   };
-  /** Gives each server name a filter chain, with the certificate of that name. */
-  readonly serverNames?: readonly string[];
   readonly to: {
     readonly address: string;
     readonly port: number;
@@ -92,34 +86,6 @@ function filterChain(hop: EnvoyHop) {
   return { ...secured, filters: [{ name: "http", typed_config: http }] };
 }
 
-function listener(host: HostName, hop: EnvoyHop) {
-  const address = socket(addressOf(host), hop.port);
-  if (hop.serverNames === undefined) return { address, filter_chains: [filterChain(hop)] };
-  const inspector = { "@type": `${TYPES}.filters.listener.tls_inspector.v3.TlsInspector` };
-  return {
-    address,
-    listener_filters: [{ name: "tls_inspector", typed_config: inspector }],
-    filter_chains: hop.serverNames.map((name) => ({
-      filter_chain_match: { server_names: [name] },
-      ...filterChain({ ...hop, listenerTls: { certificate: name } }),
-    })),
-  };
-}
-
-export const loadAssignment = (name: string, addresses: readonly string[], port: number) => ({
-  cluster_name: name,
-  endpoints: [
-    {
-      lb_endpoints: addresses.map((address) => ({ endpoint: { address: socket(address, port) } })),
-    },
-  ],
-});
-
-export const plainCluster = (name: string, addresses: readonly string[], port: number) => ({
-  name,
-  load_assignment: loadAssignment(name, addresses, port),
-});
-
 /** The fields of a cluster that uses HTTP/2. */
 export const HTTP2_UPSTREAM = {
   typed_extension_protocol_options: {
@@ -145,20 +111,32 @@ function cluster({ to }: EnvoyHop) {
     name: "to",
     connect_timeout: "5s",
     circuit_breakers: { thresholds: [{ max_connections: 2_000, max_requests: 2_000 }] },
-    load_assignment: loadAssignment("to", [to.address], to.port),
+    load_assignment: {
+      cluster_name: "to",
+      endpoints: [{ lb_endpoints: [{ endpoint: { address: socket(to.address, to.port) } }] }],
+    },
     ...secured,
   };
 }
 
-/** Returns the process id. `name` only names the configuration file. */
+const adminSocket = (name: string): string => `${DIRECTORY}/envoy-${name}.sock`;
+
+/** Reads the counter that ends with `suffix` from the Envoy called `name`. NaN if there is none. */
+export async function envoyCounter(name: string, suffix: string): Promise<number> {
+  const response = await fetch(`http://envoy/stats?filter=${suffix}$`, { unix: adminSocket(name) });
+  return Number(/: (\d+)/.exec(await response.text())?.[1]);
+}
+
+/** Returns the process id. */
 export function startEnvoy(program: string, host: HostName, name: string, hop: EnvoyHop): number {
-  const upstreams = (hop.upstreams ?? [{}]).map((fields) => ({ ...cluster(hop), ...fields }));
   const config = {
     node: { id: name, cluster: name },
-    layered_runtime: hop.runtime && { layers: [{ name: "bench", static_layer: hop.runtime }] },
+    admin: { address: { pipe: { path: adminSocket(name) } } },
     static_resources: {
-      listeners: [listener(host, hop)],
-      clusters: [...upstreams, ...(hop.clusters ?? [])],
+      listeners: [
+        { address: socket(addressOf(host), hop.port), filter_chains: [filterChain(hop)] },
+      ],
+      clusters: [{ ...cluster(hop), ...hop.upstream }],
     },
   };
   const path = write(`envoy-${name}.json`, JSON.stringify(config));

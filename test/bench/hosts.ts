@@ -34,8 +34,6 @@ const ADDRESSES: { readonly [host: string]: string } = {
 export const addressOf = (host: string): string => ADDRESSES[host] ?? "";
 const PREFIX = "im-bench-";
 const namespaceOf = (host: string): string => `${PREFIX}${host}`;
-/** The limit of extra hosts, each with its own veth pair to b. */
-const EXTRA_MAX = 60;
 export const LOAD_CORE = 0;
 export const PROXY_CORE = 1;
 export const BOTH_CORES = "0,1";
@@ -52,7 +50,6 @@ const children: ChildProcess[] = [];
 export function up(): void {
   down();
   mkdirSync(DIRECTORY, { recursive: true, mode: 0o755 });
-  addSite(SITE);
 }
 
 export function addSite({ a, b }: Site): void {
@@ -71,22 +68,6 @@ export async function impair({ a, b }: Site, impairment: Impairment): Promise<vo
   const link = await impairLink(DIRECTORY, [endOf(a), endOf(b)], impairment);
   children.push(link);
   pin(link.pid ?? 0, LOAD_CORE);
-}
-
-/** Adds extra host number `at`, connected to b. Returns its name. */
-export function addHost(at: number): string {
-  if (at >= EXTRA_MAX) throw new Error(`at most ${EXTRA_MAX} more hosts`);
-  const name = `x${at}`;
-  const subnet = `10.78.${100 + at}`;
-  const sh = `
-    ip netns add ${PREFIX}${name}
-    ip link add eth0 netns ${PREFIX}${name} type veth peer name ${name} netns ${PREFIX}b
-    ip -n ${PREFIX}b addr add ${subnet}.1/24 dev ${name}; ip -n ${PREFIX}b link set ${name} up
-    ip -n ${PREFIX}${name} addr add ${subnet}.2/24 dev eth0
-    ip -n ${PREFIX}${name} link set lo up; ip -n ${PREFIX}${name} link set eth0 up
-    ip -n ${PREFIX}${name} route add default via ${subnet}.1`;
-  execFileSync("sh", ["-ec", sh]);
-  return name;
 }
 
 /** The namespaces of this run, and of an earlier run that was killed. */

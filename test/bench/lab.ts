@@ -1,27 +1,25 @@
 // The hosts and programs of one case. Each case has a new lab, so that its figures do not depend on
-// earlier cases. A lab starts each part on first use.
+// earlier cases.
 import { addSite, OLD_SITE, SITE, type Site, up } from "./hosts.ts";
 import { BACKEND_UID, type Mesh, startMesh } from "./mesh.ts";
-import { makeCertificates, type Peers, startBackend, startIperf, startPeers } from "./peers.ts";
-
-/** The commit whose executable the targets in targets/ are relative to. */
-export const BASELINE = "0065ae3c";
+import { BACKEND_PORT, makeCertificates, startBackend } from "./peers.ts";
+import type { Contender } from "./turns.ts";
 
 export class Lab {
-  readonly mesh: Mesh;
-  readonly #baseline: () => string;
+  /** The measured mesh, and then that of the older executable, if there is one. */
+  readonly meshes: readonly [Mesh, ...Mesh[]];
   readonly #started = new Map<string, unknown>();
 
-  private constructor(mesh: Mesh, baseline: () => string) {
-    this.mesh = mesh;
-    this.#baseline = baseline;
+  private constructor(meshes: Lab["meshes"]) {
+    this.meshes = meshes;
   }
 
-  /** Removes the previous lab. `baseline` returns the path of the executable to compare with. */
-  static async up(meshctl: string, baseline: () => string): Promise<Lab> {
+  /** Takes the paths of executables. Removes the previous lab. */
+  static async up(meshctl: string, old: string | undefined): Promise<Lab> {
     up();
     makeCertificates();
-    return new Lab(await startSite(meshctl, SITE), baseline);
+    const mesh = await startSite(meshctl, SITE);
+    return new Lab(old === undefined ? [mesh] : [mesh, await startSite(old, OLD_SITE)]);
   }
 
   /** Calls `start` the first time that `name` is used, and returns its result each time. */
@@ -29,39 +27,20 @@ export class Lab {
     if (!this.#started.has(name)) this.#started.set(name, start());
     return this.#started.get(name) as T;
   }
-
-  /** The baseline's mesh, on hosts of its own. */
-  old(): Promise<Mesh> {
-    return this.once("baseline", () => {
-      addSite(OLD_SITE);
-      return startSite(this.#baseline(), OLD_SITE);
-    });
-  }
-
-  /** A second mesh of our executable. It takes the baseline's hosts, so a case uses only one of them. */
-  secondMesh(): Promise<Mesh> {
-    addSite(OLD_SITE);
-    return startSite(this.mesh.executable, OLD_SITE);
-  }
-
-  async meshes(): Promise<readonly [ours: Mesh, baseline: Mesh]> {
-    return [this.mesh, await this.old()];
-  }
-
-  peers(): Promise<Peers> {
-    return this.once("peers", () => {
-      startIperf();
-      return startPeers();
-    });
-  }
 }
 
-export function startSite(
-  meshctl: string,
-  site: Site,
-  serverOptions?: readonly string[],
-): Promise<Mesh> {
+function startSite(meshctl: string, site: Site): Promise<Mesh> {
+  addSite(site);
   startBackend(site.a, undefined);
   startBackend(site.b, BACKEND_UID);
-  return startMesh(meshctl, site, serverOptions);
+  return startMesh(meshctl, site);
 }
+
+/** The route to nginx through both agents. */
+export const agentsOf = ({ site, backend, agents }: Mesh): Contender => ({
+  name: site === SITE ? "Ironmesh" : "old",
+  site,
+  address: backend,
+  port: BACKEND_PORT,
+  pids: [agents.a, agents.b],
+});

@@ -1,6 +1,6 @@
 // Measurements: the memory of a process, and the results of wrk, h2load and iperf3.
 import { chmodSync, readFileSync, writeFileSync } from "node:fs";
-import { DIRECTORY, type HostName, LOAD_CORE, runToEnd } from "./hosts.ts";
+import { DIRECTORY, LOAD_CORE, runToEnd } from "./hosts.ts";
 
 /** MiB. */
 export function memoryOf(pid: number): { rss: number; anonymous: number } {
@@ -13,7 +13,6 @@ export function memoryOf(pid: number): { rss: number; anonymous: number } {
 export interface LoadResult {
   readonly requests: number;
   readonly perSecond: number;
-  readonly p50Ms: number;
   readonly p99Ms: number;
   readonly errors: string | undefined;
 }
@@ -52,7 +51,6 @@ export function parseWrk(text: string): LoadResult {
   return {
     requests: Number(at(/(\d+) requests in/)),
     perSecond: Number(at(/Requests\/sec:\s+([\d.]+)/)),
-    p50Ms: millis(at(/\n\s+50%\s+(\S+)/)),
     p99Ms: millis(at(/\n\s+99%\s+(\S+)/)),
     errors: /(Socket errors.*|Non-2xx.*)/.exec(text)?.[1],
   };
@@ -64,31 +62,6 @@ function millis(text: string): number {
   return Number(number) * ({ us: 1e-3, ms: 1, s: 1e3, m: 6e4 }[unit] ?? 1);
 }
 
-export interface Http2Load {
-  /** Concurrent streams on each connection. */
-  readonly streams: number;
-  readonly connections: number;
-  readonly seconds: number;
-  /** Path of a file to post with each request. */
-  readonly body?: string;
-  readonly headers?: readonly string[];
-}
-
-/** Runs h2load, using HTTP/2 with prior knowledge. */
-export function h2load(host: HostName, uid: number, url: string, load: Http2Load): LoadResult {
-  const { streams, connections, seconds, body, headers = [] } = load;
-  const all = headers.flatMap((header) => ["-H", header]);
-  const posted = body === undefined ? [] : ["-d", body];
-  const shape = [
-    "-t1",
-    `-c${connections}`,
-    `-m${streams}`,
-    "-D",
-    `${Math.round(seconds * 1_000)}ms`,
-  ];
-  return resultOf(h2loadAnswers(host, uid, [...shape, ...all, ...posted, url]), seconds);
-}
-
 /** Sends `count` HTTP/1.1 requests with h2load, and waits for every response. */
 export function http1Requests(
   host: string,
@@ -96,7 +69,6 @@ export function http1Requests(
   url: string,
   connections: number,
   count: number,
-  options: readonly string[] = [],
 ): LoadResult {
   const headers = BROWSER_HEADERS.flatMap((header) => ["-H", header]);
   const answers = h2loadAnswers(host, uid, [
@@ -104,7 +76,6 @@ export function http1Requests(
     `-c${connections}`,
     `-n${count}`,
     ...headers,
-    ...options,
     url,
   ]);
   if (answers.length < count)
@@ -120,7 +91,6 @@ function resultOf(answers: ReturnType<typeof h2loadAnswers>, seconds: number): L
   return {
     requests: answers.length,
     perSecond: answers.length / seconds,
-    p50Ms: share(sorted, 0.5),
     p99Ms: share(sorted, 0.99),
     errors: refused > 0 || answers.length === 0 ? `${refused} of ${answers.length}` : undefined,
   };

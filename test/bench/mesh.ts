@@ -21,7 +21,7 @@ import {
   start,
   until,
 } from "./hosts.ts";
-import { BACKEND_PORT, IPERF_PORT, OPAQUE_PORT } from "./peers.ts";
+import { BACKEND_PORT, OPAQUE_PORT } from "./peers.ts";
 
 export const AGENT_UID = 62_300;
 export const BACKEND_UID = 62_301;
@@ -32,19 +32,16 @@ export const CLIENT_UID = 62_302;
  * The config server's user. It differs from the agent's, because all processes of that user count
  * as the agent.
  */
-export const SERVER_UID = 62_306;
-
-export const PLUGIN_DIRECTORY = `${DIRECTORY}/plugins`;
+const SERVER_UID = 62_306;
 
 const siteOf = (host: string): Site =>
   host === OLD_SITE.a || host === OLD_SITE.b ? OLD_SITE : SITE;
 const programOf = (host: string): string =>
   `${DIRECTORY}/${siteOf(host) === SITE ? "new" : "old"}/meshctl`;
-export const contextOf = (site: Site): { readonly [name: string]: string } => ({
+const contextOf = (site: Site): { readonly [name: string]: string } => ({
   IRONMESH_CONFIG: `${DIRECTORY}/contexts-${site.b}`,
   IRONMESH_CONTEXT: "bench",
 });
-export const ENVIRONMENT = contextOf(SITE);
 
 type Ports = Map<number, string>;
 
@@ -77,7 +74,6 @@ spec:
   resolution: STATIC
   ports:
     - { number: ${BACKEND_PORT}, name: http, protocol: HTTP }
-    - { number: ${IPERF_PORT}, name: bulk, protocol: TCP }
     - { number: ${OPAQUE_PORT}, name: small, protocol: TCP }
   endpoints:
     - address: ${addressOf(a)}
@@ -90,13 +86,10 @@ export interface Mesh {
   readonly ports: Ports;
   /** Process ids. A case that restarts an agent updates its entry. */
   readonly agents: { [host in HostName]: number };
-  readonly server: number;
   /** Virtual IPs of the plaintext service on a, and of the service behind b's agent. */
   readonly plain: string;
   readonly backend: string;
 }
-
-export const meshctl = (...args: readonly string[]): string => meshctlOf(SITE, ...args);
 
 export function meshctlOf(site: Site, ...args: readonly string[]): string {
   const run = (given: readonly string[]): string =>
@@ -115,15 +108,11 @@ function directoryFor(name: string, uid: number): string {
   return stateOf(name);
 }
 
-export async function startMesh(
-  executable: string,
-  site = SITE,
-  serverOptions: readonly string[] = [],
-): Promise<Mesh> {
+export async function startMesh(executable: string, site: Site): Promise<Mesh> {
   const program = programOf(site.b);
   mkdirSync(dirname(program), { mode: 0o755 });
   copyProgram(executable, program); // Other users may be unable to read its original directory.
-  const server = await startServer(site, serverOptions);
+  await startServer(site);
   const resources = `${DIRECTORY}/resources-${site.b}.yaml`;
   const ports: Ports = new Map().set(BACKEND_PORT, "HTTP").set(OPAQUE_PORT, "TCP");
   writeFileSync(resources, resourcesOf(site, ports));
@@ -133,11 +122,11 @@ export async function startMesh(
   for (const host of [site.a, site.b]) await serving(host);
   const plain = await vipOf("plain.bench", site.a);
   const backend = await vipOf("backend.default.mesh", site.a);
-  return { site, executable, ports, agents, server, plain, backend };
+  return { site, executable, ports, agents, plain, backend };
 }
 
 /** Waits until the host's agent has applied its redirect and is connected to the server. */
-export async function serving(host: string): Promise<void> {
+async function serving(host: string): Promise<void> {
   await until(`agent ${host}`, async () => {
     const status = await ask<AgentStatus>(host, ADMIN_PATHS.status);
     return status?.redirect.isApplied === true && status.server.isConnected;
@@ -145,7 +134,7 @@ export async function serving(host: string): Promise<void> {
 }
 
 /** The virtual IP by which programs of a host reach a service. */
-export async function vipOf(name: string, host = SITE.a): Promise<string> {
+async function vipOf(name: string, host = SITE.a): Promise<string> {
   const snapshot = await ask<Snapshot>(host, ADMIN_PATHS.snapshot);
   const vip = snapshot?.services.find((service) => service.names.includes(name))?.vip4;
   if (vip === undefined) throw new Error(`agent ${host} knows no service ${name}`);
@@ -156,7 +145,7 @@ export async function vipOf(name: string, host = SITE.a): Promise<string> {
 export async function declare(name: string, resources: string, site = SITE): Promise<void> {
   const file = `${DIRECTORY}/${name}.yaml`;
   writeFileSync(file, resources);
-  // The baseline has no --yes.
+  // An older executable may have no --yes.
   const yes = meshctlOf(site, "apply", "--help").includes("--yes") ? ["--yes"] : [];
   meshctlOf(site, "apply", "-f", file, "--wait", ...yes);
 }
@@ -170,23 +159,19 @@ export async function declarePort(
   if (!ports.has(port)) await declare("ports", resourcesOf(site, ports.set(port, protocol)), site);
 }
 
-/** Returns the process id. */
-async function startServer(site: Site, options: readonly string[]): Promise<number> {
+async function startServer(site: Site): Promise<void> {
   const state = directoryFor(`server-${site.b}`, SERVER_UID);
   const address = addressOf(site.b);
   const command = [programOf(site.b), "server", "--state-dir", state, "--advertise", address];
-  mkdirSync(PLUGIN_DIRECTORY, { recursive: true });
-  if (site === SITE) command.push("--plugin-dir", PLUGIN_DIRECTORY);
-  const { pid = 0 } = start(site.b, [...command, ...options], { core: LOAD_CORE, uid: SERVER_UID });
+  start(site.b, command, { core: LOAD_CORE, uid: SERVER_UID });
   const log = `${DIRECTORY}/meshctl-${site.b}.log`;
   await until("the config server", () => /^config server /m.test(readFileSync(log, "utf8")));
   const caSha256 = readFileSync(`${state}/ca-sha256`, "utf8").trim();
   const token = ["--token-file", `${state}/operator-token`, "--context", "bench"];
   meshctlOf(site, "auth", "login", `https://${address}:15010`, "--ca-sha256", caSha256, ...token);
-  return pid;
 }
 
-export function join(host: string): void {
+function join(host: string): void {
   const site = siteOf(host);
   const account = host === site.b ? "default/backend" : "default/client";
   const shown = meshctlOf(
@@ -209,17 +194,15 @@ export interface AgentOptions {
   /** Default 1. With 0, the agent chooses its own default. */
   readonly workers?: number;
   readonly core?: number | string;
-  /** Further command-line arguments. */
-  readonly more?: readonly string[];
 }
 
 /**
  * Starts an agent from its state directory: as a new member the first time, later as a returning
  * one.
  */
-export function startAgent(host: string, options: AgentOptions = {}): ChildProcess {
-  const { workers = 1, core = PROXY_CORE, more = [] } = options;
-  const command = [...agentCommand(host, workers), ...more];
+function startAgent(host: string, options: AgentOptions = {}): ChildProcess {
+  const { workers = 1, core = PROXY_CORE } = options;
+  const command = agentCommand(host, workers);
   return start(host, command, { core, uid: AGENT_UID });
 }
 
@@ -236,7 +219,7 @@ export async function restart(mesh: Mesh, role: HostName, options?: AgentOptions
   await until("b is asked again", () => answers(site.a, url));
 }
 
-export async function stopAgent(mesh: Mesh, host: HostName): Promise<void> {
+async function stopAgent(mesh: Mesh, host: HostName): Promise<void> {
   const pid = mesh.agents[host];
   process.kill(pid, "SIGKILL");
   // Waits until the process is gone, not only a zombie: threads of a dead leader may hold its ports
@@ -244,26 +227,12 @@ export async function stopAgent(mesh: Mesh, host: HostName): Promise<void> {
   await until("the agent's end", () => !existsSync(`/proc/${pid}`));
 }
 
-export function agentCommand(host: string, workers: number): readonly string[] {
+function agentCommand(host: string, workers: number): readonly string[] {
   const files = ["--state-dir", stateOf(host), "--admin-socket", socketOf(host)];
   return [programOf(host), "agent", ...files, "--workers", `${workers}`];
 }
 
-export async function metricsOf(host: string): Promise<string> {
-  const reply = await fetch(`http://agent${ADMIN_PATHS.metrics}`, { unix: socketOf(host) });
-  return reply.text();
-}
-
-/** Reads these counters from one scrape of an agent, each summed over its labels. */
-export async function countersOf(host: string, ...names: string[]): Promise<number[]> {
-  const text = await metricsOf(host);
-  return names.map((name) => {
-    const samples = text.matchAll(new RegExp(`^${name}(?:{.*})? (\\S+)`, "gm"));
-    return [...samples].reduce((sum, [, value]) => sum + Number(value), 0);
-  });
-}
-
-export async function ask<T>(host: string, path: string): Promise<T | undefined> {
+async function ask<T>(host: string, path: string): Promise<T | undefined> {
   try {
     const reply = await fetch(`http://agent${path}`, { unix: socketOf(host) });
     return reply.ok ? ((await reply.json()) as T) : undefined;

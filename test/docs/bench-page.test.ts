@@ -1,43 +1,51 @@
 import { expect, test } from "bun:test";
-import { readFileSync } from "node:fs";
-import { withCase } from "#test/bench/control/figures.ts";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { CASES } from "#test/bench/case-list.ts";
+import { CONTROL_CASES } from "#test/bench/control/figures.ts";
 import { render } from "#test/bench/report/page.ts";
-import { readResults } from "#test/bench/report/results.ts";
+import { readResults, recordCase } from "#test/bench/report/results.ts";
 
-test("separate runs add up in the page, in its order, and a repeated case replaces its part", () => {
-  const layout = { intro: "Intro.", titles: ["A", "B"] };
-  let page = "# Benchmarks\n";
-  for (const [title, text] of ["B1", "A2", "B3"])
-    page = withCase(page, layout, `${title}`, `${text}`);
-  expect(page).toBe("# Benchmarks\n\n## The control plane\n\nIntro.\n\n### A\n\n2\n\n### B\n\n3\n");
+const PAGE = "docs/benchmarks.md";
+const upload = (ours: number) => ({
+  run: "a later run",
+  rows: [
+    {
+      name: "Upload",
+      measure: "CPU ms",
+      ours,
+      peer: { name: "HAProxy", value: 1, ratios: [ours] },
+    },
+  ],
 });
 
-test("the benchmark page and its chart match the saved results (npm run bench -- --render)", () => {
+test("the benchmark page and its charts match the recorded results (npm run bench -- --render)", () => {
   for (const [path, text] of Object.entries(render(readResults())))
     expect(readFileSync(path, "utf8")).toBe(text);
 });
 
-test("the pages report a loss exactly if the results have one", () => {
-  const pageAt = (ratio: number, path: string) => {
-    const row = { name: "upload", measure: "CPU", ours: ratio, peer: 1, ratio };
-    const iperf = [row, { ...row, peerName: "baseline", must: 1 }];
-    return render({ ...readResults(), cases: { iperf } })[path];
-  };
-  expect(pageAt(2, "docs/benchmarks.md")).toContain("than HAProxy for TCP upload (2.00 times).");
-  expect(pageAt(0.5, "docs/benchmarks.md")).not.toContain("loses");
-  const targets = "docs/development/benchmark-targets.md";
-  expect(pageAt(2, targets)).toContain("misses 1 of");
-  expect(pageAt(2, targets)).toMatch(/TCP upload .*\| more/);
-  expect(pageAt(0.5, targets)).toContain("misses 0 of");
-  expect(pageAt(0.5, targets)).toMatch(/TCP upload .*\| less/);
+test("each recorded benchmark result belongs to exactly one case", () => {
+  const names = [...Object.keys(CASES), ...CONTROL_CASES];
+  for (const recorded of Object.keys(readResults()))
+    expect(names.filter((name) => name === recorded)).toEqual([recorded]);
 });
 
-test("the users' benchmark page has no targets and no baseline", () => {
-  const page = readFileSync("docs/benchmarks.md", "utf8");
-  expect(page.match(/\b(must|goal|target|baseline)s?\b/gi)).toBeNull();
+test("a partial benchmark run replaces only its cases, and the page names that run", () => {
+  using stack = new DisposableStack();
+  const directory = mkdtempSync(`${tmpdir()}/ironmesh-results-`);
+  stack.defer(() => rmSync(directory, { recursive: true }));
+  const file = `${directory}/results.json`;
+  writeFileSync(file, JSON.stringify(readResults()));
+  const results = recordCase("iperf", upload(2), file);
+  expect(results).toEqual({ ...readResults(), iperf: upload(2) });
+  expect(render(results)[PAGE]).toContain("- **iperf:** a later run.");
 });
 
-test("the benchmark page names a failed case", () => {
-  const page = render({ ...readResults(), cases: { iperf: [] } })["docs/benchmarks.md"];
-  expect(page).toContain("failed or did not run:** iperf.");
+test("the benchmark page reports a loss exactly if the results have one", () => {
+  expect(render({ iperf: upload(2) })[PAGE]).toContain("- Upload: CPU, 2.00 times");
+  expect(render({ iperf: upload(0.5) })[PAGE]).not.toContain("costs more");
+});
+
+test("the benchmark page names a case without results", () => {
+  expect(render({})[PAGE]).toContain("**Not measured:** deno.");
 });

@@ -3,8 +3,8 @@
 // (docs/design/threads.md).
 import { heapStats } from "bun:jsc";
 import { expect, test } from "bun:test";
-import { edgeTurns, REQUESTS_A_TURN } from "#test/bench/micro/gateway-driver.ts";
-import { STREAMS, turnsOf } from "#test/bench/micro/http2-driver.ts";
+import { edgeTurns, REQUESTS_A_TURN } from "#test/support/http/gateway-driver.ts";
+import { STREAMS, turnsOf } from "#test/support/http/http2-driver.ts";
 
 const WARMUP_ROUNDS = 60;
 const ROUNDS = 10;

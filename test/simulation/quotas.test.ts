@@ -1,5 +1,4 @@
 // Tests the quota protocol with the product's hosts and servers on a simulated network.
-// `npm run bench:quota` runs more and longer cases.
 import { expect, test } from "bun:test";
 import { OVERFLOW_KEY, type Verdict } from "#agent/quota/messages.ts";
 import { SHAPES } from "#test/support/quota/load.ts";

@@ -1,5 +1,5 @@
 // Tests that a pod's change takes the incremental path from the source to the push, with the result
-// of a full build. `npm run bench:pods` measures the time.
+// of a full build.
 import { expect, spyOn, test } from "bun:test";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";

@@ -1,40 +1,43 @@
 // Compares a whole mesh under Deno with the executable, in turns. Config server, agents and commands
 // run from the script for Deno (`bun build.ts --runtime deno`).
+
+import { execFileSync } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { Lab } from "#test/bench/lab.ts";
-import { memoryOf } from "#test/bench/measure.ts";
+import { agentsOf, Lab } from "#test/bench/lab.ts";
+import { memoryOf, wrk } from "#test/bench/measure.ts";
+import { CLIENT_UID } from "#test/bench/mesh.ts";
 import type { Row } from "#test/bench/table.ts";
-import { startCase } from "#test/bench/targets/agent-cases.ts";
-import { redisCase } from "#test/bench/targets/database-cases.ts";
-import { httpPairRounds } from "#test/bench/targets/traces-case.ts";
-import { iperfCase } from "#test/bench/targets/transfer-cases.ts";
-import { compare } from "#test/bench/targets/turns.ts";
+import { alternate, compare, type Pace, RSS } from "#test/bench/turns.ts";
 import { copyDenoScript } from "#test/support/base/deno-script.ts";
 import { settle } from "./idle-cases.ts";
-import type { Pace } from "./load-cases.ts";
+import { measureLoad } from "./load-cases.ts";
+import { iperfCase } from "./transfer-cases.ts";
 
-/** Replaces the lab with one whose baseline is the executable. Its rows have no targets. */
-export async function denoCase({ mesh }: Lab, { rounds, ...rest }: Pace): Promise<Row[]> {
+/** Replaces the lab with one in which the standard executable takes the role of the older one. */
+export async function denoCase({ meshes: [{ executable }] }: Lab, pace: Pace): Promise<Row[]> {
+  execFileSync(process.execPath, ["build.ts", "--runtime", "deno"]);
   const directory = mkdtempSync(join(tmpdir(), "ironmesh-deno-"));
   try {
-    const lab = await Lab.up(copyDenoScript(directory), () => mesh.executable);
-    const pace = { ...rest, rounds: Math.min(rounds, 3), isBrief: true };
-    const meshes = await lab.meshes();
+    const lab = await Lab.up(copyDenoScript(directory), executable);
     await settle();
-    const idle = meshes.map(({ site, agents }) => ({
-      name: site.b,
-      rounds: [{ "RSS MB": memoryOf(agents.b).rss }],
+    const idle = lab.meshes.map((mesh) => ({
+      ...agentsOf(mesh),
+      rounds: [{ [RSS]: memoryOf(mesh.agents.b).rss }],
     }));
-    const rows = [
-      ...compare("agent idle, 1 data thread", idle),
-      ...compare("mTLS pair, 1 KB, c64", await httpPairRounds(lab, pace)),
-      ...(await redisCase(lab, pace, { connections: 50 }, {})),
+    const http = await alternate(lab.meshes.map(agentsOf), pace, (who, seconds) =>
+      measureLoad(who, (host, origin) =>
+        wrk(host, CLIENT_UID, `${origin}/1k`, { connections: 64, seconds }),
+      ),
+    );
+    return [
+      ...compare("One idle agent", idle),
+      ...compare("HTTP, 64 connections", http),
       ...(await iperfCase(lab, pace)),
-      ...(await startCase(lab, pace)),
-    ];
-    return rows.map(({ must: _, goal: __, ...row }) => ({ ...row, peerName: "Bun" }));
+    ].flatMap(({ peer, ...row }) =>
+      peer?.name === "old" ? { ...row, peer: { ...peer, name: "Bun" } } : [],
+    );
   } finally {
     rmSync(directory, { recursive: true, force: true });
   }

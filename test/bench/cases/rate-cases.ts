@@ -1,167 +1,76 @@
-// Measures the cost of a request at typical rates of 10 to 1,000 a second, for warm and for newly
-// started agents. Agents run with their default of one data thread a core. They are compared with a
-// HAProxy pair and, with `--old`, with an older executable.
-
-import { readFileSync, writeFileSync } from "node:fs";
-import { availableParallelism } from "node:os";
-import { pin } from "#test/bench/hosts.ts";
-import { memoryOf, wrk } from "#test/bench/measure.ts";
-import { CLIENT_UID, type Mesh, restart } from "#test/bench/mesh.ts";
-import { BACKEND_PORT, type Peers } from "#test/bench/peers.ts";
-import {
-  agentPair,
-  atRate,
-  DIRECT,
-  haproxyPair,
-  inTurns,
-  mediansOf,
-  type Rate,
-  type RateRound,
-  warm,
-} from "#test/bench/programs/at-rate.ts";
+// Bare requests at steady rates, against HAProxy. The proxies may use both cores, and the agents have
+// their default of one data thread a core.
+import { direct, NGINX } from "#test/bench/apps.ts";
+import { BOTH_CORES, pin } from "#test/bench/hosts.ts";
+import { agentsOf, type Lab } from "#test/bench/lab.ts";
+import { h2loadAnswers, http1Requests, share } from "#test/bench/measure.ts";
+import { CLIENT_UID, restart } from "#test/bench/mesh.ts";
+import { startHaproxyPair } from "#test/bench/peers.ts";
 import type { Row } from "#test/bench/table.ts";
-import type { Pace } from "./load-cases.ts";
+import {
+  alternate,
+  type Contender,
+  CPU,
+  clientHost,
+  compare,
+  type Pace,
+  totalCpuMicros,
+} from "#test/bench/turns.ts";
 
-interface Asked {
-  readonly must?: number;
-  readonly goal?: number;
-}
-
-interface RateCase extends Rate {
-  readonly haproxy: Asked;
-  /** Targets for the added p90 and p99 latency, relative to HAProxy's. */
-  readonly tail?: Asked;
-}
-
-const FEW: RateCase = {
-  perSecond: 10,
-  connections: 2,
-  haproxy: { must: 2.2, goal: 1 },
-};
-const SOME: RateCase = { perSecond: 100, connections: 4, haproxy: { must: 1.2, goal: 0.9 } };
-const MANY: RateCase = {
-  perSecond: 1_000,
-  connections: 16,
-  haproxy: { must: 1, goal: 0.8 },
-  tail: { must: 1, goal: 0.7 },
-};
-/**
- * The lowest rate comes last. An agent's background work weighs most there, and it settles as the
- * agent ages.
- */
-const RATES = [MANY, SOME, FEW];
-
-/** The fewest requests that make a round meaningful. */
+/** The lowest rate comes last, because an agent's background work settles as the agent ages. */
+const RATES = [
+  { perSecond: 1_000, connections: 16, hasLatency: true },
+  { perSecond: 100, connections: 4, hasLatency: false },
+  { perSecond: 10, connections: 2, hasLatency: false },
+];
+/** The fewest requests of a turn. */
 const REQUESTS_MIN = 20;
-const YOUNG_REQUESTS = 12_000;
-/** Without an older executable there is no comparison, so one round suffices. */
-const YOUNG_ROUNDS_ALONE = 1;
+/** For each second of `--warm-up`. By default, the agents serve 60,000 requests and reach an age of 45 s. */
+const WARM_UP = { requests: 3_000, ageMs: 2_250 };
 
-/** Numbers of cores that proxies may use. */
-const widths = (): number[] =>
-  [2, 4].filter((cores) => cores <= Math.max(2, availableParallelism()));
-const listOf = (cores: number): string => `0-${cores - 1}`;
+const urlOf = ({ address, port }: Contender): string => `http://${address}:${port}/1k`;
 
-const restartBoth = async (mesh: Mesh, cores: number): Promise<void> => {
-  const options = { workers: 0, core: listOf(cores) };
-  for (const role of ["b", "a"] as const) await restart(mesh, role, options);
-};
-
-export async function ratesCase(mesh: Mesh, peers: Peers, pace: Pace, old?: Mesh): Promise<Row[]> {
+export async function ratesCase(lab: Lab, pace: Pace): Promise<Row[]> {
+  const [haproxy, noMesh] = [await startHaproxyPair("http"), await direct(lab, NGINX)];
+  for (const pid of haproxy.pids) pin(pid, BOTH_CORES);
+  for (const mesh of lab.meshes)
+    for (const role of ["b", "a"] as const)
+      await restart(mesh, role, { workers: 0, core: BOTH_CORES });
+  const agents = lab.meshes.map(agentsOf);
+  const aged = Bun.sleep(WARM_UP.ageMs * pace.warmUpSeconds);
+  const count = Math.ceil(WARM_UP.requests * pace.warmUpSeconds);
+  for (const who of agents) http1Requests(clientHost(who), CLIENT_UID, urlOf(who), 64, count);
+  await aged;
   const rows: Row[] = [];
-  const meshes = old === undefined ? [mesh] : [mesh, old];
-  for (const cores of widths()) {
-    for (const pid of peers.haproxyPair) pin(pid, listOf(cores));
-    for (const one of meshes) await restartBoth(one, cores);
-    await warm(meshes);
-    for (const rate of RATES) {
-      const targets = [haproxyPair(peers), ...meshes.map(agentPair)];
-      if (rate.tail !== undefined) targets.push(DIRECT);
-      const seconds = Math.max(Math.ceil(pace.seconds), REQUESTS_MIN / rate.perSecond);
-      const found = inTurns(rate, targets, { ...pace, seconds });
-      const [haproxy, ours] = found;
-      const direct = rate.tail && found.at(-1);
-      rows.push(...rowsOf(rate, cores, { haproxy, ours, old: old && found[2], direct }));
-    }
-  }
-  return [...rows, ...memoryRows(mesh)];
-}
-
-const against = (
-  name: string,
-  measure: string,
-  [ours = Number.NaN, peer = Number.NaN]: readonly (number | undefined)[],
-  peerName: string,
-  asked: Asked = {},
-): Row => ({ name, measure, ours, peer, peerName, ratio: ours / peer, ...asked });
-
-type Found = {
-  readonly [who in "haproxy" | "ours" | "old" | "direct"]: RateRound | undefined;
-};
-
-function rowsOf(rate: RateCase, cores: number, found: Found): Row[] {
-  const name = `warm mTLS pair at ${rate.perSecond} requests/s, 1 KB, ${cores} cores`;
-  const { haproxy, ours, old, direct } = found;
-  const cpu = "CPU us/request";
-  const rows = [against(name, cpu, [ours?.cpu, haproxy?.cpu], "haproxy", rate.haproxy)];
-  if (old !== undefined) rows.push(against(name, cpu, [ours?.cpu, old.cpu], "old"));
-  if (rate.tail === undefined || direct === undefined) return rows;
-  for (const [measure, key] of [
-    ["p90 ms added", "p90Ms"],
-    ["p99 ms added", "p99Ms"],
-  ] as const) {
-    const added = [ours, haproxy].map((one) => (one?.[key] ?? Number.NaN) - direct[key]);
-    rows.push(against(name, measure, added, "haproxy", rate.tail));
+  for (const rate of RATES) {
+    const seconds = Math.max(Math.ceil(pace.seconds), REQUESTS_MIN / rate.perSecond);
+    const series = await alternate([...agents, haproxy], { ...pace, warmUpSeconds: 0 }, (who) => {
+      const { micros, p90Ms, p99Ms } = atRate(who, rate, seconds);
+      const base = rate.hasLatency && atRate(noMesh, rate, seconds);
+      return {
+        [CPU]: micros,
+        ...(base && { "p90 ms added": p90Ms - base.p90Ms, "p99 ms added": p99Ms - base.p99Ms }),
+      };
+    });
+    rows.push(...compare(`HTTP, ${rate.perSecond} requests/s`, series));
   }
   return rows;
 }
 
-/**
- * Measures the first requests of newly started agents, which include the cost of JIT compilation.
- */
-export async function youngCase(mesh: Mesh, old: Mesh | undefined, pace: Pace): Promise<Row[]> {
-  const rows: Row[] = [];
-  const meshes = old === undefined ? [mesh] : [mesh, old];
-  const rounds = old === undefined ? Math.min(pace.rounds, YOUNG_ROUNDS_ALONE) : pace.rounds;
-  for (const cores of widths()) {
-    const found = meshes.map((): RateRound[] => []);
-    for (let round = 0; round < rounds; round++) {
-      for (const [i, one] of meshes.entries()) {
-        await restartBoth(one, cores);
-        found[i]?.push(atRate(agentPair(one), MANY, YOUNG_REQUESTS / MANY.perSecond));
-      }
-    }
-    const name = `young mTLS pair, first ${YOUNG_REQUESTS} requests at ${MANY.perSecond}/s, ${cores} cores`;
-    const [ours, other] = found.map(mediansOf);
-    const young = (measure: string, key: "cpu" | "p90Ms"): Row =>
-      other === undefined
-        ? { name, measure, ours: ours?.[key] ?? Number.NaN }
-        : against(name, measure, [ours?.[key], other[key]], "old");
-    rows.push(young("CPU us/request", "cpu"), young("p90 ms", "p90Ms"));
-  }
-  return rows;
+/** Runs one turn. Throws if a request failed, or if fewer than half completed. */
+function atRate(
+  who: Contender,
+  { perSecond, connections }: (typeof RATES)[number],
+  seconds: number,
+) {
+  const before = totalCpuMicros(who);
+  const args = ["--h1", "-c1", `--rps=${perSecond / connections}`, `-D${seconds}`, urlOf(who)];
+  const programs = { programs: connections, apartSeconds: 1 / perSecond };
+  const responses = h2loadAnswers(clientHost(who), CLIENT_UID, args, programs);
+  const micros = (totalCpuMicros(who) - before) / responses.length;
+  const failed = responses.filter(({ status }) => status !== 200).length;
+  if (failed > 0 || responses.length < (perSecond * seconds) / 2)
+    throw new Error(`${who.name}: ${responses.length} requests in ${seconds} s, ${failed} failed`);
+  const sorted = responses.map(({ ms }) => ms).sort((a, b) => a - b);
+  return { micros, p90Ms: share(sorted, 0.9), p99Ms: share(sorted, 0.99) };
 }
-
-const LARGE_CONNECTIONS = 256;
-
-function memoryRows(mesh: Mesh): Row[] {
-  const rss = Math.max(...[mesh.agents.a, mesh.agents.b].map((pid) => memoryOf(pid).rss));
-  const large = `agent at c${LARGE_CONNECTIONS} with bodies of 64 KB`;
-  return [
-    { name: "warm agent", measure: "RSS MB", ours: rss, must: 80, goal: 60 },
-    { name: large, measure: "peak RSS MB", ours: peakMemory(mesh, 3), must: 100, goal: 80 },
-  ];
-}
-
-/** The higher peak RSS of the two agents, in MiB. */
-function peakMemory(mesh: Mesh, seconds: number): number {
-  const pids = [mesh.agents.a, mesh.agents.b];
-  for (const pid of pids) writeFileSync(`/proc/${pid}/clear_refs`, "5"); // Resets the peak RSS (proc(5)).
-  const url = `http://${mesh.backend}:${BACKEND_PORT}/64k`;
-  const load = wrk("a", CLIENT_UID, url, { connections: LARGE_CONNECTIONS, seconds });
-  if (load.errors !== undefined) throw new Error(`bodies of 64 KB: ${load.errors}`);
-  return Math.max(...pids.map(peakOf));
-}
-
-const peakOf = (pid: number): number =>
-  Number(/^VmHWM:\s+(\d+)/m.exec(readFileSync(`/proc/${pid}/status`, "latin1"))?.[1]) / 1_024;

@@ -63,11 +63,6 @@ export class Fleet {
     return standIn;
   }
 
-  remove(standIn: StandIn): void {
-    standIn.stop();
-    this.standIns.delete(standIn);
-  }
-
   /** The server's resource usage from the start of `event` until all hosts are current. */
   async measure(event: () => Promise<unknown>): Promise<Cost> {
     const [before, startMs] = [this.server.usage, performance.now()];

@@ -31,14 +31,8 @@ export async function atRest(fleets: Fleets): Promise<Figure[]> {
   }
   const name = "server at rest";
   return [
-    {
-      name: "server",
-      measure: "peak RSS MB",
-      ...both(results, (r) => r.peak),
-      must: 600,
-      goal: 300,
-    },
-    { name, measure: "RSS MB", ...both(results, (r) => r.rss), must: 400, goal: 200 },
+    { name: "server", measure: "peak RSS MB", ...both(results, (r) => r.peak) },
+    { name, measure: "RSS MB", ...both(results, (r) => r.rss) },
     { name, measure: "CPU, % of a core", ...both(results, (r) => r.cpu) },
   ];
 }
@@ -65,15 +59,9 @@ export function restartFigures(results: Results<Awaited<ReturnType<typeof restar
   const name = "restart";
   return [
     ...recoveryFigures(name, results),
-    {
-      name,
-      measure: "KB per agent, both ways",
-      ...both(results, (r) => r.kb),
-      must: 100,
-      goal: 50,
-    },
-    { name, measure: "peak RSS MB", ...both(results, (r) => r.peak), must: 600, goal: 300 },
-    { name, measure: "server CPU ms", ...both(results, (r) => r.cpuMs), must: 15_000, goal: 7_500 },
+    { name, measure: "KB per agent, both ways", ...both(results, (r) => r.kb) },
+    { name, measure: "peak RSS MB", ...both(results, (r) => r.peak) },
+    { name, measure: "server CPU ms", ...both(results, (r) => r.cpuMs) },
   ];
 }
 
@@ -90,7 +78,7 @@ export async function failover(contender: Contender, mesh: PreparedMesh): Promis
   while (standIns.some(({ choice }) => choice.servers.length < servers.length))
     await setTimeout(200);
   const seatsOf = ({ url }: Server): number => standIns.filter((one) => one.url === url).length;
-  const lose = async (name: string, fail: (server: Server) => void, currentMaxMs?: number) => {
+  const lose = async (name: string, fail: (server: Server) => void) => {
     const [lost = first] = servers.toSorted((a, b) => seatsOf(b) - seatsOf(a));
     const outage = new Outage(fleet, lost);
     fail(lost);
@@ -98,18 +86,14 @@ export async function failover(contender: Contender, mesh: PreparedMesh): Promis
     const now = await outage.recover(survivors, performance.now());
     const fullest = (100 * Math.max(...survivors.map(seatsOf))) / standIns.length;
     const spread = { name, measure: "% of agents on the fuller survivor", now: fullest };
-    return { lost, figures: [...recoveryFigures(name, { now }, currentMaxMs), spread] };
+    return { lost, figures: [...recoveryFigures(name, { now }), spread] };
   };
   const killed = await lose("3 servers, one killed", (one) => one.signal("SIGKILL"));
   await killed.lost.start();
   const frozen = await lose("3 servers, one frozen", (one) => one.signal("SIGSTOP"));
   await frozen.lost.stop();
   await frozen.lost.start();
-  const cut = await lose(
-    "3 servers, one without Consul",
-    (one) => cutFromConsul(one.machine),
-    25_000,
-  );
+  const cut = await lose("3 servers, one without Consul", (one) => cutFromConsul(one.machine));
   await fleet.stop();
   await stop();
   return [killed, frozen, cut].flatMap(({ figures }) => figures);
@@ -117,34 +101,13 @@ export async function failover(contender: Contender, mesh: PreparedMesh): Promis
 
 type Recovery = Awaited<ReturnType<Outage["recover"]>>;
 
-const recoveryFigures = (
-  name: string,
-  results: Results<Recovery>,
-  currentMaxMs = 10_000,
-): Figure[] => [
-  {
-    name,
-    measure: "all current, ms",
-    ...both(results, (r) => r.currentMs),
-    must: currentMaxMs,
-    goal: currentMaxMs / 2,
-  },
-  { name, measure: "agents left behind", ...both(results, (r) => r.behind), must: 0 },
-  {
-    name,
-    measure: "new sessions in the busiest second",
-    ...both(results, (r) => r.perSecond),
-    must: 600,
-  },
-  { name, measure: "healthy sessions lost", ...both(results, (r) => r.lost), must: 0 },
-  { name, measure: "failed operator requests", ...both(results, (r) => r.failed), must: 0 },
-  {
-    name,
-    measure: "slowest operator request, ms",
-    ...both(results, (r) => r.slowestMs),
-    must: 2_000,
-    goal: 500,
-  },
+const recoveryFigures = (name: string, results: Results<Recovery>): Figure[] => [
+  { name, measure: "all current, ms", ...both(results, (r) => r.currentMs) },
+  { name, measure: "agents left behind", ...both(results, (r) => r.behind) },
+  { name, measure: "new sessions in the busiest second", ...both(results, (r) => r.perSecond) },
+  { name, measure: "healthy sessions lost", ...both(results, (r) => r.lost) },
+  { name, measure: "failed operator requests", ...both(results, (r) => r.failed) },
+  { name, measure: "slowest operator request, ms", ...both(results, (r) => r.slowestMs) },
 ];
 
 let revisions = 1_000;

@@ -2,14 +2,13 @@
 // really join, but before any resource or session exists, so that a join is cheap for every
 // executable.
 
-import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync } from "node:fs";
 import { Agent } from "node:https";
 import { TRUST_DOMAIN_DEFAULT } from "#agent/api/options/server-options.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinResponse } from "#agent/api/session/session.ts";
 import { createCsr } from "#agent/pki/x509.ts";
-import { REQUESTS } from "#registry/http/limits.ts";
 import { apiRequest, type Credentials } from "#test/support/server/config-server-client.ts";
 import { hostName, meshDocuments, type Sizes, TEAMS, teamOf } from "./documents.ts";
 import { addressOfHost } from "./network.ts";
@@ -18,34 +17,21 @@ import { Server } from "./server.ts";
 export interface PreparedMesh {
   readonly sizes: Sizes;
   readonly stateDir: string;
-  readonly atMs: number;
-  /**
-   * The secret of each team's group token, by team name. Each unjoined host also has its own token,
-   * because Workloads reserve those names.
-   */
-  readonly secrets: Readonly<Record<string, string>>;
   /** Credentials of the joined hosts, by host number. */
   readonly hosts: readonly Credentials[];
 }
 
-/** Certificates and tokens last a day. */
-const REUSED_MAX_MS = 12 * 3_600_000;
 const JOINS_AT_ONCE = 4;
 
-/** `joined`: how many of the hosts are members already. A mesh that an earlier run left in `directory` is used again. */
+/** Reuses the mesh that an earlier case left in `directory`. */
 export async function prepareMesh(
   meshctl: readonly string[],
   directory: string,
   sizes: Sizes,
-  joined: number,
 ): Promise<PreparedMesh> {
-  const stateDir = `${directory}/mesh-${sizes.agents}-${sizes.services}-${joined}`;
+  const stateDir = `${directory}/mesh-${sizes.agents}-${sizes.services}`;
   const note = `${stateDir}.json`;
-  if (existsSync(note)) {
-    const kept: PreparedMesh = JSON.parse(readFileSync(note, "utf8"));
-    if (Date.now() - kept.atMs < REUSED_MAX_MS) return { ...kept, stateDir };
-  }
-  rmSync(stateDir, { recursive: true, force: true });
+  if (existsSync(note)) return JSON.parse(readFileSync(note, "utf8"));
   mkdirSync(stateDir, { recursive: true });
   const server = await new Server(meshctl, stateDir).start();
   const secrets: Record<string, string> = {};
@@ -53,15 +39,13 @@ export async function prepareMesh(
     const group = { name: teamOf(team), hostsMax: 10_000 };
     secrets[group.name] = await secretOf(server, group.name, { host: "host-*", group });
   }
-  for (let i = joined; i < sizes.agents; i++)
-    secrets[hostName(i)] = await secretOf(server, teamOf(i), { host: hostName(i) });
   const hosts: Credentials[] = [];
-  await inLanes(joined, JOINS_AT_ONCE, async (i) => {
+  await inLanes(sizes.agents, JOINS_AT_ONCE, async (i) => {
     hosts[i] = await join(server, secrets, i);
   });
   await server.operate("POST", "/v1/apply", { documents: meshDocuments(sizes) });
   await server.stop("SIGTERM");
-  const mesh = { sizes, stateDir, atMs: Date.now(), secrets, hosts };
+  const mesh = { sizes, stateDir, hosts };
   await Bun.write(note, JSON.stringify(mesh));
   return mesh;
 }
@@ -74,7 +58,6 @@ export function copyState({ stateDir }: Pick<PreparedMesh, "stateDir">, director
 }
 
 async function secretOf(server: Server, team: string, whom: object): Promise<string> {
-  await Bun.sleep(REQUESTS.refillMs); // A roll-out needs more tokens than the rate limit's burst.
   const made = await server.operate<{ token: string }>("POST", "/v1/tokens", {
     serviceAccounts: [`${team}/app`],
     ttlSeconds: 86_400,
@@ -87,15 +70,15 @@ async function secretOf(server: Server, team: string, whom: object): Promise<str
 }
 
 /** Joins host number `index` from its own address. */
-export async function join(
+async function join(
   server: Server,
-  secrets: PreparedMesh["secrets"],
+  secrets: Readonly<Record<string, string>>,
   index: number,
 ): Promise<Credentials> {
   const host = hostName(index);
   const { csrPem, keyPem } = await createCsr(hostIdentity(TRUST_DOMAIN_DEFAULT, host));
   const request = {
-    secret: secrets[host] ?? secrets[teamOf(index)],
+    secret: secrets[teamOf(index)],
     host,
     csr: csrPem,
     wallMs: Date.now(),

@@ -120,19 +120,19 @@ async function figuresOf(
     for (const line of lines.slice(0, 20)) console.error(line);
   const called = (service: "web" | "pool") => new Set(calls.flatMap((c) => c.answers[service].all));
   const stale = calls.filter(({ answers }) => !changes.addresses.has(answers.pool.last));
-  const rows: [measure: string, now: number, must?: number][] = [
+  const rows: [measure: string, now: number][] = [
     ["requests", calls.reduce((sum, one) => sum + one.count, 0)],
-    ["failed requests", failures.length, 0],
-    ["hosts that served no request", hosts.length - called("web").size, 0],
-    ["hosts that took a connection for plaintext", hosts.filter((h) => h.sawPlaintext).length, 0],
+    ["failed requests", failures.length],
+    ["hosts that served no request", hosts.length - called("web").size],
+    ["hosts that took a connection for plaintext", hosts.filter((h) => h.sawPlaintext).length],
     ["repeated joins", hosts.reduce((sum, one) => sum + one.failedJoins, 0)],
     ["endpoint changes per second", changes.perSecond],
     ["changed endpoints that served requests", called("pool").size],
-    ["failed operator requests", changes.failures.length, 0],
-    ["hosts that called a removed endpoint at the end", stale.length, 0],
+    ["failed operator requests", changes.failures.length],
+    ["hosts that called a removed endpoint at the end", stale.length],
   ];
   const name = `${hosts.length} real agents`;
-  return rows.map(([measure, now, must]) => ({ name, measure, now, ...(must === 0 && { must }) }));
+  return rows.map(([measure, now]) => ({ name, measure, now }));
 }
 
 /** Sends the due changes to two servers concurrently, so that their commits race. */

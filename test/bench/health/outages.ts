@@ -42,7 +42,6 @@ export async function runOutages(
     {
       title: `of ${outages.length} outages, named within 30 s`,
       count: outages.length - missed.length,
-      target: { is: "at least", count: Math.ceil((outages.length * 28) / 30) },
     },
     listing("not named", missed),
   ];

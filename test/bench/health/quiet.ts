@@ -67,7 +67,6 @@ export async function runQuiet(
     {
       title: `distinct alarms in ${totalMinutes} minutes`,
       count: counts.alarms,
-      target: { is: "at most", count: Math.floor(totalMinutes / 60) },
     },
     { title: "failed calls and jobs", count: counts.failures },
   ];

@@ -11,9 +11,9 @@ import { combine, type Features } from "./scenario.ts";
 function bodyServer(protocol: "HTTP" | "GRPC", port: number, server: readonly string[]): Features {
   const peerPort = port + 1;
   return {
-    async prepare(mesh, stack) {
+    async prepare(mesh) {
       const command = [...server, `${port}`, `${peerPort}`];
-      stack.use(start(mesh.site.b, command, { core: LOAD_CORE, uid: BACKEND_UID }));
+      start(mesh.site.b, command, { core: LOAD_CORE, uid: BACKEND_UID });
       await listening(mesh.site.b, peerPort);
       await declarePort(mesh, port, protocol);
     },
@@ -33,7 +33,7 @@ export function uploads(bytes: number): Features {
 /** A message and its echo count as one request. */
 export const grpcStreams = (): Features =>
   combine(bodyServer("GRPC", 9022, program("grpc-echo", "serve")), {
-    outbound: { upstreams: [HTTP2_UPSTREAM] },
-    inbound: { upstreams: [HTTP2_UPSTREAM] },
+    outbound: { upstream: HTTP2_UPSTREAM },
+    inbound: { upstream: HTTP2_UPSTREAM },
     send: programSender("grpc-echo"),
   });

@@ -1,10 +1,10 @@
 // Sends varied requests with wrk.
 import { writeFileSync } from "node:fs";
-import type { Contender } from "#test/bench/cases/load-cases.ts";
-import { DIRECTORY, LOAD_CORE, runToEnd } from "#test/bench/hosts.ts";
+import { runClient } from "#test/bench/apps.ts";
+import { DIRECTORY } from "#test/bench/hosts.ts";
 import { type LoadResult, parseWrk } from "#test/bench/measure.ts";
-import { CLIENT_UID } from "#test/bench/mesh.ts";
 import { program } from "#test/bench/programs.ts";
+import type { Contender } from "#test/bench/turns.ts";
 import { SERVICE } from "./scenario.ts";
 
 /** Each request takes a random path, and a random value of each header. */
@@ -17,10 +17,7 @@ export interface Requests {
 }
 
 /** Sends requests for about `seconds`. Throws if one fails. */
-export type Sender = (
-  contender: Contender,
-  seconds: number,
-) => { readonly requests: number; readonly p99Ms?: number };
+export type Sender = (contender: Contender, seconds: number) => { readonly requests: number };
 
 export const CONNECTIONS = 32;
 const SCRIPT_FILE = `${DIRECTORY}/requests.lua`;
@@ -33,7 +30,7 @@ const PARTS_FILE = `${DIRECTORY}/requests.txt`;
 const SCRIPT = `
 local ffi = require("ffi")
 ffi.cdef("int clock_gettime(int, long *);")
-local time, parts, chosen, sent, deadline, count = ffi.new("long[2]"), {}, {}, 0
+local time, parts, chosen, deadline = ffi.new("long[2]"), {}, {}
 local function now()
   ffi.C.clock_gettime(1, time)
   return tonumber(time[0]) + tonumber(time[1]) / 1e9
@@ -46,12 +43,10 @@ function init(args)
   chosen[#parts + 1] = "\\r\\n"
   math.randomseed(now())
   deadline = now() + args[1] - 0.05
-  count = tonumber(args[2])
 end
 function request()
-  if now() > deadline or sent == count then return "" end
-  sent = sent + 1
-  for i, part in ipairs(parts) do chosen[i] = part[count and sent % #part + 1 or math.random(#part)] end
+  if now() > deadline then return "" end
+  for i, part in ipairs(parts) do chosen[i] = part[math.random(#part)] end
   return table.concat(chosen, "\\r\\n")
 end`;
 
@@ -75,21 +70,20 @@ export function writeRequests(requests: Requests): void {
   writeFileSync(SCRIPT_FILE, `${SCRIPT}\n${delay}`);
 }
 
-/** Seconds are rounded up. With `countMax`, requests take their values in order. Throws if one fails. */
-export function sendRequests(contender: Contender, seconds: number, countMax?: number): LoadResult {
+/** Seconds are rounded up. Throws if a request fails. */
+export function sendRequests(
+  contender: Contender,
+  seconds: number,
+  connections = CONNECTIONS,
+): LoadResult {
   const { name, address, port } = contender;
   const duration = `${Math.ceil(seconds)}`;
-  const options = ["-t1", `-c${CONNECTIONS}`, "-d", duration, "--latency", "-s", SCRIPT_FILE];
+  const options = ["-t1", `-c${connections}`, "-d", duration, "--latency", "-s", SCRIPT_FILE];
   const command = ["wrk", ...options, `http://${address}:${port}`, "--", duration];
-  if (countMax !== undefined) command.push(`${countMax}`);
   const result = parseWrk(runClient(contender, command));
   if (result.errors !== undefined) throw new Error(`${name}: ${result.errors}`);
   return result;
 }
-
-/** Runs a client on the contender's host, and returns its output. */
-export const runClient = ({ host = "a" }: Contender, command: readonly string[]): string =>
-  runToEnd(host, command, { core: LOAD_CORE, uid: CLIENT_UID });
 
 /** A program of programs/ that takes `ADDRESS PORT SECONDS ...args`, and prints its number of requests. */
 export const programSender =

@@ -1,47 +1,59 @@
-// Measures scenarios in turns. The agents live through all of them, as they do in production, and
-// Envoy starts anew for each.
-import { existsSync } from "node:fs";
-import { messageOf } from "#agent/base/errors.ts";
-import type { Contender, Pace } from "#test/bench/cases/load-cases.ts";
+// Gives the agents and two Envoys the same features, and measures them in turns.
 import { startEnvoy } from "#test/bench/envoy.ts";
-import { addressOf, listening, logTails, until } from "#test/bench/hosts.ts";
-import type { Lab } from "#test/bench/lab.ts";
-import { memoryOf } from "#test/bench/measure.ts";
-import { type Mesh, meshctlOf } from "#test/bench/mesh.ts";
-import { BACKEND_PORT, PEER_BACKEND_PORT, write } from "#test/bench/peers.ts";
-import { type Row, resultTable } from "#test/bench/table.ts";
-import { alternate, compare, withCpu } from "#test/bench/targets/turns.ts";
+import { addressOf, listening } from "#test/bench/hosts.ts";
+import { agentsOf, type Lab } from "#test/bench/lab.ts";
+import { declare } from "#test/bench/mesh.ts";
+import { PEER_BACKEND_PORT } from "#test/bench/peers.ts";
+import type { Row } from "#test/bench/table.ts";
+import { alternate, type Contender, CPU, compare, type Pace, withCpu } from "#test/bench/turns.ts";
 import { sendRequests, writeRequests } from "./requests.ts";
-import type { Features, Scenario, Scenarios } from "./scenario.ts";
+import type { Features } from "./scenario.ts";
 
 const OUTBOUND_PORT = 8461;
 const INBOUND_PORT = 8462;
-const [CPU, RSS, P99] = ["CPU us/request", "RSS MB", "p99 ms"];
 
-export const agentsOf = (mesh: Mesh, name = "ironmesh"): Contender => ({
-  name,
-  host: mesh.site.a,
-  address: mesh.backend,
-  port: BACKEND_PORT,
-  pids: [mesh.agents.a, mesh.agents.b],
-});
+/** A case that measures the CPU of these features at full load. */
+export const featureCase =
+  (title: string, makeFeatures: () => Features) =>
+  async (lab: Lab, pace: Pace): Promise<Row[]> => {
+    const features = makeFeatures();
+    const { contenders, count, verify } = await startScenario(lab, features);
+    const { requests = {}, send = sendRequests } = features;
+    writeRequests(requests);
+    const series = await alternate(contenders, pace, (contender, seconds) => {
+      const [load, micros] = withCpu(contender, () => send(contender, seconds));
+      count(contender, load.requests);
+      return { [CPU]: micros / load.requests };
+    });
+    await verify();
+    return compare(title, series);
+  };
 
-/** MiB. */
-export const rssOf = ({ pids }: Contender): number =>
-  pids.reduce((sum, pid) => sum + memoryOf(pid).rss, 0);
-
-/** Applies or deletes the resources of `features`, and waits for both agents. */
-export function change({ site }: Mesh, action: "apply" | "delete", features: Features): void {
-  const documents = features.resources?.(site).map((document) => JSON.stringify(document)) ?? [];
-  if (documents.length === 0) return;
-  const file = write("scenario.yaml", documents.join("\n---\n"));
-  meshctlOf(site, action, "-f", file, "--wait", "--yes");
+/** `verify` throws unless the features were in effect for all requests that were passed to `count`. */
+export async function startScenario(lab: Lab, features: Features) {
+  const contenders: Contender[] = [];
+  for (const mesh of lab.meshes) {
+    await features.prepare?.(mesh);
+    const documents =
+      features.resources?.(mesh.site).map((document) => JSON.stringify(document)) ?? [];
+    if (documents.length > 0) await declare("scenario", documents.join("\n---\n"), mesh.site);
+    contenders.push({ ...agentsOf(mesh), ...(await features.listener?.(mesh)) });
+  }
+  contenders.push(await startEnvoys(features));
+  const sent = new Map<string, number>();
+  return {
+    contenders,
+    count({ name }: Contender, requests: number): void {
+      sent.set(name, (sent.get(name) ?? 0) + requests);
+    },
+    async verify(): Promise<void> {
+      for (const contender of contenders)
+        await features.verify?.(contender, features.requests ?? {}, sent.get(contender.name) ?? 0);
+    },
+  };
 }
 
-async function startEnvoys(
-  { outbound, inbound }: Features,
-  stack: AsyncDisposableStack,
-): Promise<Contender> {
+async function startEnvoys({ outbound, inbound }: Features): Promise<Contender> {
   const program = process.env["IRONMESH_ENVOY"];
   if (program === undefined) throw new Error("IRONMESH_ENVOY is not set: use `npm run bench`");
   const address = addressOf("b");
@@ -58,63 +70,7 @@ async function startEnvoys(
       ...inbound,
     }),
   ];
-  const running = () => pids.filter((pid) => existsSync(`/proc/${pid}`));
-  stack.defer(() => {
-    for (const pid of running()) process.kill(pid, "SIGKILL");
-    return until("the end of Envoy", () => running().length === 0);
-  });
   await listening("a", OUTBOUND_PORT);
   await listening("b", INBOUND_PORT);
-  return { name: "envoy", address: addressOf("a"), port: OUTBOUND_PORT, pids };
-}
-
-async function runScenario(lab: Lab, pace: Pace, scenario: Scenario): Promise<Row[]> {
-  const features = await scenario.features();
-  const { requests = {}, send = sendRequests } = features;
-  const old = pace.hasOld === true ? [await lab.old()] : [];
-  await using stack = new AsyncDisposableStack();
-  const configure = async (mesh: Mesh, name?: string): Promise<Contender> => {
-    await features.prepare?.(mesh, stack.use(new DisposableStack()));
-    change(mesh, "apply", features);
-    stack.defer(() => change(mesh, "delete", features));
-    return { ...agentsOf(mesh, name), ...(await features.listener?.(mesh)) };
-  };
-  const agents = await configure(lab.mesh);
-  const envoys = await startEnvoys(features, stack);
-  const contenders = [agents, envoys];
-  for (const mesh of old) contenders.push(await configure(mesh, "old"));
-  writeRequests(requests);
-  const sent = new Map<string, number>();
-  const series = await alternate(contenders, pace, (contender, seconds) => {
-    const [load, cpu] = withCpu(contender, () => send(contender, seconds));
-    sent.set(contender.name, (sent.get(contender.name) ?? 0) + load.requests);
-    return { [CPU]: cpu / load.requests, [RSS]: rssOf(contender), [P99]: load.p99Ms ?? Number.NaN };
-  });
-  for (const contender of contenders)
-    await features.verify?.(contender, requests, sent.get(contender.name) ?? 0);
-  const targets = { [CPU]: scenario.cpu, [RSS]: scenario.rss, [P99]: scenario.p99 };
-  return compare(scenario.title, series)
-    .filter(({ measure }) => targets[measure] !== undefined)
-    .map((row) => (row.peerName === envoys.name ? { ...row, ...targets[row.measure] } : row));
-}
-
-/** Runs all scenarios, and then throws if any failed, so that no page gets an incomplete table. */
-export async function runScenarios(lab: Lab, pace: Pace, scenarios: Scenarios): Promise<Row[]> {
-  const known = Object.keys(scenarios);
-  const rows: Row[] = [];
-  const failed: string[] = [];
-  for (const name of pace.scenarios ?? known) {
-    const scenario = scenarios[name];
-    if (scenario === undefined)
-      throw new Error(`no scenario ${name}; there are: ${known.join(", ")}`);
-    try {
-      rows.push(...(await runScenario(lab, pace, scenario)));
-    } catch (error) {
-      console.error(`${logTails()}\nbench: scenario ${name} failed: ${messageOf(error)}`);
-      failed.push(name);
-    }
-  }
-  if (failed.length > 0)
-    throw new Error(`scenarios failed: ${failed}. The others gave:\n${resultTable(rows)}`);
-  return rows;
+  return { name: "Envoy", address: addressOf("a"), port: OUTBOUND_PORT, pids };
 }

@@ -1,14 +1,15 @@
 // A scenario gives two agents and two Envoys the same features, and the same requests.
-import type { Asked, Contender } from "#test/bench/cases/load-cases.ts";
+
 import type { EnvoyHop } from "#test/bench/envoy.ts";
 import type { Site } from "#test/bench/hosts.ts";
 import type { Mesh } from "#test/bench/mesh.ts";
+import type { Contender } from "#test/bench/turns.ts";
 import type { Requests, Sender } from "./requests.ts";
 
 export interface Features {
-  /** Runs first, for each mesh. `stack` is disposed after the scenario. */
-  prepare?(mesh: Mesh, stack: DisposableStack): void | Promise<void>;
-  /** The mesh's resources. They are deleted after the scenario. */
+  /** Runs first, for each mesh. */
+  prepare?(mesh: Mesh): void | Promise<void>;
+  /** The mesh's resources. */
   resources?(site: Site): readonly object[];
   /** The same configuration for the client's Envoy, and for the server's. */
   readonly outbound?: Partial<EnvoyHop>;
@@ -21,18 +22,6 @@ export interface Features {
   /** Runs after the load, and throws unless the features were in effect. `sent` counts its requests. */
   verify?(contender: Contender, requests: Requests, sent: number): unknown;
 }
-
-export interface Scenario {
-  readonly title: string;
-  features(): Features | Promise<Features>;
-  /** Targets relative to Envoy. The memory and the p99 have a row only if they have a target. */
-  readonly cpu: Asked;
-  readonly rss?: Asked;
-  readonly p99?: Asked;
-}
-
-/** By the names that `--scenario` takes. */
-export type Scenarios = { readonly [name: string]: Scenario };
 
 export const SERVICE = "backend.default.mesh";
 export const BACKEND = { matchLabels: { app: "backend" } };
@@ -55,8 +44,8 @@ export function combine(...parts: readonly Features[]): Features {
   });
   return {
     ...Object.assign({}, ...parts),
-    async prepare(mesh, stack) {
-      for (const part of parts) await part.prepare?.(mesh, stack);
+    async prepare(mesh) {
+      for (const part of parts) await part.prepare?.(mesh);
     },
     resources: (site) => parts.flatMap((part) => part.resources?.(site) ?? []),
     outbound: hopOf("outbound"),

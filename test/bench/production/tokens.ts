@@ -1,9 +1,10 @@
-// RS256 tokens of many users, which the server's proxy validates.
+// RS256 tokens of many users, which the server's proxy validates. The agent and Envoy both cache
+// verified tokens. Envoy's cache has its default size of 100.
 import { generateKeyPairSync, sign } from "node:crypto";
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
-import { jwtFilter, typed } from "#test/differential/envoy-config.ts";
-import { expectResponse, sendRequests, writeRequests } from "./requests.ts";
-import { BACKEND, combine, type Features, resource, type Scenarios, times } from "./scenario.ts";
+import { envoyCounter } from "#test/bench/envoy.ts";
+import { jwtFilter } from "#test/differential/envoy-config.ts";
+import { expectResponse } from "./requests.ts";
+import { BACKEND, type Features, resource, times } from "./scenario.ts";
 
 const ISSUER = "https://login.example.com";
 const YEAR_2100 = 4_102_444_800;
@@ -34,18 +35,9 @@ function issue(users: number): Issued {
   return { jwks, tokens };
 }
 
-/** Signing 20,000 tokens takes 10 s, so later runs reuse them. */
-function issueOnce(users: number): Issued {
-  const path = `.cache/bench-tokens-${users}.json`;
-  if (!existsSync(path)) writeFileSync(path, JSON.stringify(issue(users)));
-  return JSON.parse(readFileSync(path, "utf8"));
-}
-
-export function userTokens(users: number, fromHeaders?: readonly { name: string }[]): Features {
-  const { jwks, tokens } = issueOnce(users);
-  const jwtRules = [
-    { issuer: ISSUER, audiences: ["api"], jwks, ...(fromHeaders && { fromHeaders }) },
-  ];
+export function userTokens(users: number): Features {
+  const { jwks, tokens } = issue(users);
+  const jwtRules = [{ issuer: ISSUER, audiences: ["api"], jwks }];
   const [first = "", second = ""] = tokens;
   const forged = first.replace(/[^.]*$/, second.replace(/.*\./, ""));
   return {
@@ -56,92 +48,21 @@ export function userTokens(users: number, fromHeaders?: readonly { name: string 
       }),
     ],
     inbound: {
-      filters: [jwtFilter(ISSUER, jwks, { audiences: ["api"], from_headers: fromHeaders })],
+      filters: [jwtFilter(ISSUER, jwks, { audiences: ["api"], jwt_cache_config: {} })],
     },
     requests: { headers: { Authorization: tokens.map((token) => `Bearer ${token}`) } },
-    verify(contender, requests) {
+    async verify(contender, requests, sent) {
+      if (contender.site === undefined) await expectCacheHits(sent, users);
       const headers = { Authorization: [`Bearer ${forged}`] };
       expectResponse(contender, { ...requests, headers }, /^\S+ 401/);
     },
   };
 }
 
-/** Each user has a few of the allowed groups, at any position in the token. */
-function claimsPolicy(): Features {
-  const values = ["admins", "team-1*", "team-2*", "*0-members"];
-  const rule = {
-    from: [{ source: { requestPrincipals: [`${ISSUER}/*`] } }],
-    when: [{ key: "request.auth.claims[groups]", values }],
-  };
-  const spec = { selector: BACKEND, rules: [rule] };
-  const claim = (key: string, value: object) => ({
-    metadata: {
-      filter: "envoy.filters.http.jwt_authn",
-      path: [{ key: "payload" }, { key }],
-      value,
-    },
-  });
-  const groups = [
-    { exact: "admins" },
-    { prefix: "team-1" },
-    { prefix: "team-2" },
-    { suffix: "0-members" },
-  ].map((string_match) =>
-    claim("groups", {
-      or_match: {
-        value_matchers: [{ list_match: { one_of: { string_match } } }, { string_match }],
-      },
-    }),
-  );
-  const ids = [
-    claim("iss", { string_match: { exact: ISSUER } }),
-    claim("sub", { string_match: { safe_regex: { regex: ".+" } } }),
-    { or_ids: { ids: groups } },
-  ];
-  const rules = {
-    policies: { groups: { permissions: [{ any: true }], principals: [{ and_ids: { ids } }] } },
-  };
-  return {
-    resources: () => [resource("security.istio.io/v1", "AuthorizationPolicy", "groups", spec)],
-    inbound: { filters: [typed("filters.http.rbac.v3.RBAC", { rules })] },
-    verify: (contender) => expectResponse(contender, {}, /^\S+ 403/),
-  };
+/** Only the first request of each user may miss Envoy's cache. */
+async function expectCacheHits(sent: number, users: number): Promise<void> {
+  const hits = await envoyCounter("inbound", "jwt_cache_hit");
+  const report = `Envoy's token cache had ${hits} hits in ${sent} requests of ${users} users`;
+  if (!(hits > 0 && hits >= sent - users)) throw new Error(report);
+  console.error(report);
 }
-
-const TURNS_MAX = 40;
-
-/**
- * Signing new tokens for each turn would take minutes. The agent caches tokens per location, so each
- * turn uses another header instead, and sends each token at most once.
- */
-function newTokens(users: number): Features {
-  const { tokens } = issueOnce(users);
-  const names = times(TURNS_MAX, (turn) => ({ name: `token${turn}` }));
-  const turns = new Map<string, number>();
-  return {
-    ...userTokens(users, names),
-    send(contender, seconds) {
-      const turn = turns.get(contender.name) ?? 0;
-      if (turn === TURNS_MAX)
-        throw new Error(`new tokens last for ${TURNS_MAX} turns: lower --rounds`);
-      turns.set(contender.name, turn + 1);
-      writeRequests({ headers: { [`token${turn}`]: tokens } });
-      return sendRequests(contender, seconds, users);
-    },
-    verify: (contender) =>
-      expectResponse(contender, { headers: { token0: [`${tokens[0]}AA`] } }, /^\S+ 401/),
-  };
-}
-
-export const TOKEN_SCENARIOS: Scenarios = {
-  claims: {
-    title: "Tokens of 20,000 users, and a policy on principals and groups",
-    features: () => combine(userTokens(20_000), claimsPolicy()),
-    cpu: { must: 0.42, goal: 0.2 },
-  },
-  "new-tokens": {
-    title: "A new RS256 token in every request",
-    features: () => newTokens(20_000),
-    cpu: { must: 0.7, goal: 0.42 },
-  },
-};

@@ -1,74 +1,116 @@
-// Renders the benchmark pages and the chart from the saved results.
+// Renders docs/benchmarks.md and its charts. Every measured figure comes from the recorded results.
+import { writeFileSync } from "node:fs";
+import { BARE_CASES, FEATURE_CASES } from "#test/bench/case-list.ts";
+import { CONTROL_CASES } from "#test/bench/control/figures.ts";
+import { median } from "#test/bench/measure.ts";
 import { figureTable } from "#test/bench/table.ts";
-import { chart } from "./chart.ts";
-import { productionChart, productionSection } from "./production.ts";
+import { type Bar, chart } from "./chart.ts";
 import type { Results } from "./results.ts";
-import { ZTUNNEL_SECTION } from "./separate-runs.ts";
-import { barsOf, summaryOf } from "./summary.ts";
-import { targetsPage } from "./targets-page.ts";
 
-const TITLE = "Bare traffic: CPU of two agents, relative to two HAProxy processes with mTLS";
+const titleFor = (peer: string): string => `CPU and memory of Ironmesh, relative to ${peer}`;
+
+export function writePage(results: Results): void {
+  for (const [path, text] of Object.entries(render(results))) writeFileSync(path, text);
+}
 
 /** Returns the text of each file, by its path. */
 export const render = (results: Results): { readonly [path: string]: string } => ({
   "docs/benchmarks.md": page(results),
-  "docs/development/benchmark-targets.md": targetsPage(results),
-  "docs/images/benchmarks-production.svg": productionChart(results),
-  "docs/images/benchmarks.svg": chart(TITLE, barsOf(results)),
+  "docs/images/benchmarks-production.svg": chart(titleFor("Envoy"), costs(results, "Envoy")),
+  "docs/images/benchmarks.svg": chart(titleFor("HAProxy"), costs(results, "HAProxy")),
 });
 
-function caveatsOf({ cases, repeated }: Results): string {
-  const absent = Object.keys(cases).filter((name) => cases[name]?.length === 0);
-  return [
-    absent.length === 0 ? "" : `\n**These cases failed or did not run:** ${absent.join(", ")}.`,
-    repeated.length === 0 ? "" : `\nThese cases come from a separate run: ${repeated.join(", ")}.`,
-  ].join("");
+/** The ratios of CPU and memory against one peer, lowest first. */
+const costs = (results: Results, peerName: string): Bar[] =>
+  Object.values(results)
+    .flatMap(({ rows }) => rows)
+    .flatMap(({ name, measure, peer }) =>
+      peer?.name === peerName && /^(CPU|RSS)/.test(measure)
+        ? { label: `${name}: ${measure.split(" ")[0]}`, ratio: median(peer.ratios) }
+        : [],
+    )
+    .sort((a, b) => a.ratio - b.ratio);
+
+function losses(results: Results, peer: string): string {
+  const lines = costs(results, peer)
+    .filter(({ ratio }) => ratio > 1)
+    .map(({ label, ratio }) => `- ${label}, ${ratio.toFixed(2)} times`);
+  return lines.length === 0
+    ? ""
+    : `\n\n**Ironmesh costs more than ${peer} here:**\n\n${lines.reverse().join("\n")}`;
 }
 
-function page(results: Results): string {
-  const { date, machine, versions, loadAverage, pace } = results;
-  const { deno = [], production, features, matching, ...cases } = results.cases;
-  const rows = Object.values(cases).flat();
-  const lines = summaryOf(results).map((line) => `- ${line}`);
-  return `# Benchmarks
+function table(results: Results, names: readonly string[]): string {
+  const rows = names.flatMap((name) => results[name]?.rows ?? []);
+  const absent = names.filter((name) => results[name] === undefined);
+  return [
+    rows.length > 0 && figureTable(rows),
+    absent.length > 0 && `**Not measured:** ${absent.join(", ")}.`,
+  ]
+    .filter(Boolean)
+    .join("\n\n");
+}
 
-The cost of a request depends on the features that it uses. [Sizing](operations/sizing.md) has the figures of the config server.
+const runs = (results: Results): string =>
+  [...Map.groupBy(Object.keys(results), (name) => results[name]?.run)]
+    .map(([run, names]) => `- **${names.join(", ")}:** ${run}.`)
+    .join("\n");
 
-${productionSection(results)}
+const page = (results: Results): string => `# Benchmarks
+
+The cost of a request depends on its features and on the request rate. [Sizing](operations/sizing.md) turns these figures into advice.
+
+Unless a row says otherwise, figures are for the client's and the server's proxy together, with mTLS, at full load.
+A ratio is Ironmesh's figure divided by the peer's. The machine's speed drifts, so compare only within a row.
+
+## With production features
+![${titleFor("Envoy")}](images/benchmarks-production.svg)${losses(results, "Envoy")}
+
+A production request has a response of 1 KB, and all of these:
+
+- A browser's 20 headers, with 1.4 KB of cookies, and one of 2,000 paths.
+- An access log line in Istio's format, on both hosts.
+- One of 200 regex routes, and one of 200 ALLOW rules with path templates.
+- The RS256 token of one of 50 users. The agent and Envoy both cache verified tokens.
+
+The same processes serve these loads in rising order, so full load has not warmed them for the lower rates. Those have random arrivals.
+
+${table(results, ["production"])}
+
+### Single features
+${table(results, Object.keys(FEATURE_CASES))}
 
 ## Bare traffic
-Unless a row says otherwise, **all further figures are for bare traffic**: one route, and no access log, token or policy.
+Bare traffic has one route, and no access log, token or policy.
 
-![${TITLE}](images/benchmarks.svg)
+![${titleFor("HAProxy")}](images/benchmarks.svg)${losses(results, "HAProxy")}
 
-${lines.join("\n")}
+${table(results, Object.keys(BARE_CASES))}
 
-## Method
-\`npm run bench\` measured these figures on ${date}.${caveatsOf(results)}
-
-- **Machine:** ${machine}. The load average before the run was ${loadAverage.toFixed(1)}. Ratios carry over to other machines better than absolute figures do.
-- **Versions:** ${versions}.
-- **Rounds:** Agents warm up until their JIT compiler is nearly idle, for at most ${pace.warmUpSeconds} s. The contenders then take turns of ${pace.seconds} s, or up to 3 s in some cases. Figures are medians; the number of rounds is ${pace.rounds}. Some cases that the summary does not quote have three or fewer.
-- **Hosts** are network namespaces. Clients and servers share one core, and both proxies share the other, with one data thread each. In rows that name cores, proxies use all of them.
-- **CPU** is the scheduler's count for all threads of the proxies, including their time in the kernel.
-- **Ironmesh** has its default settings, with the redirect, identities, metrics and request ids.
-- **HAProxy, nginx and Envoy** reuse HTTP connections and set request ids. Pairs use TLS 1.3 and verify both certificates. Clients connect to them without a redirect, but their packets pass the agents' firewall rules.
-- **Databases and transfers** use redis-benchmark, pgbench (select only), curl, iperf3 and grpc-js. HAProxy relays them in TCP mode, with a TLS connection for each client connection.
-- **Opening connections** is subtracted from the CPU of persistent database connections. All other figures include it, once in each turn.
-- **Delay and loss** come from a process between two TUN devices with an MTU of 9,000. The link with loss has a round trip of 1 ms, and drops packets in both directions.
-- **Transfers over 40 ms** open a new connection, and carry 50 MB or last 2 s. Agents can exceed the speed without a mesh, because their own connection has finished slow start.
-
-In the tables, \`ratio\` is Ironmesh's figure divided by the peer's. Where \`range\` shows the rounds' lowest and highest ratio, \`ratio\` is their median.
-"c64" means 64 connections.
-
-## Against other proxies, and without a mesh
-${figureTable(rows.filter(({ peerName }) => peerName !== "baseline"))}
-
-${ZTUNNEL_SECTION}
+- At the fixed rates, proxies may use both cores, and full load has warmed the agents.
+- For databases and transfers, HAProxy runs in TCP mode, with a TLS connection for each client connection. The CPU of persistent database connections excludes opening them.
+- A transfer over a round trip of 40 ms opens a new connection. Agents can exceed the speed without a mesh, because their own connection has finished slow start.
 
 ## Under Deno
-A mesh [under Deno](operations/deno.md) takes turns with a mesh of the standard executable, which uses Bun.
+A mesh [under Deno](operations/deno.md) takes turns with the standard executable, which uses Bun.
 
-${figureTable(deno)}
+${table(results, ["deno"])}
+
+## The config server
+Unless a row says otherwise, the agents are simulated: they have real mTLS sessions, acknowledge at once, and share the servers' machine.
+The real agents carry traffic while hosts join, endpoints change and a server fails.
+
+${table(results, CONTROL_CASES)}
+
+## Method
+- **Rounds:** Agents warm up until their JIT compiler is nearly idle. Before that, they need more CPU. The contenders then take turns. Figures are medians, and parentheses show the rounds' lowest and highest ratio.
+- **Hosts** are network namespaces. Clients and servers share one core. Both proxies share the other, with one data thread each.
+- **CPU** is the scheduler's count for all threads of the proxies, including their time in the kernel.
+- **Ironmesh** has its default settings, with the redirect, identities, metrics and request ids.
+- **HAProxy and Envoy** reuse HTTP connections, set request ids, use TLS 1.3 and verify both certificates. They have no control plane or redirect, but their packets pass the agents' firewall rules.
+- **Clients** are wrk, h2load, redis-benchmark, pgbench (select only), curl and iperf3.
+
+To measure your own machine, run \`npm run bench\` or \`npm run bench:control\` as root in a checkout. This page is generated from these runs:
+
+${runs(results)}
 `;
-}

@@ -1,4 +1,4 @@
-// A sample of `npm run bench:revocation`, with four real agents. It asserts counts, never times.
+// Revokes one of four real agents, while another reaches no server.
 import { expect } from "bun:test";
 import { run } from "#cli/demo/lab/shell.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
@@ -11,7 +11,7 @@ const test = fullTierTest(!isSkipped("revocation by gossip", NEEDS_PRIVILEGES));
 test(
   "a host without a server gets the revocation and the new gossip key, and the stolen host does not",
   async () => {
-    const args = ["test/bench/revocation/main.ts", "--agents", "4", "--meshctl", EXECUTABLE];
+    const args = ["test/support/revocation/main.ts", EXECUTABLE];
     const { code, stdout, stderr } = await run([process.execPath, ...args], { timeoutMs });
     expect(code, stdout + stderr).toBe(0);
     expect(stdout).toContain("hosts that confirmed: 2 of 3");

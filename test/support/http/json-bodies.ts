@@ -1,4 +1,4 @@
-// JSON bodies for tests and benchmarks of compression.
+// JSON bodies for tests of compression.
 
 /** A list of orders, of at least `bytes`. Each seed gives other values. gzip leaves about a fifth. */
 export function ordersJson(bytes: number, seed = 1): string {

@@ -1,4 +1,4 @@
-// The simulated runs of `npm run bench:quota`. test/simulation/quotas.test.ts runs a sample.
+// Simulated runs of mesh-wide rate limits, for test/simulation/quotas.test.ts.
 import type { TokenRequest } from "#agent/quota/messages.ts";
 import { arrivals, pickHost, type Shape, Tally } from "./load.ts";
 import { LIMIT, SimulatedQuotas } from "./simulated-quotas.ts";

@@ -1,4 +1,4 @@
-// Call records and resources for the tests and the benchmark of replay.
+// Call records and resources for the tests of replay.
 
 import type {
   CallGroup,

@@ -2,18 +2,17 @@
 // through a HAProxy pair, and direct. Routes without a mesh use a second server on an undeclared port.
 import { execFileSync } from "node:child_process";
 import { mkdirSync, writeFileSync } from "node:fs";
-import { fileURLToPath } from "node:url";
-import type { Contender, Pace } from "#test/bench/cases/load-cases.ts";
-import { addressOf, DIRECTORY, LOAD_CORE, listening, runToEnd, start } from "#test/bench/hosts.ts";
-import type { Lab } from "#test/bench/lab.ts";
-import { BACKEND_UID, CLIENT_UID, declarePort, type Mesh } from "#test/bench/mesh.ts";
-import { BACKEND_PORT, startHaproxyTunnel } from "#test/bench/peers.ts";
 import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
+import { addressOf, DIRECTORY, LOAD_CORE, listening, runToEnd, start } from "./hosts.ts";
+import { agentsOf, type Lab } from "./lab.ts";
+import { BACKEND_UID, CLIENT_UID, declarePort } from "./mesh.ts";
+import { BACKEND_PORT, startHaproxyPair } from "./peers.ts";
+import { type Contender, clientHost } from "./turns.ts";
 
 export interface App {
   /** The declared port. The next one is the undeclared port. */
   readonly port: number;
-  readonly protocol: "TCP" | "HTTP" | "GRPC";
+  readonly protocol: "TCP" | "HTTP";
   /** Prepares a server's files, and returns its command. Absent if every lab runs the server. */
   readonly command?: (lab: Lab, port: number, directory: string) => Promise<readonly string[]>;
 }
@@ -58,20 +57,6 @@ export const POSTGRES: App = {
   },
 };
 
-export const GRPC: App = {
-  port: 9021,
-  protocol: "GRPC",
-  command: async (lab, port) => [...(await grpcProgram(lab)), "serve", `${port}`],
-};
-
-export const grpcProgram = (lab: Lab): Promise<readonly string[]> =>
-  lab.once("grpc", async () => {
-    const source = fileURLToPath(new URL("../programs/grpc-transfer.ts", import.meta.url));
-    const naming = "grpc-transfer.mjs";
-    await Bun.build({ entrypoints: [source], target: "node", outdir: DIRECTORY, naming });
-    return ["node", `${DIRECTORY}/${naming}`];
-  });
-
 /** Unpacks these packages of `test/peers/debian`. Returns the command prefix that runs their programs. */
 export const unpacked = (lab: Lab, name: "redis" | "postgresql"): Promise<readonly string[]> =>
   lab.once(name, async () => {
@@ -88,16 +73,12 @@ const serve = (lab: Lab, app: App, host: string, port: number): Promise<void> =>
     await listening(host, port);
   });
 
-export async function throughMesh(lab: Lab, app: App, mesh: Mesh): Promise<Contender> {
-  await serve(lab, app, mesh.site.b, app.port);
-  await declarePort(mesh, app.port, app.protocol);
-  return {
-    name: mesh === lab.mesh ? "ironmesh" : "baseline",
-    host: mesh.site.a,
-    address: mesh.backend,
-    port: app.port,
-    pids: [mesh.agents.a, mesh.agents.b],
-  };
+export async function throughMeshes(lab: Lab, app: App): Promise<Contender[]> {
+  for (const mesh of lab.meshes) {
+    await serve(lab, app, mesh.site.b, app.port);
+    await declarePort(mesh, app.port, app.protocol);
+  }
+  return lab.meshes.map((mesh) => ({ ...agentsOf(mesh), port: app.port }));
 }
 
 export async function direct(lab: Lab, app: App): Promise<Contender> {
@@ -105,16 +86,12 @@ export async function direct(lab: Lab, app: App): Promise<Contender> {
   return { name: "no mesh", address: addressOf("b"), port: app.port + 1, pids: [] };
 }
 
-/** Ironmesh, the baseline and, unless the pace is brief, a HAProxy pair in TCP mode. */
-export async function contendersOf(lab: Lab, app: App, pace: Pace): Promise<Contender[]> {
-  const contenders: Contender[] = [];
-  for (const mesh of await lab.meshes()) contenders.push(await throughMesh(lab, app, mesh));
-  if (pace.isBrief === true) return contenders;
+/** The meshes, and a HAProxy pair in TCP mode. */
+export async function contendersOf(lab: Lab, app: App): Promise<Contender[]> {
   const { port } = await direct(lab, app);
-  const tunnel = await lab.once(`tunnel to ${port}`, () => startHaproxyTunnel(port));
-  return [...contenders, { name: "haproxy", address: addressOf("a"), ...tunnel }];
+  return [...(await throughMeshes(lab, app)), await startHaproxyPair("tcp", port)];
 }
 
 /** Runs a program as the workload `client`, and returns its output. Throws if it fails. */
-export const runClient = ({ host = "a" }: Contender, command: readonly string[]): string =>
-  runToEnd(host, command, { core: LOAD_CORE, uid: CLIENT_UID });
+export const runClient = (contender: Contender, command: readonly string[]): string =>
+  runToEnd(clientHost(contender), command, { core: LOAD_CORE, uid: CLIENT_UID });

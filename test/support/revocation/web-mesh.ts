@@ -1,9 +1,6 @@
 // A config server and real agents that all run one STRICT workload under one service account.
 import { mkdtempSync } from "node:fs";
 import { setTimeout } from "node:timers/promises";
-import { HOUR_MS, type Revocation } from "#agent/api/session/revocations.ts";
-import { membershipIdOf } from "#registry/ca/membership-serial.ts";
-import { SqliteStore } from "#registry/store/sqlite.ts";
 import { inLanes } from "#test/bench/control/prepared-mesh.ts";
 import { type Programs, RealHost } from "#test/bench/control/real-host.ts";
 import { Server } from "#test/bench/control/server.ts";
@@ -38,13 +35,9 @@ let started = 0;
 export const until = (what: string, isDone: () => Promise<boolean> | boolean) =>
   eventually(what, async () => (await isDone()) || setTimeout(250, false), 90_000);
 
-/** `entries`: the length of the revocation list at the start. */
-export async function startWebMesh(programs: Programs, agents: number, entries: number) {
+export async function startWebMesh(programs: Programs, agents: number) {
   const stateDir = mkdtempSync(`${programs.directory}/server-`);
   const server = await new Server([programs.meshctl], stateDir).start();
-  await server.stop("SIGTERM");
-  await storeEntries(stateDir, entries);
-  await server.start();
   await server.operate("POST", "/v1/apply", { documents });
   const token = await tokenForAll(server, 1);
   const hosts: RealHost[] = [];
@@ -58,29 +51,4 @@ export async function startWebMesh(programs: Programs, agents: number, entries: 
     return confirmed.length === agents;
   });
   return { server, stateDir, hosts };
-}
-
-async function storeEntries(stateDir: string, length: number): Promise<void> {
-  const [store, atMs] = [
-    new SqliteStore({ path: `${stateDir}/store.sqlite`, epoch: 1 }),
-    Date.now(),
-  ];
-  const putRevocations = Array.from({ length }, (_, i): Revocation => {
-    const [host, expiresHour] = [`gone-${i}`, Math.ceil(atMs / HOUR_MS) + 1 + (i % 192)];
-    return {
-      id: membershipIdOf({ name: host }),
-      host,
-      reason: "left",
-      generation: 0,
-      atMs,
-      expiresHour,
-    };
-  });
-  await store.commit({
-    ...{ put: [], remove: [], putHosts: [], removeHosts: [], putAllocations: [] },
-    ...{ putDiscovered: [], removeDiscovered: [], user: "bench", actions: [], atMs },
-    expectVersion: (await store.position()).version,
-    putRevocations,
-  });
-  await store.close();
 }

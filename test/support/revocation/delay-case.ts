@@ -13,12 +13,8 @@ import { GAP_MS, startWebMesh, until } from "./web-mesh.ts";
 const BASELINE_MS = 10_000;
 
 /** Rejects if the stolen host stays in, or another host loses a request. */
-export async function measureDelay(
-  programs: Programs,
-  agents: number,
-  entries: number,
-): Promise<void> {
-  const { server, stateDir, hosts } = await startWebMesh(programs, agents, entries);
+export async function measureDelay(programs: Programs, agents: number): Promise<void> {
+  const { server, stateDir, hosts } = await startWebMesh(programs, agents);
   const [stolen, ...targets] = hosts as [RealHost, ...RealHost[]];
   const isolated = targets.slice(0, Math.ceil(agents / 10));
   const honest = targets.at(-1) as RealHost;
@@ -86,7 +82,7 @@ export async function measureDelay(
     .map((line) => Math.floor((Date.parse(JSON.parse(line).time) - startMs) / 1_000))
     .filter((second) => second >= -BASELINE_MS / 1_000)
     .sort((a, b) => a - b);
-  console.log(`${agents} agents, ${entries} earlier entries, a request every ${GAP_MS} ms to each
+  console.log(`${agents} agents, a request every ${GAP_MS} ms to each
 last accepted request, hosts with a server: ${Math.max(...delays.slice(isolated.length))} ms
 last accepted request, hosts without a server: ${delays.slice(0, isolated.length).join(", ")} ms
 hosts that confirmed: ${report.confirmed.length} of ${targets.length}

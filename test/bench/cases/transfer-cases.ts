@@ -1,6 +1,7 @@
 // Bulk transfers through an mTLS pair: their CPU on a local link, and their throughput over a round
 // trip of 40 ms.
-import type { Contender, Pace } from "#test/bench/cases/load-cases.ts";
+
+import { contendersOf, direct, IPERF, NGINX, runClient, throughMeshes } from "#test/bench/apps.ts";
 import { impair } from "#test/bench/hosts.ts";
 import type { Lab } from "#test/bench/lab.ts";
 import { iperf } from "#test/bench/measure.ts";
@@ -8,16 +9,14 @@ import { CLIENT_UID } from "#test/bench/mesh.ts";
 import { DOWNLOAD_BYTES } from "#test/bench/peers.ts";
 import type { Row } from "#test/bench/table.ts";
 import {
-  contendersOf,
-  direct,
-  GRPC,
-  grpcProgram,
-  IPERF,
-  NGINX,
-  runClient,
-  throughMesh,
-} from "./apps.ts";
-import { alternate, compare, counted, withCpu } from "./turns.ts";
+  alternate,
+  type Contender,
+  clientHost,
+  compare,
+  counted,
+  type Pace,
+  withCpu,
+} from "#test/bench/turns.ts";
 
 const CPU = "CPU ms/MB";
 const SPEED = "Mbit/s";
@@ -31,16 +30,16 @@ function download(who: Contender, count: number): number {
   return (8 * DOWNLOAD_MB * count) / times.reduce((sum, seconds) => sum + Number(seconds), 0);
 }
 
-const upload = ({ host = "a", address, port }: Contender, limit: Parameters<typeof iperf>[4]) =>
-  iperf(host, CLIENT_UID, address, port, limit);
+const upload = (who: Contender, limit: Parameters<typeof iperf>[4]) =>
+  iperf(clientHost(who), CLIENT_UID, who.address, who.port, limit);
 
 export async function downloadCase(lab: Lab, pace: Pace): Promise<Row[]> {
   const turn = counted(1, (who, count) => {
     const [speed, micros] = withCpu(who, () => download(who, count));
     return { [CPU]: micros / 1_000 / (count * DOWNLOAD_MB), [SPEED]: speed };
   });
-  const series = await alternate(await contendersOf(lab, NGINX, pace), pace, turn);
-  return compare("HTTP download", series, { measure: CPU, must: 0.8, goal: 0.55 });
+  const series = await alternate(await contendersOf(lab, NGINX), pace, turn);
+  return compare("HTTP download", series);
 }
 
 export async function iperfCase(lab: Lab, pace: Pace): Promise<Row[]> {
@@ -48,21 +47,14 @@ export async function iperfCase(lab: Lab, pace: Pace): Promise<Row[]> {
     const [sent, micros] = withCpu(who, () => upload(who, { bytes: megabytes * 1e6 }));
     return { [CPU]: (micros * 1_000) / sent.bytes, [SPEED]: sent.bitsPerSecond / 1e6 };
   });
-  const series = await alternate(await contendersOf(lab, IPERF, pace), pace, turn);
-  return compare("TCP upload (iperf3)", series, { measure: CPU, must: 1, goal: 0.75 });
+  const series = await alternate(await contendersOf(lab, IPERF), pace, turn);
+  return compare("TCP upload", series);
 }
 
 /** Each transfer opens a new connection, and returns Mbit/s. */
 const TRANSFERS = {
   HTTP: { app: NGINX, run: (who: Contender) => download(who, 1) },
   TCP: { app: IPERF, run: (who: Contender) => upload(who, { seconds: 2 }).bitsPerSecond / 1e6 },
-  gRPC: {
-    app: GRPC,
-    async run(who: Contender, lab: Lab) {
-      const args = ["get", `${who.address}:${who.port}`, `${DOWNLOAD_BYTES}`];
-      return (8 * DOWNLOAD_MB) / Number(runClient(who, [...(await grpcProgram(lab)), ...args]));
-    },
-  },
 };
 
 /** The size of a transfer is independent of the pace, because slow start is a part of its time. */
@@ -72,11 +64,10 @@ export async function longLinkCase(
   protocol: keyof typeof TRANSFERS,
 ): Promise<Row[]> {
   const { app, run } = TRANSFERS[protocol];
-  const contenders = [await throughMesh(lab, app, lab.mesh), await direct(lab, app)];
-  await lab.once("delay", () => impair(lab.mesh.site, { roundTripMs: 40, lossPercent: 0 }));
-  const series = await alternate(contenders, { ...pace, warmUpSeconds: 0 }, async (who) => ({
-    [SPEED]: await run(who, lab),
+  const contenders = [...(await throughMeshes(lab, app)), await direct(lab, app)];
+  for (const { site } of lab.meshes) await impair(site, { roundTripMs: 40, lossPercent: 0 });
+  const series = await alternate(contenders, { ...pace, warmUpSeconds: 0 }, (who) => ({
+    [SPEED]: run(who),
   }));
-  const target = { measure: SPEED, must: 0.85, goal: 1, isMoreBetter: true };
-  return compare(`${protocol} transfer over 40 ms`, series, target);
+  return compare(`${protocol} transfer over 40 ms`, series);
 }

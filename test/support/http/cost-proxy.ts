@@ -143,14 +143,3 @@ export function planeOf(
   plane.swap(snapshot(host, changes));
   return plane;
 }
-
-/** CPU nanoseconds for each of the `count` operations of `run`, after JIT warm-up. */
-export function nanosOf(run: () => void, count: number): string {
-  const found: number[] = [];
-  for (let round = 0; round < 12; round++) {
-    const startMicros = process.cpuUsage().user;
-    run();
-    found.push(((process.cpuUsage().user - startMicros) / count) * 1e3);
-  }
-  return (found.slice(4).sort((a, b) => a - b)[1] ?? 0).toFixed(0);
-}
