@@ -3,15 +3,18 @@ import { expect, test } from "bun:test";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { hostRunner, loggedRunner } from "./exec.ts";
 
-test("a program can open /dev/stdin by name, as old nft does", async () => {
-  const old = [
+test.each([
+  ["0.9.8", 'Could not open file "/dev/stdin": No such device or address'],
+  ["1.0.9", 'Not a regular file: "/dev/stdin"'],
+])("a program that rejects a socket as input, as nft %s does, gets a pipe", async (_, message) => {
+  const nft = [
     "sh",
     "-c",
-    `if [ -S /dev/stdin ]; then echo 'Error: Could not open file "/dev/stdin": No such device or address' >&2; exit 1; fi; cat /dev/stdin; exit 3`,
+    `if [ -S /dev/stdin ]; then echo 'Error: ${message}' >&2; exit 1; fi; cat /dev/stdin; exit 3`,
   ];
   const runner = hostRunner();
   for (const text of ["one", "another"])
-    expect(await runner.run(old, text)).toEqual({ code: 3, stdout: text, stderr: "" });
+    expect(await runner.run(nft, text)).toEqual({ code: 3, stdout: text, stderr: "" });
   expect(await runner.run(["true"])).toEqual({ code: 0, stdout: "", stderr: "" });
 });
 

@@ -36,10 +36,10 @@ export interface Runner {
 const RUN_MAX_MS = 15_000;
 
 /**
- * nft before 1.0.2 (Debian 11, Ubuntu 20.04) opens its input by name. That fails on a socket, and
- * the runtime's "pipe" is a socket.
+ * The runtime's "pipe" is a socket. nft before 1.0.2 (Debian 11) cannot open that as its input, and
+ * 1.0.9 (Ubuntu 24.04) rejects its file type. Both quote the name, unlike an error in the rules.
  */
-const WANTS_PIPE = /"\/dev\/stdin": No such device/;
+const WANTS_PIPE = /"\/dev\/stdin"/;
 const BY_PIPE = ["sh", "-c", 'cat | "$@"', "sh"];
 
 export function hostRunner(prefix: readonly string[] = []): Runner {
