@@ -72,7 +72,7 @@ export class ProviderClient {
       deviceCode: started.device_code,
       userCode: started.user_code,
       url: checkedLoginUrl(started.verification_uri_complete ?? started.verification_uri),
-      intervalSeconds: started.interval ?? 5,
+      intervalSeconds: Math.ceil(started.interval ?? 5),
     };
   }
 

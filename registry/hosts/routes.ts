@@ -173,7 +173,7 @@ function viewOf(
       : { otherAddresses: claims.map(({ address, isHeld }) => ({ address, isHeld })) }),
     ...(group === undefined ? {} : { group: { name: group.name, tokenId: group.tokenId } }),
     ...(removeAfterMs === undefined ? {} : { removeAfterMs }),
-    ...(awayMs === undefined ? {} : { disconnectedMs: awayMs }),
+    ...(awayMs === undefined ? {} : { disconnectedMs: Math.round(awayMs) }),
   };
 }
 

@@ -27,7 +27,7 @@ const FROM_BLOCKS_MAX = 32;
 const tokenBody = z.strictObject({
   host: z.string().describe("With `group`: a name pattern such as `web-*`."),
   serviceAccounts: z.array(z.string()).describe("`NAMESPACE/ACCOUNT`"),
-  ttlSeconds: z.number().default(TOKEN_TTL_DEFAULT_MS / 1000),
+  ttlSeconds: z.int().default(TOKEN_TTL_DEFAULT_MS / 1000),
   address: z
     .string()
     .optional()

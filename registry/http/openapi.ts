@@ -31,7 +31,7 @@ export function buildOpenApi(
 ): object {
   const routes = [...describeRoutes(operator, true), ...describeRoutes(open, false)];
   const generator = new OpenApiGeneratorV31(routes.map((route) => ({ type: "route", route })));
-  return {
+  return withNumberFormats({
     ...generator.generateDocument({
       openapi: "3.1.0",
       info: { title: "Ironmesh operator API", version },
@@ -40,8 +40,25 @@ export function buildOpenApi(
       schemas: generated.schemas,
       securitySchemes: { token: { type: "http", scheme: "bearer" } },
     },
-  };
+  });
 }
+
+/** Without a format, code generators choose 32 bits, which cannot hold a time in milliseconds. */
+function withNumberFormats(document: object): object {
+  return JSON.parse(JSON.stringify(document), (_, value) => {
+    const types = [value?.type].flat();
+    if (types.includes("integer")) return { ...value, format: "int64" };
+    return types.includes("number") ? { ...value, format: "double" } : value;
+  });
+}
+
+/** `GET /v1/hosts/:name/drain` is `getHostsByNameDrain`, so an id changes only with its route. */
+const operationIdOf = (method: string, path: string): string =>
+  method.toLowerCase() +
+  path
+    .replace("/v1", "")
+    .replaceAll(":", "by-")
+    .replace(/\W(\w)/g, (_, initial: string) => initial.toUpperCase());
 
 function describeRoutes(routes: readonly RouterRoute[], needsToken: boolean): RouteConfig[] {
   // Hono lists a route once for each of its middleware.
@@ -55,6 +72,7 @@ function describeRoutes(routes: readonly RouterRoute[], needsToken: boolean): Ro
     return {
       method: method.toLowerCase() as RouteConfig["method"],
       path: path.replace(/:(\w+)/g, "{$1}"),
+      operationId: operationIdOf(method, path),
       tags: path.split("/").slice(2, 3),
       security: needsToken ? [{ token: [STRICTER_ROLES[route] ?? roleOfRoute(route)] }] : [],
       request: {

@@ -34,7 +34,7 @@ const CACHED = { "cache-control": `public, max-age=${REFRESH_SECONDS}` };
 
 const rotationBody: z.ZodType<JwtRotationRequest> = z.strictObject({
   afterMs: z
-    .number()
+    .int()
     .min(0)
     .max(720 * 3_600_000, "must be at most 720h"),
   isCompromised: z.boolean(),

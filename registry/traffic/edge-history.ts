@@ -58,7 +58,7 @@ export class EdgeHistory {
     return this.#records.values();
   }
   get omitted(): number {
-    return this.#omitted;
+    return Math.ceil(this.#omitted);
   }
   get evicted(): number {
     return this.#evicted;

@@ -11,6 +11,8 @@ import {
 import type { Parsed } from "./parsed.ts";
 
 const amount = z.number().min(0).max(1e15);
+/** Agents measure with the monotonic clock, and the operator API returns whole milliseconds. */
+const wholeMs = amount.overwrite(Math.round);
 const name = z.string().regex(RECORDED_NAME).optional();
 const connection = z.strictObject({
   side: z.enum(["inbound", "outbound", "gateway"]),
@@ -64,7 +66,7 @@ const call = z.strictObject({
   count: amount,
   /** Over the last 10 to 20 s of calls, and the time since. */
   perSecond: amount,
-  idleMs: amount,
+  idleMs: wholeMs,
 });
 export type RecordedCall = Parsed<typeof call>;
 
@@ -73,7 +75,7 @@ const record = z.strictObject({
   /** Calls that fitted into no group. */
   dropped: amount,
   /** The period that the record covers. */
-  overMs: amount,
+  overMs: wholeMs,
 });
 export type CallRecord = Parsed<typeof record>;
 

@@ -127,8 +127,8 @@ export const decisionRecord = z.strictObject({
   /** The policies as `NAMESPACE/NAME, ...`, the limit's name, or the reason label. */
   by: text,
   /** Unix milliseconds. */
-  firstAtMs: z.number(),
-  lastAtMs: z.number(),
+  firstAtMs: z.int(),
+  lastAtMs: z.int(),
   times: count,
   /** The epoch and version of the configuration that made the decision. */
   epoch: count,

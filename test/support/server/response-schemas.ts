@@ -12,6 +12,17 @@ export const RESPONSE_SCHEMAS_FILE = "registry/http/response-schemas.json";
 const COMPONENT_NAME = /^\w+$/;
 const TYPES = "test/support/server/response-types.ts";
 
+/**
+ * The paths of the numbers that can have a fraction. TypeScript has no integer type, so all others
+ * are declared as integers. Round a duration from the monotonic clock before a handler returns it.
+ */
+const FRACTIONS = [
+  /(?:[pP]erSecond|Ratio|[pP]\d\dMs|\.rttMs|\.share)$/,
+  /\.HostTraffic\..*\.(?:calls|errors|faults|responses)$/,
+  /\.PredictedEffect\.properties\.count$/,
+  /\.FieldValue\./,
+];
+
 /** Loads the TypeScript compiler and the server's sources, which takes seconds. */
 export function deriveResponseSchemas(): object {
   const program = programFromConfig("tsconfig.json", [TYPES]);
@@ -24,10 +35,20 @@ export function deriveResponseSchemas(): object {
   const { properties = {}, definitions = {} } = generator.getSchemaForSymbol("OperatorResponses");
   const { error: _, ...responses } = properties;
   const named = Object.entries(definitions).filter(([name]) => COMPONENT_NAME.test(name));
-  return toOpenApi(
+  const schemas = toOpenApi(
     { responses: sorted(responses), schemas: sorted(Object.fromEntries(named)) },
     definitions,
   );
+  markIntegers(schemas, "");
+  return schemas;
+}
+
+function markIntegers(schema: { type?: unknown }, path: string): void {
+  const narrow = (type: unknown) => (type === "number" ? "integer" : type);
+  if (schema.type !== undefined && !FRACTIONS.some((pattern) => pattern.test(path)))
+    schema.type = Array.isArray(schema.type) ? schema.type.map(narrow) : narrow(schema.type);
+  for (const [key, part] of Object.entries(schema))
+    if (typeof part === "object" && part !== null) markIntegers(part, `${path}.${key}`);
 }
 
 /** The library requires `field: T | undefined`, which JSON omits, and takes a Record for empty. */
