@@ -1,13 +1,15 @@
 // Runs the guide's server commands through a shell, against a real config server on loopback.
 // test/vm/first-steps.test.ts runs the whole walk-through on booted machines, in the full tier.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { parse } from "yaml";
 import { TRUST_DOMAIN_DEFAULT } from "#agent/api/options/server-options.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { type Registry, startRegistry } from "#registry/registry.ts";
+import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { linksOf, PAGES, textOf } from "./pages.ts";
 import { readShellBlocks, WALK_THROUGH } from "./walk-through.ts";
 
@@ -61,6 +63,21 @@ test("the README's only commands are npm start and npm test", () => {
     "npm start",
     "npm test",
   ]);
+});
+
+test("the README is short, and shows the demo's policy with the real explanation", async () => {
+  const readme = textOf("README.md");
+  expect(readme.match(/\S+/g)?.length).toBeLessThan(800);
+  const [, policy = ""] = /```yaml\n([^`]+)/.exec(readme) ?? [];
+  const [, command = "", output] = /```console\n\$ meshctl (.*)\n([^`]+)\n/.exec(readme) ?? [];
+  expect(parse(policy)).toEqual(parse(textOf("cli/demo/examples/reviews-only-productpage.yaml")));
+  const env = { IRONMESH_CONFIG: join(directory, "readme.json") };
+  const run = (line: string, stdin = "") => meshctl(line.split(" "), { env, stdin });
+  const token = readFileSync(server.operatorTokenFile, "utf8");
+  await run(`auth login ${server.url} --ca-sha256 ${server.caSha256}`, token);
+  const resources = `${textOf("cli/demo/bookstore.yaml")}---\n${policy}`;
+  expect(await run("apply -f -", resources)).toMatchObject({ exitCode: 0 });
+  expect(await run(command)).toMatchObject({ out: output });
 });
 
 test("the guide's server commands succeed, and its policy allows only shop", async () => {
