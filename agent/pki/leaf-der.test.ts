@@ -58,6 +58,18 @@ test.each([
   },
 );
 
+test.each([1, 45, 63])("a CSR has the library's form (names of %d)", async (chars) => {
+  const identity = identityOf(chars);
+  const { rawData } = await x509.Pkcs10CertificateRequestGenerator.create({
+    name: [{ O: ["Ironmesh"] }],
+    signingAlgorithm: P256,
+    keys: await crypto.subtle.generateKey(P256, true, ["sign", "verify"]),
+    extensions: [new x509.SubjectAlternativeNameExtension([{ type: "url", value: identity }])],
+  });
+  expect(readOwnCsr(new Uint8Array(rawData))?.uri).toBe(identity);
+  expect(await new x509.Pkcs10CertificateRequest(await derOfCsr(identity)).verify()).toBe(true);
+});
+
 test("a CSR with any byte changed, removed or added is not recognised", async () => {
   const der = await derOfCsr(identityOf(3));
   const isRecognised = (bytes: Uint8Array): boolean => {

@@ -117,8 +117,22 @@ export function writeLeaf(parts: LeafParts, issuerKey: KeyObject, keyType: CaKey
   return signed(body, sign(hash, body, issuerKey), identifier);
 }
 
+/** Returns the signed CSR for one URI. `publicKey` is the SubjectPublicKeyInfo of a P-256 key, DER. */
+export function writeCsr(uri: string, publicKey: Uint8Array, privateKey: KeyObject): Buffer {
+  const body = csrBody(uri, publicKey);
+  return signed(body, sign("sha256", body, privateKey));
+}
+
+function csrBody(uri: string, publicKey: Uint8Array): Buffer {
+  const extensionRequest = sequence(
+    hex(EXTENSION_REQUEST),
+    element(0x31, sequence(uriExtension(uri))),
+  );
+  return sequence(hex("020100"), hex(SUBJECT), publicKey, element(0xa0, extensionRequest));
+}
+
 /**
- * Recognises a validly signed CSR in exactly the form that createCsr() writes. Returns undefined if
+ * Recognises a validly signed CSR in exactly the form that writeCsr() writes. Returns undefined if
  * the full parser is needed. Throws if the key is not a point on the curve.
  */
 export function readOwnCsr(
@@ -131,11 +145,7 @@ export function readOwnCsr(
   const publicKey = der.subarray(keyAt, keyAt + P256_KEY_BYTES);
   const uriEnd = uriAt + (der[uriAt - 1] ?? 0);
   const uri = der.toString("latin1", uriAt, uriEnd);
-  const extensionRequest = sequence(
-    hex(EXTENSION_REQUEST),
-    element(0x31, sequence(uriExtension(uri))),
-  );
-  const body = sequence(hex("020100"), hex(SUBJECT), publicKey, element(0xa0, extensionRequest));
+  const body = csrBody(uri, publicKey);
   const signature = der.subarray(uriEnd + hex(ECDSA_WITH_SHA256).length + 3);
   if (!der.equals(signed(body, signature))) return undefined;
   const key = createPublicKey({ key: publicKey, format: "der", type: "spki" });

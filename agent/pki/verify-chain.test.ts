@@ -226,6 +226,12 @@ test("an unknown critical extension and a duplicate extension are rejected", asy
   );
 });
 
+test("a certificate with a malformed extension is rejected each time", async () => {
+  const notAList = new x509.Extension("2.5.29.37", false, new Uint8Array([5, 0]));
+  const leaf = await forge(intermediate, { extensions: [notAList] });
+  for (let i = 0; i < 2; i++) expect(await verify(leaf)).toEqual({ ok: false, error: "malformed" });
+});
+
 test("an empty, malformed or overlong chain is rejected with its reason", async () => {
   expect(await verifyChain([], trust, NOW)).toEqual({ ok: false, error: "no_certificate" });
   expect(await verifyChain(["rubbish"], trust, NOW)).toEqual({ ok: false, error: "malformed" });

@@ -6,9 +6,9 @@ import type * as X509 from "@peculiar/x509";
 import { BoundedMap } from "#agent/base/bounded-map.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { checkIdentity, type IdentityRefusal, rootOf } from "#agent/io/trust-anchor.ts";
+import { certificateOf } from "./certificate-cache.ts";
 import { findPath, type Path, type PathRefusal } from "./certification-path.ts";
 import { CHAIN_LENGTH_MAX } from "./chain-length.ts";
-import { readPem } from "./pem.ts";
 import type { TrustRoots } from "./trust-bundle.ts";
 import { onlySpiffeId, SAN_OID } from "./x509.ts";
 import { x509 } from "./x509-package.ts";
@@ -65,7 +65,7 @@ export async function verifyChain(
     verified.set(cacheKey, { identity: identity.value, ...validity(path.value) });
     return identity;
   } catch {
-    return err("malformed"); // The ASN.1 reader parses extensions lazily, and throws on malformed ones.
+    return err("malformed"); // The ASN.1 reader parses keys and names lazily, and throws on malformed ones.
   }
 }
 
@@ -90,17 +90,11 @@ export function readCertificate(pem: string): CertificateFacts | undefined {
 }
 
 function readCertificates(pems: readonly string[]): X509.X509Certificate[] | undefined {
-  const certificates: X509.X509Certificate[] = [];
-  for (const pem of pems) {
-    const der = readPem(pem, "CERTIFICATE");
-    if (der === undefined) return undefined;
-    try {
-      certificates.push(new x509.X509Certificate(der));
-    } catch {
-      return undefined; // Not a valid ASN.1 certificate.
-    }
+  try {
+    return pems.map(certificateOf);
+  } catch {
+    return undefined; // Not a valid certificate.
   }
-  return certificates;
 }
 
 /** For "any", the CAs must allow each TLS purpose that the leaf has. */

@@ -2,14 +2,21 @@
 // CSRs whose keys never leave their host. New keys are ECDSA P-256, and the time is an argument.
 // An operator's CA may also have a P-384 or RSA key. Verification is in verify-chain.ts.
 
-import { createPrivateKey, createPublicKey, type KeyObject, randomBytes } from "node:crypto";
+import {
+  createPrivateKey,
+  createPublicKey,
+  generateKeyPairSync,
+  type KeyObject,
+  randomBytes,
+} from "node:crypto";
 import { AsnConvert } from "@peculiar/asn1-schema";
 import { Name } from "@peculiar/asn1-x509";
 import type * as X509 from "@peculiar/x509";
 import { parseSpiffeId } from "#agent/api/schema/spiffe.ts";
 import { BACKDATE_MS } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { type CaKeyType, readOwnCsr, uriExtension, writeLeaf } from "./leaf-der.ts";
+import { certificateOf } from "./certificate-cache.ts";
+import { type CaKeyType, readOwnCsr, uriExtension, writeCsr, writeLeaf } from "./leaf-der.ts";
 import { readPem, writePem } from "./pem.ts";
 import { x509 } from "./x509-package.ts";
 
@@ -160,14 +167,12 @@ export interface CreatedCsr {
 
 /** A fresh P-256 key and a PKCS#10 request for one SPIFFE ID. */
 export async function createCsr(identity: string): Promise<CreatedCsr> {
-  const keys = await makeKeys();
-  const csr = await x509.Pkcs10CertificateRequestGenerator.create({
-    name: [{ O: ["Ironmesh"] }],
-    keys,
-    signingAlgorithm: P256,
-    extensions: [new x509.SubjectAlternativeNameExtension([{ type: "url", value: identity }])],
-  });
-  return { csrPem: writePem(csr.rawData, "CERTIFICATE REQUEST"), keyPem: await keyPemOf(keys) };
+  const { publicKey, privateKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
+  const csr = writeCsr(identity, publicKey.export({ type: "spki", format: "der" }), privateKey);
+  return {
+    csrPem: writePem(csr, "CERTIFICATE REQUEST"),
+    keyPem: writePem(privateKey.export({ type: "pkcs8", format: "der" }), "PRIVATE KEY"),
+  };
 }
 
 /** A PKCS#10 request for an intermediate. `keyPem` is an earlier result's key; default: a new one. */
@@ -258,7 +263,7 @@ async function parseCa(ca: CaKeyPair): Promise<ParsedCa> {
   if (known !== undefined) return known;
   const der = readPem(ca.keyPem, "PRIVATE KEY");
   if (der === undefined) throw new Error("the CA's key is not PKCS#8 PEM");
-  const certificate = new x509.X509Certificate(ca.certificatePem);
+  const certificate = certificateOf(ca.certificatePem);
   const keyType = keyTypeOf(certificate);
   // CAs derive this identifier in different ways, and TLS libraries compare it.
   const keyId = certificate.getExtension(x509.SubjectKeyIdentifierExtension)?.keyId;

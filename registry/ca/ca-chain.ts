@@ -3,12 +3,12 @@
 import { generateKeyPairSync, X509Certificate } from "node:crypto";
 import { serverIdentity } from "#agent/api/schema/spiffe.ts";
 import { writeAnchor } from "#agent/io/trust-anchor.ts";
+import { certificateOf } from "#agent/pki/certificate-cache.ts";
 import { publicEndorsementKey } from "#agent/pki/leaf-der.ts";
 import { NAME_CONSTRAINTS_OID } from "#agent/pki/name-constraints.ts";
 import { createStatementKey } from "#agent/pki/signed-statement.ts";
 import { type ChainRefusal, verifyChain } from "#agent/pki/verify-chain.ts";
 import { type CaKeyPair, issueCertificate } from "#agent/pki/x509.ts";
-import { x509 } from "#agent/pki/x509-package.ts";
 
 export interface Intermediate extends CaKeyPair {
   /** PEM of the CAs between the intermediate and the root, its own issuer first. */
@@ -49,7 +49,7 @@ export class CaChain {
     this.rootPem = rootPem;
     this.intermediate = intermediate;
     this.certificates = [intermediate.certificatePem, ...(intermediate.issuers ?? [])];
-    const all = [...this.certificates, rootPem].map((pem) => new x509.X509Certificate(pem));
+    const all = [...this.certificates, rootPem].map(certificateOf);
     this.notBeforeMs = Math.max(...all.map((one) => one.notBefore.getTime()));
     this.notAfterMs = Math.min(...all.map((one) => one.notAfter.getTime()));
     this.#hasNameConstraints = all.some((one) => one.getExtension(NAME_CONSTRAINTS_OID) !== null);
