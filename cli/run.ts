@@ -98,23 +98,49 @@ const addPolicy = noun("policy", "propose and test policies, and show the use of
 });
 
 /** In the order of `meshctl --help`, which lists at most 30. Put a new command under a noun. */
-const GROUPS: CommandGroups = {
-  "Get started": [addDemo, addServer, addJoin, addAdopt],
-  "Manage resources": [
-    addApply,
-    addGet,
-    addDescribe,
-    addDelete,
-    addDiff,
-    addRollout,
-    addPolicy,
-    addResource,
-  ],
-  "Observe traffic": [addDashboard, addStat, addEdges, addTop, addTap, addLogs],
-  Troubleshoot: [addStatus, addCheck, addExplain, addConfig],
-  "Operate the mesh": [addAuth, addHost, addCluster, addCa, addUpgrade, addAgent, addContainers],
-  Other: [addVersion, addCompletion],
+const GROUPS: Readonly<Record<string, Readonly<Record<string, AddCommand>>>> = {
+  "Get started": { demo: addDemo, server: addServer, join: addJoin, adopt: addAdopt },
+  "Manage resources": {
+    apply: addApply,
+    get: addGet,
+    describe: addDescribe,
+    delete: addDelete,
+    diff: addDiff,
+    rollout: addRollout,
+    policy: addPolicy,
+    resource: addResource,
+  },
+  "Observe traffic": {
+    dashboard: addDashboard,
+    stat: addStat,
+    edges: addEdges,
+    top: addTop,
+    tap: addTap,
+    logs: addLogs,
+  },
+  Troubleshoot: { status: addStatus, check: addCheck, explain: addExplain, config: addConfig },
+  "Operate the mesh": {
+    auth: addAuth,
+    host: addHost,
+    cluster: addCluster,
+    ca: addCa,
+    upgrade: addUpgrade,
+    agent: addAgent,
+    containers: addContainers,
+  },
+  Other: { version: addVersion, completion: addCompletion },
 };
+
+/** Defining all commands takes longer than running most, so a known one is defined alone. */
+function groupsFor(name: string): CommandGroups {
+  const groups = Object.entries(GROUPS);
+  // A completion script lists all commands.
+  const isAlone = name !== "completion" && groups.some(([, all]) => Object.hasOwn(all, name));
+  const needed = ([key, add]: [string, AddCommand]) => (!isAlone || key === name ? [add] : []);
+  return Object.fromEntries(
+    groups.map(([heading, all]) => [heading, Object.entries(all).flatMap(needed)]),
+  );
+}
 
 /** `args` are the arguments after `meshctl`. Resolves to the exit code. */
 export async function runCli(
@@ -131,8 +157,8 @@ export async function runCli(
     },
   };
   try {
-    const program = programOf(cli);
     const words = args[0] === "help" ? [...args.slice(1), "--help"] : [...args];
+    const program = programOf(cli, words[0]);
     requireKnownCommand(program, words, treeOf(program));
     await program.parseAsync(words, { from: "user" });
     return exitCode;
@@ -141,7 +167,7 @@ export async function runCli(
   }
 }
 
-function programOf(cli: CommandContext): Command {
+function programOf(cli: CommandContext, firstWord = ""): Command {
   const { terminal } = cli;
   const program = new Command("meshctl")
     .summary("run and manage an Ironmesh service mesh")
@@ -159,7 +185,7 @@ function programOf(cli: CommandContext): Command {
     "meshctl status",
     "meshctl host list",
   );
-  addGroups(program, GROUPS, cli);
+  addGroups(program, groupsFor(firstWord), cli);
   for (const command of treeOf(program)) {
     styleHelp(command);
     command.exitOverride().configureOutput({

@@ -91,8 +91,9 @@ async function plannedSuccessor(url: URL, hashes: readonly string[]): Promise<st
 
 async function dialUnder(url: URL, caPem: string, options: DialOptions): Promise<TLSSocket> {
   const socket = await handshake(url, caPem, options);
+  const certificate = socket.getPeerCertificate();
   const refuse = (why: string): never => {
-    const { valid_from: from, valid_to: to } = socket.getPeerCertificate();
+    const { valid_from: from, valid_to: to } = certificate;
     socket.destroy();
     const isLate = OUT_OF_TIME.includes(why);
     throw new ServerNotTrusted(url, why, isLate ? [Date.parse(from), Date.parse(to)] : undefined);
@@ -101,14 +102,13 @@ async function dialUnder(url: URL, caPem: string, options: DialOptions): Promise
   // valid in that case.
   const error = String(socket.authorizationError ?? "");
   if (!socket.authorized && error !== "ERR_TLS_CERT_ALTNAME_INVALID") return refuse(error);
-  const names = socket.getPeerCertificate().subjectaltname ?? "";
+  const names = certificate.subjectaltname ?? "";
   const uris = names.split(", ").filter((name) => name.startsWith("URI:"));
   const id = parseSpiffeId((uris[0] ?? "").slice(4));
   if (uris.length !== 1 || !id.ok) return refuse("its certificate holds no SPIFFE ID");
   if (id.value.namespace !== SYSTEM_NAMESPACE || id.value.serviceAccount !== "config-server")
     return refuse(`it is ${id.value.namespace}/${id.value.serviceAccount}`);
-  if (!isEndorsed(socket.getPeerCertificate().raw, splitAnchors(caPem)))
-    return refuse(NOT_ENDORSED);
+  if (!isEndorsed(certificate.raw, splitAnchors(caPem))) return refuse(NOT_ENDORSED);
   return socket;
 }
 
