@@ -2,8 +2,8 @@
 // test/differential/certificate-chains.test.ts compares this list with real handshakes.
 import { AsnConvert } from "@peculiar/asn1-schema";
 import { id_ce_certificatePolicies, NameConstraints } from "@peculiar/asn1-x509";
+import { certificateOf } from "./certificate-cache.ts";
 import { NAME_CONSTRAINTS_OID } from "./name-constraints.ts";
-import { x509 } from "./x509-package.ts";
 
 /**
  * Names the first such feature in the PEM certificates of a path, such as "URI name constraints".
@@ -17,7 +17,7 @@ export function unsupportedByDeno(pems: readonly string[]): string | undefined {
 }
 
 function unsupportedIn(pem: string): string | undefined {
-  const certificate = new x509.X509Certificate(pem);
+  const certificate = certificateOf(pem);
   const isRoot = certificate.subject === certificate.issuer;
   if (!isRoot && certificate.getExtension(id_ce_certificatePolicies)?.critical)
     return "critical certificate policies";

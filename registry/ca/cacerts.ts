@@ -5,6 +5,7 @@ import { existsSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { sha256OfAnchor } from "#agent/io/trust-anchor.ts";
+import { certificateOf } from "#agent/pki/certificate-cache.ts";
 import { CHAIN_LENGTH_MAX } from "#agent/pki/chain-length.ts";
 import { writePem } from "#agent/pki/pem.ts";
 import { x509 } from "#agent/pki/x509-package.ts";
@@ -180,7 +181,7 @@ function shortestPath(
  * the number of CAs under this one.
  */
 function flawOf(one: X509Certificate, below: number, nowMs: number): string | undefined {
-  const parsed = new x509.X509Certificate(pemOf(one));
+  const parsed = certificateOf(pemOf(one));
   if (parsed.notAfter.getTime() <= nowMs)
     return `expired at ${parsed.notAfter.toISOString()}: give a renewed certificate`;
   if (parsed.notBefore.getTime() > nowMs)
