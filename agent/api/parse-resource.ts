@@ -10,12 +10,12 @@ import { readPatches } from "./extensions/envoy-patches.ts";
 import { KIND_SCHEMAS, type KindSchema } from "./kind-schemas.ts";
 import { typeOf } from "./kinds.ts";
 import { suitesWarnings } from "./networking/cipher-suites.ts";
-import { destinationRuleSpec } from "./networking/destination-rule.ts";
+import type { DestinationRuleSpec } from "./networking/destination-rule.ts";
 import { exportErrors } from "./networking/export-errors.ts";
 import { trafficPolicyWarnings, type Warning, warningIf } from "./networking/policy-warnings.ts";
-import { proxyConfigSpec } from "./networking/proxy-config.ts";
+import type { ProxyConfigSpec } from "./networking/proxy-config.ts";
 import { routeWarnings } from "./networking/route-warnings.ts";
-import { serviceEntrySpec } from "./networking/service-entry.ts";
+import type { ServiceEntrySpec } from "./networking/service-entry.ts";
 import { serviceEntryWarnings } from "./networking/service-entry-warnings.ts";
 import type { VirtualServiceSpec } from "./networking/virtual-service.ts";
 import { canonicalJson } from "./resource.ts";
@@ -24,7 +24,7 @@ import { CIPHER_SUITES, DRY_RUN, isDryRun } from "./schema/policy-values.ts";
 import { REGEX_SIZE_SUM_MAX, regexSizeIn } from "./schema/regex.ts";
 import { SYSTEM_NAMESPACE } from "./schema/spiffe.ts";
 import { withTargetList } from "./schema/target-refs.ts";
-import { authorizationPolicySpec } from "./security/security.ts";
+import type { AuthorizationPolicySpec } from "./security/security.ts";
 import { UNIT_BYTES_MAX } from "./session/session.ts";
 
 const TOO_MANY_REGEXES = `has regexes of more than ${REGEX_SIZE_SUM_MAX} instructions in total: use exact or prefix matches for some`;
@@ -236,10 +236,10 @@ export function pathText(path: FieldPath): string {
   return text;
 }
 
-/** Warns about settings that are valid but probably unintended. */
+/** Warns about settings that are valid but probably unintended. `spec` has passed its schema. */
 function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
   if (kind === "AuthorizationPolicy") {
-    const { action, rules = [] } = authorizationPolicySpec.parse(spec);
+    const { action, rules = [] } = spec as AuthorizationPolicySpec;
     const isAudit = action === "AUDIT";
     return [
       ...warningIf(rules.length === 0 && isAudit, [
@@ -257,7 +257,7 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
     ];
   }
   if (kind === "DestinationRule") {
-    const { trafficPolicy, subsets = [] } = destinationRuleSpec.parse(spec);
+    const { trafficPolicy, subsets = [] } = spec as DestinationRuleSpec;
     return [
       ...trafficPolicyWarnings(["spec", "trafficPolicy"], trafficPolicy),
       ...subsets.flatMap((s, i) =>
@@ -266,7 +266,7 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
     ];
   }
   if (kind === "ProxyConfig") {
-    const given = proxyConfigSpec.parse(spec);
+    const given = spec as ProxyConfigSpec;
     return (["environmentVariables", "image"] as const).flatMap((name) =>
       warningIf(given[name] !== undefined, [
         ["spec", name],
@@ -279,8 +279,7 @@ function warningsOf({ kind, metadata }: Envelope, spec: unknown): Warning[] {
       ["spec", ...path],
       reason,
     ]);
-  if (kind === "ServiceEntry") return serviceEntryWarnings(serviceEntrySpec.parse(spec));
-  // The spec is valid, and parsing it again would parse every regex again.
+  if (kind === "ServiceEntry") return serviceEntryWarnings(spec as ServiceEntrySpec);
   if (kind === "VirtualService") return routeWarnings(spec as VirtualServiceSpec);
   return cipherWarnings(spec as TlsServers);
 }

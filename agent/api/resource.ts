@@ -65,8 +65,10 @@ export const readListenerSet = (doc: ResourceDocument) => specOf(doc, "ListenerS
 export function canonicalJson(value: unknown): string {
   return JSON.stringify(value, (_key, inner: unknown) => {
     if (typeof inner !== "object" || inner === null || Array.isArray(inner)) return inner;
-    const sorted: [string, unknown][] = Object.entries(inner);
-    return Object.fromEntries(sorted.sort(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0)));
+    const keys = Object.keys(inner);
+    if (keys.every((key, i) => i === 0 || (keys[i - 1] as string) < key)) return inner;
+    const fields = inner as Readonly<Record<string, unknown>>;
+    return Object.fromEntries(keys.sort().map((key) => [key, fields[key]]));
   });
 }
 

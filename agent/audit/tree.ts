@@ -1,21 +1,19 @@
 // The Merkle tree of RFC 9162 2.1, with SHA-256. Hashes are base64. A log can drop its oldest
 // leaves, because the roots of their complete subtrees suffice for every later root and proof.
-import { createHash } from "node:crypto";
+import { hash as digest } from "node:crypto";
 import type { TreeState } from "#agent/api/operator/audit.ts";
 import { assert } from "#agent/base/assert.ts";
 
 export const EMPTY_TREE: TreeState = { size: 0, subtrees: [] };
 
 /** `line` is a record without its line feed. */
-export const leafHash = (line: string): string =>
-  createHash("sha256").update("\x00").update(line).digest("base64");
+export const leafHash = (line: string): string => sha256(`\x00${line}`);
 
+const NODE_PREFIX = Uint8Array.of(1);
 const nodeHash = (left: string, right: string): string =>
-  createHash("sha256")
-    .update("\x01")
-    .update(left, "base64")
-    .update(right, "base64")
-    .digest("base64");
+  sha256(Buffer.concat([NODE_PREFIX, Buffer.from(left, "base64"), Buffer.from(right, "base64")]));
+
+const sha256 = (data: string | Uint8Array): string => digest("sha256", data, "base64");
 
 /** Returns the tree with one more leaf. */
 export function withLeaf({ size, subtrees }: TreeState, leaf: string): TreeState {
@@ -23,7 +21,8 @@ export function withLeaf({ size, subtrees }: TreeState, leaf: string): TreeState
   let hash = leaf;
   for (let bits = size; bits % 2 === 1; bits = (bits - 1) / 2)
     hash = nodeHash(rest.pop() as string, hash);
-  return { size: size + 1, subtrees: [...rest, hash] };
+  rest.push(hash);
+  return { size: size + 1, subtrees: rest };
 }
 
 export const withLines = (tree: TreeState, lines: readonly string[]): TreeState =>
@@ -31,9 +30,7 @@ export const withLines = (tree: TreeState, lines: readonly string[]): TreeState 
 
 /** The Merkle Tree Hash (RFC 9162 2.1.1). */
 export const rootHash = ({ subtrees }: TreeState): string =>
-  subtrees.length === 0
-    ? createHash("sha256").digest("base64")
-    : subtrees.reduceRight((right, left) => nodeHash(left, right));
+  subtrees.length === 0 ? sha256("") : subtrees.reduceRight((right, left) => nodeHash(left, right));
 
 const onesIn = (size: number): number => size.toString(2).replaceAll("0", "").length;
 

@@ -3,4 +3,4 @@
 
 /** Hex. */
 export const sha256Hex = (data: string | Uint8Array): string =>
-  process.getBuiltinModule("node:crypto").createHash("sha256").update(data).digest("hex");
+  process.getBuiltinModule("node:crypto").hash("sha256", data, "hex");

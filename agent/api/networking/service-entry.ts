@@ -98,8 +98,10 @@ const RESOLUTIONS = ["NONE", "STATIC", "DNS", "DNS_ROUND_ROBIN", "DYNAMIC_DNS"] 
 
 function checkHosts(hosts: string[], report: Report): void {
   if (hosts.length === 0) report("must not be empty");
+  const seen = new Set<string>();
   hosts.forEach((host, i) => {
-    if (hosts.indexOf(host) !== i) report("is named twice", i);
+    if (seen.has(host)) report("is named twice", i);
+    seen.add(host);
     if (host === "*") report("must not be `*`", i);
     if (isAddress(host)) report("must be a DNS name; write addresses in `addresses`", i);
   });

@@ -109,7 +109,7 @@ const IPV4 = z.ipv4();
 const IPV6 = z.ipv6();
 const CIDRS = z.union([z.cidrv4(), z.cidrv6(), IPV4, IPV6]);
 export const isAddress = (name: string): boolean =>
-  IPV4.safeParse(name).success || IPV6.safeParse(name).success;
+  name.includes(":") ? IPV6.safeParse(name).success : z.regexes.ipv4.test(name);
 
 export const nonEmpty = text((v) => (v === "" ? "must not be empty" : undefined));
 

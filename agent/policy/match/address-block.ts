@@ -37,13 +37,13 @@ export function canonicalAddress(text: string): string | undefined {
   return parseAddress(text)?.toString();
 }
 
-function parseAddress(text: string): Parsed | undefined {
-  const isAddress = text.includes(":") ? ipaddr.IPv6.isValid(text) : isIpv4(text);
-  return isAddress ? ipaddr.process(text) : undefined;
-}
+/** Strict, because ipaddr.js also accepts `10.1` and `0x7f.1`, as old C libraries did. */
+const IPV4 = /^(?:(?:25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)\.){3}(?:25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)$/;
 
-/** Strict check, because ipaddr.js also accepts `10.1` and `0x7f.1`, as old C libraries did. */
-const isIpv4 = (text: string): boolean => ipaddr.IPv4.isValidFourPartDecimal(text);
+function parseAddress(text: string): Parsed | undefined {
+  if (IPV4.test(text)) return new ipaddr.IPv4(text.split(".").map(Number));
+  return text.includes(":") && ipaddr.IPv6.isValid(text) ? ipaddr.process(text) : undefined;
+}
 
 function parseBlock(text: string): readonly [Parsed, number] | undefined {
   const slash = text.indexOf("/");

@@ -5,7 +5,10 @@
  * Returns the namespace of a client key, which names clients that share routes and clusters. The
  * key is a namespace, or `NAMESPACE/WORKLOAD` if a DestinationRule or a Sidecar selects the workload.
  */
-export const namespaceOf = (client: string): string => client.split("/", 1)[0] ?? client;
+export function namespaceOf(client: string): string {
+  const slash = client.indexOf("/");
+  return slash < 0 ? client : client.slice(0, slash);
+}
 
 /** `owner` is the resource's namespace. An absent or empty `exportTo` means everywhere. */
 export function isExportedTo(
