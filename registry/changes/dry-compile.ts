@@ -60,6 +60,8 @@ interface Baseline {
   readonly slotCount: number;
   /** By host: the measured counters of the heaviest hosts, plus any host's growth since then. */
   readonly weights: ReadonlyMap<string, number>;
+  /** The result of its full compile, if it had one. */
+  readonly whole?: DryCompileResult;
 }
 
 export class DryCompiler {
@@ -138,7 +140,7 @@ export class DryCompiler {
     const before =
       isGreedy && current
         ? await dryCompile(current, hosts)
-        : await dryCompileBefore(change, now, hosts);
+        : (this.#knownResult(current, hosts) ?? (await dryCompileBefore(change, now, hosts)));
     const problems = newProblems(now, before, put);
     if (isGreedy && slotCount > mostSlots(before)) {
       const reason =
@@ -147,8 +149,16 @@ export class DryCompiler {
     }
     return {
       problems,
-      baseline: { candidate, slotCount, weights: new Map(heaviest(now.slotCounts)) },
+      baseline: { candidate, slotCount, weights: new Map(heaviest(now.slotCounts)), whole: now },
     };
+  }
+
+  /** The baseline's result, if it compiled this version for exactly these hosts. */
+  #knownResult(version: Candidate | undefined, hosts: readonly string[]) {
+    const { candidate, whole } = this.#baseline ?? {};
+    if (whole === undefined || candidate !== version) return undefined;
+    const compiled = new Set(whole.slotCounts.keys());
+    return compiled.symmetricDifference(new Set(hosts)).size === 0 ? whole : undefined;
   }
 
   #tooMuchWork() {
