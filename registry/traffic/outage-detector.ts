@@ -256,7 +256,11 @@ export class OutageDetector {
   }
 
   get #hasNeverPaused(): boolean {
-    return !this.#config.mayPause && activityOf(this.#history).active === HISTORY_SLOTS;
+    return (
+      !this.#config.mayPause &&
+      this.#history.length === HISTORY_SLOTS &&
+      this.#history.every((count) => count > 0)
+    );
   }
 
   #hasStopped({ silentSlots, change, slotsBeforeChange }: Decline, lost: number): boolean {
@@ -315,5 +319,11 @@ const mapOutcomes = (count: (name: keyof Outcomes) => number): Outcomes => ({
   unanswered: count("unanswered"),
 });
 
-const addOutcomes = (a: Outcomes, b: Outcomes): Outcomes =>
-  mapOutcomes((name) => a[name] + b[name]);
+const addOutcomes = (a: Outcomes, b: Outcomes): Outcomes => ({
+  succeeded: a.succeeded + b.succeeded,
+  failed: a.failed + b.failed,
+  denied: a.denied + b.denied,
+  limited: a.limited + b.limited,
+  rejected: a.rejected + b.rejected,
+  unanswered: a.unanswered + b.unanswered,
+});

@@ -86,13 +86,14 @@ export const minuteShare = z.strictObject({
 });
 
 /** Latency buckets are most of a share, and four digits halve their size. */
-export const sparse = (sum: Float64Array): [number, number][] =>
-  [...sum.entries()]
-    .filter(([, value]) => value > 0)
-    .map(([field, value]) => [
-      field,
-      field < FIELD.latencies ? value : Number(value.toPrecision(4)),
-    ]);
+export function sparse(sum: Float64Array): [number, number][] {
+  const pairs: [number, number][] = [];
+  sum.forEach((value, field) => {
+    if (value > 0)
+      pairs.push([field, field < FIELD.latencies ? value : Number(value.toPrecision(4))]);
+  });
+  return pairs;
+}
 
 export function dense(pairs: z.infer<typeof sparseSum>, sum = new Float64Array(FIELDS)) {
   for (const [field, value] of pairs) sum[field] = (sum[field] as number) + value;
