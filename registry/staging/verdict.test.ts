@@ -74,8 +74,10 @@ function seriesOf(
     destination_workload: to,
     response_code: `${status}`,
   };
-  const tcp = { ...labels, response_flags: status === 200 ? "-" : "UF" };
-  if (metric) return [{ name: metric, labels: tcp, cells: [count] }] as unknown as GrownSeries[];
+  if (metric) {
+    const tcp = { ...labels, response_flags: status === 200 ? "-" : "UF" };
+    return [{ name: metric, labels: tcp, cells: [count] }] as unknown as GrownSeries[];
+  }
   const cells = [...LATENCY_BOUNDS.map((bound) => (bound === ms ? count : 0)), 0, 0];
   return [
     { name: "istio_requests_total", labels, cells: [count] },
@@ -97,11 +99,12 @@ function run(checks: StageChecks, model: Model, edit = (all: HostReport[]) => al
         { length: 10 },
         (_, call) => model({ host, stage, sample, call, runs }) || {},
       );
-      traffic.add(
-        name,
-        calls.flatMap((one) => seriesOf(host, one)),
-        0,
+      // As in an agent, equal calls share their series.
+      const series = [...Map.groupBy(calls, (one) => JSON.stringify(one)).values()].flatMap(
+        (same: Call[]) =>
+          seriesOf(host, { ...same[0], count: same.length * (same[0]?.count ?? 1) }),
       );
+      traffic.add(name, series, 0);
       return { type: "stage", id: "", host, overMs, edges: traffic.edges };
     });
     if (stage === 0) {

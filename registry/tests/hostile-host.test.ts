@@ -1,7 +1,6 @@
 // Tests that a hostile message from a joined host ends at most its own session. The config server
 // runs in its own process and must survive.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { type ChildProcess, spawn } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -9,6 +8,7 @@ import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinResponse } from "#agent/api/session/session.ts";
 import { createCsr } from "#agent/pki/x509.ts";
+import { spawnServer } from "#test/support/server/config-server-child.ts";
 import {
   apiRequest,
   type Credentials,
@@ -17,33 +17,17 @@ import {
 } from "#test/support/server/config-server-client.ts";
 
 const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-hostile-"));
-let child: ChildProcess;
-/** The server's log and standard error. */
-let stderr = "";
+let spawned: ReturnType<typeof spawnServer>;
 let server: ServerAddress;
 let host: Credentials;
 
 beforeAll(async () => {
-  const script = join(import.meta.dir, "../../test/support/server/config-server-child.ts");
-  child = spawn(process.execPath, [script, stateDir], { stdio: ["ignore", "pipe", "pipe"] });
-  child.stderr?.on("data", (chunk: Buffer) => {
-    stderr += chunk.toString();
-  });
-  const url = await new Promise<string>((resolve, reject) => {
-    child.stdout?.on("data", (chunk: Buffer) => {
-      const [, found] = /config server {3}(\S+)/.exec(chunk.toString()) ?? [];
-      if (found !== undefined) resolve(found);
-    });
-    child.on("exit", (code) => reject(new Error(`ended with ${code} before it served`)));
-  });
-  const [root = ""] = readFileSync(join(stateDir, "ca/root-private.pem"), "utf8").split(
-    "-----BEGIN PRIVATE",
-  );
-  server = { url, trustBundle: [root] };
+  spawned = spawnServer(stateDir);
+  server = await spawned.ready;
   host = await joined("vm-1");
 });
 afterAll(() => {
-  child.kill("SIGKILL");
+  spawned.child.kill("SIGKILL");
   rmSync(stateDir, { recursive: true });
 });
 
@@ -118,8 +102,7 @@ test.each([
   agent.socket.send("nonsense");
   expect(await agent.next()).toBeUndefined();
   expect(agent.closed?.code).toBe(4400);
-  expect(stderr.length).toBeLessThan(1_000);
-  stderr = "";
+  expect(spawned.takeStderr().length).toBeLessThan(1_000);
   expect((await apiRequest(server, "GET", "/v1/self", undefined, { host })).status).toBe(200);
-  expect(child.exitCode).toBeNull();
+  expect(spawned.child.exitCode).toBeNull();
 });

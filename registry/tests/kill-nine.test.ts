@@ -1,13 +1,14 @@
 // Tests that acknowledged changes survive kill -9. A real config server runs in its own process,
 // over real sockets.
 import { afterAll, expect, test } from "bun:test";
-import { type ChildProcess, spawn } from "node:child_process";
+import type { ChildProcess } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { Agent } from "node:https";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ApplyResponse, ListResponse } from "#agent/api/operator/operator-api.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { spawnServer } from "#test/support/server/config-server-child.ts";
 import { apiRequest, type ServerAddress } from "#test/support/server/config-server-client.ts";
 import { TestConsul } from "#test/support/server/consul.ts";
 
@@ -28,21 +29,9 @@ afterAll(async () => {
 });
 
 function start(stateDir: string): Promise<ServerAddress> {
-  const script = join(import.meta.dir, "../../test/support/server/config-server-child.ts");
-  const on = consul === undefined ? [] : [consul.url];
-  const started = spawn(process.execPath, [script, stateDir, ...on], {
-    stdio: ["ignore", "pipe", "inherit"],
-  });
-  child = started;
-  return new Promise((resolve, reject) => {
-    started.stdout.on("data", (chunk: Buffer) => {
-      const url = /config server {3}(\S+)/.exec(chunk.toString())?.[1];
-      if (url === undefined) return;
-      const root = readFileSync(join(stateDir, "ca/root-private.pem"), "utf8");
-      resolve({ url, trustBundle: [root.slice(0, root.indexOf("-----BEGIN PRIVATE"))] });
-    });
-    started.on("exit", (code) => reject(new Error(`ended with ${code} before it served`)));
-  });
+  const started = spawnServer(stateDir, consul?.url);
+  child = started.child;
+  return started.ready;
 }
 
 function killed(): Promise<void> {

@@ -2,6 +2,7 @@
 import { expect, test } from "bun:test";
 import { type EdgeView, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
+import { bucketIndex } from "#agent/base/statistics/quantile.ts";
 import { FIELD, FIELDS } from "./edge-record.ts";
 import { LatencyBaselines, SLOW_MINUTES_MAX } from "./latency-baselines.ts";
 import { slowViews } from "./slow-edges.ts";
@@ -24,7 +25,7 @@ function newEdge(protocol = "http") {
       sum[FIELD.blockingReads] = blockingReads;
       for (let i = 0; i < requests; i++) {
         const ms = latencyMs(i);
-        const at = FIELD.latencies + LATENCY_BOUNDS.findIndex((bound) => bound >= ms);
+        const at = FIELD.latencies + bucketIndex(LATENCY_BOUNDS, ms);
         sum[at] = (sum[at] ?? 0) + 1;
       }
       if (baselines.exceededP95Ms("edge", sum, 60) !== undefined) slow++;

@@ -84,20 +84,22 @@ const index = indexOf(documents);
 
 type Traffic = readonly EdgeSample[];
 
-async function startMesh() {
+/** With `isAlone`, one server has both the reports and the problems. */
+async function startMesh({ isAlone = false } = {}) {
   const link = new LinkedServers();
   const { clock } = link;
   const state = { index, sealed: "first", drained: [] as string[], omitted: 0 };
-  const hub = { connectedHosts: [], recordOf: () => state };
-  const deps = { clock, timers: clock, log: SILENT_LOG, facts: () => state.index, hub };
-  const remote = new EdgeHistory(deps);
   const connected = ["vm1"];
-  link.serve("a", {
-    traffic: topic(windowShape, (window) => trafficShareOf(remote, connected, window)),
-  });
+  const hub = { connectedHosts: isAlone ? connected : [], recordOf: () => state };
+  const deps = { clock, timers: clock, log: SILENT_LOG, facts: () => state.index, hub };
+  const history = new EdgeHistory(deps);
+  if (!isAlone)
+    link.serve("a", {
+      traffic: topic(windowShape, (window) => trafficShareOf(history, connected, window)),
+    });
   const traffic = new MeshTraffic({
     ...deps,
-    edges: new EdgeHistory(deps),
+    edges: isAlone ? history : new EdgeHistory(deps),
     others: link.othersOf("b"),
     series: { recordMinute: () => {} },
   });
@@ -129,7 +131,7 @@ async function startMesh() {
       const codes = new Set<string>();
       for (let second = 0; second < seconds; second += 5) {
         const edges = typeof next === "function" ? next(second) : next;
-        remote.onReport(
+        history.onReport(
           "vm1",
           { type: "edges", format: EDGES_FORMAT, overMs: 5_000, edges, omitted: state.omitted },
           index,
@@ -137,7 +139,7 @@ async function startMesh() {
         await link.pass(5);
         for (const { code } of monitor.outages.problems) codes.add(code);
       }
-      expect(remote.refused).toEqual({});
+      expect(history.refused).toEqual({});
       return [...codes];
     },
   };
@@ -262,7 +264,7 @@ describe("an hour of healthy traffic raises no alarm", () => {
     ["idle timeouts in a pool", (second) => tcp({ ...POOL, broken: second % 300 ? 0 : 20 })],
     ["one-way UDP that ends", (second) => (second < 1_000 ? udp(0) : [])],
   ])("%s", async (_name, traffic) => {
-    expect(await (await startMesh()).run(3_600, traffic)).toEqual([]);
+    expect(await (await startMesh({ isAlone: true })).run(3_600, traffic)).toEqual([]);
   });
 });
 
@@ -276,7 +278,7 @@ test("calls to the endpoints that a ServiceEntry selects are admitted from both 
 });
 
 test("long-steady traffic that ends is an error, then a warning, and then forgotten", async () => {
-  const mesh = await startMesh();
+  const mesh = await startMesh({ isAlone: true });
   await mesh.run(620, http(50));
   expect(await mesh.run(25, [])).toEqual(["traffic_stopped"]);
   await mesh.run(900, []);

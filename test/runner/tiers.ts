@@ -58,9 +58,9 @@ const SHORT_PROCESS_ENV = {
   MIMALLOC_ALLOW_THP: "0",
 };
 
-/** These mostly wait for Consul or for a server that restarts. */
+/** These mostly wait for Consul or for a server in its own process. */
 const WITH_CONSUL = files(
-  "registry/tests/{on-consul,catalog-on-consul,kill-nine,restored-store}",
+  "registry/tests/{on-consul,catalog-on-consul,kill-nine,hostile-host,restored-store}",
   "registry/store/consul",
 );
 const CONSUL_TESTS = suite("registry with Consul", WITH_CONSUL);
@@ -209,7 +209,10 @@ export const TIERS = { fast, full, large };
 function onlyAffected(job: Job, base: string): Job {
   if ("command" in job) return job;
   const { tests, ...rest } = job;
-  return { ...rest, command: [process.execPath, "test", "--timeout=180000", `--changed=${base}`, ...tests] };
+  return {
+    ...rest,
+    command: [process.execPath, "test", "--timeout=180000", `--changed=${base}`, ...tests],
+  };
 }
 
 /** The jobs of `npm run check`. */

@@ -1,7 +1,6 @@
 // Istio and Gateway API resources as real users write them, with changed names. Each document is
 // independent.
 import { readdirSync, readFileSync } from "node:fs";
-import { parse } from "yaml";
 import { kindOf } from "#agent/api/kinds.ts";
 
 const DIRECTORY = new URL("../../documents/", import.meta.url).pathname;
@@ -25,7 +24,7 @@ export const USER_DOCUMENTS: readonly UserDocument[] = readdirSync(DIRECTORY)
   .filter((name) => name.endsWith(".yaml"))
   .flatMap((name) => readFileSync(DIRECTORY + name, "utf8").split(/^---$/m))
   .map((text) => {
-    const { apiVersion, kind, metadata }: Named = parse(text);
+    const { apiVersion, kind, metadata } = Bun.YAML.parse(text) as Named;
     return {
       title: `${kindOf({ apiVersion, kind })} ${metadata.namespace ?? "default"}/${metadata.name}`,
       text,

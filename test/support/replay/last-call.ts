@@ -15,15 +15,21 @@ export class LastCall {
   /** Returns a group with only that entry, and the plane's snapshot. Undefined: no call since the last take(). */
   take(): { readonly group: CallGroup; readonly host: HostReplay } | undefined {
     const { calls: recorder, view } = this.#plane;
-    const record = parseCallRecord(JSON.parse(JSON.stringify(recorder.read())));
+    const whole = recorder.read();
+    const groups = whole.groups.flatMap((group) => {
+      const prefix = JSON.stringify(group.connection);
+      const calls = group.calls.filter(({ count }, i) => {
+        const isChanged = this.#counts.get(prefix + i) !== count;
+        this.#counts.set(prefix + i, count);
+        return isChanged;
+      });
+      return calls.length === 0 ? [] : [{ ...group, calls }];
+    });
+    // An earlier take() has validated the other entries.
+    const record = parseCallRecord(JSON.parse(JSON.stringify({ ...whole, groups })));
     if (record === undefined) throw new Error("the server would reject this record");
-    let group: CallGroup | undefined;
-    for (const { connection, calls } of record.groups)
-      for (const [i, call] of calls.entries()) {
-        const key = JSON.stringify([connection, i]);
-        if (this.#counts.get(key) !== call.count) group = { connection, calls: [call] };
-        this.#counts.set(key, call.count);
-      }
+    const last = record.groups.at(-1);
+    const group = last && { connection: last.connection, calls: last.calls.slice(-1) };
     return group && view && { group, host: new HostReplay(view.snapshot) };
   }
 }

@@ -4,6 +4,7 @@ import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { ChainRefusal } from "#agent/pki/verify-chain.ts";
 import type { CaKeyPair } from "#agent/pki/x509.ts";
+import { OPENSSL_ENV, rsaKeyPem } from "./openssl-ca.ts";
 
 interface CaSpec {
   /** Equal names share their key. Default: the CA's position. */
@@ -192,15 +193,19 @@ const DIRECTORY_NAMES = "[corp]\nDC=test\nO=CORP\n[other]\nO=Other\n";
 /** Creates the CAs in `directory`, where later calls reuse the keys. */
 export function createCas(directory: string, cas: readonly CaSpec[]): CaKeyPair[] {
   const openssl = (args: string): Buffer =>
-    execFileSync("openssl", args.trim().split(" "), { cwd: directory, stdio: "pipe" });
+    execFileSync("openssl", args.trim().split(" "), {
+      cwd: directory,
+      stdio: "pipe",
+      env: OPENSSL_ENV,
+    });
   const read = (file: string): string => readFileSync(join(directory, file), "utf8");
   const keyOf = (at: number): string => `${cas[at]?.name ?? at}-${cas[at]?.key ?? ""}.key`;
   return cas.map((ca, at) => {
     const { name = at, by = Math.max(at - 1, 0), key = "P-256", args = "" } = ca;
-    const type = typeof key === "number" ? "RSA -pkeyopt rsa_keygen_bits" : "EC -pkeyopt group";
     const own = keyOf(at);
     if (!existsSync(join(directory, own))) {
-      openssl(`genpkey -algorithm ${type}:${key} -out ${own}`);
+      if (typeof key === "number") writeFileSync(join(directory, own), rsaKeyPem(key, "pkcs8"));
+      else openssl(`genpkey -algorithm EC -pkeyopt group:${key} -out ${own}`);
       openssl(`req -new -key ${own} -subj /DC=test/O=Corp/CN=ca-${name} -out ${own}.csr`);
     }
     const lines = Object.entries({ ...DEFAULTS, ...ca.extensions }).map(([field, value]) =>

@@ -1,5 +1,6 @@
 // A company's CA hierarchy, made by the openssl command.
 import { execFileSync } from "node:child_process";
+import { generateKeyPairSync } from "node:crypto";
 import { mkdtempSync, readFileSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { isSkipped, needsProgram } from "#test/support/base/skip.ts";
@@ -12,6 +13,15 @@ export function lacksOpenssl(): boolean {
     needsProgram("openssl") ??
     (isOld() ? "needs OpenSSL 3 (micromamba install -c conda-forge openssl)" : undefined);
   return isSkipped("CAs from openssl", reason);
+}
+
+/** `openssl x509` would spend most of its time on reading the system's roots. */
+export const OPENSSL_ENV = { ...process.env, SSL_CERT_FILE: "/dev/null" };
+
+/** PEM. The runtime finds the primes several times faster than OpenSSL 3. */
+export function rsaKeyPem(modulusLength: number, type: "pkcs1" | "pkcs8"): string {
+  const { privateKey } = generateKeyPairSync("rsa", { modulusLength });
+  return String(privateKey.export({ type, format: "pem" }));
 }
 
 export interface OpensslCaOptions {
@@ -36,13 +46,14 @@ export function opensslCa(parent: string, issuer?: string, options: OpensslCaOpt
       cwd,
       encoding: "utf8",
       stdio: "pipe",
+      env: OPENSSL_ENV,
     });
   const write = (name: string, text: string) => writeFileSync(join(cwd, name), text);
   const inherited = (name: string) => issuer && readFileSync(join(issuer, name), "utf8");
   if (csr === undefined)
     write(
       "ca-key.pem",
-      openssl(key === "RSA" ? "genrsa -traditional 2048" : `ecparam -genkey -name ${key}`),
+      key === "RSA" ? rsaKeyPem(2_048, "pkcs1") : openssl(`ecparam -genkey -name ${key}`),
     );
   write("ca.csr", csr ?? openssl(`req -new -key ca-key.pem -subj /O=Example/CN=${basename(cwd)}`));
   const extensions = {

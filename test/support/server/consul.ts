@@ -136,7 +136,7 @@ export class TestConsul {
     while (!(await this.#hasLeader())) {
       if (child.exitCode !== null || performance.now() > deadline)
         throw new Error(`Consul did not come up: ${output.slice(-600)}`);
-      await new Promise((resolve) => setTimeout(resolve, 50));
+      await new Promise((resolve) => setTimeout(resolve, 200));
     }
   }
 

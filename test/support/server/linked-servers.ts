@@ -62,8 +62,7 @@ export class LinkedServers {
   /** Advances the clock second by second, so that requests complete before their deadlines. */
   async pass(seconds: number): Promise<void> {
     for (let i = 0; i < seconds; i++) {
-      for (let iteration = 0; iteration < 8; iteration++)
-        await new Promise((resolve) => setImmediate(resolve));
+      await new Promise((resolve) => setImmediate(resolve));
       this.clock.pass(1_000);
     }
   }
