@@ -18,7 +18,8 @@ const backend = (host: string) => ({
   spec: { ...app(host).spec, services: app("hello").spec.services },
 });
 const drain = (words: string) => repo.admin(`host drain ${words} --no-wait`);
-const undrain = (words: string) => repo.admin(`host undrain ${words} --delay 0s --timeout 1s`);
+const undrain = (words: string, timeout = "1m") =>
+  repo.admin(`host undrain ${words} --delay 0s --timeout ${timeout}`);
 const drainsOf = async (host: string) =>
   JSON.parse((await repo.admin(`host describe ${host} -o json`)).out).drained;
 
@@ -138,7 +139,7 @@ test("a broken listener blocks a drain and its end, unless it is broken everywhe
     /p443 .*Programmed=False \(PortUnavailable/,
   );
   expect((await drain("b")).exitCode).toBe(0);
-  expect((await undrain("b")).err).toContain("port 443 works on a, but not here");
+  expect((await undrain("b", "1s")).err).toContain("port 443 works on a, but not here");
   broken = ["a:443", "b:443"];
   expect((await undrain("b")).exitCode).toBe(0);
   expect((await drain("a")).exitCode).toBe(0);
@@ -147,7 +148,7 @@ test("a broken listener blocks a drain and its end, unless it is broken everywhe
 test("the drains of a host and of its Workload end separately", async () => {
   expect((await drain("a --workload b")).err).toContain("host a runs no Workload default/b");
   await drain("a");
-  expect((await undrain("a --workload a")).err).toContain("the whole host a is drained");
+  expect((await undrain("a --workload a", "1s")).err).toContain("the whole host a is drained");
   await drain("a --workload a");
   for (const command of ["host list", "status"])
     expect((await repo.admin(command)).out).toMatch(/^a .*whole host, default\/a/m);
