@@ -5,8 +5,9 @@ import type { Terminal } from "#cli/base/terminal.ts";
 import { clean } from "#cli/output/output.ts";
 import type { ServerClient } from "./server-client.ts";
 
-const POLL_MS = 100;
-const POLLS_MAX = 50;
+/** Each pause is this much longer than the last, because each poll is a new TLS connection. */
+const POLL_STEP_MS = 90;
+const POLLS_MAX = 10;
 const NAMES_MAX = 40;
 
 /** Waits for about 5 s at most. The report goes to stderr, so that stdout keeps its format. */
@@ -26,7 +27,7 @@ export async function reportConfirmations(
       for (const line of linesOf(result)) terminal.err(clean(line));
       return result;
     }
-    await terminal.sleep(POLL_MS);
+    await terminal.sleep((polls + 1) * POLL_STEP_MS);
   }
 }
 
