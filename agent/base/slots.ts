@@ -10,6 +10,8 @@ export interface Slots {
    */
   hold(slot: number, delta: number): number;
   read(slot: number): number;
+  /** Like read(), without a memory barrier. For estimates that scan many slots. */
+  readRelaxed(slot: number): number;
   write(slot: number, value: number): void;
   /**
    * Compare-and-swap: sets the slot to `value` if it equals `expected`. Returns the previous value.
@@ -72,6 +74,9 @@ export class SharedSlots implements Slots {
   }
   read(slot: number): number {
     return Atomics.load(this.#cells, slot);
+  }
+  readRelaxed(slot: number): number {
+    return this.#cells[slot] as number;
   }
   write(slot: number, value: number): void {
     Atomics.store(this.#cells, slot, value);

@@ -116,7 +116,10 @@ export class TimerWheel implements Timers {
     const from = this.#tick;
     if (until > this.#tick) this.#tick = until;
     let left = tasksMax;
-    for (let i = 1; i <= steps; i++) left -= this.#runSlot((from + i) % SLOTS, nowMs, left);
+    for (let i = 1; i <= steps; i++) {
+      const slot = (from + i) % SLOTS;
+      if (this.#slots[slot] !== undefined) left -= this.#runSlot(slot, nowMs, left);
+    }
   }
 
   /** Returns the number of tasks that ran. */

@@ -100,13 +100,13 @@ export class FairShares {
   }
 
   #isRecent(bucket: number, nowMs: number): boolean {
-    const seen = this.#deps.slots.read(bucket + SEEN);
+    const seen = this.#deps.slots.readRelaxed(bucket + SEEN);
     return seen !== 0 && ((secondOf(nowMs) - seen) | 0) < RECENT_S;
   }
 
   /** The weight of the client that last queued in this bucket, on any thread. */
   #weightAt(bucket: number): number {
-    return (this.#deps.slots.read(bucket + WEIGHT) || WEIGHT_PARTS) / WEIGHT_PARTS;
+    return (this.#deps.slots.readRelaxed(bucket + WEIGHT) || WEIGHT_PARTS) / WEIGHT_PARTS;
   }
 
   /**
@@ -122,7 +122,7 @@ export class FairShares {
 
   #isBusy(bucket: number): boolean {
     const { slots } = this.#deps;
-    return slots.read(bucket + ACTIVE) + slots.read(bucket + WAITING) > 0;
+    return slots.readRelaxed(bucket + ACTIVE) + slots.readRelaxed(bucket + WAITING) > 0;
   }
 
   /**

@@ -73,7 +73,7 @@ const IN_FLIGHT_MAX = 1_024;
 export class JwtVerifier {
   readonly currentToken = new CurrentToken();
   readonly #deps: JwtVerifierDeps;
-  readonly #verified = new TokenCache();
+  #verified: TokenCache | undefined;
   readonly #rejected = new BoundedMap<string, Verification>(REJECTIONS_MAX);
   readonly #inFlight = new Map<string, Verification>();
   readonly #quota = new DynamicQuota(IN_FLIGHT_MAX);
@@ -109,7 +109,7 @@ export class JwtVerifier {
   }
 
   #findVerified(digest: string, { owner, rules }: RuleList): Verification | undefined {
-    const cached = this.#verified.find(digest, owner);
+    const cached = this.#verified?.find(digest, owner);
     if (cached === undefined) return undefined;
     const { ruleIndex, untilMs, generation } = cached;
     const rule = rules[ruleIndex] as TokenRule;
@@ -171,6 +171,7 @@ export class JwtVerifier {
     if (result.is === "verified") {
       const { rule, generation, untilMs } = result;
       const cached = { ruleIndex: list.rules.indexOf(rule), generation, untilMs };
+      this.#verified ??= new TokenCache();
       this.#verified.add(digest, owner, cached, this.#deps.wallMs());
     } else this.#rejected.set(keyOf(digest, list), verification);
     return verification;
@@ -180,7 +181,7 @@ export class JwtVerifier {
     return this.#deps.timers.after(IDLE_INTERVAL_MS, () => {
       this.currentToken.clearCache();
       if (this.#isIdle) {
-        this.#verified.clear();
+        this.#verified?.clear();
         this.#rejected.clear();
       }
       this.#idleTimer = this.#isIdle ? undefined : this.#startIdleTimer();

@@ -98,7 +98,7 @@ export class Head {
     this.fields = new Int32Array(headersMax * 4);
     this.dropped = new Uint8Array(headersMax);
     this.alsoDrop = byLength(alsoDrop);
-    this.#values = Array.from({ length: headersMax });
+    this.#values = new Array(headersMax).fill(undefined);
   }
 
   /** Resets the record for the next message. */
