@@ -1,6 +1,7 @@
 // Tests the conversions between bytes and text.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
+import { anyCodePoint } from "#test/support/base/code-points.ts";
 import { asciiLowerCase, bytesOf, readLatin1, readText, toByteString } from "./bytes.ts";
 
 test("readLatin1 maps each byte to the same code point, in short and long ranges", () => {
@@ -24,7 +25,7 @@ const EDGES = [
 const anyBytes = fc
   .array(fc.constantFrom(...EDGES), { maxLength: 16 })
   .map((all) => Uint8Array.from(all));
-const anyText = fc.string({ unit: "binary", maxLength: 6 });
+const anyText = fc.string({ unit: anyCodePoint, maxLength: 6 });
 
 test("bytesOf restores any bytes that readText has decoded", () => {
   fc.assert(

@@ -102,8 +102,12 @@ class World {
   /** Sends requests at an even rate for `forMs`. */
   send(caller: string, perSecond: number, forMs: number, thread = 0, weight = 1): void {
     const share = (this.threads[thread] as FairShares).of(caller, weight);
-    for (let i = 0; i < (forMs * perSecond) / 1_000; i++)
-      this.clock.after((i * 1_000) / perSecond, () => this.request(caller, share));
+    let left = (forMs * perSecond) / 1_000;
+    const next = (): void => {
+      if (--left > 0) this.clock.after(1_000 / perSecond, next);
+      this.request(caller, share);
+    };
+    this.clock.after(0, next);
   }
 
   p99(caller: string): number {

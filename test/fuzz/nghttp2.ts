@@ -30,6 +30,7 @@ export interface Found {
 /** A script for Node. It reads a JSON list of FrameSample and prints a list of Found. */
 const READER = `
 const http2 = require("http2");
+const { setTimeout: sleep } = require("timers/promises");
 const { Duplex } = require("stream");
 const settings = { initialWindowSize: 2 ** 31 - 1, maxConcurrentStreams: 1000 };
 const pairs = (raw) => raw.reduce((all, one, i) => (i % 2 ? all[all.length - 1].push(one) : all.push([one]), all), []);
@@ -54,7 +55,8 @@ function watch(stream, message) {
 const PING = Buffer.from("000008060000000000" + "6673686f776e2121", "hex");
 const PONG = Buffer.from("000008060100000000" + "6673686f776e2121", "hex");
 async function until(claim, ms = 10_000) {
-  for (const end = Date.now() + ms; !claim() && Date.now() < end; ) await new Promise(setImmediate);
+  const end = Date.now() + ms;
+  for (let waitMs = 1; !claim() && Date.now() < end; waitMs *= 1.5) await sleep(waitMs);
 }
 async function read({ said, methods, text }) {
   const out = [];

@@ -47,6 +47,12 @@ const SHORT_RUN_ENV = {
   BUN_JSC_smallHeapSize: `${2 ** 28}`,
   BUN_JSC_largeHeapSize: `${2 ** 28}`,
   BUN_GC_TIMER_DISABLE: "1",
+  // Each Wasm instance beyond this number forces a full collection. The default is 8.
+  BUN_JSC_maxNumWasmFastMemories: "1000",
+  // Page faults are slow in virtual machines, so the heap keeps its pages and uses huge ones.
+  BUN_JSC_useWarmUpMarkedBlocks: "0",
+  MIMALLOC_ALLOW_THP: "1",
+  MIMALLOC_PURGE_HOLES: "0",
   MIMALLOC_PURGE_DELAY: "10000",
 };
 const shortRun = (job: Job): Job => ({ ...job, env: SHORT_RUN_ENV });

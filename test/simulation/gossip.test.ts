@@ -13,6 +13,8 @@ const LARGE_SEEDS = Number(process.env["GOSSIP_LARGE_SEEDS"] ?? 0);
 const LARGE = 1_000;
 const FIRST_SEED = Number(process.env["SEED"] ?? 1);
 const CHURN_STEPS = 12;
+/** For timings over many seeds, which do not depend on the cipher. */
+const UNSEALED = { isUnsealed: true };
 
 /** Mixes crashes, restarts and one-way partitions, under datagram loss. */
 function churn(pool: SimulatedPool): void {
@@ -62,7 +64,7 @@ for (const restMs of [0, 30_000])
   test(`in a pool of six, a power loss is detected within 1.5 s, with a median of 1.1 s (after ${restMs} ms idle)`, () => {
     const windows: number[] = [];
     for (let seed = 1; seed <= 40; seed++) {
-      const pool = sixMembers(seed);
+      const pool = sixMembers(seed, UNSEALED);
       pool.clock.pass(restMs);
       const victim = pool.pick();
       victim.crash();
@@ -77,7 +79,7 @@ for (const restMs of [0, 30_000])
 test("a power loss soon after an agent restart is detected within 1.5 s", () => {
   const windows: number[] = [];
   for (let seed = 1; seed <= 20; seed++) {
-    const pool = sixMembers(seed);
+    const pool = sixMembers(seed, UNSEALED);
     pool.clock.pass(30_000);
     const victim = pool.pick();
     victim.crash();
@@ -96,7 +98,7 @@ test("a power loss soon after an agent restart is detected within 1.5 s", () => 
 test("a power loss is detected within 2 s when half of the members run an earlier version", () => {
   const windows: number[] = [];
   for (let seed = 1; seed <= 20; seed++) {
-    const pool = sixMembers(seed, { oldVersionEvery: 2 });
+    const pool = sixMembers(seed, { ...UNSEALED, oldVersionEvery: 2 });
     pool.clock.pass(30_000);
     const victim = pool.pick();
     victim.crash();
@@ -111,7 +113,7 @@ test("a power loss is detected within 2 s when half of the members run an earlie
 test("when all members repeatedly stall for up to 0.4 s, a death is detected within 5 s, with a median of 3 s", () => {
   const windows: number[] = [];
   for (let seed = 1; seed <= 30; seed++) {
-    const pool = sixMembers(seed);
+    const pool = sixMembers(seed, UNSEALED);
     for (const node of pool.nodes) node.starve(400, 600);
     pool.clock.pass(10_000);
     const victim = pool.pick();
@@ -205,7 +207,7 @@ test("forged acks without the probe's nonce do not keep a dead member up", () =>
 test("a power loss after a freeze and late acks is detected within 2 s", () => {
   const windows: number[] = [];
   for (let seed = 1; seed <= 20; seed++) {
-    const pool = sixMembers(seed);
+    const pool = sixMembers(seed, UNSEALED);
     const [victim, ...others] = pool.nodes;
     victim?.freeze();
     pool.clock.pass(3_000);
@@ -236,7 +238,7 @@ test("a member accuses no others after a freeze, and a member that leaves is mar
 test("a host whose clock is ten minutes off is marked down within 2 s, and recovers once its clock is set", () => {
   for (const aheadMs of [-600_000, 600_000]) {
     for (let seed = 1; seed <= 10; seed++) {
-      const pool = sixMembers(seed);
+      const pool = sixMembers(seed, UNSEALED);
       const [wrong, ...others] = pool.nodes as [SimulatedNode, ...SimulatedNode[]];
       wrong.clockAheadMs = aheadMs;
       const isLowered = () => others.every(({ markedDown: lowered }) => lowered.has("vm-0"));

@@ -1,6 +1,7 @@
 // The built-in JSON modules of Lua scripts.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
+import { anyCodePoint } from "#test/support/base/code-points.ts";
 import { Exchange, Harness } from "#test/support/plugins/harness.ts";
 
 async function evaluating(expression: string) {
@@ -20,12 +21,16 @@ test("any text survives cjson, with and without escapes", async () => {
   const convert = await evaluating("cjson.encode(cjson.decode(text))");
   const escaped = (unit: string) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`;
   fc.assert(
-    fc.property(fc.string({ unit: "binary" }), fc.string({ unit: "binary-ascii" }), (text, key) => {
-      const value = [{ [key]: `${text}é€` }, null, false, -1.5e30, {}];
-      const json = JSON.stringify(value, undefined, 1);
-      for (const form of [json, json.replace(/[^\n -~]/g, escaped)])
-        expect(JSON.parse(convert(form))).toEqual(value);
-    }),
+    fc.property(
+      fc.string({ unit: anyCodePoint }),
+      fc.string({ unit: "binary-ascii" }),
+      (text, key) => {
+        const value = [{ [key]: `${text}é€` }, null, false, -1.5e30, {}];
+        const json = JSON.stringify(value, undefined, 1);
+        for (const form of [json, json.replace(/[^\n -~]/g, escaped)])
+          expect(JSON.parse(convert(form))).toEqual(value);
+      },
+    ),
   );
 });
 

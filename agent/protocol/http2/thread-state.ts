@@ -62,11 +62,12 @@ export const sharedByThread = (
     Http2Deps,
     "soon" | "now" | "arrivals" | "timers" | "budget" | "stage" | "webSocketKeys" | "bug" | "count"
   >,
+  fields = new FieldList(headersMax),
 ): Http2Deps => ({
   ...deps,
   nested: new NestedInput(),
   frameBuffers: new FrameBuffers(deps.budget),
-  fields: new FieldList(headersMax),
+  fields,
   headLimits: {
     ...HEAD_LIMITS,
     headBytesMax: LARGE_HEAD_BYTES_MAX + BYTES_ADDED_MAX,

@@ -2,6 +2,7 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import protobuf from "protobufjs";
+import { anyCodePoint } from "#test/support/base/code-points.ts";
 import { ProtobufWriter } from "./writer.ts";
 
 const field = fc.integer({ min: 1, max: 15 });
@@ -13,7 +14,7 @@ test("every field type has the same bytes as in protobufjs", () => {
   const values = fc.record({
     number: natural,
     double: fc.double({ noNaN: true }),
-    text: fc.tuple(padding, fc.string({ unit: "binary" })).map((parts) => parts.join("")),
+    text: fc.tuple(padding, fc.string({ unit: anyCodePoint })).map((parts) => parts.join("")),
     bytes: fc.uint8Array({ maxLength: 300 }),
   });
   fc.assert(

@@ -1,10 +1,10 @@
 // Tests that a bulk transfer moves to a mesh connection of its own when it delays other streams.
 import { expect, test } from "bun:test";
-import { createHash, randomBytes } from "node:crypto";
+import { randomBytes } from "node:crypto";
 import { MovingMesh } from "#test/support/mesh/moving-mesh.ts";
 
 const BODY = new Uint8Array(randomBytes(3 << 20));
-const hashOf = (bytes: Uint8Array): string => createHash("sha256").update(bytes).digest("hex");
+const BODY_TEXT = Buffer.from(BODY).toString("latin1");
 
 /** Sends BODY beside small messages. `act` runs before each of those. Returns the mesh ports in use. */
 function transfer(mesh: MovingMesh, from: "client" | "app", act = (_step: number) => {}): number {
@@ -24,7 +24,7 @@ function transfer(mesh: MovingMesh, from: "client" | "app", act = (_step: number
     mesh.pass(5);
   }
   mesh.pass(1_000);
-  expect(hashOf(Buffer.from(bulk[to].text, "latin1"))).toBe(hashOf(BODY));
+  expect(bulk[to].text === BODY_TEXT).toBe(true);
   expect([small[to].text.length, mesh.hosts.flatMap(({ lost }) => lost)]).toEqual([steps, []]);
   return ports.size;
 }

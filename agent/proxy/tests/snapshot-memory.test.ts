@@ -1,8 +1,8 @@
 // Tests that open connections release the snapshots before the current one. A database connection
 // lasts for weeks, and a busy mesh has a new snapshot every few seconds.
-import { describe, expect, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { countSurvivors, SURVIVORS_MAX } from "#test/support/base/survivors.ts";
+import { collectWeakTargets, countAlive, SURVIVORS_MAX } from "#test/support/base/survivors.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";
 import { ok, settle } from "#test/support/http/http-conversation.ts";
@@ -89,10 +89,16 @@ function send(client: TextEnd | undefined, request: string | Uint8Array): () => 
   return () => client !== undefined && client.text !== "" && client.closed === undefined;
 }
 
+/** A real thread also receives each snapshot as a copy. */
+function swapToCopies({ client, server }: MeshFixture): void {
+  for (const { plane } of [client, server])
+    if (plane.view !== undefined) plane.swap(structuredClone(plane.view.snapshot));
+}
+
 function inMesh(response: string, open: (mesh: DocumentMesh) => () => boolean): Scenario {
   const mesh = new DocumentMesh(RESOURCES, { sharesConnections: true });
   for (const port of [443, 5432, 7070, 8080, 9000, 9999]) listen(mesh, port, response);
-  return { mesh, swap: () => mesh.apply(RESOURCES), open: () => open(mesh) };
+  return { mesh, swap: () => swapToCopies(mesh), open: () => open(mesh) };
 }
 
 const toService = (host: string, port: number, request: string | Uint8Array, response = ok()) =>
@@ -103,7 +109,7 @@ function toGateway(port: number, request: string | Uint8Array, response = ok()):
   listen(world.mesh, 8080, response);
   return {
     mesh: world.mesh,
-    swap: () => world.use(world.resources),
+    swap: () => swapToCopies(world.mesh),
     open: () => send(world.dial(port), request),
   };
 }
@@ -134,7 +140,7 @@ function udpFlow(): Scenario {
   };
 }
 
-describe.each<[string, () => Scenario]>([
+const SCENARIOS: readonly [string, () => Scenario][] = [
   ["a TCP connection", () => toService("server", 7070, "x")],
   ["a TCP connection to an endpoint", () => toService("10.0.0.2", 7070, "x")],
   ["a TCP connection to an undeclared port", () => toService("10.0.0.2", 9999, "x")],
@@ -152,37 +158,53 @@ describe.each<[string, () => Scenario]>([
   ["a WebSocket at a gateway", () => toGateway(80, WEBSOCKET, SWITCHED)],
   ["a TCP connection at a gateway", () => toGateway(81, GET)],
   ["a TLS connection at a gateway", () => toGateway(82, HELLO, "x")],
-])("%s", (_, create) => {
-  test("releases the snapshot under which it opened", async () => {
-    const { mesh, swap, open } = create();
-    const references = { client: [] as WeakRef<object>[], server: [] as WeakRef<object>[] };
-    const checks = Array.from({ length: VERSIONS }, (_, index) => {
-      const check = open(index);
-      settle(mesh);
-      for (const host of ["client", "server"] as const)
-        references[host].push(new WeakRef(mesh[host].plane.view?.snapshot ?? {}));
-      swap();
-      return check;
-    });
-    const survivors = [
-      await countSurvivors(references.client),
-      await countSurvivors(references.server),
-    ];
-    expect(checks.filter((isWorking) => !isWorking())).toBeEmpty();
-    expect(Math.max(...survivors), `${survivors}`).toBeLessThanOrEqual(SURVIVORS_MAX);
-  });
+];
 
-  test("releases the endpoints of later snapshots", async () => {
-    const { mesh, swap, open } = create();
-    const isWorking = open(0);
+/** Opens a connection under each snapshot. */
+function openUnderEach({ mesh, swap, open }: Scenario) {
+  const snapshots = { client: [] as WeakRef<object>[], server: [] as WeakRef<object>[] };
+  const checks = Array.from({ length: VERSIONS }, (_, index) => {
+    const check = open(index);
     settle(mesh);
-    const references = Array.from({ length: VERSIONS }, () => {
-      swap();
-      const endpoints = mesh.client.plane.view?.snapshot.endpoints ?? [];
-      return endpoints.map((endpoint) => new WeakRef(endpoint));
-    });
-    const survivors = await countSurvivors(references.slice(0, -1).flat());
-    expect(isWorking()).toBe(true);
-    expect(survivors).toBeLessThanOrEqual(SURVIVORS_MAX);
+    for (const host of ["client", "server"] as const)
+      snapshots[host].push(new WeakRef(mesh[host].plane.view?.snapshot ?? {}));
+    swap();
+    return check;
   });
+  return { mesh, snapshots, checks };
+}
+
+/** Opens a connection under only the first snapshot. */
+function openUnderFirst({ mesh, swap, open }: Scenario) {
+  const isWorking = open(0);
+  settle(mesh);
+  const references = Array.from({ length: VERSIONS }, () => {
+    swap();
+    const endpoints = mesh.client.plane.view?.snapshot.endpoints ?? [];
+    return endpoints.map((endpoint) => new WeakRef(endpoint));
+  });
+  return { mesh, endpoints: references.slice(0, -1).flat(), isWorking };
+}
+
+// All scenarios share one full collection, which is slow. The runs hold their meshes beyond it.
+test("every kind of connection releases the snapshot under which it opened", async () => {
+  const runs = SCENARIOS.map(([name, create]) => ({ name, ...openUnderEach(create()) }));
+  await collectWeakTargets();
+  for (const { name, snapshots, checks } of runs) {
+    expect(
+      checks.filter((isWorking) => !isWorking()),
+      name,
+    ).toBeEmpty();
+    for (const [host, references] of Object.entries(snapshots))
+      expect(countAlive(references), `${name}, ${host}`).toBeLessThanOrEqual(SURVIVORS_MAX);
+  }
+});
+
+test("every kind of connection releases the endpoints of later snapshots", async () => {
+  const runs = SCENARIOS.map(([name, create]) => ({ name, ...openUnderFirst(create()) }));
+  await collectWeakTargets();
+  for (const { name, endpoints, isWorking } of runs) {
+    expect(isWorking(), name).toBe(true);
+    expect(countAlive(endpoints), name).toBeLessThanOrEqual(SURVIVORS_MAX);
+  }
 });

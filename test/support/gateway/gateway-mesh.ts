@@ -2,7 +2,6 @@
 // apps behind it. Each app responds with its workload's name and the request that it received.
 // The query can make it fail: `status=N`, `delay=MS`, `reset`, or `stall` before the last byte.
 
-import { readResources } from "#agent/api/read-yaml.ts";
 import { readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Stream } from "#agent/base/net/net.ts";
@@ -22,6 +21,7 @@ import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { type FixtureOptions, MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
 import { helloFor } from "#test/support/network/client-hello-bytes.ts";
+import { cachedResources } from "#test/support/policy/cached-resources.ts";
 import { enterGateway } from "./gateway-fixture.ts";
 
 const HOSTS = { edge: "10.0.0.1", apps: "10.0.0.2" };
@@ -47,9 +47,11 @@ spec:
 
 /** Parses YAML resources. Throws on any error. */
 export function readAll(text: string): readonly ResourceDocument[] {
-  const { resources, problems } = readResources(text, "the test");
-  failIfAny(problems);
-  return resources;
+  return text.split(/^---\n/m).flatMap((document) => {
+    const { resources, problems } = cachedResources(document);
+    failIfAny(problems);
+    return resources;
+  });
 }
 
 function failIfAny(problems: readonly Problem[]): void {
@@ -92,7 +94,7 @@ export class GatewayMesh {
     }
     const declared = apps.map((name, i) => appCalled(name).replace("PORT", String(8_080 + i)));
     this.use(`${GATEWAY_WORKLOAD}${declared.join("")}${yaml}`);
-    for (const { name, ports } of this.#compile("apps").workloads)
+    for (const { name, ports } of this.mesh.server.plane.view?.snapshot.workloads ?? [])
       for (const { appPort } of ports) this.listen(name, appPort);
   }
 

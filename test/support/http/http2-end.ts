@@ -16,10 +16,15 @@ import { HpackDecoder } from "#agent/protocol/http2/hpack/decoder.ts";
 import { writeField } from "#agent/protocol/http2/hpack/encoder.ts";
 import { FieldList } from "#agent/protocol/http2/hpack/field-list.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
+import { bytesOfLatin1 } from "./naive-http1.ts";
 
 export type Fields = readonly (readonly [name: string, value: string])[];
 
 const NO_BYTES = new Uint8Array(0);
+/** Keeps the case of names. */
+const EXACT = LOWER.map((_, byte) => byte);
+/** All ends decode into it. */
+const list = new FieldList(200);
 
 /** A frame as bytes. */
 export function frameOf(
@@ -38,17 +43,15 @@ export function frameOf(
  * Encodes fields as an HPACK block without validation, so invalid names and values are preserved.
  */
 export function blockOf(fields: Fields): Uint8Array {
-  return concat(
-    fields.map(([name, value]) => {
-      const text = Uint8Array.from(name + value, (letter) => letter.charCodeAt(0));
-      const out = new Uint8Array(text.length + 16);
-      const exact = LOWER.map((_, byte) => byte);
-      return out.slice(
-        0,
-        writeField(out, 0, text, 0, name.length, name.length, text.length, exact),
-      );
-    }),
-  );
+  const text = bytesOfLatin1(fields.map(([name, value]) => name + value).join(""));
+  const out = new Uint8Array(text.length + 16 * fields.length);
+  let [start, end] = [0, 0];
+  for (const [name, value] of fields) {
+    const nameEnd = start + name.length;
+    end = writeField(out, end, text, start, nameEnd, nameEnd, nameEnd + value.length, EXACT);
+    start = nameEnd + value.length;
+  }
+  return out.slice(0, end);
 }
 
 export const GET_FIELDS: Fields = [
@@ -71,7 +74,6 @@ export class Http2End implements StreamHandler {
   readonly end = new TextEnd();
   readonly #reader: FrameReader;
   readonly #decoder = new HpackDecoder();
-  readonly #list = new FieldList(200);
   #block: Uint8Array[] = [];
   #blockFlags = 0;
   #prefaceLeft: number;
@@ -197,7 +199,6 @@ export class Http2End implements StreamHandler {
     if ((flags & FLAG.endHeaders) === 0) return;
     const block = concat(this.#block);
     this.#block = [];
-    const list = this.#list;
     list.bytesMax = LARGE_HEAD_BYTES_MAX;
     if (!this.#decoder.decode(block, 0, block.length, list)) throw new Error("not a header block");
     let line = `HEADERS ${stream}`;

@@ -15,7 +15,8 @@ const REQUEST_LINE =
   /^([!#$%&'*+.^_`|~0-9A-Z-]+) ([\x21\x22\x24-\x3e\x40-\x7e]+(?:\?[\x21\x22\x24-\x7e\x80-\xff]*)?) (HTTP\/1\.[01])$/;
 const STATUS_LINE = /^(HTTP\/1\.[01]) ([1-5][0-9][0-9]) ([\t\x20-\x7e\x80-\xff]*)$/;
 
-export const latin1 = (bytes: Uint8Array): string => Buffer.from(bytes).toString("latin1");
+export const latin1 = (bytes: Uint8Array): string =>
+  Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString("latin1");
 export const bytesOfLatin1 = (text: string): Uint8Array =>
   new Uint8Array(Buffer.from(text, "latin1"));
 

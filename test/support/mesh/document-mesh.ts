@@ -4,7 +4,6 @@
 
 import type { RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
 import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
-import { readResources } from "#agent/api/read-yaml.ts";
 import type { Stream, StreamHandler } from "#agent/base/net/net.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { compile } from "#agent/policy/compile/compile.ts";
@@ -12,6 +11,7 @@ import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/alloc
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
+import { cachedResources } from "#test/support/policy/cached-resources.ts";
 import { type FixtureOptions, MeshFixture } from "./mesh-fixture.ts";
 
 const HOSTS = [
@@ -52,9 +52,10 @@ export function compileDocuments(
   readonly server: Snapshot;
   readonly problems: readonly Problem[];
 } {
-  const read = readResources(`${workloads(callerLabels)}---\n${text}`, "documents");
+  const read = cachedResources(text);
+  const resources = [...cachedResources(workloads(callerLabels)).resources, ...read.resources];
   const catalog = buildCatalog({
-    resources: read.resources,
+    resources,
     hosts: HOSTS,
     reservations: [],
     discovered,
@@ -70,7 +71,7 @@ export function compileDocuments(
       version: 1,
       mesh: { trustDomain: "mesh", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
       host,
-      resources: read.resources.map((one) =>
+      resources: resources.map((one) =>
         one.kind === "Rollout" && status !== undefined ? { ...one, status } : one,
       ),
       ...catalog.value,

@@ -29,6 +29,7 @@ import type { Cluster, Endpoint } from "#agent/policy/clusters.ts";
 import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
 import type { HttpRoute } from "#agent/policy/routing.ts";
 import type { Service, Snapshot } from "#agent/policy/snapshot.ts";
+import { FieldList } from "#agent/protocol/http2/hpack/field-list.ts";
 import { AppConnections } from "#agent/protocol/http2/pools/app-connections.ts";
 import { HboneDialer } from "#agent/protocol/http2/pools/hbone-dialer.ts";
 import { sharedByThread } from "#agent/protocol/http2/thread-state.ts";
@@ -237,6 +238,15 @@ const fail = (message: string): never => {
   throw new Error(message);
 };
 
+const fieldLists = new Map<number, FieldList>();
+
+/** A list has 240 KiB, and holds nothing between events, so all hosts share it. */
+function fieldListOf(headersMax: number): FieldList {
+  const list = fieldLists.get(headersMax) ?? new FieldList(headersMax);
+  fieldLists.set(headersMax, list);
+  return list;
+}
+
 /** One host with its agent's data plane. */
 export class Host {
   readonly network: MemoryNetwork;
@@ -274,7 +284,7 @@ export class Host {
     this.slots = options.slots ?? new SharedSlots(new ArrayBuffer(4096));
     const wheel = new TimerWheel(() => fabric.clock.nowMs());
     fabric.clock.drive(wheel);
-    this.#metrics = new SeriesTable({ cells: 32_768 }, (s) => this.announced.push(s));
+    this.#metrics = new SeriesTable({ cells: 4_096 }, (s) => this.announced.push(s));
     this.decisions = new DenialLog(
       { nonce: 1, hashSeed: 2 },
       {
@@ -290,17 +300,22 @@ export class Host {
     });
     this.recorder = new FlightRecorder(fabric.clock);
     this.#accessLog.recorder = this.recorder;
-    const http2 = sharedByThread(options.config?.headersMax ?? DATA_PLANE_DEFAULTS.headersMax, {
-      budget: this.proxyBudget,
-      soon: (task) => void fabric.clock.after(0, task),
-      now: () => fabric.clock.nowMs(),
-      arrivals: this.arrivals,
-      timers: fabric.clock,
-      stage: this.network.stage,
-      webSocketKeys,
-      bug: (error) => bugs.push(error),
-      count: (reason) => this.#metrics.counter("ironmesh_http2_refused_total", { reason }).add(),
-    });
+    const headersMax = options.config?.headersMax ?? DATA_PLANE_DEFAULTS.headersMax;
+    const http2 = sharedByThread(
+      headersMax,
+      {
+        budget: this.proxyBudget,
+        soon: (task) => void fabric.clock.after(0, task),
+        now: () => fabric.clock.nowMs(),
+        arrivals: this.arrivals,
+        timers: fabric.clock,
+        stage: this.network.stage,
+        webSocketKeys,
+        bug: (error) => bugs.push(error),
+        count: (reason) => this.#metrics.counter("ironmesh_http2_refused_total", { reason }).add(),
+      },
+      fieldListOf(headersMax),
+    );
     const { process, sharesConnections } = options;
     const alpns = sharesConnections ? STREAM_ALPNS : { ...STREAM_ALPNS, http: "", http2: "" };
     this.streams = new MuxPool(

@@ -15,10 +15,12 @@ import {
   type StreamHandler,
 } from "#agent/base/net/net.ts";
 import { PeerExpiry } from "#agent/base/net/peer-expiry.ts";
+import { TAIL_BYTES_MAX } from "#agent/proxy/connection/config.ts";
 import type { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { type Fault, MemoryStream, type Step } from "./memory-stream.ts";
 
 const POISON = 0xdb;
+const POISON_STEP_BYTES = 512;
 const RECEIVE_BYTES = 16_384;
 
 export interface MemoryNetworkConfig {
@@ -28,7 +30,7 @@ export interface MemoryNetworkConfig {
   readonly latencyMs: number;
   /** Accepts and delivers writes in pieces of random length. Default false. */
   readonly splits: boolean;
-  /** Bounds an edited head. Default 65,536, a third of a real thread's, because each event poisons it. */
+  /** Bounds an edited head. Default 65,536, a third of a real thread's. */
   readonly scratchBytes: number;
 }
 export const MEMORY_NETWORK_DEFAULTS: MemoryNetworkConfig = {
@@ -37,6 +39,15 @@ export const MEMORY_NETWORK_DEFAULTS: MemoryNetworkConfig = {
   splits: false,
   scratchBytes: 65_536,
 };
+
+/** By size. Events run one at a time, so all hosts share an arena, which stays in the CPU's cache. */
+const arenas = new Map<number, Uint8Array>();
+
+function arenaOf(bytes: number): Uint8Array {
+  const arena = arenas.get(bytes) ?? new Uint8Array(bytes).fill(POISON);
+  arenas.set(bytes, arena);
+  return arena;
+}
 
 type Accept = (stream: Stream) => void;
 
@@ -106,7 +117,7 @@ export class MemoryNetwork implements Network {
     this.address = address;
     const start = RECEIVE_BYTES + EDIT_HEADROOM;
     const { scratchBytes } = fabric.config;
-    this.#arena = new Uint8Array(2 * start + scratchBytes).fill(POISON);
+    this.#arena = arenaOf(2 * start + scratchBytes);
     this.scratch = { bytes: this.#arena, start, end: start + scratchBytes };
     this.stage = { bytes: this.#arena, start: this.scratch.end, end: this.#arena.length };
   }
@@ -206,7 +217,20 @@ export class MemoryNetwork implements Network {
   deliver(stream: MemoryStream, piece: Uint8Array): void {
     this.#arena.set(piece, 0);
     stream.handler.onData(stream, this.#arena, 0, piece.length);
-    this.#arena.fill(POISON);
+    this.#arena.fill(POISON, 0, piece.length);
+    this.#poisonFrom(piece.length);
+    this.#poisonFrom(this.scratch.start);
+    this.#poisonFrom(this.scratch.end - TAIL_BYTES_MAX);
+    this.#poisonFrom(this.stage.start);
+  }
+
+  /** Each region is written from its start without gaps, so its rest is still poisoned. */
+  #poisonFrom(start: number): void {
+    const arena = this.#arena;
+    let end = start + POISON_STEP_BYTES;
+    while (end < arena.length && (arena[end] !== POISON || arena[end + 1] !== POISON))
+      end += POISON_STEP_BYTES;
+    arena.fill(POISON, start, end);
   }
 
   get pieceBytesMax(): number {

@@ -224,17 +224,18 @@ export class MemoryStream implements Stream {
     if (this.#fabric.config.splits && this.#fabric.random.unit() < 0.5) {
       length = 1 + Math.floor(this.#fabric.random.unit() * length);
     }
+    this.#inboxBytes -= length;
+    if (this.#inbox[0]?.length === length) return this.#inbox.shift() as Uint8Array;
     const piece = new Uint8Array(length);
     let filled = 0;
     while (filled < length) {
       const first = this.#inbox[0] as Uint8Array;
-      const part = first.subarray(0, length - filled);
+      const part = first.length > length - filled ? first.subarray(0, length - filled) : first;
       piece.set(part, filled);
       filled += part.length;
       if (part.length === first.length) this.#inbox.shift();
       else this.#inbox[0] = first.subarray(part.length);
     }
-    this.#inboxBytes -= length;
     return piece;
   }
 

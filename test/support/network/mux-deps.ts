@@ -6,12 +6,15 @@ import type { MuxPoolDeps } from "#agent/protocol/mesh/mux/pool.ts";
 import { STAGE_BYTES } from "#agent/protocol/mesh/mux/receiver.ts";
 import { TestWindowBudget } from "#test/support/base/window-budget.ts";
 
+/** Events run one at a time, so all pools share it. */
+const stage = { bytes: new Uint8Array(STAGE_BYTES), start: 0, end: STAGE_BYTES };
+
 export const muxDeps = (network: Network, clock: Pick<Clock, "nowMs"> & Timers): MuxPoolDeps => ({
   network,
   clock,
   timers: clock,
   budget: new TestWindowBudget(),
-  stage: { bytes: new Uint8Array(STAGE_BYTES), start: 0, end: STAGE_BYTES },
+  stage,
   soon: (task) => void clock.after(0, task),
   bug: (error) => {
     throw error;

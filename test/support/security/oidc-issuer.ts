@@ -13,9 +13,13 @@ export interface OidcIssuer {
   stop(): Promise<void>;
 }
 
-/** Generates a private signing key for an issuer. */
+const keyPairs = new Map<string, ReturnType<typeof generateKeyPair>>();
+
+/** Returns a private signing key for an issuer. RSA keys are slow to generate, so each `kid` has one. */
 export async function issuerKey(kid: string): Promise<JWK> {
-  const { privateKey } = await generateKeyPair("RS256", { extractable: true });
+  const pair = keyPairs.get(kid) ?? generateKeyPair("RS256", { extractable: true });
+  keyPairs.set(kid, pair);
+  const { privateKey } = await pair;
   return { ...(await exportJWK(privateKey)), kid, alg: "RS256", use: "sig" };
 }
 

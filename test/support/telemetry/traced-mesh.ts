@@ -5,7 +5,7 @@ import { ExternalTraceLimiter } from "#agent/proxy/telemetry/external-traces.ts"
 import { OtlpExporter } from "#agent/proxy/telemetry/otlp-exporter.ts";
 import { Tracer } from "#agent/proxy/telemetry/tracer.ts";
 import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
-import { OK, respondEach } from "#test/support/http/one-hop.ts";
+import { OK } from "#test/support/http/one-hop.ts";
 import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
 import { serve } from "#test/support/mesh/external-service.ts";
 import type { Host } from "#test/support/mesh/mesh-fixture.ts";
@@ -59,10 +59,11 @@ export class TracedMesh extends DocumentMesh {
 
   constructor(documents: string, provider = providerDocuments()) {
     super(provider + documents, { network: { latencyMs: 1 } });
-    const app: Parameters<typeof serve>[2] = (end, nth) => {
-      const response = respondEach(this.appResponse)(end, nth);
-      if (response !== undefined) this.heads.push(`${end.text.split("\r\n\r\n").at(-2)}\r\n`);
-      return response;
+    const app: Parameters<typeof serve>[2] = (end) => {
+      const heads = end.text.split("\r\n\r\n");
+      end.text = heads.pop() ?? "";
+      for (const head of heads) this.heads.push(`${head}\r\n`);
+      return heads.length > 0 ? this.appResponse.repeat(heads.length) : undefined;
     };
     serve(this, 8080, app, "10.0.0.2");
     serve(this, 80, (end) => this.#receive(end), "192.0.2.9");

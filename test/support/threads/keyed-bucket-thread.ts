@@ -6,7 +6,7 @@ import { rateOf } from "#agent/resilience/token-bucket.ts";
 declare function postMessage(granted: number): void;
 declare const self: { onmessage: ((event: { data: Params }) => void) | null };
 
-const SPINS_MAX = 20_000;
+const SPINS_MAX = 2_000;
 
 interface Params {
   readonly memory: SharedArrayBuffer;
