@@ -176,12 +176,14 @@ interface Reading {
    * with INTERNAL_ERROR on ALTSVC, which is an unknown frame to the agent.
    */
   readonly gaveUp: boolean;
+  readonly hasCompressionError: boolean;
 }
 
 const read = (all: readonly FrameSample[]): Reading[] =>
   readByNghttp2(all).map(({ messages, faults }, i) => ({
     summaries: messages.map((message) => summarizeFound(message, all[i] as FrameSample)),
     gaveUp: faults.some((fault) => fault.startsWith("7 ") || fault.endsWith(" 2")),
+    hasCompressionError: faults.some((fault) => fault.endsWith(" 9")),
   }));
 const has = ({ summaries }: Reading, one: Summary): boolean =>
   summaries.some((other) => Bun.deepEquals(one, other));
@@ -202,19 +204,25 @@ const READINGS = 5;
  * stream errors of RFC 9113 (5.1, 8.1.1: DATA after END_STREAM or before HEADERS).
  */
 export function compareWithNghttp2(all: readonly Ran[]): number {
-  const found = read(all);
-  let same = 0;
-  all.forEach(({ passed, ...one }, i) => {
-    let reading = found[i] as Reading;
-    for (const message of passed.filter((summary) => !isNameless(summary))) {
-      for (let times = 1; times < READINGS && !has(reading, message); times++)
-        reading = read([one])[0] as Reading;
-      if (has(reading, message)) same++;
-      else if (!reading.gaveUp)
-        throw new Error(
-          `${JSON.stringify({ message, told: reading.summaries })}: ${JSON.stringify(one)}`,
-        );
-    }
+  const named = all.map((one) => ({ ...one, passed: one.passed.filter((it) => !isNameless(it)) }));
+  const count = (cases: readonly Ran[]): number => cases.flatMap(({ passed }) => passed).length;
+  let missing = readMissing(named);
+  const isDoubtful = ({ reading }: { reading: Reading }) =>
+    !reading.gaveUp || reading.hasCompressionError;
+  // Node starts slowly, so all cases share each further attempt.
+  for (let times = 1; times < READINGS && missing.some(isDoubtful); times++)
+    missing = readMissing(missing);
+  const mismatch = missing.find(({ reading }) => !reading.gaveUp);
+  if (mismatch === undefined) return count(named) - count(missing);
+  const { passed, reading, ...one } = mismatch;
+  throw new Error(`${JSON.stringify({ passed, told: reading.summaries })}: ${JSON.stringify(one)}`);
+}
+
+/** Returns the cases in which nghttp2 does not find some messages, with only those messages. */
+function readMissing(all: readonly Ran[]): (Ran & { readonly reading: Reading })[] {
+  return read(all).flatMap((reading, i) => {
+    const one = all[i] as Ran;
+    const passed = one.passed.filter((message) => !has(reading, message));
+    return passed.length > 0 ? [{ ...one, passed, reading }] : [];
   });
-  return same;
 }

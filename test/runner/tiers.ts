@@ -70,9 +70,13 @@ const WITH_CONSUL = files(
   "registry/store/consul",
 );
 const CONSUL_TESTS = suite("registry with Consul", WITH_CONSUL);
-const PROXY = files("agent/proxy/**/*");
+/** These run the data path, which one process then compiles only once. */
+const PROXY = files("agent/proxy/**/*", "test/conformance/**/*");
 /** These measure the runtime, so they keep its default options. */
-const OF_RUNTIME = files("agent/os/**/*", "test/simulation/*garbage*");
+const OF_RUNTIME = without(
+  files("agent/os/**/*", "test/simulation/*garbage*"),
+  files("agent/os/tls/**/*"),
+);
 const RUNTIME_TESTS = suite("agent/os and allocations", OF_RUNTIME);
 const UNIT_TESTS = [
   suite("agent", without(files("agent/**/*"), [...PROXY, ...OF_RUNTIME])),
@@ -84,7 +88,7 @@ const UNIT_TESTS = [
     files(
       "test/architecture",
       "test/ansible/files",
-      "test/{contract,golden,conformance,decisions,demo,docs,documents,routes,runner,support}/**/*",
+      "test/{contract,golden,decisions,demo,docs,documents,routes,runner,support}/**/*",
     ),
   ),
   suite("simulations", without(files("test/simulation/**/*"), OF_RUNTIME)),
@@ -122,7 +126,9 @@ function fast(): Stage[] {
         "test/netns/{firewall-backend,containers,forgotten,permission,cgroup-rules,own-listeners,local-address,nft-listing}",
       ),
     ),
-    ...eachFile(files("test/e2e/security/{identity,port-access}", "test/e2e/traffic/{http,http2,grpc}")),
+    ...eachFile(
+      files("test/e2e/security/{identity,port-access}", "test/e2e/traffic/{http,http2,grpc}"),
+    ),
   ];
   const withProductionOptions = files(
     "test/e2e/lifecycle/{upgrade,executable}",

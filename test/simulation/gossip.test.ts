@@ -2,7 +2,7 @@
 // GOSSIP_LARGE_SEEDS select other runs. All 100 large runs take an hour on one core.
 import { expect, test } from "bun:test";
 import { encodePacket } from "#agent/membership/codec.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { fullTierTest, sampleSize } from "#test/support/base/full-tier.ts";
 import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
@@ -63,7 +63,7 @@ for (let seed = FIRST_SEED; seed < FIRST_SEED + LARGE_SEEDS; seed++) {
 for (const restMs of [0, 30_000])
   test(`in a pool of six, a power loss is detected within 1.5 s, with a median of 1.1 s (after ${restMs} ms idle)`, () => {
     const windows: number[] = [];
-    for (let seed = 1; seed <= 40; seed++) {
+    for (let seed = 1; seed <= sampleSize(40); seed++) {
       const pool = sixMembers(seed, UNSEALED);
       pool.clock.pass(restMs);
       const victim = pool.pick();
@@ -72,13 +72,13 @@ for (const restMs of [0, 30_000])
       windows.push(pool.msUntil(() => others.every((n) => n.markedDown.has(victim.name)), 10_000));
     }
     windows.sort((a, b) => a - b);
-    expect(windows[20]).toBeLessThanOrEqual(1_100);
-    expect(windows[39]).toBeLessThanOrEqual(1_500);
+    expect(windows[windows.length >> 1]).toBeLessThanOrEqual(1_100);
+    expect(windows.at(-1)).toBeLessThanOrEqual(1_500);
   });
 
 test("a power loss soon after an agent restart is detected within 1.5 s", () => {
   const windows: number[] = [];
-  for (let seed = 1; seed <= 20; seed++) {
+  for (let seed = 1; seed <= sampleSize(20); seed++) {
     const pool = sixMembers(seed, UNSEALED);
     pool.clock.pass(30_000);
     const victim = pool.pick();
@@ -91,8 +91,8 @@ test("a power loss soon after an agent restart is detected within 1.5 s", () => 
     windows.push(pool.msUntil(() => others.every((n) => n.markedDown.has(victim.name)), 20_000));
   }
   windows.sort((a, b) => a - b);
-  expect(windows[10]).toBeLessThanOrEqual(1_200);
-  expect(windows[19]).toBeLessThanOrEqual(1_500);
+  expect(windows[windows.length >> 1]).toBeLessThanOrEqual(1_200);
+  expect(windows.at(-1)).toBeLessThanOrEqual(1_500);
 });
 
 test("a power loss is detected within 2 s when half of the members run an earlier version", () => {
@@ -106,13 +106,13 @@ test("a power loss is detected within 2 s when half of the members run an earlie
     windows.push(pool.msUntil(() => others.every((n) => n.markedDown.has(victim.name)), 10_000));
   }
   windows.sort((a, b) => a - b);
-  expect(windows[10]).toBeLessThanOrEqual(1_100);
-  expect(windows[19]).toBeLessThanOrEqual(2_000);
+  expect(windows[windows.length >> 1]).toBeLessThanOrEqual(1_100);
+  expect(windows.at(-1)).toBeLessThanOrEqual(2_000);
 });
 
 test("when all members repeatedly stall for up to 0.4 s, a death is detected within 5 s, with a median of 3 s", () => {
   const windows: number[] = [];
-  for (let seed = 1; seed <= 30; seed++) {
+  for (let seed = 1; seed <= sampleSize(30); seed++) {
     const pool = sixMembers(seed, UNSEALED);
     for (const node of pool.nodes) node.starve(400, 600);
     pool.clock.pass(10_000);
@@ -122,8 +122,8 @@ test("when all members repeatedly stall for up to 0.4 s, a death is detected wit
     windows.push(pool.msUntil(() => others.every((n) => n.markedDown.has(victim.name)), 20_000));
   }
   windows.sort((a, b) => a - b);
-  expect(windows[15]).toBeLessThanOrEqual(3_000);
-  expect(windows[29]).toBeLessThanOrEqual(5_000);
+  expect(windows[windows.length >> 1]).toBeLessThanOrEqual(3_000);
+  expect(windows.at(-1)).toBeLessThanOrEqual(5_000);
 });
 
 test("a restarted member without its old state refutes its death within 3 s", () => {
@@ -206,7 +206,7 @@ test("forged acks without the probe's nonce do not keep a dead member up", () =>
 
 test("a power loss after a freeze and late acks is detected within 2 s", () => {
   const windows: number[] = [];
-  for (let seed = 1; seed <= 20; seed++) {
+  for (let seed = 1; seed <= sampleSize(20); seed++) {
     const pool = sixMembers(seed, UNSEALED);
     const [victim, ...others] = pool.nodes;
     victim?.freeze();
@@ -217,7 +217,7 @@ test("a power loss after a freeze and late acks is detected within 2 s", () => {
     windows.push(pool.msUntil(() => others.every((n) => n.markedDown.has("vm-0")), 10_000));
   }
   windows.sort((a, b) => a - b);
-  expect(windows[10]).toBeLessThanOrEqual(1_200);
+  expect(windows[windows.length >> 1]).toBeLessThanOrEqual(1_200);
   expect(windows.at(-1)).toBeLessThanOrEqual(2_000);
 });
 
@@ -237,7 +237,7 @@ test("a member accuses no others after a freeze, and a member that leaves is mar
 
 test("a host whose clock is ten minutes off is marked down within 2 s, and recovers once its clock is set", () => {
   for (const aheadMs of [-600_000, 600_000]) {
-    for (let seed = 1; seed <= 10; seed++) {
+    for (let seed = 1; seed <= sampleSize(10); seed++) {
       const pool = sixMembers(seed, UNSEALED);
       const [wrong, ...others] = pool.nodes as [SimulatedNode, ...SimulatedNode[]];
       wrong.clockAheadMs = aheadMs;
@@ -347,7 +347,7 @@ test("a restarted member of 60 learns the incarnation of one that has refuted", 
 
 test("the power loss of a whole rack is detected within 3 s", () => {
   const config = { members: 50, loss: 0.001, delayMaxMs: 2, isUnsealed: true };
-  for (let seed = 1; seed <= 5; seed++) {
+  for (let seed = 1; seed <= sampleSize(5); seed++) {
     const pool = new SimulatedPool({ ...config, seed });
     pool.clock.pass(40_000);
     const [rack, others] = [pool.nodes.slice(0, 20), pool.nodes.slice(20)];

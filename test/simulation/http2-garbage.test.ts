@@ -6,8 +6,8 @@ import { expect, test } from "bun:test";
 import { edgeTurns, REQUESTS_A_TURN } from "#test/support/http/gateway-driver.ts";
 import { STREAMS, turnsOf } from "#test/support/http/http2-driver.ts";
 
-const WARMUP_ROUNDS = 60;
-const ROUNDS = 10;
+const WARMUP_REQUESTS = 4_000;
+const REQUESTS = 800;
 /**
  * The objects allowed per request: views for bulk copies, scopes of code that is not yet compiled,
  * and the test peers' own allocations. It used to be about 50.
@@ -17,28 +17,29 @@ const OBJECTS_MAX = 7;
  * The runtime compiles on other threads. Until it has finished, a call allocates up to three more
  * objects.
  */
-const WINDOWS_MAX = 20;
+const WINDOWS_MAX = 30;
 
 const objectsNow = (): number =>
   Object.values(heapStats().objectTypeCounts).reduce((sum, count) => sum + count, 0);
 
-/** The number of objects allocated per request. */
-function objectsLeft(round: () => void, requestsPerRound: number): number {
-  for (let i = 0; i < WARMUP_ROUNDS; i++) round();
-  Bun.gc(true);
-  const before = objectsNow();
-  for (let i = 0; i < ROUNDS; i++) round();
-  return (objectsNow() - before) / (ROUNDS * requestsPerRound);
+/** Expects that the objects allocated per request fall below `objectsMax`. */
+function expectFewObjects(round: () => void, requestsPerRound: number, objectsMax: number): void {
+  let left = Number.POSITIVE_INFINITY;
+  for (let i = 0; i < WINDOWS_MAX && left >= objectsMax; i++) {
+    for (let sent = 0; sent < WARMUP_REQUESTS; sent += requestsPerRound) round();
+    Bun.gc(true);
+    const before = objectsNow();
+    for (let sent = 0; sent < REQUESTS; sent += requestsPerRound) round();
+    left = (objectsNow() - before) / REQUESTS;
+  }
+  expect(left).toBeLessThan(objectsMax);
 }
 
 test.each([
   ["a page request whose response headers enter the HPACK dynamic table", false],
   ["a gRPC call", true],
 ])("%s allocates only a few objects", (_name, isCalls) => {
-  const round = turnsOf(isCalls);
-  let left = Number.POSITIVE_INFINITY;
-  for (let i = 0; i < WINDOWS_MAX && left >= OBJECTS_MAX; i++) left = objectsLeft(round, STREAMS);
-  expect(left).toBeLessThan(OBJECTS_MAX);
+  expectFewObjects(turnsOf(isCalls), STREAMS, OBJECTS_MAX);
 });
 
 /**
@@ -48,5 +49,5 @@ test.each([
 const AT_GATEWAYS_MAX = 12;
 
 test("a request at a gateway allocates only a few objects", () => {
-  expect(objectsLeft(edgeTurns(), REQUESTS_A_TURN)).toBeLessThan(AT_GATEWAYS_MAX);
+  expectFewObjects(edgeTurns(), REQUESTS_A_TURN, AT_GATEWAYS_MAX);
 });

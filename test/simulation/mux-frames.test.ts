@@ -5,12 +5,13 @@ import { expect, test } from "bun:test";
 import { MESH_ALPN_STREAMS } from "#agent/api/session/mesh-wire.ts";
 import type { Random } from "#agent/base/clock.ts";
 import type { MeshTarget } from "#agent/base/net/net.ts";
+import { sampleSize } from "#test/support/base/full-tier.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { SERVER_ID, SERVER_NAME, VIP, workload } from "#test/support/mesh/mesh-fixture.ts";
 import { MovingMesh, SWITCHED, UPGRADE } from "#test/support/mesh/moving-mesh.ts";
 import { pick, RandomMuxPeer } from "#test/support/network/random-mux-peer.ts";
 
-const SEEDS = Number(process.env["IRONMESH_SEEDS"] ?? 12);
+const SEEDS = Number(process.env["IRONMESH_SEEDS"] ?? sampleSize(30));
 const FIRST = Number(process.env["IRONMESH_FIRST_SEED"] ?? 1);
 const STEPS = 400;
 

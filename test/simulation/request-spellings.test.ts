@@ -3,6 +3,7 @@
 import { expect, test } from "bun:test";
 import { posix } from "node:path";
 import { unescape as decode } from "node:querystring";
+import { sampleSize } from "#test/support/base/full-tier.ts";
 import { OidcWorld } from "#test/support/gateway/oidc-mesh.ts";
 import { APP_FILES, type App, searchSpellings } from "#test/support/spellings/search.ts";
 
@@ -36,7 +37,7 @@ const MODELS = {
 };
 
 test("no spelling of a request gets a resource that a plain request cannot get", async () => {
-  const seeds = Number(process.env["SPELLING_SEEDS"] ?? 15);
+  const seeds = Number(process.env["SPELLING_SEEDS"] ?? sampleSize(20));
   const { faults, served } = await searchSpellings(world, MODELS, { seeds, requests: 100 });
   expect({ count: faults.length, first: faults.slice(0, 20) }).toEqual({ count: 0, first: [] });
   for (const name of Object.keys(MODELS)) expect(served[name]).toBeGreaterThan(10 * seeds);

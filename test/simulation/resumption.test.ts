@@ -3,17 +3,24 @@
 // random offsets. `IRONMESH_SEEDS=5000` runs more seeds, starting at `IRONMESH_FIRST_SEED`.
 import { expect, test } from "bun:test";
 import type { Random } from "#agent/base/clock.ts";
+import { sampleSize } from "#test/support/base/full-tier.ts";
 import type { TextEnd } from "#test/support/base/text-stream.ts";
 import type { MovingHost } from "#test/support/mesh/moving-host.ts";
 import { type Kind, MovingMesh } from "#test/support/mesh/moving-mesh.ts";
 
-const SEEDS = Number(process.env["IRONMESH_SEEDS"] ?? 12);
+const SEEDS = Number(process.env["IRONMESH_SEEDS"] ?? sampleSize(20));
 const FIRST = Number(process.env["IRONMESH_FIRST_SEED"] ?? 1);
 const STEPS = 60;
 
 const below = (random: Random, limit: number): number => Math.floor(random.unit() * limit);
-const byteAt = (salt: number, offset: number): number =>
-  Math.imul(offset + salt, 0x9e37_79b1) >>> 24;
+
+/** The content repeats after this many bytes, which is a prime and exceeds each write. */
+const PERIOD = 1_500_007;
+const CONTENT = new Uint8Array(2 * PERIOD);
+for (let at = 0; at < PERIOD; at++) CONTENT[at] = Math.imul(at, 0x9e37_79b1) >>> 24;
+CONTENT.copyWithin(PERIOD, 0);
+const bytesAt = (offset: number, length: number): Uint8Array =>
+  CONTENT.subarray(offset % PERIOD, (offset % PERIOD) + length);
 
 /**
  * One direction of a connection. Each byte depends on its offset, so a lost, duplicated or
@@ -33,8 +40,9 @@ class Direction {
     this.to = to;
     this.#salt = salt;
     to.onData = (_, bytes, start, end) => {
-      for (let at = start; at < end; at++)
-        this.isCorrupt ||= bytes[at] !== byteAt(salt, this.received++);
+      const expected = bytesAt(salt + this.received, end - start);
+      this.isCorrupt ||= Buffer.compare(bytes.subarray(start, end), expected) !== 0;
+      this.received += end - start;
     };
   }
 
@@ -44,9 +52,9 @@ class Direction {
     else if (choice < 0.3) this.to.stream?.resume();
     else if (choice < 0.32) this.end();
     else if (!this.isEnded) {
-      const bytes = new Uint8Array(1 + below(random, choice < 0.8 ? 40 : bytesMax));
-      for (let at = 0; at < bytes.length; at++) bytes[at] = byteAt(this.#salt, this.sent++);
-      this.from.send(bytes);
+      const length = 1 + below(random, choice < 0.8 ? 40 : bytesMax);
+      this.from.send(bytesAt(this.#salt + this.sent, length));
+      this.sent += length;
     }
   }
 

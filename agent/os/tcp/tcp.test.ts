@@ -1,5 +1,6 @@
 // Tests TCP streams on real sockets, with and without io_uring.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { randomBytes } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { connect, createConnection, createServer, type Socket } from "node:net";
 import type { CloseReason, Stream, StreamHandler } from "#agent/base/net/net.ts";
@@ -17,7 +18,8 @@ const quiet: StreamHandler = {
 };
 
 const hasUring = new Loop().batch !== undefined;
-if (!hasUring) console.error("SKIPPED io_uring: this kernel refuses io_uring, so only epoll is tested");
+if (!hasUring)
+  console.error("SKIPPED io_uring: this kernel refuses io_uring, so only epoll is tested");
 
 describe("plain system calls", () => suite(false));
 describe.skipIf(!hasUring)("small calls through io_uring", () => suite(true));
@@ -65,7 +67,7 @@ function suite(usesUring: boolean): void {
 
   test("10 MB come back unchanged through an echo with backpressure and half-close", async () => {
     const server = echoServer();
-    const sent = new Uint8Array(10_000_000).map((_, i) => (i * 31) & 255);
+    const sent = new Uint8Array(randomBytes(10_000_000));
     const got: Uint8Array[] = [];
     await new Promise<void>((resolve, reject) => {
       const socket = createConnection({
@@ -271,7 +273,10 @@ function suite(usesUring: boolean): void {
       const got = await readAll(client);
       expect(loop.lingeringStreams).toBe(0);
       expect(got.length).toBe(written);
-      expect(got.every((byte, i) => byte === (Math.floor(i / PIECE) & 255))).toBe(true);
+      const sent = Buffer.alloc(written);
+      for (let at = 0; at < written; at += PIECE)
+        sent.subarray(at, at + PIECE).fill((at / PIECE) & 255);
+      expect(got.equals(sent)).toBe(true);
       client.destroy();
       stream.close();
     });

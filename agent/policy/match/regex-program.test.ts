@@ -4,6 +4,7 @@ import fc from "fast-check";
 import { RE2JS } from "re2js";
 import { programSizeOf, regexReason } from "#agent/api/schema/regex.ts";
 import { readText, toByteString } from "#agent/base/bytes.ts";
+import { propertyRuns, sampleSize } from "#test/support/base/full-tier.ts";
 import { RegexBudget, RegexProgram } from "./regex-program.ts";
 
 const PIECES =
@@ -30,9 +31,9 @@ test("a program matches what re2js matches, and is no larger than its bound", ()
         if (isMatch) matches++;
       }
     }),
-    { numRuns: 4_000 },
+    propertyRuns(4_000),
   );
-  expect(matches).toBeGreaterThan(100);
+  expect(matches).toBeGreaterThan(sampleSize(100));
 });
 
 test("literals and classes match the same bytes as in re2js, with and without case", () => {

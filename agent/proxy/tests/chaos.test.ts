@@ -4,6 +4,7 @@
 import { expect, test } from "bun:test";
 import { SeededRandom } from "#agent/base/clock.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { sampleSize } from "#test/support/base/full-tier.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
   cluster,
@@ -15,7 +16,7 @@ import {
   workload,
 } from "#test/support/mesh/mesh-fixture.ts";
 
-const SEEDS = 12;
+const SEEDS = sampleSize(20);
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const POST = `POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 3000\r\n\r\n${"x".repeat(3000)}`;
 const CHUNKED = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n";

@@ -53,7 +53,8 @@ test("every command fits in one pipe write, for any number of ports and endpoint
       expect(command).not.toContain("\n");
     }
     const text = commands.join(" ");
-    expect(many.every(([address]) => text.includes(`${address} . tcp . 65000`))).toBe(true);
+    const elements = new Set(text.match(/2001:\S+ \. tcp \. 65000/g));
+    expect(many.every(([address]) => elements.has(`${address} . tcp . 65000`))).toBe(true);
     expect(ports.every((port) => text.includes(` ${port}`))).toBe(true);
     expect(text).not.toMatch(/\b(\d+)-\1\b/); // nft before 1.0 rejects a range of one port.
   }

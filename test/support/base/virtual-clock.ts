@@ -50,7 +50,7 @@ export class VirtualClock implements Clock, Timers {
   pass(ms: number): void {
     const untilMs = this.#nowMs + ms;
     for (;;) {
-      const next = Math.min(this.#nextTaskMs(), this.#nextWheelMs(untilMs));
+      const next = this.#nextMs(untilMs);
       if (next > untilMs) break;
       this.#nowMs = Math.max(this.#nowMs, next);
       this.#runDue();
@@ -69,7 +69,7 @@ export class VirtualClock implements Clock, Timers {
   until(condition: () => boolean, limitMs = 60_000): void {
     const untilMs = this.#nowMs + limitMs;
     while (!condition()) {
-      const next = Math.min(this.#nextTaskMs(), this.#nextWheelMs(untilMs));
+      const next = this.#nextMs(untilMs);
       if (next > untilMs) throw new Error(`does not hold after ${limitMs} ms of virtual time`);
       this.#nowMs = Math.max(this.#nowMs, next);
       this.#runDue();
@@ -81,13 +81,15 @@ export class VirtualClock implements Clock, Timers {
     return this.#tasks[0]?.atMs ?? Number.POSITIVE_INFINITY;
   }
 
-  #nextWheelMs(untilMs: number): number {
-    let next = Number.POSITIVE_INFINITY;
+  /** The time of the next task or deadline. It is exact only up to `untilMs`. */
+  #nextMs(untilMs: number): number {
+    let next = this.#nextTaskMs();
     for (const wheel of this.#wheels) {
       if (wheel.pending === 0) continue;
+      const capMs = Math.min(next, untilMs) - this.#nowMs + 1;
       // sleepMs may be too short (a deadline in a later round of the wheel), so time advances by at
       // least a millisecond.
-      next = Math.min(next, this.#nowMs + Math.max(1, wheel.sleepMs(untilMs - this.#nowMs + 1)));
+      next = Math.min(next, this.#nowMs + Math.max(1, wheel.sleepMs(capMs)));
     }
     return next;
   }

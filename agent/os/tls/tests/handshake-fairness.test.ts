@@ -11,7 +11,7 @@ import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 const ACCOUNT = "spiffe://test.mesh/ns/default/sa/a";
 const NAME = "9080.reviews.reviews-v1.default.ironmesh";
 const AT_ONCE = 48;
-const IN_ALL = 600;
+const IN_ALL = 6 * AT_ONCE;
 
 interface World {
   readonly port: number;

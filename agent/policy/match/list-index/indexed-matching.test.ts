@@ -14,6 +14,7 @@ import { routeIn } from "#agent/policy/lookup/match-route.ts";
 import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
 import { headerReader } from "#agent/policy/request-view.ts";
 import type { HttpMatch, HttpRoute } from "#agent/policy/routing.ts";
+import { sampleSize } from "#test/support/base/full-tier.ts";
 
 const toRoute = (match: HttpMatch, i: number): HttpRoute => ({
   ...defaultHttpRoute(0),
@@ -101,7 +102,7 @@ test("the index finds the same route as a scan", () => {
           singles.find((single) => routeIn(single, request))?.[0],
         );
     }),
-    { numRuns: 200, seed: 1 },
+    { numRuns: sampleSize(300), seed: 1 },
   );
 });
 
@@ -172,7 +173,7 @@ test("the index finds the same policies as a scan", () => {
         expect(firstMatchingPolicy(policies, call, action)).toBe(expected[0]);
       }
     }),
-    { numRuns: 300, seed: 1 },
+    { numRuns: sampleSize(400), seed: 1 },
   );
 });
 

@@ -2,6 +2,7 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { RegexBudget, RegexProgram } from "#agent/policy/match/regex-program.ts";
+import { sampleSize } from "#test/support/base/full-tier.ts";
 import { ANY_IN_SEGMENT, ANY_TEXT, GlobTrie } from "./glob-trie.ts";
 import { regexGlobs } from "./regex-globs.ts";
 
@@ -31,9 +32,9 @@ test("only a usable regex has globs, and they match every value that it matches"
         matches++;
       }
     }),
-    { numRuns: 4_000, seed: 1 },
+    { numRuns: sampleSize(4_000), seed: 1 },
   );
-  expect(matches).toBeGreaterThan(2_000);
+  expect(matches).toBeGreaterThan(sampleSize(2_000));
 });
 
 test.each([

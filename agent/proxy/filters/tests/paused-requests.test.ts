@@ -7,6 +7,7 @@ import { parseKeySet } from "#agent/api/security/jwks.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { compileTokenRules } from "#agent/policy/compile/workloads/request-authentication.ts";
 import { jwtAuthenticators } from "#agent/proxy/filters/jwt.ts";
+import { sampleSize } from "#test/support/base/full-tier.ts";
 import type { TextEnd } from "#test/support/base/text-stream.ts";
 import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
 import { type Hop, OK } from "#test/support/http/one-hop.ts";
@@ -14,7 +15,7 @@ import { allows, providerWithBody, withExtAuthz } from "#test/support/mesh/ext-a
 import { serverWorkload } from "#test/support/mesh/mesh-fixture.ts";
 import { keySetOf, Signer } from "#test/support/security/tokens.ts";
 
-const SEEDS = 8;
+const SEEDS = sampleSize(15);
 const STEPS = 50;
 const KEYS_URL = "https://id.example.com/keys";
 const spec = { jwtRules: [{ issuer: "id", jwksUri: KEYS_URL }] };

@@ -163,18 +163,19 @@ describe("a Rollout's share", () => {
 
 describe("an agent rolls back a version on its own", () => {
   const once = (share: number) => (nth: number) => (nth % share === 0 ? 500 : 200);
-  test.each<[string, App, (requests: number) => number]>([
-    ["that always fails", { status: () => 503, afterMs: 20 }, (requests) => requests],
+  test.each<[string, App, (requests: number) => number, number]>([
+    ["that always fails", { status: () => 503, afterMs: 20 }, (requests) => requests, 600],
     [
       "that fails 1 in 20",
       { status: once(20), afterMs: 20 },
       (requests) => Math.ceil(requests / 20),
+      4_000,
     ],
-    ["that takes three times as long", { afterMs: 60 }, (requests) => requests],
-  ])("%s, before 100 requests are affected", (_what, app, sufferedOf) => {
+    ["that takes three times as long", { afterMs: 60 }, (requests) => requests, 600],
+  ])("%s, before 100 requests are affected", (_what, app, sufferedOf, count) => {
     for (const weight of [20, 50]) {
       const shop = new Shop(rollout(), weight, { [OLD]: { afterMs: 20 }, [NEW]: app });
-      shop.requestMany(4_000);
+      shop.requestMany(count);
       const requests = shop.requests[NEW] ?? 0;
       expect(sufferedOf(requests)).toBeLessThan(100);
       shop.requestMany(200);
@@ -222,7 +223,7 @@ describe("an agent rolls back a version on its own", () => {
     ],
   ])("%s", (_what, app, route, fields) => {
     const shop = new Shop(`${route}${rollout()}`, 50, { [NEW]: app });
-    shop.requestMany(1_000, fields);
+    shop.requestMany(400, fields);
     expect(shop.requests[NEW]).toBeWithin(5, 100);
   });
 

@@ -4,6 +4,7 @@ import { expect, test } from "bun:test";
 import { SeededRandom } from "#agent/base/clock.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
+import { sampleSize } from "#test/support/base/full-tier.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { gateway, HTTP, policy, rules, to } from "#test/support/gateway/gateway-api-yaml.ts";
 import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";
@@ -222,7 +223,7 @@ function expectedOutcome({ fault, path, download }: Call): RegExp {
   return new RegExp(fault === "deny" ? `^403 ${path}$` : `^200 ${download}$`);
 }
 
-const SEEDS = Array.from({ length: 6 }, (_, index) => index + 1);
+const SEEDS = Array.from({ length: sampleSize(10) }, (_, index) => index + 1);
 
 test.each(SEEDS)(
   "stacked filters keep each body intact, and free everything (seed %d)",

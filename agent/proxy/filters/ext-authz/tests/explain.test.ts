@@ -6,6 +6,7 @@ import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import { explain } from "#agent/policy/explain/explain.ts";
 import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 import { ALPN_HTTP } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { propertyRuns, sampleSize } from "#test/support/base/full-tier.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { allows, denies, withExtAuthz } from "#test/support/mesh/ext-authz-fixture.ts";
 import { SERVER_ID, SERVER_NAME, serverWith } from "#test/support/mesh/mesh-fixture.ts";
@@ -88,8 +89,9 @@ test("for any policies, call and provider responses, explain predicts the agent'
     seen[names.length === 0 ? "unasked" : status === 200 ? "passed" : "refused"]++;
   };
   const responses = fc.record({ gate: behaviour, open: behaviour });
-  fc.assert(fc.property(extAuthzPolicies, caller, requests as never, responses, holds), {
-    numRuns: 1_000,
-  });
-  expect(Math.min(seen.passed, seen.refused)).toBeGreaterThan(20);
+  fc.assert(
+    fc.property(extAuthzPolicies, caller, requests as never, responses, holds),
+    propertyRuns(1_500),
+  );
+  expect(Math.min(seen.passed, seen.refused)).toBeGreaterThan(sampleSize(30));
 });

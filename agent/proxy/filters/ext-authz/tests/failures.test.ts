@@ -2,6 +2,7 @@
 import { expect, test } from "bun:test";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { PENDING_CHECKS_MAX } from "#agent/proxy/filters/ext-authz/client.ts";
+import { sampleSize } from "#test/support/base/full-tier.ts";
 import type { TextEnd } from "#test/support/base/text-stream.ts";
 import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
 import type { Hop } from "#test/support/http/one-hop.ts";
@@ -204,7 +205,7 @@ test("with misbehaving clients and providers only allowed requests pass, and not
     "content-length: 0\r\n\r\n",
     "transfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n",
   ];
-  for (let seed = 1; seed <= 8; seed++) {
+  for (let seed = 1; seed <= sampleSize(10); seed++) {
     const random = new SeededRandom(seed);
     const { hop } = withExtAuthz((check) => misbehave(check, hop, random), providerWithBody(true));
     const { clock, server } = hop.mesh;
