@@ -55,7 +55,15 @@ const SHORT_RUN_ENV = {
   MIMALLOC_PURGE_HOLES: "0",
   MIMALLOC_PURGE_DELAY: "10000",
 };
-const shortRun = (job: Job): Job => ({ ...job, env: SHORT_RUN_ENV });
+const shortRun = (job: Job): Job => ({ ...job, env: { ...SHORT_RUN_ENV, ...job.env } });
+
+/** Simulations repeat the same code often enough to repay the first optimizing compiler early. */
+const SIMULATION_ENV = {
+  BUN_JSC_thresholdForOptimizeAfterWarmUp: "2000",
+  BUN_JSC_thresholdForOptimizeAfterLongWarmUp: "2000",
+  BUN_JSC_thresholdForOptimizeSoon: "2000",
+};
+const simulated = (job: Job): Job => ({ ...job, env: SIMULATION_ENV });
 
 /** Tests on hosts start hundreds of processes that run most code once. */
 const SHORT_PROCESS_ENV = {
@@ -71,7 +79,11 @@ const WITH_CONSUL = files(
 );
 const CONSUL_TESTS = suite("registry with Consul", WITH_CONSUL);
 /** These run the data path, which one process then compiles only once. */
-const PROXY = files("agent/proxy/**/*", "test/conformance/**/*");
+const PROXY = files(
+  "agent/proxy/**/*",
+  "test/conformance/**/*",
+  "test/simulation/{mux-frames,request-spellings,resumption}",
+);
 /** These measure the runtime, so they keep its default options. */
 const OF_RUNTIME = without(
   files("agent/os/**/*", "test/simulation/*garbage*"),
@@ -80,7 +92,7 @@ const OF_RUNTIME = without(
 const RUNTIME_TESTS = suite("agent/os and allocations", OF_RUNTIME);
 const UNIT_TESTS = [
   suite("agent", without(files("agent/**/*"), [...PROXY, ...OF_RUNTIME])),
-  suite("agent/proxy", PROXY),
+  simulated(suite("agent/proxy", PROXY)),
   suite("registry", without(files("registry/**/*"), WITH_CONSUL)),
   suite("cli", files("cli/**/*")),
   suite(
@@ -91,7 +103,9 @@ const UNIT_TESTS = [
       "test/{contract,golden,decisions,demo,docs,documents,routes,runner,support}/**/*",
     ),
   ),
-  suite("simulations", without(files("test/simulation/**/*"), OF_RUNTIME)),
+  simulated(
+    suite("simulations", without(files("test/simulation/**/*"), [...PROXY, ...OF_RUNTIME])),
+  ),
   suite("fuzz", files("test/fuzz/*")),
 ];
 

@@ -212,11 +212,11 @@ function runWithLosses(seed: number): ReturnType<typeof setUp> {
 
 test("sessions that are reset or fall silent lose no byte and no connection", () => {
   let resumed = 0;
-  for (let seed = FIRST; seed < FIRST + SEEDS; seed++) {
+  for (let seed = FIRST; seed < FIRST + 3 * SEEDS; seed++) {
     const { mesh, directions } = runWithLosses(seed);
     const bad = directions.map(({ outcome }) => outcome).filter((outcome) => outcome !== "whole");
     expect({ seed, bad, leftovers: mesh.leftovers }).toEqual({ seed, bad: [], leftovers: 0 });
     resumed += mesh.caller.resumed;
   }
-  expect(resumed).toBeGreaterThan(3 * SEEDS);
+  expect(resumed).toBeGreaterThan(9 * SEEDS);
 });
