@@ -49,10 +49,6 @@ const SHORT_RUN_ENV = {
   BUN_GC_TIMER_DISABLE: "1",
   // Each Wasm instance beyond this number forces a full collection. The default is 8.
   BUN_JSC_maxNumWasmFastMemories: "1000",
-  // Page faults are slow in virtual machines, so the heap keeps its pages and uses huge ones.
-  BUN_JSC_useWarmUpMarkedBlocks: "0",
-  MIMALLOC_ALLOW_THP: "1",
-  MIMALLOC_PURGE_HOLES: "0",
   MIMALLOC_PURGE_DELAY: "10000",
 };
 const shortRun = (job: Job): Job => ({ ...job, env: { ...SHORT_RUN_ENV, ...job.env } });
@@ -69,7 +65,6 @@ const simulated = (job: Job): Job => ({ ...job, env: SIMULATION_ENV });
 const SHORT_PROCESS_ENV = {
   ...SHORT_RUN_ENV,
   BUN_JSC_thresholdForJITAfterWarmUp: "3000",
-  MIMALLOC_ALLOW_THP: "0",
 };
 
 /** These mostly wait for Consul or for a server in its own process. */
