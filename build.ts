@@ -179,7 +179,9 @@ function buildForDeno(outfile: string): void {
 
 /** Throws and leaves no file, unless the result runs as meshctl. */
 function compileWithDeno(directory: string, outfile: string): void {
-  const deno = Bun.spawnSync(["bash", "test/peers/deno"], { stderr: "inherit" }).stdout.toString().trim();
+  const deno = Bun.spawnSync(["bash", "test/peers/deno"], { stderr: "inherit" })
+    .stdout.toString()
+    .trim();
   const workers = WORKERS.map((entry) => `--include=${directory}/${entry}.js`);
   const compiled = Bun.spawnSync(
     [deno, "compile", ...DENO_FLAGS, ...workers, `--output=${outfile}`, `${directory}/${MAIN}.js`],

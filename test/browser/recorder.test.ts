@@ -55,7 +55,9 @@ let browser: Browser;
 
 beforeAll(async () => {
   if (!can) return;
-  const built = await runOrThrow(["bash", "test/peers/collector", "jaeger"], { timeoutMs: BUILD_MAX_MS });
+  const built = await runOrThrow(["bash", "test/peers/collector", "jaeger"], {
+    timeoutMs: BUILD_MAX_MS,
+  });
   mesh = await Mesh.up([], ["--workers", "2", "--access-log", "off"]);
   const { publicDir: files, directory } = mesh.hosts;
   const jaeger = [files.copy(built.trim(), "jaeger"), "--collector.otlp.grpc.host-port=:4317"];

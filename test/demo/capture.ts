@@ -34,8 +34,7 @@ export class Capture {
   static async start(lab: Lab, logFile: string): Promise<Capture> {
     // -p: promiscuous mode would need more privileges. DNS is not mesh traffic.
     // With --immediate-mode, each packet takes 256 KiB of the buffer, so a busy machine loses some.
-    const command =
-      "tcpdump -i any -B 65536 -p -n -s 0 -U -Z root -w - tcp and not port 53";
+    const command = "tcpdump -i any -B 65536 -p -n -s 0 -U -Z root -w - tcp and not port 53";
     const child = lab.spawn(ROUTER, command.split(" "), { uid: 0, stdio: "pipe", log: logFile });
     const capture = new Capture(child, logFile);
     // The file header is written once the capture runs.

@@ -45,7 +45,11 @@ const command = addDemoOptions(new Command("npm start -- --check"))
   );
 const args = command.parse().opts();
 const { registry, runtime } = args;
-const effort = { hangUps: args.hangUps, powerLosses: args.powerLosses, consulOutageSeconds: args.consulAway };
+const effort = {
+  hangUps: args.hangUps,
+  powerLosses: args.powerLosses,
+  consulOutageSeconds: args.consulAway,
+};
 const parts =
   args.part ?? (registry === "consul" ? STEP_NUMBERS.filter((n) => n !== 12) : STEP_NUMBERS);
 process.exit(

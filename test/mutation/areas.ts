@@ -20,7 +20,7 @@ export const AREAS: Readonly<Record<string, Area>> = {
   },
   certificates: {
     sources: [
-      "agent/pki/{certification-path,name-constraints,verify-chain}.ts",
+      "agent/pki/{certificate-cache,certification-path,name-constraints,verify-chain}.ts",
       "agent/io/trust-anchor.ts",
       "agent/os/tls/{mesh-certificate,chain-expiry}.ts",
     ],

@@ -6,7 +6,11 @@ import { changeStage } from "./tiers.ts";
 
 const git = (...args: string[]): string => execFileSync("git", args, { encoding: "utf8" });
 const base = git("merge-base", "HEAD", process.argv[2] ?? "HEAD").trim();
-const changed = (git("diff", "--name-only", base) + git("ls-files", "--others", "--exclude-standard")).split("\n").filter(existsSync);
+const changed = (
+  git("diff", "--name-only", base) + git("ls-files", "--others", "--exclude-standard")
+)
+  .split("\n")
+  .filter(existsSync);
 if (changed.length === 0) {
   console.error("no file has changed: to check your commits, run `npm run check -- main`");
   process.exit(1);

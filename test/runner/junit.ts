@@ -16,5 +16,10 @@ function resultsIn({ name, attributes, children }: Bun.XML.Node): TestResult[] {
   if (name !== "testcase") return elements.flatMap(resultsIn);
   const has = (wanted: string): boolean => elements.some((element) => element.name === wanted);
   const outcome = has("skipped") ? "skipped" : "passed";
-  return [{ name: `${attributes["file"]}: ${attributes["name"]}`, outcome: has("failure") ? "failed" : outcome }];
+  return [
+    {
+      name: `${attributes["file"]}: ${attributes["name"]}`,
+      outcome: has("failure") ? "failed" : outcome,
+    },
+  ];
 }

@@ -80,9 +80,13 @@ export class Runner {
   async #runJob(job: Job): Promise<void> {
     const { testTimeoutMs, jobTimeoutMs } = this.#config;
     const startMs = performance.now();
-    const flags = [`--timeout=${testTimeoutMs}`, "--reporter=junit", `--reporter-outfile=${this.#path(job, "xml")}`];
+    const flags = [
+      `--timeout=${testTimeoutMs}`,
+      "--reporter=junit",
+      `--reporter-outfile=${this.#path(job, "xml")}`,
+    ];
     const [file = "", ...args] =
-"command" in job ? job.command : [process.execPath, "test", ...flags, ...job.tests];
+      "command" in job ? job.command : [process.execPath, "test", ...flags, ...job.tests];
     // A file, because a process that a test leaves behind would keep a pipe open.
     const log = openSync(this.#path(job, "log"), "a");
     const child = spawn(file, args, {

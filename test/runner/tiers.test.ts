@@ -10,6 +10,8 @@ const filesOf = (tier: keyof typeof TIERS): string[] =>
 
 test("the full or the large tier runs each test file", () => {
   const covered = new Set([...filesOf("full"), ...filesOf("large")]);
-  const all = globSync("{agent,registry,cli,systemd,test}/**/*.test.ts", { exclude: ["**/node_modules"] });
+  const all = globSync("{agent,registry,cli,systemd,test}/**/*.test.ts", {
+    exclude: ["**/node_modules"],
+  });
   expect(all.filter((file) => !covered.has(`./${file}`))).toEqual([]);
 });

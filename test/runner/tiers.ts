@@ -86,18 +86,21 @@ const OF_RUNTIME = without(
 );
 const RUNTIME_TESTS = suite("agent/os and allocations", OF_RUNTIME);
 const UNIT_TESTS = [
-  suite("agent", without(files("agent/**/*"), [...PROXY, ...OF_RUNTIME])),
-  simulated(suite("agent/proxy", PROXY)),
-  suite("registry", without(files("registry/**/*"), WITH_CONSUL)),
-  suite("cli", files("cli/**/*")),
   suite(
-    "contracts and docs",
-    files(
-      "test/architecture",
-      "test/ansible/files",
-      "test/{contract,golden,decisions,demo,docs,documents,routes,runner,support}/**/*",
+    "registry, cli and docs",
+    without(
+      files(
+        "registry/**/*",
+        "cli/**/*",
+        "test/architecture",
+        "test/ansible/files",
+        "test/{contract,golden,decisions,demo,docs,documents,routes,runner,support}/**/*",
+      ),
+      WITH_CONSUL,
     ),
   ),
+  suite("agent", without(files("agent/**/*"), [...PROXY, ...OF_RUNTIME])),
+  simulated(suite("agent/proxy", PROXY)),
   simulated(
     suite("simulations", without(files("test/simulation/**/*"), [...PROXY, ...OF_RUNTIME])),
   ),

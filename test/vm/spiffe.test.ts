@@ -35,7 +35,11 @@ beforeAll(async () => {
   hosts = await Hosts.up();
   a = await Machine.boot("a", hosts.namespaceOf("a"));
   await installServer(a);
-  shareRuntime(a, "srv/spiffe", execFileSync("bash", ["test/peers/spiffe"], { encoding: "utf8" }).trim());
+  shareRuntime(
+    a,
+    "srv/spiffe",
+    execFileSync("bash", ["test/peers/spiffe"], { encoding: "utf8" }).trim(),
+  );
   a.write("srv/mesh.yaml", RESOURCES.join("\n---\n"));
   await a.sh(`echo ${await joinToken(a, "a", Object.keys(SELECTORS))} | meshctl join - 2>&1`);
   await a.sh("systemctl start app.slice; meshctl apply -f /srv/mesh.yaml --wait");

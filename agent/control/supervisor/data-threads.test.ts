@@ -385,7 +385,10 @@ test("a thread that stalls for 2 s is replaced, while the others keep running", 
 test("a thread that spins on a quarter of a core is ended as soon as it has had enough CPU", () => {
   const { clock, thread } = start(1);
   const startMs = clock.nowMs();
-  using _ = spyOn(threadTime, "threadActivity").mockImplementation(() => ({ ranMs: clock.nowMs() / 4, isRunnable: true }));
+  using _ = spyOn(threadTime, "threadActivity").mockImplementation(() => ({
+    ranMs: clock.nowMs() / 4,
+    isRunnable: true,
+  }));
   thread(0).iterate();
   clock.until(() => thread(0).ended !== undefined);
   expect(clock.nowMs() - startMs).toBeWithin(3_000, 3_400);

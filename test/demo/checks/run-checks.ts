@@ -66,7 +66,8 @@ function missingFor(step: number): string | undefined {
     const reason = NEED_NAMESPACES.get(step);
     return reason && `${MISSING_FOR_NAMESPACES}: ${reason}`;
   }
-  if (step === onConsul.number && findConsul() === undefined) return "consul (bash test/peers/consul)";
+  if (step === onConsul.number && findConsul() === undefined)
+    return "consul (bash test/peers/consul)";
   const readsPackets = [...NEEDS_CAPTURE, agentDeath.number].includes(step);
   return readsPackets ? missingPrograms(["tcpdump"]) : undefined;
 }

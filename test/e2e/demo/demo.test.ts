@@ -19,7 +19,14 @@ test.skipIf(cannotRun)(
   () => {
     const { status, stdout, stderr } = spawnSync(
       process.execPath,
-      [CHECK, "--part", STEPS.join(), "--runtime", RUNTIME, ...(isFull ? ["--hang-ups", "10000"] : [])],
+      [
+        CHECK,
+        "--part",
+        STEPS.join(),
+        "--runtime",
+        RUNTIME,
+        ...(isFull ? ["--hang-ups", "10000"] : []),
+      ],
       {
         encoding: "utf8",
         timeout: TIMEOUT_MS,

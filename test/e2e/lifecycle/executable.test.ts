@@ -10,7 +10,8 @@ import { bunSections } from "#systemd/packages/notices.ts";
 
 const EXECUTABLE = resolve("dist/meshctl");
 const isBuilt = existsSync(EXECUTABLE);
-if (!isBuilt) console.error("SKIPPED the executable: dist/meshctl is not built: run `npm run build`.");
+if (!isBuilt)
+  console.error("SKIPPED the executable: dist/meshctl is not built: run `npm run build`.");
 
 test.skipIf(!isBuilt)(
   "a bunfig.toml in the working directory runs no code, and an .env there chooses no context",

@@ -104,7 +104,9 @@ async function startCollector(): Promise<void> {
 exporters: { otlp_http: { endpoint: "http://127.0.0.1:4400", encoding: json, compression: none } }
 service: { pipelines: { traces: ${pipeline}, metrics: ${pipeline}, logs: ${pipeline} } }`,
   );
-  const built = (await runOrThrow(["bash", "test/peers/collector"], { timeoutMs: 1_800_000 })).trim();
+  const built = (
+    await runOrThrow(["bash", "test/peers/collector"], { timeoutMs: 1_800_000 })
+  ).trim();
   mesh.hosts.spawn("c", [built, "--config", `${files}/otelcol.yaml`], { uid: 0, log: "otelcol" });
   await eventually("the collector listens", async () =>
     (await mesh.hosts.run("c", ["ss", "-ltn"], { uid: 0 })).stdout.includes(":4318"),

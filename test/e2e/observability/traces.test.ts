@@ -146,7 +146,9 @@ async function call(path: string, ...args: string[]): Promise<string> {
 if (can)
   beforeAll(async () => {
     const built = async (name: string) =>
-      (await runOrThrow(["bash", "test/peers/collector", name], { timeoutMs: BUILD_MAX_MS })).trim();
+      (
+        await runOrThrow(["bash", "test/peers/collector", name], { timeoutMs: BUILD_MAX_MS })
+      ).trim();
     const [otelcol, jaeger] = [await built("otelcol"), await built("jaeger")];
     mesh = await Mesh.up([], ["--workers", "1"]);
     const { publicDir: files, directory } = mesh.hosts;

@@ -71,7 +71,8 @@ const PROBES: readonly (readonly [status: string, path: string, ...options: stri
   ],
 ];
 
-const setUp = (name: string) => execFileSync("bash", [`test/peers/${name}`], { encoding: "utf8" }).trim();
+const setUp = (name: string) =>
+  execFileSync("bash", [`test/peers/${name}`], { encoding: "utf8" }).trim();
 
 async function install(name: "coraza" | "lua", code: object): Promise<void> {
   const file = join(directory, "plugin.json");

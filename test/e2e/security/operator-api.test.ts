@@ -14,7 +14,9 @@ fullTierTest()("the response schemas are up to date; `npm run generate` writes t
 fullTierTest(!isSkipped("operator API", NEEDS_PRIVILEGES))(
   "Schemathesis finds no 500, and no response outside the document",
   async () => {
-    const installation = execFileSync("bash", ["test/peers/schemathesis"], { encoding: "utf8" }).trim();
+    const installation = execFileSync("bash", ["test/peers/schemathesis"], {
+      encoding: "utf8",
+    }).trim();
     const isolated = ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"];
     const sample = ["--phases", "examples,fuzzing", "--max-examples", "3", "--seed", "1"];
     const run = Bun.spawn([

@@ -111,7 +111,9 @@ describe.skipIf(!can)("other SPIFFE libraries", () => {
     ["java", ["java", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", ".:*", "Client"]],
     ["python", ["/usr/bin/python3", "-S", "client.py"]],
   ])("the one for %s passes all five calls", async (language, words) => {
-    const clients = execFileSync("bash", ["test/peers/spiffe-clients"], { encoding: "utf8" }).trim();
+    const clients = execFileSync("bash", ["test/peers/spiffe-clients"], {
+      encoding: "utf8",
+    }).trim();
     const directory = `${dirname(program)}/${language}`;
     cpSync(`${clients}/${language}`, directory, { recursive: true, preserveTimestamps: true });
     const env = ["env", "-C", directory, `SPIFFE_ENDPOINT_SOCKET=unix://${socket}`];

@@ -11,7 +11,8 @@ import { eventually } from "#test/support/hosts/hosts.ts";
 
 const EXECUTABLE = resolve("dist/meshctl");
 const isBuilt = existsSync(EXECUTABLE);
-if (!isBuilt) console.error("SKIPPED the executable: dist/meshctl is not built: run `npm run build`.");
+if (!isBuilt)
+  console.error("SKIPPED the executable: dist/meshctl is not built: run `npm run build`.");
 
 const stateDir = mkdtempSync(join(tmpdir(), "ironmesh-argv-"));
 const callers: Socket[] = [];

@@ -8,7 +8,9 @@ export const DENO_SCRIPT = "dist/meshctl-deno";
 export function requireDeno(): string {
   const deno = process.env["IRONMESH_DENO"];
   if (deno !== undefined && existsSync(DENO_SCRIPT)) return deno;
-  throw new Error("run `export IRONMESH_DENO=$(bash test/peers/deno)` and `bun build.ts --runtime deno`");
+  throw new Error(
+    "run `export IRONMESH_DENO=$(bash test/peers/deno)` and `bun build.ts --runtime deno`",
+  );
 }
 
 /** Copies Deno and the script into `directory`. Returns the copy's path, which needs no PATH. */

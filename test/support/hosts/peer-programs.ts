@@ -41,7 +41,9 @@ export class PeerPrograms {
     const found = existsSync(from) ? readdirSync(from) : [];
     const packages = found.filter((name) => name.endsWith(".deb") && only.test(name));
     if (packages.length === 0)
-      throw new Error(`no packages of peers in ${from}: run \`bash test/peers/debian ${set ?? ""}\``);
+      throw new Error(
+        `no packages of peers in ${from}: run \`bash test/peers/debian ${set ?? ""}\``,
+      );
     const root = `${hosts.directory}/peers`;
     mkdirSync(root);
     for (const name of packages) await runOrThrow(["dpkg", "-x", `${from}/${name}`, root]);
