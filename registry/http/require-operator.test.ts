@@ -5,7 +5,12 @@ import { EXPIRES_FIELD } from "#agent/api/operator/operator-api.ts";
 import { mayTap, type Role } from "#agent/api/operator/roles.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { hashOfSecret } from "#registry/ca/secrets.ts";
-import { type OperatorAuthDeps, onlyOperators } from "./require-operator.ts";
+import {
+  type OperatorAuthDeps,
+  type OperatorEnv,
+  onlyOperators,
+  requireCredential,
+} from "./require-operator.ts";
 
 const DAY_MS = 86_400_000;
 
@@ -57,4 +62,36 @@ test("an operator is warned only in the last 14 days of the token", async () => 
 test("only an admin and a matching tap role see a namespace's requests", () => {
   const roles: Role[] = ["admin", "tap:*", "tap:shop", "tap:bank", "write:shop", "read"];
   expect(roles.filter((role) => mayTap([role], "shop"))).toEqual(["admin", "tap:*", "tap:shop"]);
+});
+
+test.each([
+  ["/v1/clusters", 200],
+  ["/v1/clusters/a/check", 200],
+  ["/v1/clusters/a", 401],
+  ["/v1/apply", 401],
+])("the server's local secret at %s gets %d", async (path, status) => {
+  const deps = {
+    store: { operators: async () => [], secret: async () => undefined },
+    userSessions: { find: async () => ({ ok: false, error: "unknown" }) },
+    localSha256: () => hashOfSecret("local"),
+    clock: { wallMs: () => DAY_MS },
+    log: SILENT_LOG,
+  } as unknown as OperatorAuthDeps;
+  const app = new Hono().use(onlyOperators(deps)).all("*", (c) => c.text("ok"));
+  expect((await app.request(path, { headers: { authorization: "Bearer local" } })).status).toBe(
+    status,
+  );
+});
+
+test.each([
+  ["current", 200],
+  ["revoked", 401],
+])("a transaction with a %s token gets %d", async (secret, status) => {
+  const access = { operators: [{ secretSha256: hashOfSecret("current") }], secrets: [] };
+  const app = new Hono<OperatorEnv>().get("/", (c) => {
+    requireCredential(c, access as never);
+    return c.text("ok");
+  });
+  const headers = { authorization: `Bearer ${secret}` };
+  expect((await app.request("/", { headers })).status).toBe(status);
 });

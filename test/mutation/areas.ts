@@ -63,6 +63,8 @@ export const AREAS: Readonly<Record<string, Area>> = {
     ],
     tests: [
       "agent/policy/authz/*.test.ts",
+      "agent/policy/policy-scope.test.ts",
+      "test/decisions/decisions.test.ts",
       "registry/replay/tests/connections.test.ts",
       "agent/policy/{end-user,explain/explain,compile/workloads/authorization}.test.ts",
       "agent/proxy/filters/peer-authn.test.ts",

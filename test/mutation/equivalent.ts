@@ -6,4 +6,5 @@ export const EQUIVALENT: Readonly<Record<string, string>> = {
   "0c0e2027": "revocation-changes.ts: no host can have the inserted name",
   ae3dc8f0: "authorization.ts: only the key of a header has a name",
   "8761ce59": "partial-call.ts: an entry without clauses matches everything, like an empty list",
+  a3ffcbe9: "partial-call.ts: the function has returned if matchesPath is undefined",
 };

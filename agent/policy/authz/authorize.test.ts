@@ -292,3 +292,20 @@ test("rules and sources count as work even without patterns, so that a large pol
   allows(allow(...Array(100).fill(rule({ from: [{ principals: [] }] }))), PAGE);
   expect(matchingSteps.total - before).toBe(200);
 });
+
+test("an exemption for GET does not exempt HEAD from a DENY", () => {
+  const policy = deny(rule({ to: [{ notMethods: ["GET"] }] }));
+  expect(allows(policy, PAGE, { ...GET, method: "HEAD" })).toBe(false);
+});
+
+test.each(["/OPEN", "/open/"])("an ALLOW of /open does not admit %s", (path) => {
+  expect(allows(allow(rule({ to: [{ paths: ["/open"] }] })), PAGE, { ...GET, path })).toBe(false);
+});
+
+test("a denial names the policy that denies the path as it was sent", () => {
+  const policy = { ...allow(), deny: deny(rule({ to: [{ paths: ["/admin"] }] })).deny };
+  expect(authorizeRequest(policy, PAGE, AT, { ...GET, path: "/admin;a" })).toMatchObject({
+    allowed: false,
+    policy: "default/allow",
+  });
+});

@@ -1,7 +1,7 @@
 // Tests path templates with {*} and {**}.
 import { expect, test } from "bun:test";
 import { isPathTemplate } from "#agent/api/schema/policy-values.ts";
-import { matchesPath } from "./patterns.ts";
+import { comparedPath, foldedForms, matchesPath } from "./patterns.ts";
 
 const matched = (template: string, ...paths: string[]): string[] => {
   expect(isPathTemplate(template)).toBe(true);
@@ -29,4 +29,12 @@ test("invalid path templates are not recognised as templates", () => {
   for (const text of ["/{id}", "/{*}.txt", "/{**}/{*}", "/{**}/a/{**}", "/a*/{*}", "a/{*}", "/{}"])
     expect([text, isPathTemplate(text)]).toEqual([text, false]);
   expect(isPathTemplate("/a b/{*}")).toBe(false);
+});
+
+test("a path is compared with upper-case triplets, and with excluded characters encoded", () => {
+  expect(comparedPath("/a%2f|/{*}")).toBe("/a%2F%7C/{*}");
+});
+
+test("only a path below the root loses its trailing slash", () => {
+  expect(["/", "/A/"].map(foldedForms)).toEqual([["/"], ["/a/", "/a"]]);
 });
