@@ -1,7 +1,7 @@
 // Test clients of a config server: API requests as an operator or a host, and an agent's session.
 
 import type { IncomingHttpHeaders } from "node:http";
-import { Agent, request } from "node:https";
+import { type Agent, request } from "node:https";
 import { WebSocket } from "ws";
 import { SUPPORTED_KINDS } from "#agent/api/kinds.ts";
 import type { AgentMessage } from "#agent/api/messages/agent-messages.ts";
@@ -21,8 +21,6 @@ export interface ServerAddress {
   readonly url: string;
   /** PEM roots. */
   readonly trustBundle: readonly string[];
-  /** Present for a server in this process. */
-  close?(): Promise<void>;
 }
 export interface Credentials {
   readonly cert: string;
@@ -34,22 +32,7 @@ export interface ApiResponse<T> {
   readonly headers: IncomingHttpHeaders;
 }
 
-/** Below the 5 s after which the server closes an idle connection. */
-const IDLE_TIMEOUT_MS = 1_000;
-/** A restarted server is a new object, so it gets no connection of its predecessor. */
-const pools = new WeakMap<ServerAddress, Agent>();
-
-function poolOf(server: ServerAddress): Agent | false {
-  if (server.close === undefined) return false;
-  const pool = pools.get(server) ?? new Agent({ keepAlive: true, timeout: IDLE_TIMEOUT_MS });
-  pools.set(server, pool);
-  return pool;
-}
-
-/**
- * Sends one request, on its own connection or through `as.agent`. Operators share their
- * connections to a server in this process, because a handshake costs more than most requests.
- */
+/** Sends one request, on its own connection or through `as.agent`. */
 export function apiRequest<T>(
   server: ServerAddress,
   method: string,
@@ -62,7 +45,7 @@ export function apiRequest<T>(
       server.url + path,
       {
         method,
-        agent: as.agent ?? (as.operator !== undefined && poolOf(server)),
+        agent: as.agent ?? false,
         ca: [...server.trustBundle],
         ...as.host,
         headers: {
