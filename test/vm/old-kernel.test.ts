@@ -24,7 +24,7 @@ const workload = (name: string, rest: string): string =>
 const RESOURCES = [
   workload(
     "reviews",
-    "process: { user: reviews }, services: [{ name: reviews, ports: [{ port: 9080, name: http }] }]",
+    "process: { user: reviews }, services: [{ name: reviews, ports: [{ port: 9080, name: http }, { port: 5060, protocol: UDP }] }]",
   ),
   workload("productpage", "process: { user: productpage }"),
   workload("sliced", "process: { slice: app.slice }"),
