@@ -160,6 +160,11 @@ export interface Stream {
    */
   enableFullDuplex?(): void;
   /**
+   * For an HTTP/2 client whose request cannot be parsed: calls onEnd() once the request and its
+   * response have ended. Returns false, and does nothing, unless the client is still uploading.
+   */
+  endWithUpload?(): boolean;
+  /**
    * The stream ended only because its underlying connection did, together with all other streams.
    */
   readonly isSessionGone?: boolean;

@@ -22,6 +22,7 @@ export class ServerVirtualConnection extends VirtualConnection {
    */
   #isSpoiled = false;
   #isFullDuplex = false;
+  #endsWithUpload = false;
   /**
    * The Sec-WebSocket-Accept that the 101 must have for the current stream to become a tunnel. The
    * client cannot check that itself.
@@ -148,7 +149,13 @@ export class ServerVirtualConnection extends VirtualConnection {
     this.#isSpoiled = true;
   }
 
+  endWithUpload(): boolean {
+    this.#endsWithUpload = this.receiving === "body" && this.tunnel === "none";
+    return this.#endsWithUpload;
+  }
+
   override endWrite(): void {
+    this.#endsWithUpload = false;
     this.#isFullDuplex = false;
     this.settle();
     super.endWrite();
@@ -168,5 +175,6 @@ export class ServerVirtualConnection extends VirtualConnection {
       this.wire.resetStream(this.streamId, CODE.noError);
     }
     this.finish();
+    if (this.#endsWithUpload) this.endWrite();
   }
 }

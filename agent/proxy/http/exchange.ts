@@ -330,7 +330,7 @@ export class Exchange
   #sendReply(reply: LocalReply): void {
     const encoded = this.grpc.asGrpc(reply);
     this.status = encoded.status;
-    this.responseBytes += this.response.sendReply(encoded);
+    this.responseBytes += this.response.sendReply(encoded, this.grpc.isGrpc);
   }
 
   /**

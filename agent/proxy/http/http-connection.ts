@@ -23,6 +23,7 @@ import {
 } from "#agent/protocol/http1/head.ts";
 import { NEED_MORE } from "#agent/protocol/http1/parse-error.ts";
 import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
+import { UNTIL_ITS_END } from "#agent/protocol/http2/virtual-connection.ts";
 import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
 import { dueAfter } from "#agent/proxy/connection/config.ts";
 import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
@@ -389,7 +390,10 @@ export class HttpConnection
   refuse(failure: Failure): void {
     const exchange = this.#borrow();
     exchange.response.keepsAlive = false;
-    this.#state = "responding";
+    // For delayReset(). The body's framing may be unknown, so all further input is discarded.
+    const isUploading = this.#handler.ingress !== undefined && this.#stream.endWithUpload?.();
+    if (isUploading) exchange.requestBody.begin(UNTIL_ITS_END);
+    this.#state = isUploading ? "body" : "responding";
     exchange.reply(localReply(failure));
   }
 

@@ -16,7 +16,7 @@ type WriterContext = Pick<ThreadContext, "buffers"> & { readonly sender: HeadSen
 export interface ResponseSink {
   /** True if the connection closes after the current request, regardless of its headers. */
   readonly closesAfterThis: boolean;
-  /** Called before the head of an error. Returns true if the stream stays open for the upload. */
+  /** Called before a response that ends an upload. Returns true if the stream stays open for now. */
   delayReset(): boolean;
   sendResponse(bytes: Uint8Array, start: number, end: number): void;
 }
@@ -86,9 +86,9 @@ export class ResponseWriter {
   }
 
   /** Sends a local reply and returns its length in bytes. */
-  sendReply({ status, body, bytes: content, fields }: LocalReply): number {
+  sendReply({ status, body, bytes: content, fields }: LocalReply, isGrpc: boolean): number {
     const { connection } = this.#exchange;
-    if (status >= 400) this.delaysReset = connection.delayReset();
+    if (status >= 400 || !isGrpc) this.delaysReset = connection.delayReset();
     if (connection.closesAfterThis) this.keepsAlive = false;
     // HTTP/0.9 has no status, so an error body would look like content, or like a passed health
     // check.
@@ -120,7 +120,7 @@ export class ResponseWriter {
     limit: number,
   ): number {
     const { connection } = this.#exchange;
-    if (head.status >= 400 && head.bodyKind !== "until_close")
+    if (head.status >= 300 && head.bodyKind !== "until_close")
       this.delaysReset = connection.delayReset();
     if (head.bodyKind === "until_close" || connection.closesAfterThis) this.keepsAlive = false;
     const { sender } = this.#context;

@@ -24,6 +24,7 @@ const SITE = [
     "[{ name: http, port: 80, protocol: HTTP }, { name: https, port: 443, protocol: HTTPS, tls: { certificateRefs: [{ name: shop }] } }]",
   ),
   rules(
+    `matches: [{ ${path("/old")} }], filters: [{ type: RequestRedirect, requestRedirect: { hostname: new.test } }]`,
     `matches: [{ ${path("/down")} }], backendRefs: [{ name: web, port: 82 }]`,
     `matches: [{ ${path("/peer.Peer")} }], ${to("calls")}`,
     `${to("web")}, retry: { attempts: 3 }`,
@@ -104,6 +105,16 @@ describe.skipIf(!can)("a gateway with a BodyLimit and an ErrorPage", () => {
     expect(await curlGateway(mesh, "http://shop.test/count/backend", ...exact)).toBe(
       "2097152\n 200",
     );
+  });
+
+  test.each([
+    ["a/..%2fb", "400"],
+    ["old", "302"],
+  ])("curl gets the local reply to an HTTP/2 upload to /%s", async (target, status) => {
+    const body = `@${file("upload", new Uint8Array(1 << 20))}`;
+    const curl = ["curl", "-ksS", "--data-binary", body, "-o", "/dev/null", "-w", "%{http_code}"];
+    for (let i = 0; i < 5; i++)
+      expect(await run(...curl, `https://${ADDRESS.a}/${target}`)).toBe(status);
   });
 
   test("Go gets the 413 with HTTP/1.1 and HTTP/2", async () => {
