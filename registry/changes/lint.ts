@@ -163,7 +163,8 @@ function unknownTargets(
   all: readonly ResourceDocument[],
 ): readonly Problem[] {
   const { targetRefs = [] } = document.spec as Pick<AuthorizationPolicySpec, "targetRefs">;
-  if (targetRefs.length === 0) return [];
+  // A BackendTLSPolicy applies at the client, so its target needs no Workload. Its compiler checks it.
+  if (targetRefs.length === 0 || document.kind === "BackendTLSPolicy") return [];
   const { namespace } = document.metadata;
   const known = all.flatMap((one) =>
     targetsIn(one).filter(

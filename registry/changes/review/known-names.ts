@@ -93,8 +93,11 @@ export class KnownNames {
     switch (type) {
       case "secret":
       case "caSecret": {
-        const absence =
-          "the config server does not store, so TLS fails unless the hosts have it as files";
+        const effect =
+          document.kind === "OIDCAuthentication"
+            ? "logins fail"
+            : "TLS fails unless the hosts have it as files";
+        const absence = `the config server does not store, so ${effect}`;
         return { noun: "secret", name, absence, list: () => listCredentials(state.secrets) };
       }
       case "principal": {
