@@ -136,7 +136,7 @@ test("a broken listener blocks a drain and its end, unless it is broken everywhe
     "last healthy endpoint of Gateway default/hello port 443",
   );
   expect((await repo.admin("status --gateways")).out).toMatch(
-    /p443 .*Programmed=False \(PortUnavailable/,
+    / 443 .* Gateway default\/hello [\s\S]*p443 .*Programmed=False \(PortUnavailable/,
   );
   expect((await drain("b")).exitCode).toBe(0);
   expect((await undrain("b", "1s")).err).toContain("port 443 works on a, but not here");

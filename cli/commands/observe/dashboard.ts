@@ -14,6 +14,7 @@ import {
   type OptionsOf,
   outputOption,
 } from "#cli/client/command-context.ts";
+import { caSha256Of } from "#cli/client/contexts.ts";
 import { examples } from "#cli/help/help.ts";
 import { print } from "#cli/output/output.ts";
 
@@ -57,7 +58,8 @@ async function dashboard(cli: CommandContext, options: DashboardOptions): Promis
     columns: [],
     rows: [
       ["dashboard", url],
-      ["root SHA-256", rootSha256],
+      ["root SHA-256", `${rootSha256} (as browsers show it)`],
+      ["--ca-sha256", `${caSha256Of(context)} (for meshctl auth login)`],
       ["log in", "at your OpenID provider, or with an operator token: meshctl dashboard --token"],
       [
         "certificate",

@@ -27,6 +27,7 @@ export async function printGateways(
       "ready",
       "listener",
       "hostnames",
+      "resource",
       "certificate",
       "routes",
       "state",
@@ -56,9 +57,10 @@ function listenerCells({ gateway, host, error, isReady, listener, state }: Liste
     host,
     error === undefined && (isReady ? "yes" : "NO"),
     listener && `${listener.protocol} ${listener.port}`,
-    ...[listener?.hostnames, certificates, listener?.routes].map((list = []) =>
-      formatList(list, 2),
-    ),
+    formatList(listener?.hostnames ?? [], 2),
+    listener?.resource,
+    formatList(certificates ?? [], 2),
+    formatList(listener?.routes ?? [], 2),
     state,
   ].map((cell) => cell || "-");
 }

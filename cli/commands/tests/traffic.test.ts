@@ -158,6 +158,7 @@ test("dashboard prints the URL and CA hash, and the token only with --token", as
   expect(printed).toMatchObject({ exitCode: 0 });
   expect(printed.out).toContain(`${url}/`);
   expect(printed.out).toContain(`root SHA-256  ${sha256OfCertificate(root)}`);
+  expect(printed.out).toContain(`--ca-sha256   ${mesh.registry.caSha256}`);
   expect(printed.out).not.toContain(mesh.operatorToken);
   expect((await meshctl("dashboard", "--token")).out).toBe(mesh.operatorToken);
   expect((await meshctl("dashboard", "--ca")).out).toBe(root.trimEnd());

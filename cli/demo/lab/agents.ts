@@ -10,8 +10,10 @@ import type { ExecResult } from "#agent/io/program.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { requestOnce } from "#cli/demo/parts/http-client.ts";
 import {
+  address6Of,
   addressOf,
   type DemoHost,
+  hasIpv6,
   hostNamed,
   namespaceOf,
   RUN_DIRECTORY,
@@ -39,6 +41,9 @@ export const serverDaemon = (lab: Lab, more: () => readonly string[]): Daemon =>
     const state = await privateDirectory(serverStateOf(), UID.server);
     const address = addressOf(hostNamed(SERVER_HOST));
     const listen = IS_ROOTLESS ? ["--listen", `${address}:${SERVER_PORT}`] : [];
+    // The server verifies a host's IPv6 address by a request that comes from it.
+    const ipv6 =
+      hasIpv6() && !IS_ROOTLESS ? ["--advertise", address6Of(hostNamed(SERVER_HOST))] : [];
     const command = lab.meshctl(
       hostNamed(SERVER_HOST),
       "server",
@@ -46,6 +51,7 @@ export const serverDaemon = (lab: Lab, more: () => readonly string[]): Daemon =>
       state,
       "--advertise",
       address,
+      ...ipv6,
       ...listen,
       ...more(),
     );
