@@ -1,4 +1,5 @@
 # Logs every request as JSON to a file. Failed and slow requests also go to the host's syslog. See docs/tasks/logs.md.
+# A mesh has one MeshConfig, so merge this one into yours if you have one.
 apiVersion: ironmesh.dev/v1
 kind: MeshConfig
 metadata: { name: mesh, namespace: istio-system }

@@ -1,4 +1,5 @@
 # Allows only GET requests from productpage to reviews. All other requests get 403.
+# Needs: workloads.yaml
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
 metadata:

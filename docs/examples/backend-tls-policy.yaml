@@ -1,5 +1,6 @@
-# Extends gateway-api.yaml: the gateway connects to an external server by TLS, and trusts only the CAs in `partner-ca`.
+# The gateway connects to an external server by TLS, and trusts only the CAs in `partner-ca`.
 # Create that secret first: `meshctl resource secret create partner-ca --ca partner-root.pem`.
+# Needs: gateway-api.yaml, secret partner-ca
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata:

@@ -1,4 +1,5 @@
 # Limits request bodies at the ingress gateway to 1 MiB. Uploads may have 100 MiB, and one gRPC stream has no limit.
+# Needs: gateway.yaml
 apiVersion: ironmesh.dev/v1
 kind: BodyLimit
 metadata:

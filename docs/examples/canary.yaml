@@ -1,4 +1,5 @@
 # Sends 90 % of the requests for reviews to v1, and 10 % to v3. Change the weights and apply again to continue.
+# Needs: workloads.yaml
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata:

@@ -1,4 +1,5 @@
 # Compresses the responses of the gateway edge, except those of the account pages.
+# Needs: gateway.yaml
 apiVersion: ironmesh.dev/v1
 kind: Compression
 metadata:

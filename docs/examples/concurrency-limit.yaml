@@ -1,4 +1,5 @@
 # Limits reviews to 32 concurrent requests per host. Further requests queue, and checkout gets three times the share of other clients.
+# Needs: workloads.yaml, workload checkout
 apiVersion: ironmesh.dev/v1
 kind: ConcurrencyLimit
 metadata:

@@ -1,4 +1,5 @@
 # A Lua filter from an Istio mesh adds a response header.
+# Needs: workloads.yaml
 apiVersion: networking.istio.io/v1alpha3
 kind: EnvoyFilter
 metadata:

@@ -1,4 +1,5 @@
 # The ingress gateway's 502, 503 and 504 get a page: HTML for browsers, and JSON for clients that prefer it.
+# Needs: gateway.yaml
 apiVersion: ironmesh.dev/v1
 kind: ErrorPage
 metadata:

@@ -1,5 +1,7 @@
 # Open Policy Agent authorizes every request to reviews, in addition to the mesh's policies.
 # It runs on host-1 with its Envoy plugin (`opa_envoy`, gRPC on port 9191). While it is down, requests get 403.
+# A mesh has one MeshConfig, so merge this one into yours if you have one.
+# Needs: workloads.yaml
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:

@@ -1,11 +1,14 @@
 # The Gateway API form of gateway.yaml. Host edge-1 accepts external clients on port 80.
 # It sends 90 % of the requests for shop.example.com to the service web, and 10 % to web-next.
 # Grant the service account first: `meshctl host grant add edge-1 istio-system/edge`.
+# Needs: service web:80, service web-next:80
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:
   name: edge
   namespace: istio-system
+  labels:
+    istio: ingressgateway
 spec:
   hosts: [edge-1]
   serviceAccount: edge

@@ -1,9 +1,11 @@
-# The HTTPS form of gateway.yaml. Upload the certificate with `meshctl resource secret create shop --cert fullchain.pem --key privkey.pem`,
+# Replaces the Gateway of gateway.yaml with one for HTTPS, on the same Workload.
+# Upload the certificate with `meshctl resource secret create shop --cert fullchain.pem --key privkey.pem`,
 # or order it by ACME with `meshctl resource secret order shop --agree-to-terms`.
+# Needs: gateway.yaml, secret shop
 apiVersion: networking.istio.io/v1
 kind: Gateway
 metadata:
-  name: secure
+  name: public
 spec:
   selector:
     istio: ingressgateway
@@ -30,7 +32,7 @@ metadata:
   name: shop
 spec:
   hosts: ["shop.example.com"]
-  gateways: [secure]
+  gateways: [public]
   http:
     - route:
         - destination:

@@ -1,4 +1,5 @@
-# Gateway API routes for gRPC, TCP, TLS and UDP. It needs the Workload of gateway-api.yaml.
+# Gateway API routes for gRPC, TCP, TLS and UDP. Every client that reaches the gateway can use these ports.
+# Needs: gateway-api.yaml, service orders:50051/GRPC, service postgres:5432/TCP, service payments:8443/TCP, service syslog:514/UDP
 apiVersion: gateway.networking.k8s.io/v1
 kind: GatewayClass
 metadata:

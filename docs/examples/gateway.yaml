@@ -1,5 +1,6 @@
 # An ingress gateway: host edge-1 accepts external clients on port 80, and routes shop.example.com to the service web.
 # Grant the service account first: `meshctl host grant add edge-1 istio-system/edge`.
+# Needs: service web:80
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata:

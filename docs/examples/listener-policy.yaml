@@ -1,4 +1,5 @@
 # The gateway keeps idle connections longer than its load balancer does, and ends silent requests.
+# Needs: gateway.yaml
 apiVersion: ironmesh.dev/v1
 kind: ListenerPolicy
 metadata:

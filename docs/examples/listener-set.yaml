@@ -1,5 +1,6 @@
 # A team adds its own listeners for shop.example.com to a shared Gateway, which accepts ListenerSets from all namespaces.
 # Upload the certificate first: `meshctl resource secret create shop --cert fullchain.pem --key privkey.pem`.
+# Needs: gateway-api.yaml, secret shop
 apiVersion: gateway.networking.k8s.io/v1
 kind: Gateway
 metadata:

@@ -1,6 +1,8 @@
 # One oauth2-proxy logs users in for all sites of a gateway. The gateway verifies the ID token that
 # it returns, and gives the app the user's address and groups.
 # docs/tasks/policies.md lists oauth2-proxy's arguments.
+# A mesh has one MeshConfig, so merge this one into yours if you have one.
+# Needs: gateway.yaml, service oauth2-proxy:4180, service site:80, secret sites
 apiVersion: ironmesh.dev/v1
 kind: MeshConfig
 metadata: { name: mesh, namespace: istio-system }
@@ -20,7 +22,7 @@ spec:
 ---
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
-metadata: { name: login }
+metadata: { name: login, namespace: istio-system }
 spec:
   selector: { matchLabels: { istio: ingressgateway } }
   action: CUSTOM
@@ -30,7 +32,7 @@ spec:
 ---
 apiVersion: security.istio.io/v1
 kind: RequestAuthentication
-metadata: { name: login }
+metadata: { name: login, namespace: istio-system }
 spec:
   selector: { matchLabels: { istio: ingressgateway } }
   jwtRules:
@@ -42,7 +44,7 @@ spec:
 ---
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
-metadata: { name: staff }
+metadata: { name: staff, namespace: istio-system }
 spec:
   selector: { matchLabels: { istio: ingressgateway } }
   rules:

@@ -1,5 +1,6 @@
 # Requires an API key for `ratings`. The app receives the key's owner in `x-consumer`, and never the key.
-# Operators who may read this resource can read the keys.
+# Replace the key before you apply this. Operators who may read this resource can read the keys.
+# Needs: workload ratings
 apiVersion: extensions.istio.io/v1alpha1
 kind: TrafficExtension
 metadata:

@@ -1,4 +1,5 @@
 # Adds Secure, HttpOnly and SameSite to each cookie of `productpage` that lacks them.
+# Needs: workloads.yaml
 apiVersion: extensions.istio.io/v1alpha1
 kind: TrafficExtension
 metadata:

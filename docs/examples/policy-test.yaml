@@ -1,4 +1,5 @@
-# Tests authorize-reviews.yaml against workloads.yaml. The server rejects a change that breaks a case.
+# Tests who can read reviews. The server rejects a change that breaks a case.
+# Needs: workloads.yaml, authorize-reviews.yaml
 apiVersion: ironmesh.dev/v1
 kind: PolicyTest
 metadata:

@@ -1,4 +1,5 @@
 # At most two threads for the traffic of reviews.
+# Needs: workloads.yaml
 apiVersion: networking.istio.io/v1beta1
 kind: ProxyConfig
 metadata:

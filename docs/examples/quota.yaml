@@ -1,5 +1,6 @@
 # Quotas for all hosts of api together. Each API key has 100,000 requests in 30 days, and api calls its vendor at most 100 times a second.
 # `meshctl policy quota` shows each key's use.
+# Needs: workload api
 apiVersion: ironmesh.dev/v1
 kind: RateLimit
 metadata:
@@ -22,6 +23,7 @@ spec:
       outbound:
         hosts: [api.vendor.example]
       requests: 100
+      failureMode: DENY # 503 while no config server is reachable
 ---
 # The app calls http://api.vendor.example, and its agent originates TLS. The agent can then count the requests.
 apiVersion: networking.istio.io/v1

@@ -1,5 +1,6 @@
 # Checks each request to `productpage` with an existing envoyproxy/ratelimit.
 # A mesh has one MeshConfig, so add the provider to yours if you have one.
+# Needs: workloads.yaml
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata: { name: ratelimit }

@@ -1,4 +1,5 @@
 # Workloads in the namespace default can reach only their own namespace's services and one external service.
+# Needs: outside-tls.yaml
 apiVersion: networking.istio.io/v1
 kind: Sidecar
 metadata: { name: default, namespace: default }

@@ -1,8 +1,10 @@
 # The gateway logs the wiki's users in, and gives the app their address. Store the client secret first:
 #   meshctl resource secret create wiki-login --client-secret FILE
+# Serve wiki.example.com by HTTPS, as gateway-https.yaml serves the shop.
+# Needs: gateway.yaml, secret wiki-login
 apiVersion: ironmesh.dev/v1
 kind: OIDCAuthentication
-metadata: { name: wiki }
+metadata: { name: wiki, namespace: istio-system } # the namespace of the gateway's Workload
 spec:
   selector: { matchLabels: { istio: ingressgateway } }
   to: [{ operation: { hosts: [wiki.example.com] } }]

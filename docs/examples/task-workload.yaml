@@ -1,4 +1,5 @@
 # The tasks of Marathon's app /shop/api are the service `api`, with the identity default/api.
+# The config server needs the source `mesos`. See docs/tasks/platforms.md.
 apiVersion: ironmesh.dev/v1
 kind: TaskWorkload
 metadata:

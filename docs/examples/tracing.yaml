@@ -1,4 +1,6 @@
 # Agents send spans by gRPC to the service `otel-collector` of the namespace `observability`.
+# A mesh has one MeshConfig, so merge this one into yours if you have one.
+# Needs: workloads.yaml, service otel-collector.observability:4317/GRPC
 apiVersion: ironmesh.dev/v1
 kind: MeshConfig
 metadata: { name: mesh, namespace: istio-system }

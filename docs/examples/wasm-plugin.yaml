@@ -1,4 +1,5 @@
 # A Wasm module from an OCI registry. Replace its URL.
+# Needs: workloads.yaml
 apiVersion: extensions.istio.io/v1alpha1
 kind: WasmPlugin
 metadata:

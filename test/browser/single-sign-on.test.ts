@@ -26,7 +26,7 @@ const APP = `require("node:http").createServer((request, response) => {
   socket.on("error", () => {}).write("HTTP/1.1 101 OK\\r\\nupgrade: websocket\\r\\nconnection: upgrade\\r\\nsec-websocket-accept: " + accept + "\\r\\n\\r\\n");
 }).listen(8300, () => console.log("app listens"))`;
 
-const RESOURCES = `${GATEWAY_WORKLOAD.replace("[a]", "[a, b]")}
+const RESOURCES = `${GATEWAY_WORKLOAD.replace("[a]", "[a, b]").replace("name: edge", "name: edge, namespace: istio-system")}
 apiVersion: ironmesh.dev/v1
 kind: Workload
 metadata: { name: wiki }
@@ -79,7 +79,7 @@ if (can)
   beforeAll(async () => {
     mesh = await Mesh.up([], [], [], undefined, async (_, early) => early.useDeno("b"));
     for (const host of ["a", "b"]) {
-      await mesh.meshctl("host", "grant", "add", host, "default/edge");
+      await mesh.meshctl("host", "grant", "add", host, "istio-system/edge");
       await writeCredential(
         `${mesh.stateOf(`agent-${host}`)}/credentials`,
         "sites",
@@ -236,17 +236,24 @@ timed(can, "a login by an OIDCAuthentication", () => {
 
   test("is named by explain and before its deletion, and reveals no secret", async () => {
     const explained = await mesh.operate(
-      ..."explain --from plaintext --to edge --port 443 --host wiki.example.com --path /".split(
+      ..."explain --from plaintext --to istio-system/edge --port 443 --host wiki.example.com --path /".split(
         " ",
       ),
     );
-    expect(explained.stdout + explained.stderr).toContain("default/wiki requires a login");
-    const deleted = await mesh.operate("delete", "oidc", "wiki");
+    expect(explained.stdout + explained.stderr).toContain("istio-system/wiki requires a login");
+    const deleted = await mesh.operate("delete", "oidc", "wiki", "-n", "istio-system");
     expect(deleted.stdout + deleted.stderr).toContain("an OIDCAuthentication");
     const { cookieKeys } = JSON.parse(
       readFileSync(`${mesh.stateOf("agent-a")}/given-credentials/wiki-login/oidc.json`, "utf8"),
     );
-    const search = ["grep", "-rlF", "-e", SITE_CLIENT.secret, "-e", cookieKeys["default/wiki"]];
+    const search = [
+      "grep",
+      "-rlF",
+      "-e",
+      SITE_CLIENT.secret,
+      "-e",
+      cookieKeys["istio-system/wiki"],
+    ];
     const logs = ["server", "agent-a", "agent-b"].map(
       (log) => `${mesh.hosts.directory}/${log}.log`,
     );

@@ -15,11 +15,15 @@ test("the resource reference matches the schemas; `npm run docs` writes it", () 
 test("the page of every kind opens with a valid example of that kind", () => {
   for (const kind of KIND_NAMES) {
     const [, yaml = ""] = /^# .+\n\n```yaml\n([\s\S]+?)```/.exec(textOf(pageOf(kind))) ?? [];
-    expect(readResources(yaml, pageOf(kind))).toMatchObject({
-      problems: [],
-      resources: [{ kind: KINDS[kind].documentKind ?? kind }],
-    });
+    const { problems, resources } = readResources(yaml, pageOf(kind));
+    expect(problems).toEqual([]);
+    expect(resources[0]).toMatchObject({ kind: KINDS[kind].documentKind ?? kind });
   }
+});
+
+test("an opening example includes the resource that makes it safe", () => {
+  expect(textOf(pageOf("ServiceEntry"))).toContain("tls: { mode: SIMPLE }");
+  expect(textOf(pageOf("RequestAuthentication"))).toContain("kind: AuthorizationPolicy");
 });
 
 test("every field of every resource has a description", () => {

@@ -99,15 +99,20 @@ function kindDocs(kind: Kind, described: Page["described"]): string {
   return `${parts.join("\n\n").replaceAll(`](${fileOf(kind)}#`, "](#")}\n`;
 }
 
-/** The first document of the kind in its example file, without the comments above it. */
+/** Alone, the first would send plaintext to a TLS port, and the second would require no token. */
+const UNSAFE_AS_EXCERPT: readonly Kind[] = ["ServiceEntry", "RequestAuthentication"];
+
+/** The kind's example file, or its first document of the kind if it has several documents. */
 function exampleOf(kind: Kind): string {
   const { documentKind = kind } = KINDS[kind];
-  const file = `docs/examples/${KIND_SCHEMAS[kind].example}`;
-  const document = textOf(file)
-    .split(/^---\n/m)
-    .find((text) => text.includes(`\nkind: ${documentKind}\n`));
-  if (document === undefined) throw new Error(`${file} has no ${documentKind}; add one`);
-  return document.slice(document.search(/^apiVersion:/m)).trimEnd();
+  const { example } = KIND_SCHEMAS[kind];
+  const whole = textOf(`docs/examples/${example}`);
+  const documents = whole.split(/^---\n/m);
+  const document = documents.find((text) => text.includes(`\nkind: ${documentKind}\n`));
+  if (document === undefined) throw new Error(`${example} has no ${documentKind}; add one`);
+  if (documents.length === 1 || UNSAFE_AS_EXCERPT.includes(kind)) return whole.trimEnd();
+  const excerpt = document.slice(document.search(/^apiVersion:/m)).trimEnd();
+  return `# An excerpt: apply all of ${example}.\n${excerpt}`;
 }
 
 /** Returns the link target of the new section. */
