@@ -93,8 +93,8 @@ const SUGGESTIONS: readonly (readonly [command: string, description: string])[] 
   ],
   [`apply -f ${EXAMPLES}/strict.yaml`, "require mTLS and reject plaintext"],
   [
-    `apply -f ${EXAMPLES}/ratings-fail.yaml`,
-    "confirm the predicted failures, and the dashboard turns red; `delete virtualservice ratings` undoes it",
+    `apply -f ${EXAMPLES}/ratings-fail.yaml --confirm broken-calls`,
+    "the dashboard turns red; `delete virtualservice ratings` undoes it",
   ],
   [
     `config routes --admin ${adminSocketOf(hostNamed("web"))}`,
