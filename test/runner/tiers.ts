@@ -43,6 +43,10 @@ const SHORT_RUN_ENV = {
   BUN_JSC_thresholdForOptimizeAfterLongWarmUp: "10000",
   BUN_JSC_thresholdForOptimizeSoon: "10000",
   BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "1000000",
+  // The jobs already use the cores, so helper threads only add work.
+  BUN_JSC_useConcurrentJIT: "0",
+  BUN_JSC_useConcurrentGC: "0",
+  BUN_JSC_useWarmUpMarkedBlocks: "0",
   BUN_JSC_numberOfGCMarkers: "1",
   BUN_JSC_smallHeapSize: `${2 ** 28}`,
   BUN_JSC_largeHeapSize: `${2 ** 28}`,
