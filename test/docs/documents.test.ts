@@ -78,12 +78,14 @@ test("every name of the code that a document names exists", () => {
     .filter((file) => !file.endsWith(".json") && !file.endsWith("documents.test.ts"))
     .map(textOf);
   const known = new Set(sources.flatMap((text) => text.match(/[A-Za-z_$][\w$]*/g) ?? []));
+  const classes = sources.flatMap((text) =>
+    [...text.matchAll(/\bclass (\w+)/g)].map(([, name]) => ({ name, text })),
+  );
   const isKnown = (name: string): boolean => {
     const [owner = "", member] = name.split(".");
     if (member === undefined || !known.has(owner)) return known.has(owner);
-    const declares = new RegExp(`\\bclass ${owner}\\b`);
-    const declaring = sources.filter((text) => declares.test(text));
-    return declaring.length === 0 || declaring.some((text) => text.includes(member));
+    const declaring = classes.filter((one) => one.name === owner);
+    return declaring.length === 0 || declaring.some(({ text }) => text.includes(member));
   };
   const missing = MENTIONS.filter(({ text }) => {
     const [name = ""] = text.split("(");
