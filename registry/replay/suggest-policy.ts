@@ -29,6 +29,7 @@ export interface SuggestionQuery extends Requester {
   readonly workload: string;
 }
 
+const APP_LABELS = ["app", "app.kubernetes.io/name"];
 const ACTIONS = ["allow", "deny"] as const;
 const titleOf = (one: Pick<WorkloadFacts, "namespace" | "name">): string =>
   `${one.namespace}/${one.name}`;
@@ -83,7 +84,14 @@ export async function suggestPolicies(
     const rules = least.get(titleOf(workload))?.rules ?? [];
     const problem =
       rules.length === 0 ? "no allowed call was recorded" : selectorProblem(workload, all);
-    if (problem === undefined) return policyOf(workload, rules);
+    if (problem === undefined) {
+      const app = appSelector(workload, all);
+      for (const service of app === undefined ? workload.services : [])
+        warnings.add(
+          `the policies for ${service} do not protect a later workload with other labels, such as a new version: add an ALLOW policy without rules that selects all its workloads`,
+        );
+      return policyOf({ ...workload, labels: app ?? workload.labels }, rules);
+    }
     if (rules.length + workload.services.length > 0)
       warnings.add(`${titleOf(workload)} gets no policy, because ${problem}`);
     return [];
@@ -125,11 +133,23 @@ function allows({ allow }: Authorization, input: ReplayInput): Truth {
   return findUnknown(policies) ?? false;
 }
 
+/**
+ * Only the app's label, which also selects later versions. Undefined if there is none, or if it
+ * selects another workload, which would gain this one's clients.
+ */
+function appSelector(workload: WorkloadFacts, all: readonly WorkloadFacts[]) {
+  return Object.entries(workload.labels)
+    .filter(([name]) => APP_LABELS.includes(name))
+    .map(([name, value]) => ({ [name]: value }))
+    .find((labels) => selectorProblem(workload, all, labels) === undefined);
+}
+
 function selectorProblem(
   workload: WorkloadFacts,
   all: readonly WorkloadFacts[],
+  labels = workload.labels,
 ): string | undefined {
-  const { namespace, labels } = workload;
+  const { namespace } = workload;
   if (Object.keys(labels).length === 0) return "it has no labels to select: add one";
   const other = all.find(
     (one) =>

@@ -170,6 +170,17 @@ test("only --no-prediction skips the replay", async () => {
   expect(await apply("--no-prediction --yes")).toMatchObject({ exitCode: 0, err: "" });
 });
 
+test("a suggestion protects later versions of an app, or warns that it does not", async () => {
+  const suggestWith = async (name: string, version: string) => {
+    const metadata = { name, labels: { app: "hello", version } };
+    await repo.mesh.apply([{ ...app(name), metadata }]);
+    const { out, err } = await repo.admin("policy suggest hello -o json");
+    return [JSON.parse(out).policies[0].spec.selector.matchLabels, err.includes("a new version")];
+  };
+  expect(await suggestWith("hello", "v1")).toEqual([{ app: "hello" }, false]);
+  expect(await suggestWith("shop", "v2")).toEqual([{ app: "hello", version: "v1" }, true]);
+});
+
 test("policy suggest takes the name of a service", async () => {
   const hello = app("hello");
   const services = [...hello.spec.services, ...app("greeter").spec.services];
