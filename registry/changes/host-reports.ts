@@ -12,7 +12,7 @@ const PAUSE_MAX_MS = 100;
  * The audit author of a version that batches several hosts' reports. Each audit line names its
  * host.
  */
-const SEVERAL_HOSTS = "host/*";
+const SEVERAL_HOSTS = "several hosts";
 
 export interface HostReportsDeps<Outcome> {
   /** Runs the task when no other change is in progress. */

@@ -16,9 +16,10 @@ test("an agent's warnings are problems of the mesh until the agent withdraws the
     await mesh.flush("vm1");
     return (await mesh.request<MeshStatus>("GET", "/v1/status")).body.problems;
   };
+  const outage = { ...OUTAGE, message: "Gateway default/edge: no route" };
   const message = "cannot fetch https://ann:secret@example.com/keys";
-  expect(await report({ code: "jwks_fetch_failed", message, hint: "h" }, OUTAGE)).toMatchObject([
-    { severity: "error", place: "Gateway default/edge on host vm1" },
+  expect(await report({ code: "jwks_fetch_failed", message, hint: "h" }, outage)).toMatchObject([
+    { severity: "error", place: "Gateway default/edge on host vm1", message: "no route" },
     { severity: "warning", place: "host vm1", message: expect.not.stringContaining("secret") },
   ]);
   const metrics = await fetch(`https://127.0.0.1:${mesh.registry.port}/metrics`, {

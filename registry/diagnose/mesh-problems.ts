@@ -201,6 +201,11 @@ const agentWarnings = ({ name, drained, warnings = [] }: HostStatus): MeshProble
     .filter((reported) => !isNotice(reported))
     .map(({ code, unavailable, message, hint }) =>
       unavailable && !drained?.includes(WHOLE_HOST)
-        ? error(code, `${unavailable} on host ${name}`, message, hint)
+        ? error(
+            code,
+            `${unavailable} on host ${name}`,
+            message.replace(`${unavailable}: `, ""),
+            hint,
+          )
         : warning(code, `host ${name}`, message, hint),
     );

@@ -128,7 +128,7 @@ test("reports of several hosts share one version, and an unknown host fails alon
   expect(world.hub.latest?.position.version).toBe(before + 1);
   expect(world.hub.latest?.facts.endpointsOf("web.shop.mesh")).toHaveLength(HOSTS.length);
   expect((await world.store.audit(1))[0]).toMatchObject({
-    user: "host/*",
+    user: "several hosts",
     action: "shop/web is ready on host d",
   });
 });
