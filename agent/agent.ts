@@ -47,7 +47,12 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
   const unwind = new AsyncDisposableStack();
   const agent = makeComponents(options, manager, () => control.value);
   const { subsystems, upgrade, adminListeners, threads, logs, audit, fatalError } = agent;
-  const config = { agentVersion: AGENT_VERSION, slotFirst: SLOT_FIRST, slotCapacity: SLOTS };
+  const config = {
+    agentVersion: AGENT_VERSION,
+    slotFirst: SLOT_FIRST,
+    slotCapacity: SLOTS,
+    redirectsAll: options.mode === "all" && options.redirect !== "none",
+  };
   const control: Lazy<Control> = new Lazy(() =>
     startControl(config, controlDeps(options, agent), unwind),
   );

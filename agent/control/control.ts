@@ -3,7 +3,7 @@
 // threads. Nothing here makes traffic decisions.
 
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
-import { QUOTA_PATH } from "#agent/api/session/session.ts";
+import { QUOTA_PATH, REDIRECTS_ALL } from "#agent/api/session/session.ts";
 import type { Random } from "#agent/base/clock.ts";
 import { Lazy } from "#agent/base/lazy.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
@@ -54,6 +54,8 @@ export interface ControlConfig {
   /** Range of shared-memory slots for clusters and endpoints: [slotFirst, slotCapacity). */
   readonly slotFirst: number;
   readonly slotCapacity: number;
+  /** See REDIRECTS_ALL. */
+  readonly redirectsAll?: boolean;
 }
 
 export interface ControlDeps extends RuntimeDeps {
@@ -307,7 +309,7 @@ export class Control implements Subsystem {
       {
         host: host.host,
         agentVersion: config.agentVersion,
-        capabilities: () => this.#capabilities,
+        capabilities: () => this.#capabilities.concat(config.redirectsAll ? REDIRECTS_ALL : []),
         servers: host.servers,
       },
       {

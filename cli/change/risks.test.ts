@@ -1,6 +1,9 @@
 // Edits one field of a working mesh in a pipeline, and checks the refusal, the prediction and the
 // warnings of a real config server.
+
 import { afterAll, beforeAll, expect, test } from "bun:test";
+import { REDIRECTS_ALL } from "#agent/api/session/session.ts";
+import { ANNOUNCED } from "#agent/policy/fail-closed/enforced-fields.ts";
 import { from, getting, RECORDING_HELLO, recordOf } from "#test/support/replay/records.ts";
 import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 import { openRepository } from "#test/support/server/resource-repository.ts";
@@ -80,7 +83,8 @@ beforeAll(async () => {
   repo = await openRepository();
   const { mesh } = repo;
   await mesh.joinAs("hello", "10.0.0.2", RECORDING_HELLO, "hello");
-  await mesh.joinAs("shop", "10.0.0.9", RECORDING_HELLO, "shop");
+  const capabilities = [...ANNOUNCED, REDIRECTS_ALL];
+  await mesh.joinAs("shop", "10.0.0.9", { ...RECORDING_HELLO, capabilities }, "shop");
   await mesh.joinAs("edge", "10.0.0.4", RECORDING_HELLO, "edge");
   const { certificates, keyPem } = await testLeaf(await testCa(), ["hello"], 86_400_000);
   await mesh.request("PUT", "/v1/secrets/shop", {

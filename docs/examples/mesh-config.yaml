@@ -1,4 +1,5 @@
-# Rejects traffic to unknown destinations, on every host. Normalizes `//` and `%2F` in paths to `/`.
+# Rejects TCP connections to unknown destinations. Normalizes `//` and `%2F` in paths to `/`.
+# Run the agents with `--mode all`. In the default mode, undeclared destinations stay reachable.
 # A mesh has one MeshConfig, so merge this one into yours if you have one.
 apiVersion: ironmesh.dev/v1
 kind: MeshConfig

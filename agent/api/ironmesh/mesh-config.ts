@@ -177,7 +177,7 @@ export const meshConfigSpec = fields(
       mode: z
         .enum(["ALLOW_ANY", "REGISTRY_ONLY"]) // Required, because in Istio `{}` means REGISTRY_ONLY while an absent field means ALLOW_ANY.
         .describe(
-          "ALLOW_ANY: requests to hosts unknown to the mesh pass through unchanged. REGISTRY_ONLY: they are denied.",
+          "ALLOW_ANY: requests to hosts unknown to the mesh pass through unchanged. REGISTRY_ONLY: they are denied, on agents with `--mode all`.",
         ),
     })
       .optional()

@@ -50,7 +50,7 @@ const message = z.discriminatedUnion("type", [
     host: z.string().max(128),
     /**
      * The agent's capabilities: `APIVERSION/KIND`, `KIND.FIELD` and `KIND.FIELD=WORD`
-     * (agent/policy/fail-closed/enforced-fields.ts).
+     * (agent/policy/fail-closed/enforced-fields.ts), and REDIRECTS_ALL.
      */
     capabilities: z.array(z.string().max(128)).max(CAPABILITIES_MAX),
     // The version that the agent already has, so that a resume sends only missing units.

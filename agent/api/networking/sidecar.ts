@@ -211,7 +211,7 @@ export const sidecarSpec = fields({
         .enum(["REGISTRY_ONLY", "ALLOW_ANY"])
         .optional()
         .describe(
-          "ALLOW_ANY: traffic to services that are not visible passes without routes and rules. REGISTRY_ONLY (default if this section is present): it is denied.",
+          "ALLOW_ANY: traffic to services that are not visible passes without routes and rules. REGISTRY_ONLY (default if this section is present): it is denied. Only agents with `--mode all` deny undeclared destinations.",
         ),
     },
     { notYet: { egressProxy: "" } },

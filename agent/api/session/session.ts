@@ -352,3 +352,6 @@ export const REMOVED_FILE = "removed";
 
 /** The WebSocket on which agents request tokens (agent/quota/messages.ts). */
 export const QUOTA_PATH = "/v1/quota-session";
+
+/** The capability of an agent that redirects all outbound TCP (`--mode all`). */
+export const REDIRECTS_ALL = "redirect@all";

@@ -1,7 +1,9 @@
 // Computes the rows that an apply, a deletion or an undo writes, and checks the author's role.
+
 import type { AppliedResource } from "#agent/api/operator/operator-api.ts";
 import { canonicalJson, refOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { REDIRECTS_ALL } from "#agent/api/session/session.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { withCreationTimes } from "#registry/changes/creation-times.ts";
 import { planDeletions } from "#registry/changes/review/deletions.ts";
@@ -71,6 +73,10 @@ export function planApply(
     change,
     results,
     titles,
+    openEgressHosts: [
+      ...agents.hub.hostsThatCannotRun(REDIRECTS_ALL),
+      ...(agents.remote?.capabilities.without(REDIRECTS_ALL) ?? []),
+    ],
     onPlanned: (versions) => onPlanned({ ...versions, edits }),
     problems: all,
     applied: [...documents, ...deletedWithPending(request, documents, state)],

@@ -11,6 +11,7 @@ import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import { DryCompiler } from "#registry/changes/dry-compile.ts";
 import { missingPatchTargets } from "#registry/changes/envoy-filter-references.ts";
 import { lint } from "#registry/changes/lint.ts";
+import { openEgressWarnings } from "#registry/changes/open-egress.ts";
 import { brokenReferences } from "#registry/changes/review/broken-references.ts";
 import { withNameAdvice } from "#registry/changes/review/name-advice.ts";
 import { reviewChange } from "#registry/changes/review/review.ts";
@@ -134,7 +135,16 @@ export class ChangeValidator {
   /** Builds and validates the candidate for a change, or returns the reason to reject it. */
   async #plan(
     state: MeshState,
-    { change, titles = [], onPlanned, problems, isByWriter = false, workLimit, review }: Computed,
+    {
+      change,
+      titles = [],
+      onPlanned,
+      problems,
+      isByWriter = false,
+      workLimit,
+      review,
+      openEgressHosts = [],
+    }: Computed,
   ): Promise<Result<{ candidate: Candidate; warnings: Problem[]; adopt(): void }, Refusal>> {
     const isEmpty = change.actions.length === 0;
     const current = this.#candidates.ofStored(state);
@@ -174,6 +184,7 @@ export class ChangeValidator {
     const warnings = [
       ...problems,
       ...withNameAdvice(lint(titles, candidate), candidate),
+      ...openEgressWarnings(titles, candidate, openEgressHosts),
       ...(review && current.ok
         ? await brokenReferences(
             { before: current.value, after: candidate, edits: review.edits },
