@@ -1,4 +1,5 @@
 # Injects faults into requests for ratings: 10 % are delayed by 2 seconds, and 1 % get 500.
+# If ratings has live traffic, apply this with `--confirm broken-calls`.
 # Needs: service ratings:9080
 apiVersion: networking.istio.io/v1
 kind: VirtualService

@@ -1,4 +1,4 @@
-# Replaces the Gateway of gateway.yaml with one for HTTPS, on the same Workload.
+# Replaces the Gateway of gateway.yaml with one for HTTPS, on the same Workload. Replaces the VirtualService of gateway.yaml too.
 # Upload the certificate with `meshctl resource secret create shop --cert fullchain.pem --key privkey.pem`,
 # or order it by ACME with `meshctl resource secret order shop --agree-to-terms`.
 # Needs: gateway.yaml, secret shop

@@ -1,4 +1,5 @@
 # Routes one user to v3 by header, and all others to v1.
+# Replaces the VirtualService of canary.yaml.
 # Needs: canary.yaml
 apiVersion: networking.istio.io/v1
 kind: VirtualService

@@ -1,5 +1,6 @@
 # Quotas for all hosts of api together. Each API key has 100,000 requests in 30 days, and api calls its vendor at most 100 times a second.
 # `meshctl policy quota` shows each key's use.
+# Direct calls to the vendor's port 443 are not counted.
 # Needs: workload api
 apiVersion: ironmesh.dev/v1
 kind: RateLimit

@@ -1,4 +1,5 @@
 # Requires mTLS for all workloads in the namespace default, and rejects plaintext.
+# Ports that no Workload declares stay open.
 apiVersion: security.istio.io/v1
 kind: PeerAuthentication
 metadata:

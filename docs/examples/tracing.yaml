@@ -1,4 +1,5 @@
 # Agents send spans by gRPC to the service `otel-collector` of the namespace `observability`.
+# Apps must forward the trace headers, or each call starts its own trace.
 # A mesh has one MeshConfig, so merge this one into yours if you have one.
 # Needs: workloads.yaml, service otel-collector.observability:4317/GRPC
 apiVersion: ironmesh.dev/v1

@@ -1,7 +1,9 @@
 // Applies each file of docs/examples to an empty config server, after what its `Needs` comment lists.
+
 import { expect, test } from "bun:test";
 import { basename } from "node:path";
 import { parseAllDocuments } from "yaml";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { Mesh } from "#registry/changes/mesh.ts";
 import { Hub } from "#registry/push/hub.ts";
@@ -66,6 +68,33 @@ test.each(EXAMPLES)("%s applies without a warning after its prerequisites", asyn
   expect(
     warnings.map((warning) => /names the (secret \S+),/.exec(warning)?.[1] ?? warning),
   ).toEqual(needsOf(yaml).filter((need) => need.startsWith("secret ")));
+});
+
+const resourcesOf = (file: string): string[] =>
+  parseAllDocuments(exampleOf(file)).map((document) => {
+    const { kind, metadata }: ResourceDocument = document.toJS();
+    return `${kind} ${metadata.namespace ?? "default"}/${metadata.name}`;
+  });
+
+const neededFiles = (file: string): string[] =>
+  needsOf(exampleOf(file))
+    .filter((need) => need.endsWith(".yaml"))
+    .flatMap((need) => [need, ...neededFiles(need)]);
+
+test.each(EXAMPLES)("%s names each resource of a prerequisite that it replaces", (file) => {
+  const own = resourcesOf(file);
+  const replaced = neededFiles(file).flatMap((need) =>
+    resourcesOf(need)
+      .filter((resource) => own.includes(resource))
+      .map((resource) => `Replaces the ${resource.split(" ")[0]} of ${need}`),
+  );
+  const stated: string[] = exampleOf(file).match(/Replaces the \w+ of \S+\.yaml/g) ?? [];
+  expect(stated).toEqual(replaced);
+});
+
+test("each example with REGISTRY_ONLY names the mode that it needs", () => {
+  for (const yaml of EXAMPLES.map(exampleOf).filter((one) => one.includes("REGISTRY_ONLY")))
+    expect(yaml).toContain("`--mode all`");
 });
 
 test("the warning for a missing client secret says that logins fail", async () => {
