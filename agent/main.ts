@@ -1,7 +1,7 @@
 // Implements `meshctl agent`: runs the agent until it is stopped or replaced.
-import { statSync } from "node:fs";
+import { existsSync, statSync } from "node:fs";
 import { startAgent } from "./agent.ts";
-import type { AgentOptions } from "./api/options/agent-options.ts";
+import { type AgentOptions, MANUAL_SETUP_PAGE } from "./api/options/agent-options.ts";
 import { stackOf } from "./base/errors.ts";
 import { openServiceManager } from "./os/process/sd-notify.ts";
 
@@ -20,12 +20,19 @@ export async function runAgent(options: AgentOptions): Promise<void> {
   process.exit(0);
 }
 
-/** As root, the agent would take files and ports that the service's user then cannot use. */
-function refuseRoot({ stateDir }: AgentOptions): void {
+/**
+ * As root, the agent would take files and ports that the service's user then cannot use. It could
+ * not apply the redirect either. A host that has not joined gets that error instead.
+ */
+function refuseRoot({ stateDir, redirect }: AgentOptions): void {
+  if (process.getuid?.() !== 0) return;
   const owner = statSync(stateDir, { throwIfNoEntry: false })?.uid ?? 0;
-  if (process.getuid?.() !== 0 || owner === 0) return;
-  throw Object.assign(
-    new Error(`the agent must not run as root: ${stateDir} belongs to the user with uid ${owner}`),
-    { hint: "start the service: systemctl start ironmesh-agent" },
-  );
+  if (owner === 0 && (redirect === "none" || !existsSync(`${stateDir}/host.json`))) return;
+  const reason =
+    owner === 0
+      ? "the redirect exempts all traffic of the agent's user"
+      : `${stateDir} belongs to the user with uid ${owner}`;
+  throw Object.assign(new Error(`the agent must not run as root: ${reason}`), {
+    hint: `start the service: systemctl start ironmesh-agent; without one, follow ${MANUAL_SETUP_PAGE}`,
+  });
 }

@@ -3,6 +3,7 @@
 // other's code.
 
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
+import { codeOf } from "#agent/base/errors.ts";
 import { ignoreHangup, ignoreUserSignals } from "#agent/os/process/signals.ts";
 import type { RedirectVerb } from "#agent/redirect/auto-revert.ts";
 import { processTerminal } from "./base/terminal.ts";
@@ -10,10 +11,10 @@ import type { ApplyOptions, Programs } from "./options/programs.ts";
 import { TOKEN_MEMFD_NAME, withoutToken } from "./token-argument.ts";
 
 const PROGRAMS: Programs = {
-  agent: async (options) => (await import("#agent/main.ts")).runAgent(options),
+  agent: async (options) => (await import("#agent/main.ts")).runAgent(options).catch(withSetupHint),
   server: async (options) => {
     ignoreHangup();
-    return (await import("#registry/main.ts")).runServer(options);
+    return (await import("#registry/main.ts")).runServer(options).catch(withSetupHint);
   },
   checkServer: async (options) => (await import("#registry/main.ts")).loadServerConfig(options),
   rotateSecret: async (options) => (await import("#registry/main.ts")).rotateSecret(options),
@@ -60,6 +61,16 @@ const PROGRAMS: Programs = {
     return refuseResolvers(capturedOf(readHostResolvers()));
   },
 };
+
+/** Rethrows a daemon's startup error, with the next action if it is about file permissions. */
+async function withSetupHint(error: unknown): Promise<never> {
+  const isDenied = ["EACCES", "EPERM"].includes(codeOf(error) ?? "");
+  if (!(isDenied && error instanceof Error && "path" in error) || "hint" in error) throw error;
+  const { MANUAL_SETUP_PAGE } = await import("#agent/api/options/agent-options.ts");
+  throw Object.assign(error, {
+    hint: `as root, create the directory and give it to this user; see ${MANUAL_SETUP_PAGE}`,
+  });
+}
 
 async function dryRunRedirect({ redirect: backend, mode, dns }: AgentOptions) {
   const [{ dryRunRedirect: tryRedirect }, { openEmptyNetwork }, { kernelHasIpv6 }] =

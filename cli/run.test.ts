@@ -213,7 +213,9 @@ test("join checks the host afterwards, and succeeds even if the check finds erro
   expect(checked).toMatchObject({ exitCode: 0, out: "db-1 has joined mesh.local" });
   expect(checked.err).toMatch(/^this host was checked: \d+ ok, \d+ warnings?, \d+ errors?\n/);
   expect(checked.err).toContain("ERROR   resolv.conf names 127.0.0.53");
-  expect(checked.err).toEndWith(`next: meshctl agent --state-dir ${directory}/joined`);
+  expect(checked.err).toContain(
+    `next: run \`meshctl agent --state-dir ${directory}/joined\` as a dedicated user`,
+  );
   const broken = () => Promise.reject(new Error("no such library"));
   const unchecked = await meshctl(words, { programs: { join, refuseHost: broken, tryRedirect } });
   expect(unchecked.exitCode).toBe(0);

@@ -4,9 +4,11 @@ import {
   chmodSync,
   closeSync,
   copyFileSync,
+  existsSync,
   fchmodSync,
   fchownSync,
   fsyncSync,
+  mkdirSync,
   openSync,
   readdirSync,
   renameSync,
@@ -126,6 +128,18 @@ export async function appendDurably(path: string, text: string): Promise<void> {
   } finally {
     await file.close();
   }
+}
+
+/**
+ * Creates the missing directories above `path` with mode 0755, whatever the umask. The agent's user
+ * and the server's user must both enter /var/lib/ironmesh, whichever command creates it.
+ */
+export function createParent(path: string): void {
+  const parent = dirname(path);
+  if (parent === path || existsSync(parent)) return;
+  createParent(parent);
+  mkdirSync(parent, { recursive: true, mode: 0o755 });
+  chmodSync(parent, 0o755);
 }
 
 /** Creates empty files, and the directory if it is missing. One fsync covers them all. */

@@ -18,7 +18,10 @@ const plan = {
 /**
  * Creates a fake kernel and a detector. `atStart` is the kernel's state when the detector starts.
  */
-function world(atStart: { refused?: undefined; uses?: undefined; dormant?: string } = {}) {
+function world(
+  atStart: { refused?: undefined; uses?: undefined; dormant?: string } = {},
+  isApplied = true,
+) {
   const events: string[] = [];
   const kernel = {
     refused: 0 as number | undefined,
@@ -112,7 +115,8 @@ function world(atStart: { refused?: undefined; uses?: undefined; dormant?: strin
     return events.splice(0);
   };
   Object.assign(kernel, atStart);
-  watch.start(plan, undefined);
+  if (isApplied) watch.start(plan, undefined);
+  else watch.scheduleRepair();
   return { kernel, seconds, watch };
 }
 
@@ -319,4 +323,10 @@ test("the agent's own endpoint changes cause no comparison, and hide no other pr
   expect(await addEndpoint()).toEqual(["compared"]);
   watch.start(plan, undefined, true);
   expect(await addEndpoint()).toEqual(["compared"]);
+});
+
+test("a failed first apply is retried, and not blamed on another program", async () => {
+  const { seconds, watch } = world({ uses: undefined }, false);
+  watch.checkNow();
+  expect(await seconds(1)).toEqual(["repaired", "compared"]);
 });

@@ -263,6 +263,7 @@ export class DriftDetector {
 
   /** Call when the kernel reports a change, the agent's own included. */
   checkNow(): void {
+    if (this.#known.size === 0) return; // nothing is applied yet, so nothing can have drifted
     const counts = this.#count();
     this.#checkUntracked(counts);
     if (this.#state === "drifted" || this.#state === "removed" || this.#repairs >= REPAIRS_MAX)

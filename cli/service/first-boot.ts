@@ -8,12 +8,14 @@
 //
 // The join runs in a staging directory next to the state directory. A running agent continues to
 // serve meanwhile, and root follows no symlink that the agent's user has planted.
+
 import { randomInt } from "node:crypto";
 import { existsSync, mkdirSync, renameSync, rmSync, statSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import { Backoff } from "#agent/base/backoff.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
+import { createParent } from "#agent/io/atomic-file.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import { readSecret } from "#cli/base/secret.ts";
 import { AdminClient } from "#cli/client/admin-client.ts";
@@ -167,6 +169,7 @@ async function readToken(
 /** Idempotent, so it can be repeated after a crash at any point. */
 function installResult(joined: string, { stateDir, prepare }: FirstBoot): void {
   if (prepare !== undefined) runOrFail(AGAIN, "systemctl", "stop", AGENT_UNIT);
+  createParent(stateDir);
   mkdirSync(stateDir, { recursive: true, mode: 0o700 });
   for (const name of JOIN_RESULT.filter((one) => existsSync(join(joined, one)))) {
     // coreutils follow no symlink here, and can move across file systems.

@@ -1,8 +1,8 @@
 // Installs this host's agent as a systemd service (executable, units, user and state directory),
 // and starts it. Every step is idempotent.
-import { chmodSync, existsSync, mkdirSync, realpathSync, statSync } from "node:fs";
-import { basename, dirname } from "node:path";
-import { copyAtomicSync, writeAtomicSync } from "#agent/io/atomic-file.ts";
+import { existsSync, realpathSync, statSync } from "node:fs";
+import { basename } from "node:path";
+import { copyAtomicSync, createParent, writeAtomicSync } from "#agent/io/atomic-file.ts";
 import { installCommand } from "#agent/io/distribution.ts";
 import { OWN_FILE, programForm } from "#agent/io/own-command.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
@@ -139,13 +139,4 @@ export function installExecutable(): void {
 export function installFile(path: string, text: string): void {
   createParent(path);
   writeAtomicSync(path, text, { mode: 0o644 });
-}
-
-/** Ignores root's umask, because the services' users must enter these directories. */
-function createParent(path: string): void {
-  const parent = dirname(path);
-  if (existsSync(parent)) return;
-  createParent(parent);
-  mkdirSync(parent, { recursive: true, mode: 0o755 });
-  chmodSync(parent, 0o755);
 }

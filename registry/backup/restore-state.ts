@@ -3,7 +3,7 @@
 import { existsSync, mkdirSync, readdirSync, renameSync, rmSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { CA_HASH_FILE } from "#agent/api/operator/operator-api.ts";
-import { flushSync, writeAtomicSync } from "#agent/io/atomic-file.ts";
+import { createParent, flushSync, writeAtomicSync } from "#agent/io/atomic-file.ts";
 import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import { openMeshKeys } from "#registry/keys/mesh-secret.ts";
 import { SecretCipher } from "#registry/keys/secret-cipher.ts";
@@ -45,7 +45,7 @@ export async function restoreState(
 }
 
 function writeFiles({ summary, files, dump }: Archive, { stateDir, consul }: RestoreConfig): void {
-  mkdirSync(dirname(stateDir), { recursive: true });
+  createParent(stateDir);
   mkdirSync(stateDir, { recursive: true, mode: 0o700 });
   // These two files prevent a start with an empty mesh.
   writeAtomicSync(join(stateDir, CA_HASH_FILE), `${summary.caSha256}\n`);

@@ -1,8 +1,8 @@
 // Implements `meshctl ca` on a server's state directory. A running server reloads the files: see
 // Issuer.renew(). Each method validates before it writes, and throws an error for the operator.
-import { existsSync, mkdirSync, realpathSync, writeFileSync } from "node:fs";
+import { existsSync, realpathSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { flushSync } from "#agent/io/atomic-file.ts";
+import { createParent, flushSync } from "#agent/io/atomic-file.ts";
 import { createCaCsr, createIntermediate, createRoot } from "#agent/pki/x509.ts";
 import { CaChain, subjectOf } from "./ca-chain.ts";
 import { caWarningsOf, expiriesOf, isBuiltIn } from "./ca-expiry.ts";
@@ -37,7 +37,7 @@ export class CaCommands {
   async csr(): Promise<string> {
     const pending = this.#withFiles((files) => files.readCsrKey());
     const { csrPem, keyPem } = await createCaCsr(this.#trustDomain, pending);
-    this.#createParent();
+    createParent(this.#config.stateDir);
     this.#withFiles((files) => {
       files.writeTrustDomain(this.#trustDomain);
       files.writeCsrKey(keyPem);
@@ -57,7 +57,7 @@ export class CaCommands {
     const endorsementKeyPem = this.#withFiles((files) => files.readEndorsementKey());
     const given = await this.#readChain(directory, { caSha256, endorsementKeyPem, keys });
     const { rootPem, intermediate } = given.chain;
-    this.#createParent();
+    createParent(this.#config.stateDir);
     await this.#withFiles((files) => {
       if (files.readCaSha256() !== caSha256)
         throw new Error("the server's root changed during the import: run the command again");
@@ -180,11 +180,6 @@ export class CaCommands {
         "this mesh has an imported root: use `meshctl ca csr` and `meshctl ca import`",
       );
     return root;
-  }
-
-  /** The parent may also hold an agent's state, so it must not get the CA's mode. */
-  #createParent(): void {
-    mkdirSync(dirname(this.#config.stateDir), { recursive: true, mode: 0o755 });
   }
 
   /** `use` must access the files synchronously. */

@@ -2,7 +2,7 @@
 import { chmodSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { CA_HASH_FILE } from "#agent/api/operator/operator-api.ts";
-import { removeDrafts } from "#agent/io/atomic-file.ts";
+import { createParent, removeDrafts } from "#agent/io/atomic-file.ts";
 import { StateFiles } from "#agent/io/state-files.ts";
 import { suspendAccess } from "#registry/backup/suspension.ts";
 import { CaFiles } from "#registry/ca/ca-files.ts";
@@ -26,6 +26,7 @@ export async function openState(
   stack: AsyncDisposableStack,
 ) {
   const { clock } = deps;
+  createParent(config.stateDir);
   mkdirSync(config.stateDir, { recursive: true, mode: 0o700 });
   chmodSync(config.stateDir, 0o700);
   const files = new StateFiles(config.stateDir, deps);

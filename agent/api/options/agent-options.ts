@@ -16,6 +16,9 @@ import {
 } from "./option-table.ts";
 
 export const STATE_DIR = "/var/lib/ironmesh/agent";
+/** The steps that create a daemon's user and directories by hand. */
+export const MANUAL_SETUP_PAGE =
+  "/usr/share/doc/ironmesh/docs/operations/installing.md#without-systemd";
 
 export type HttpOptions = OptionValues<typeof HTTP_OPTIONS>;
 export interface AgentOptions extends OptionValues<typeof AGENT_OPTIONS> {

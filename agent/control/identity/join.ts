@@ -25,7 +25,7 @@ import {
   writeHostState,
   writeTrust,
 } from "#agent/control/state/host-state.ts";
-import { removeDurably, writeDurably } from "#agent/io/atomic-file.ts";
+import { createParent, removeDurably, writeDurably } from "#agent/io/atomic-file.ts";
 import { claimedAnchors, sha256OfAnchor } from "#agent/io/trust-anchor.ts";
 import { isBun } from "#agent/os/sys/runtime.ts";
 import { readPeerChain } from "#agent/pki/pem.ts";
@@ -144,6 +144,7 @@ async function joinGroup(
 
 async function tryWriting(stateDir: string): Promise<Result<void, JoinRefusal>> {
   try {
+    createParent(stateDir);
     for (const directory of [stateDir, join(stateDir, "identities")]) {
       const path = join(directory, "write-test");
       await writeDurably(path, " ".repeat(WRITE_TEST_BYTES));

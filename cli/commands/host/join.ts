@@ -1,7 +1,7 @@
 // Implements `meshctl join`: makes this host a member of the mesh, and installs and starts the
 // agent's service.
 import { type Command, Option } from "commander";
-import { STATE_DIR } from "#agent/api/options/agent-options.ts";
+import { MANUAL_SETUP_PAGE, STATE_DIR } from "#agent/api/options/agent-options.ts";
 import { isNamePattern, parseJoinToken } from "#agent/api/session/join-token.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { readSecret } from "#cli/base/secret.ts";
@@ -32,7 +32,7 @@ const defineJoin = (program: Command) =>
     .command("join")
     .summary("join this host to the mesh")
     .description(
-      "Joins the mesh with a token from `meshctl host token create`. It verifies the server, generates the host's key and requests its first certificate. As root on a systemd host, it then installs and starts the agent's service. Elsewhere, run `meshctl agent` afterwards.",
+      "Joins the mesh with a token from `meshctl host token create`. It verifies the server, generates the host's key and requests its first certificate. As root on a systemd host, it then installs and starts the agent's service. Elsewhere, run `meshctl agent` as a dedicated user.",
     )
     .argument(
       "[token]",
@@ -40,7 +40,7 @@ const defineJoin = (program: Command) =>
     )
     .option("--token-file <file>", "file with the token; only its owner may have access")
     .option("--state-dir <dir>", "directory for the host's keys and state", STATE_DIR)
-    .option("--run", "run the agent in the foreground afterwards, and install nothing")
+    .option("--run", "run the agent in the foreground afterwards, and install nothing; not as root")
     .option("--no-service", "do not install or start the agent's service")
     .option("--no-check", "do not run `meshctl check` afterwards")
     .option(
@@ -67,7 +67,6 @@ export const addJoin: AddCommand = (program, cli) => {
     command,
     "meshctl join -",
     "meshctl join --token-file /root/token",
-    "meshctl join - --run < /root/token",
     "meshctl join --at-boot",
   );
 };
@@ -105,7 +104,7 @@ async function join(
   if (given.check) await printHostProblems(cli, ["--state-dir", stateDir], "to_come");
   if (run === true) return programs.agent(parseAgentOptions(["--state-dir", stateDir]));
   const where = stateDir === STATE_DIR ? "" : ` --state-dir ${stateDir}`;
-  terminal.err(`next: meshctl agent${where}`);
+  terminal.err(`next: run \`meshctl agent${where}\` as a dedicated user; see ${MANUAL_SETUP_PAGE}`);
 }
 
 /**
