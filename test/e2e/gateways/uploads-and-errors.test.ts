@@ -111,7 +111,7 @@ describe.skipIf(!can)("a gateway with a BodyLimit and an ErrorPage", () => {
     ["a/..%2fb", "400"],
     ["old", "302"],
   ])("curl gets the local reply to an HTTP/2 upload to /%s", async (target, status) => {
-    const body = `@${file("upload", new Uint8Array(1 << 20))}`;
+    const body = `@${file("body", new Uint8Array(1 << 20))}`;
     const curl = ["curl", "-ksS", "--data-binary", body, "-o", "/dev/null", "-w", "%{http_code}"];
     for (let i = 0; i < 5; i++)
       expect(await run(...curl, `https://${ADDRESS.a}/${target}`)).toBe(status);
