@@ -83,6 +83,15 @@ const SUGGESTIONS: readonly (readonly [command: string, description: string])[] 
   ],
   [`apply -f ${EXAMPLES}/canary-50-50.yaml`, "send 50% to v2"],
   [`apply -f ${EXAMPLES}/header-jason.yaml`, "only user jason sees v3 (red stars)"],
+  [
+    `config routes --admin ${adminSocketOf(hostNamed("web"))}`,
+    "the compiled routes of web's agent",
+  ],
+  ["get virtualservices -o yaml", "the current VirtualServices"],
+  [
+    "delete virtualservice reviews",
+    "send traffic to all versions again; only v2 and v3 call ratings",
+  ],
   [`apply -f ${EXAMPLES}/plugin-maintenance.yaml`, "a Lua plug-in replies to user mallory"],
   [`apply -f ${EXAMPLES}/quota.yaml`, "one quota for ratings on both its hosts"],
   ["policy quota", "each client's used and remaining requests"],
@@ -96,12 +105,6 @@ const SUGGESTIONS: readonly (readonly [command: string, description: string])[] 
     `apply -f ${EXAMPLES}/ratings-fail.yaml --confirm broken-calls`,
     "the dashboard turns red; `delete virtualservice ratings` undoes it",
   ],
-  [
-    `config routes --admin ${adminSocketOf(hostNamed("web"))}`,
-    "the compiled routes of web's agent",
-  ],
-  ["get virtualservices -o yaml", "the current VirtualServices"],
-  ["delete virtualservice reviews", "send traffic to all versions again"],
 ];
 
 async function showLoad(

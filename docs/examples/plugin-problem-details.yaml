@@ -1,5 +1,6 @@
 # Replaces the body of each 5xx response of `productpage` with RFC 9457 problem details, so that
 # clients see no stack trace. The body names the request's id, by which you find it in the logs.
+# An empty body, or one too large to buffer, gets no details.
 # Needs: workloads.yaml
 apiVersion: extensions.istio.io/v1alpha1
 kind: TrafficExtension

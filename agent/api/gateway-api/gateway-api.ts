@@ -165,7 +165,7 @@ export const listenersSpec = fields(
             error:
               "must be `Hostname`, which means a service: the IP addresses are those of the hosts that serve the Gateway",
           })
-          .describe("The only supported value."),
+          .describe("Must be `Hostname`."),
         value: resourceName.describe(
           "A service, as `NAME`, `NAME.NAMESPACE` or `NAME.NAMESPACE.svc.cluster.local`.",
         ),

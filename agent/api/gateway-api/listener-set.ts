@@ -7,8 +7,8 @@ import { listeners } from "./gateway-api.ts";
 
 export const listenerSetSpec = fields({
   parentRef: fields({
-    group: z.literal(GATEWAY_API_GROUP).optional().describe("The only supported value."),
-    kind: z.literal("Gateway").optional().describe("The only supported value."),
+    group: z.literal(GATEWAY_API_GROUP).optional().describe("Must be `gateway.networking.k8s.io`."),
+    kind: z.literal("Gateway").optional().describe("Must be `Gateway`."),
     name: resourceName.describe(
       "Name of the Gateway. Its `allowedListeners` must permit this set.",
     ),

@@ -16,7 +16,7 @@ const namespace = resourceName
 
 const secretRef = {
   group,
-  kind: z.literal("Secret").optional().describe("The only supported value."),
+  kind: z.literal("Secret").optional().describe("Must be `Secret`."),
   name: resourceName.describe("Name of the certificate, like `credentialName` in Istio's Gateway."),
   namespace,
 };
