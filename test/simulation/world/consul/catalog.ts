@@ -62,11 +62,13 @@ export class Catalog {
     requireKnown(others);
     requireKnown(Service, "ID", "Service", "Address", "Port", "Tags", "Meta", "Weights");
     requireKnown(Check, "Node", "CheckID", "Name", "Status", "Output");
-    const problem = Service && problemOf(Service);
-    if (problem !== undefined) return { status: 500, text: problem };
+    if (Service && !isValidMeta(Service.Meta)) return { status: 500, text: "Invalid Service Meta" };
     this.#nodes.set(index, Node, "", { Node, Address, Meta: NodeMeta });
     if (Service) this.#services.set(index, Node, Service.ID, Service);
-    if (Check) this.#checks.set(index, Node, Check.CheckID, Check);
+    if (Check) {
+      this.#checks.delete(index, Node, Check.CheckID); // Consul also rewrites an unchanged check.
+      this.#checks.set(index, Node, Check.CheckID, Check);
+    }
     return success(true);
   }
 
@@ -74,22 +76,25 @@ export class Catalog {
     requireKnown(target, "Node", "ServiceID");
     const tables = [this.#services, ...(target.ServiceID ? [] : [this.#checks, this.#nodes])];
     for (const table of tables) table.delete(index, target.Node, target.ServiceID);
+    // Removing a service or a check raises the index of the other table too, but wakes no query there.
+    if (this.#services.indexes.changeIndex === index) this.#checks.indexes.index = index;
+    if (this.#checks.indexes.changeIndex === index) this.#services.indexes.index = index;
     return success(true);
   }
 
   nodes(filter: string | undefined): Reply {
-    return { ...success(this.#nodes.all().filter(matcher(filter))), index: this.#nodes.index };
+    return { ...success(this.#nodes.all().filter(matcher(filter))), ...this.#nodes.indexes };
   }
 
   checks(filter: string | undefined): Reply {
-    return { ...success(this.#checks.all().filter(matcher(filter))), index: this.#checks.index };
+    return { ...success(this.#checks.all().filter(matcher(filter))), ...this.#checks.indexes };
   }
 
   services(): Reply {
     const tags = new Map<string, string[]>();
     for (const { Service, Tags } of this.#services.all())
       tags.set(Service, [...new Set([...(tags.get(Service) ?? []), ...Tags])]);
-    return { ...success(Object.fromEntries(tags)), index: this.#services.index };
+    return { ...success(Object.fromEntries(tags)), ...this.#services.indexes };
   }
 
   servicesOn(node: string): Reply {
@@ -111,8 +116,7 @@ export class Catalog {
 /** Rows by node and id, which are read in that order. */
 class Table<Row> {
   readonly #rows = new Map<string, Map<string, Row>>();
-  /** The index of the last change. */
-  index = 0;
+  indexes = { index: 0, changeIndex: 0 };
 
   all(): Row[] {
     return [...this.#rows.keys()].sort().flatMap((node) => this.on(node));
@@ -128,7 +132,7 @@ class Table<Row> {
     const rows = this.#rows.get(node) ?? new Map<string, Row>();
     if (rows.has(id) && canonicalJson(rows.get(id)) === canonicalJson(row)) return;
     this.#rows.set(node, rows.set(id, row));
-    this.index = index;
+    this.indexes = { index, changeIndex: index };
   }
 
   /** Without `id`, deletes all rows of the node. */
@@ -136,7 +140,7 @@ class Table<Row> {
     const rows = this.#rows.get(node);
     if (rows === undefined || (id !== undefined && !rows.delete(id))) return;
     if (id === undefined || rows.size === 0) this.#rows.delete(node);
-    this.index = index;
+    this.indexes = { index, changeIndex: index };
   }
 }
 
@@ -149,10 +153,9 @@ function matcher(filter: string | undefined): (row: Partial<Node & Check>) => bo
   return (row) => (field === "Node" ? row.Node : row.CheckID) === value;
 }
 
-function problemOf({ Meta, Weights }: Service): string | undefined {
-  if (Weights.Passing < 1 || Weights.Passing > 65_535) return "Invalid Weights";
-  const pairs = Object.entries(Meta);
+function isValidMeta(meta: Meta): boolean {
+  const pairs = Object.entries(meta);
   const isValid = ([key, value]: [string, string]) =>
     /^(?!consul-)[\w-]{1,128}$/.test(key) && Buffer.byteLength(value) <= 512;
-  return pairs.length <= 64 && pairs.every(isValid) ? undefined : "Invalid Service Meta";
+  return pairs.length <= 64 && pairs.every(isValid);
 }

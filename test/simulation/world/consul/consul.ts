@@ -134,9 +134,9 @@ export class SimulatedConsul {
   #block(query: Query, signal: AbortSignal, read: () => Reply): Reply | Promise<Reply> {
     const { index = "0", wait = "300s", ...others } = query;
     requireKnown(others);
-    const isNewer = (reply: Reply) => (reply.index ?? 0) > Number(index);
+    const isNewer = (current = 0) => current > Number(index);
     const first = read();
-    if (isNewer(first) || signal.aborted) return first;
+    if (isNewer(first.index) || signal.aborted) return first;
     const { promise, resolve } = Promise.withResolvers<Reply>();
     const respond = (): void => {
       waiting.drop();
@@ -147,7 +147,8 @@ export class SimulatedConsul {
     const timer = this.#timers.after(waitMs, respond, 0);
     const waiting: BlockingQuery = {
       respondIfChanged: () => {
-        if (isNewer(read())) respond();
+        const reply = read();
+        if (isNewer(reply.changeIndex ?? reply.index)) respond();
       },
       drop: () => {
         timer.cancel();

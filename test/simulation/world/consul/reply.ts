@@ -7,6 +7,8 @@ export interface Reply {
   readonly text?: string;
   /** X-Consul-Index. */
   readonly index?: number;
+  /** The index of the last write that wakes a blocking query. Default: `index`. */
+  readonly changeIndex?: number;
 }
 
 export const success = (json: unknown): Reply => ({ status: 200, json });
