@@ -76,6 +76,17 @@ export class VirtualClock implements Clock, Timers {
     }
   }
 
+  /** Advances to the next task, and runs only that. Returns false if there is none. */
+  runNextTask(): boolean {
+    const atMs = this.#nextTaskMs();
+    const task = this.#tasks[0];
+    if (task === undefined) return false;
+    this.#nowMs = atMs;
+    this.#pop();
+    task.run?.();
+    return true;
+  }
+
   #nextTaskMs(): number {
     while (this.#tasks[0] !== undefined && this.#tasks[0].run === undefined) this.#pop();
     return this.#tasks[0]?.atMs ?? Number.POSITIVE_INFINITY;

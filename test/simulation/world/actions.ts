@@ -1,0 +1,239 @@
+// The operator's actions that a seed can choose. They run one at a time. A command may fail during
+// a fault, but must work in a healthy mesh.
+import fc from "fast-check";
+import type { Machine } from "./kernel/machine.ts";
+import { type CommandResult, SERVER_STATE } from "./mesh.ts";
+import { documentOf, isAbsent, kindOf, metadataOf, VARIANTS, type VariantName } from "./resources.ts";
+import { anyHost, anyMember, anyServer, stepKind } from "./step.ts";
+import type { World } from "./world.ts";
+
+/** Kinds that decide the outcome of calls are the most likely. */
+export const anyVariant = fc.oneof(
+  fc.constantFrom(...VARIANTS.keys()),
+  fc.constantFrom(
+    ...[...VARIANTS].flatMap(([name, one]) => (Object.keys(one).length > 1 ? name : [])),
+  ),
+);
+
+/** docs/tasks/safe-changes.md#exit-codes */
+const STORED: readonly unknown[] = [0, 4, 5];
+const ROLLED_BACK = 3;
+/** A checked change must notice this many failed calls. */
+const FAILURES_MIN = 30;
+const ATTEMPTS_MAX = 20;
+
+async function attempt(world: World, line: string, machine?: Machine): Promise<CommandResult> {
+  const { mesh, model, nowMs } = world;
+  const result = await mesh.meshctl(line, machine);
+  if (result.status === 1 && model.isHealthySince(nowMs) && !model.removed.has(machine ?? mesh.outside))
+    world.fail("healing", `meshctl ${line} failed in a healthy mesh: ${result.err}`);
+  return result;
+}
+
+/** Repeats a command until it succeeds, as an operator does during a fault. */
+async function insist(
+  world: World,
+  line: string,
+  machine?: Machine,
+  done = /^$./,
+): Promise<string> {
+  for (let tries = 1; ; tries++) {
+    const { status, out, err } = await world.mesh.meshctl(line, machine);
+    if (status === 0 || done.test(err)) return out;
+    if (tries === ATTEMPTS_MAX) world.fail("healing", `meshctl ${line} keeps failing: ${err}`);
+    await world.sleep(5_000);
+  }
+}
+
+/** Runs a command that changes one resource to one of `names`. */
+async function change(
+  world: World,
+  names: readonly VariantName[],
+  line: string,
+): Promise<CommandResult> {
+  const { model } = world;
+  const kind = kindOf(names[0] as VariantName);
+  const before = model.stored.get(kind) ?? new Set();
+  for (const name of names) model.propose(name);
+  const result = await attempt(world, `${line} --yes`);
+  const version = Number(/resource undo (\d+)/.exec(result.out + result.err)?.[1]);
+  world.lastChange = STORED.includes(result.status) && version ? { version, before } : undefined;
+  if (STORED.includes(result.status)) model.resolve(kind, names);
+  else if (result.status === ROLLED_BACK) model.resolve(kind, before);
+  else model.resolve(kind, [...before, ...names]);
+  return result;
+}
+
+async function apply(
+  world: World,
+  name: VariantName,
+  option: string,
+): Promise<CommandResult | undefined> {
+  if (!world.supports(name)) return undefined;
+  const kind = kindOf(name);
+  const metadata = metadataOf(kind);
+  const command = isAbsent(name)
+    ? `delete ${kind} ${metadata.name} -n ${metadata.namespace} --ignore-not-found`
+    : `apply -f ${world.write(name, [documentOf(name)])}`;
+  return change(world, [name], `${command} ${option}`);
+}
+
+async function join(world: World, host: Machine): Promise<void> {
+  const { mesh } = world;
+  for (let tries = 1; !(await mesh.join(host, world.versionOn(host))); tries++) {
+    if (tries === ATTEMPTS_MAX) world.fail("healing", `${host.name} cannot join`);
+    await world.sleep(5_000);
+  }
+  await insist(world, "host wait", host);
+}
+
+function installBuild(world: World, status: number): void {
+  const build = `0.1.${world.builds.size + 1}`;
+  world.builds.set(build, status);
+  world.mesh.installPackage(build);
+}
+
+const status = fc.constantFrom(200, 200, 404, 503);
+
+export const ACTIONS = {
+  apply: stepKind(8, { variant: anyVariant }, (world, { variant }) =>
+    apply(world, variant, "--now"),
+  ),
+
+  stage: stepKind(4, { variant: anyVariant }, async (world, { variant }) => {
+    const { model, invariants } = world;
+    const failedBefore = invariants.failed.length;
+    const isHealthy = failedBefore === 0 && model.disruptions.length === 0;
+    const result = await apply(world, variant, "--staged");
+    const failures = invariants.failed.filter((call) =>
+      VARIANTS.get(variant)?.breaks?.(call),
+    ).length;
+    if (isHealthy && result?.status === 0 && failures >= FAILURES_MIN)
+      world.fail(
+        "false-success",
+        `${variant} counts as verified, although ${failures} calls failed`,
+      );
+  }),
+
+  undo: stepKind(2, {}, async (world) => {
+    const last = world.lastChange;
+    if (last !== undefined) await change(world, [...last.before], `resource undo ${last.version}`);
+  }),
+
+  drain: stepKind(2, { on: anyHost }, async (world, { on }) => {
+    const host = world.machine(on);
+    if (world.model.removed.has(host)) return;
+    using _ = world.model.disrupt("moves", [host]);
+    await world.mesh.meshctl(`host drain ${host.name} --delay 1s --timeout 10s`);
+    await insist(world, `host undrain ${host.name} --skip-check`);
+  }),
+
+  upgrade: stepKind(4, { on: anyHost }, async (world, { on }) => {
+    installBuild(world, 200);
+    using _ = world.model.disrupt("datagrams", [world.machine(on)]);
+    await attempt(world, "upgrade", world.machine(on));
+  }),
+
+  "canary-upgrade": stepKind(2, { status }, async (world, { status }) => {
+    const { mesh, model, invariants, nowMs } = world;
+    installBuild(world, status);
+    using _ = model.disrupt("datagrams", mesh.hosts);
+    const wasHealthy =
+      !invariants.failed.some(({ isAppError }) => isAppError) && world.setup.v2Status === 200;
+    const result = await mesh.meshctl(
+      "upgrade --canary --stage-duration 20s --min-calls 5 --percent 50 --batch-percent 100",
+    );
+    const failures = invariants.failed.filter(
+      (call) => call.isAppError && call.startMs > nowMs,
+    ).length;
+    if (wasHealthy && result.status === 0 && failures >= FAILURES_MIN)
+      world.fail(
+        "false-success",
+        `a canary upgrade passed, although its build gave ${status} to ${failures} calls`,
+      );
+    for (const build of world.builds.keys()) world.builds.set(build, 200);
+    // After an unknown result, a canary rolls back by itself.
+    while (mesh.hosts.some(({ disk }) => disk.find("/var/lib/ironmesh/agent/build-canary"))) await world.sleep(1_000);
+  }),
+
+  restart: stepKind(2, { on: anyMember }, async (world, { on }) => {
+    const machine = world.machine(on);
+    using _ = world.model.disrupt("delays", [machine]);
+    world.mesh.services.get(machine)?.restart();
+    await world.mesh.untilReady(machine);
+  }),
+
+  join: stepKind(1, {}, async (world) => {
+    await join(world, world.mesh.addHost());
+    world.addClient({
+      protocol: "http",
+      as: "alice",
+      host: world.mesh.hosts.length - 1,
+      everyMs: 1_000,
+      connections: 1, callsPerConnection: 5, whenSlow: "wait",
+    });
+  }),
+
+  /** The removed host keeps running, as a stolen one would. */
+  remove: stepKind(2, {}, async (world) => {
+    const { mesh, model } = world;
+    const host = mesh.hosts
+      .slice(1 + world.endpoints.length)
+      .find((one) => !model.removed.has(one));
+    if (host === undefined) return;
+    model.removed.set(host, Number.POSITIVE_INFINITY);
+    await insist(world, `host remove ${host.name}`, undefined, /no host/);
+    model.removed.set(host, world.nowMs);
+  }),
+
+  revoke: stepKind(
+    1,
+    { on: anyHost, account: fc.constantFrom("web", "alice") },
+    async (world, { on, account }) => {
+      const host = world.machine(on);
+      using _ = world.model.disrupt("breaks", [host]);
+      await world.mesh.meshctl(`ca revoke ${host.name} default/${account} --reissue`);
+      await world.untilFaultsEnd();
+    },
+  ),
+
+  "rotate-root": stepKind(2, { on: anyServer }, async (world, { on }) => {
+    const { status } = await attempt(world, "ca rotate --yes", world.machine(on));
+    if (status !== 0) await insist(world, "ca rotate --resume", world.machine(on), /no rotation/);
+  }),
+};
+
+/** Loses Consul and all servers, and restores a backup (docs/operations/restore.md). No fault overlaps with it. */
+export const RESTORE = stepKind(1, {}, async (world) => {
+  const { mesh, model } = world;
+  const [first, ...others] = mesh.servers;
+  const directory = `/root/${Math.floor(world.nowMs)}`;
+  first.disk.createDirectories(directory, 0o700, 0);
+  const recipient = /age1\w+/.exec(
+    await insist(world, `server backup-key ${directory}/key`, first),
+  );
+  await insist(world, `server backup ${directory}/backup --recipient ${recipient}`, first);
+  using _ = model.disrupt("none", []);
+  for (const machine of [mesh.consul, ...mesh.servers]) {
+    mesh.services.get(machine)?.disable();
+    world.powerOff(machine);
+    if (machine === mesh.consul) mesh.eraseConsul();
+    else machine.disk.unlink(SERVER_STATE);
+    machine.powerOn();
+  }
+  await mesh.require(
+    `server restore ${directory}/backup --identity ${directory}/key --state-dir ${directory}/state ${mesh.consulOptions.join(" ")}`,
+    first,
+  );
+  first.disk.link(SERVER_STATE, first.disk.get(`${directory}/state`));
+  mesh.services.get(first)?.enable();
+  await world.sleep(40_000);
+  const [, id] =
+    /server confirm (\w+)/.exec((await mesh.meshctl("server review", first)).out) ?? [];
+  await mesh.require(`server confirm ${id} --reinstate operator/admin`, first);
+  for (const other of others) {
+    mesh.copyCa(first, other);
+    mesh.services.get(other)?.enable();
+  }
+  world.lastChange = undefined;
+});

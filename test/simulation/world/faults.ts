@@ -1,0 +1,141 @@
+// The faults that a seed can choose. They overlap with each other, and with the operator's actions.
+import fc from "fast-check";
+import type { Machine } from "./kernel/machine.ts";
+import type { PacketLoss } from "./kernel/network.ts";
+import { E } from "./kernel/open-file.ts";
+import type { Effect } from "./model.ts";
+import { anyMachine, anyMember, stepKind } from "./step.ts";
+import type { World } from "./world.ts";
+
+const ms = fc.constantFrom(300, 1_500, 5_000, 12_000, 25_000);
+const DAY_MS = 86_400_000;
+/** systemd's watchdog can kill an agent that pauses for longer. */
+const PAUSE_MS_MAX = 2_000;
+/** Certificates are backdated by five minutes. */
+const SKEW_MS_MAX = 120_000;
+
+async function lose(
+  world: World,
+  machines: readonly Machine[],
+  ms: number,
+  loss: PacketLoss,
+): Promise<void> {
+  using _ = world.model.disrupt("delays", machines);
+  world.mesh.network.losses.add(loss);
+  await world.sleep(ms);
+  world.mesh.network.losses.delete(loss);
+}
+
+async function during(
+  world: World,
+  effect: Effect,
+  { on, ms }: { on: string; ms: number },
+  set: (machine: Machine, isFaulty: boolean) => unknown,
+): Promise<void> {
+  const machine = world.machine(on);
+  using _ = world.model.disrupt(effect, [machine]);
+  set(machine, true);
+  await world.sleep(ms);
+  set(machine, false);
+}
+
+export const FAULTS = {
+  "packet-loss": stepKind(
+    2,
+    { on: anyMachine, ms, percent: fc.constantFrom(2, 20) },
+    (world, { on, ms, percent }) => {
+      const machine = world.machine(on);
+      return lose(world, [machine], ms, (from, to) =>
+        from === machine || to === machine ? percent / 100 : 0,
+      );
+    },
+  ),
+  isolate: stepKind(2, { on: anyMachine, ms }, (world, { on, ms }) => {
+    const machine = world.machine(on);
+    return lose(world, [machine], ms, (from, to) => Number(from === machine || to === machine));
+  }),
+  /** In one direction. */
+  partition: stepKind(2, { from: anyMachine, to: anyMachine, ms }, (world, args) => {
+    const ends = [world.machine(args.from), world.machine(args.to)];
+    const carriesCalls = ends.every((one) => world.mesh.hosts.includes(one));
+    return lose(world, carriesCalls ? ends : [], args.ms, (from, to) =>
+      Number(from === ends[0] && to === ends[1]),
+    );
+  }),
+  "link-down": stepKind(3, { on: anyMachine, ms }, (world, args) =>
+    during(world, "delays", args, (machine, isDown) =>
+      Object.assign(machine, { isLinkUp: !isDown }),
+    ),
+  ),
+  "dial-errors": stepKind(
+    2,
+    {
+      on: anyMember,
+      ms,
+      code: fc.constantFrom("EADDRNOTAVAIL", "ENETUNREACH", "EPERM", "ENOBUFS"),
+    },
+    (world, args) =>
+      during(world, "delays", args, (machine, fails) =>
+        Object.assign(machine, { dialError: fails ? E[args.code] : 0 }),
+      ),
+  ),
+  pause: stepKind(2, { on: anyMember, ms }, (world, args) =>
+    during(world, args.ms > PAUSE_MS_MAX ? "breaks" : "delays", args, (machine, pauses) => {
+      for (const process of world.mesh.services.get(machine)?.processes ?? [])
+        if (pauses) process.pausedUntilMs = world.nowMs + args.ms;
+    }),
+  ),
+  kill: stepKind(3, { on: anyMember }, (world, { on }) =>
+    during(
+      world,
+      "breaks",
+      { on, ms: 1_000 },
+      (machine, kills) => kills && world.mesh.services.get(machine)?.main?.kill("SIGKILL"),
+    ),
+  ),
+  "power-loss": stepKind(3, { on: anyMachine, ms }, (world, args) =>
+    during(world, "breaks", args, (machine, isOff) =>
+      isOff ? world.powerOff(machine) : machine.powerOn(),
+    ),
+  ),
+  "full-disk": stepKind(2, { on: anyMember, ms }, (world, args) =>
+    during(world, "none", args, ({ disk }, isFull) => Object.assign(disk, { isFull })),
+  ),
+  "slow-disk": stepKind(1, { on: anyMember, ms }, (world, args) =>
+    during(world, "none", args, ({ disk }, isSlow) =>
+      Object.assign(disk, { syncMs: isSlow ? 2_000 : 3 }),
+    ),
+  ),
+  "wrong-clock": stepKind(
+    2,
+    {
+      on: anyMember,
+      ms,
+      aheadMs: fc.constantFrom(-2 * DAY_MS, -600_000, -20_000, 20_000, 600_000, 2 * DAY_MS),
+    },
+    (world, args) =>
+      during(
+        world,
+        Math.abs(args.aheadMs) > SKEW_MS_MAX ? "breaks" : "none",
+        args,
+        (machine, isWrong) => Object.assign(machine, { clockAheadMs: isWrong ? args.aheadMs : 0 }),
+      ),
+  ),
+};
+
+/** All machines lose power, and return in a random order. No other step overlaps with it. */
+export const BLACKOUT = stepKind(
+  1,
+  { days: fc.constantFrom(0, 0.6, 2, 9, 40) },
+  async (world, { days }) => {
+    const { network, scheduler } = world.mesh;
+    const machines = [...network.machines.values()];
+    using _ = world.model.disrupt("breaks", machines);
+    for (const machine of machines) world.powerOff(machine);
+    await world.sleep(days * DAY_MS);
+    await Promise.all(
+      machines.map((one) => world.sleep(scheduler.between(0, 10_000)).then(() => one.powerOn())),
+    );
+    await world.sleep(10_000);
+  },
+);

@@ -1,0 +1,185 @@
+// What always holds for calls. It comes from the users' pages, and uses none of the product's code.
+import { type Call, type CallLog, type Flow, MARKER } from "./calls.ts";
+import type { Machine } from "./kernel/machine.ts";
+import type { Mesh } from "./mesh.ts";
+import { type Disruption, type Effect, Model, NEVER } from "./model.ts";
+import { isRequest, VARIANTS, type Variant } from "./resources.ts";
+
+export type Invariant =
+  | "authorization"
+  | "plaintext"
+  | "revocation"
+  | "integrity"
+  | "at-most-once"
+  | "availability"
+  | "affinity"
+  | "durability"
+  | "quota"
+  | "false-success"
+  | "healing"
+  | "leak"
+  | "bug";
+
+export interface InvariantDeps {
+  readonly mesh: Mesh;
+  readonly model: Model;
+  /** The hosts of the app. */
+  readonly endpoints: readonly Machine[];
+  fail(invariant: Invariant, message: string): void;
+}
+
+/** Calls succeed again within this time after a fault, plus TCP's backoff. */
+const RECOVERY_MS = 10_000;
+const BACKOFF_MS_MAX = 30_000;
+/** Three times the default `baseEjectionTime`. */
+const EJECTION_MS = 90_000;
+
+export function describeCall({ id, flow, method, startMs }: Call): string {
+  const { protocol, as } = flow.client;
+  return `${protocol === "http" ? method : protocol} call ${id} of ${as} on ${flow.machine.name}, sent at ${(startMs / 1_000).toFixed(3)},`;
+}
+
+export class Invariants implements CallLog {
+  readonly calls: Call[] = [];
+  readonly open = new Set<Call>();
+  readonly failed: Call[] = [];
+  readonly #deps: InvariantDeps;
+  #admittedByQuota = 0;
+
+  constructor(deps: InvariantDeps) {
+    this.#deps = deps;
+  }
+
+  get #nowMs(): number {
+    return this.#deps.mesh.scheduler.nowMs;
+  }
+
+  begin(flow: Flow, method: Call["method"], bytes: number): Call {
+    const call = { id: this.calls.length, flow, method, bytes, startMs: this.#nowMs, servedBy: [] };
+    this.calls.push(call);
+    this.open.add(call);
+    return call;
+  }
+
+  corrupted(what: string): void {
+    this.#deps.fail("integrity", what);
+  }
+
+  #violate(invariant: Invariant, call: Call, what: string): void {
+    this.#deps.fail(invariant, `${describeCall(call)} ${what}`);
+  }
+
+  onPayload(from: Machine, to: Machine, bytes: Buffer): void {
+    const { mesh, model } = this.#deps;
+    if (from === mesh.outside || to === mesh.outside || !bytes.includes(MARKER)) return;
+    if (model.mustHold(this.#nowMs, ({ isStrict }) => isStrict))
+      this.#deps.fail("plaintext", `${from.name} sent plaintext to ${to.name} under STRICT`);
+  }
+
+  served(call: Call, host: Machine): void {
+    const { model } = this.#deps;
+    const { startMs, flow, servedBy } = call;
+    if (servedBy.push(host) > 1 && call.method === "POST")
+      this.#violate(
+        "at-most-once",
+        call,
+        `ran on ${servedBy.map(({ name }) => name).join(" and ")}`,
+      );
+    const policy = model.mustHold(startMs, ({ denies }) => denies?.(call));
+    if (policy !== undefined)
+      this.#violate("authorization", call, `passed ${policy} on ${host.name}`);
+    const removedMs = model.removed.get(flow.machine) ?? NEVER;
+    if (startMs > removedMs + Model.PUSH_MS && model.isHealthySince(startMs))
+      this.#violate("revocation", call, `reached ${host.name} after its host's removal`);
+    if (isRequest(call) && servedBy.length === 1) this.#checkQuota(call);
+    if (flow.client.protocol === "udp") this.#checkAffinity(call, host);
+  }
+
+  /** The bound counts from the limit's start. */
+  #checkQuota(call: Call): void {
+    const { model } = this.#deps;
+    const name = model.mustHold(call.startMs, ({ quota }) => quota);
+    const quota = name && VARIANTS.get(name)?.quota;
+    if (quota === undefined) return;
+    const starts = model.held.filter((one) => one.name === name);
+    const seconds = (this.#nowMs - (starts[0]?.fromMs ?? 0)) / 1_000;
+    const bound = Math.floor(quota.perSecond * seconds + quota.burst * starts.length);
+    if (++this.#admittedByQuota > bound)
+      this.#violate("quota", call, `exceeds the bound of ${bound} requests`);
+  }
+
+  #checkAffinity(call: Call, host: Machine): void {
+    const { last } = call.flow;
+    const before = last?.servedBy[0];
+    if (last === undefined || before === host) return;
+    if (
+      this.#mayBeDenied(call, last.startMs) ||
+      this.#isDisrupted(call, last.startMs, ["moves", "delays", "breaks"])
+    )
+      return;
+    this.#violate("affinity", call, `went to ${host.name}, although ${before?.name} is healthy`);
+  }
+
+  end(call: Call, failure?: string): void {
+    if (!this.open.delete(call)) return;
+    if (failure === undefined) {
+      call.flow.last = call;
+      return;
+    }
+    this.failed.push(call);
+    this.#deps.mesh.trace("client", `${describeCall(call)} failed: ${failure}`);
+    if (!this.#mayFail(call)) this.#violate("availability", call, `failed: ${failure}`);
+  }
+
+  #mayBeDenied(call: Call, sinceMs: number): boolean {
+    return this.#deps.model.mayHold(
+      sinceMs,
+      ({ denies, breaks }) => denies?.(call) || breaks?.(call),
+    );
+  }
+
+  #mayFail(call: Call): boolean {
+    const { model } = this.#deps;
+    const { client, machine, last } = call.flow;
+    const sinceMs = (client.protocol === "tcp" && last?.startMs) || call.startMs;
+    if (call.isAppError || model.removed.has(machine) || this.#mayBeDenied(call, sinceMs))
+      return true;
+    const mayHold = (key: keyof Variant) => model.mayHold(sinceMs, (variant) => variant[key]);
+    const isAppFailing = this.failed.some(
+      (one) => one.isAppError && one.startMs > sinceMs - EJECTION_MS,
+    );
+    if (isAppFailing && mayHold("ejects")) return true;
+    if (client.protocol === "udp")
+      return this.#isDisrupted(call, sinceMs, ["datagrams", "moves", "delays", "breaks"]);
+    // docs/reference/limits.md#outages: a connection waits, and so does a POST that an app has received.
+    const waits =
+      client.protocol === "tcp"
+        ? last !== undefined
+        : call.method === "POST" && call.servedBy.length > 0 && !mayHold("timesOut");
+    return this.#isDisrupted(call, sinceMs, waits ? ["breaks"] : ["delays", "breaks"]);
+  }
+
+  #isDisrupted({ flow }: Call, sinceMs: number, effects: readonly Effect[]): boolean {
+    const { mesh, model, endpoints } = this.#deps;
+    const own = flow.client.as === "gateway" ? mesh.hosts[0] : flow.machine;
+    const used = flow.client.protocol === "tcp" ? (flow.last?.servedBy ?? endpoints) : endpoints;
+    return model.disruptions.some(
+      (one) =>
+        effects.includes(one.effect) &&
+        one.machines.some((machine) => machine === own || used.includes(machine)) &&
+        sinceMs <= this.recoveredMs(one),
+    );
+  }
+
+  /** When calls must succeed again. */
+  recoveredMs({ effect, machines, fromMs, untilMs }: Disruption): number {
+    const { model, endpoints } = this.#deps;
+    if (effect !== "delays" && effect !== "breaks") return untilMs + RECOVERY_MS;
+    const mayEject =
+      machines.some((one) => endpoints.includes(one)) &&
+      model.mayHold(fromMs, ({ ejects }) => ejects);
+    return (
+      untilMs + RECOVERY_MS + (mayEject ? EJECTION_MS : Math.min(untilMs - fromMs, BACKOFF_MS_MAX))
+    );
+  }
+}

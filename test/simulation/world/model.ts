@@ -1,0 +1,116 @@
+// What an operator can know without asking the product: which faults there were, which variant of
+// each resource the servers may store, and which ones a host may still hold.
+import type { Kind } from "#agent/api/kinds.ts";
+import type { Machine } from "./kernel/machine.ts";
+import type { Scheduler } from "./kernel/scheduler.ts";
+import { kindOf, VARIANTS, type Variant, type VariantName } from "./resources.ts";
+
+export const NEVER = Number.POSITIVE_INFINITY;
+/** After any fault, every host has the stored version within this time. */
+const CONVERGENCE_MS = 45_000;
+
+export interface Interval {
+  readonly fromMs: number;
+  untilMs: number;
+}
+
+/**
+ * What a fault or an action may do to the calls of its machines:
+ *   none       nothing, although changes may arrive late
+ *   datagrams  lose datagrams
+ *   moves      also move UDP flows
+ *   delays     also fail new connections, while open ones wait
+ *   breaks     fail everything
+ */
+export type Effect = "none" | "datagrams" | "moves" | "delays" | "breaks";
+
+export interface Disruption extends Interval {
+  readonly effect: Effect;
+  readonly machines: readonly Machine[];
+}
+
+export class Model {
+  readonly disruptions: Disruption[] = [];
+  /** The variants that the servers may store. A command with an unknown result leaves several. */
+  readonly stored = new Map<Kind, ReadonlySet<VariantName>>();
+  /** When a host may have held each variant. */
+  readonly held: (Interval & { readonly name: VariantName })[] = [];
+  /** When each removed host was removed. */
+  readonly removed = new Map<Machine, number>();
+  readonly #scheduler: Scheduler;
+  readonly #changedMs = new Map<Kind, number>();
+
+  constructor(scheduler: Scheduler, initial: readonly VariantName[]) {
+    this.#scheduler = scheduler;
+    for (const name of initial) {
+      this.propose(name);
+      this.resolve(kindOf(name), [name]);
+    }
+  }
+
+  /** It lasts until the result is disposed. */
+  disrupt(effect: Effect, machines: readonly Machine[]): Disposable {
+    const disruption = { effect, machines, fromMs: this.#scheduler.nowMs, untilMs: NEVER };
+    this.disruptions.push(disruption);
+    return {
+      [Symbol.dispose]: () => {
+        disruption.untilMs = this.#scheduler.nowMs;
+      },
+    };
+  }
+
+  /** When the mesh has had time to heal from its last disruption. */
+  get healthyFromMs(): number {
+    const faults = this.disruptions.filter(({ effect }) => effect !== "datagrams" && effect !== "moves");
+    return Math.max(0, ...faults.map(({ untilMs }) => untilMs + CONVERGENCE_MS));
+  }
+
+  isHealthySince(ms: number): boolean {
+    return this.healthyFromMs <= ms;
+  }
+
+  /** A command begins that may send this variant to hosts. */
+  propose(name: VariantName): void {
+    this.held.push({ name, fromMs: this.#scheduler.nowMs, untilMs: NEVER });
+    this.#changedMs.set(kindOf(name), NEVER);
+  }
+
+  /** The command has ended. */
+  resolve(kind: Kind, stored: Iterable<VariantName>): void {
+    this.stored.set(kind, new Set(stored));
+    this.#changedMs.set(kind, this.#scheduler.nowMs);
+  }
+
+  /** A healthy mesh delivers a change within this time. */
+  static readonly PUSH_MS = 3_000;
+
+  /** Forgets the variants that no host can hold any longer. */
+  update(): void {
+    const { nowMs } = this.#scheduler;
+    if (!this.isHealthySince(nowMs)) return;
+    for (const one of this.held) {
+      const kind = kindOf(one.name);
+      const isPushed = (this.#changedMs.get(kind) ?? 0) + Model.PUSH_MS < nowMs;
+      if (isPushed && !this.stored.get(kind)?.has(one.name))
+        one.untilMs = Math.min(one.untilMs, nowMs);
+    }
+  }
+
+  /** Whether a host may have held such a variant since `ms`. */
+  mayHold(ms: number, has: (variant: Variant) => unknown): boolean {
+    return this.held.some(
+      ({ name, untilMs }) => untilMs >= ms && has(VARIANTS.get(name) as Variant),
+    );
+  }
+
+  /** Returns a variant of a kind whose every possible variant since `ms` has the property. */
+  mustHold(ms: number, has: (variant: Variant) => unknown): VariantName | undefined {
+    const test = ({ name }: { name: VariantName }) => has(VARIANTS.get(name) as Variant);
+    const possible = this.held.filter(({ untilMs }) => untilMs >= ms);
+    return possible.find(
+      (one) =>
+        test(one) &&
+        possible.every((other) => kindOf(other.name) !== kindOf(one.name) || test(other)),
+    )?.name;
+  }
+}

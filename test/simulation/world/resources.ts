@@ -1,0 +1,264 @@
+// The resources that a seed can choose, and what the users' pages promise for each. Every kind needs
+// a row, so a new kind does not compile until it has variants, or a reason to have none.
+import { type Kind, typeOf } from "#agent/api/kinds.ts";
+import { type Call, GATEWAY_PORT_OFFSET, PORTS, type Protocol } from "./calls.ts";
+
+/** Without any of the optional fields, a variant must change no call's outcome. */
+export interface Variant {
+  readonly spec: object;
+  /** These calls must not reach the app. */
+  denies?(call: Call): boolean;
+  /** These calls may fail. */
+  breaks?(call: Call): boolean;
+  readonly isStrict?: true;
+  /** A failed endpoint stays unused for a while. */
+  readonly ejects?: true;
+  /** Calls do not wait for the end of an outage. */
+  readonly timesOut?: true;
+  /** A mesh-wide limit of HTTP and gRPC requests. */
+  readonly quota?: { readonly perSecond: number; readonly burst: number };
+}
+
+const web = { selector: { matchLabels: { app: "web" } } };
+const edge = { selector: { matchLabels: { app: "edge" } } };
+const is = (as: string) => (call: Call) => call.flow.client.as === as;
+export const isRequest = ({ flow }: Call): boolean =>
+  ["http", "grpc"].includes(flow.client.protocol);
+const principals = (...users: string[]) => [
+  { source: { principals: users.map((user) => `*/ns/default/sa/${user}`) } },
+];
+const subsets = ["v1", "v2"].map((name) => ({ name, labels: { version: name } }));
+const traffic = (trafficPolicy?: object): Variant => ({
+  spec: { host: "web", subsets, trafficPolicy },
+});
+const to = (subset?: string) => ({ destination: { host: "web", subset } });
+const routes = (...http: object[]): Variant => ({ spec: { hosts: ["web"], http } });
+const gatewayRoute = (protocol: Protocol, rule = {}): Variant => ({
+  spec: {
+    parentRefs: [{ name: "web", sectionName: protocol }],
+    rules: [{ backendRefs: [{ name: "web", port: PORTS[protocol] }], ...rule }],
+  },
+});
+const PROTOCOLS = Object.keys(PORTS) as Protocol[];
+const LUA =
+  'function envoy_on_request(handle) handle:body() handle:headers():replace("x-lua", "1") end';
+const rollout = { from: { host: "web", subset: "v1" }, to: { host: "web", subset: "v2" } };
+
+/** Each kind has one resource, named `web`. A variant named `base` exists from the start, and is never deleted. */
+const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
+  Workload: "every mesh has those of workloads()",
+  PeerAuthentication: {
+    strict: { spec: { ...web, mtls: { mode: "STRICT" } }, isStrict: true, denies: is("plaintext") },
+    permissive: { spec: { ...web, mtls: { mode: "PERMISSIVE" } } },
+  },
+  AuthorizationPolicy: {
+    "deny-bob": {
+      spec: { ...web, action: "DENY", rules: [{ from: principals("bob") }] },
+      denies: is("bob"),
+    },
+    "allow-bob": {
+      spec: { ...web, rules: [{ from: principals("bob", "edge") }] },
+      denies: (call) => is("alice")(call) || is("plaintext")(call),
+    },
+    "deny-post": {
+      spec: {
+        ...web,
+        action: "DENY",
+        rules: [{ to: [{ operation: { methods: ["POST"], ports: [`${PORTS.http}`] } }] }],
+      },
+      denies: (call) => call.flow.client.protocol === "http" && call.method === "POST",
+    },
+    audit: { spec: { ...web, action: "AUDIT", rules: [{}] } },
+  },
+  DestinationRule: {
+    base: traffic(),
+    "round-robin": traffic({ loadBalancer: { simple: "ROUND_ROBIN" } }),
+    hash: traffic({ loadBalancer: { consistentHash: { useSourceIp: true } } }),
+    outliers: { ...traffic({ outlierDetection: { maxEjectionPercent: 100 } }), ejects: true },
+    // A leaked slot soon exhausts these limits. Idle UDP flows would too.
+    pool: traffic({
+      portLevelSettings: [PORTS.http, PORTS.grpc, PORTS.tcp].map((number) => ({
+        port: { number },
+        connectionPool: { tcp: { maxConnections: 60 }, http: { http2MaxRequests: 60, maxRequestsPerConnection: 3 } },
+      })),
+    }),
+    "connect-timeout": {
+      ...traffic({ connectionPool: { tcp: { connectTimeout: "3s" } } }),
+      timesOut: true,
+    },
+  },
+  VirtualService: {
+    v1: routes({ route: [to("v1")] }),
+    retries: routes(
+      {
+        match: [{ method: { exact: "GET" } }],
+        route: [to()],
+        retries: { attempts: 3, retryOn: "5xx" },
+      },
+      { route: [to()] },
+    ),
+    timeout: { ...routes({ route: [to()], timeout: "5s" }), timesOut: true },
+    delay: routes({
+      route: [to()],
+      fault: { delay: { fixedDelay: "50ms", percentage: { value: 30 } } },
+    }),
+    abort: {
+      ...routes({
+        route: [to()],
+        fault: { abort: { httpStatus: 503, percentage: { value: 100 } } },
+      }),
+      breaks: isRequest,
+    },
+  },
+  Rollout: { v2: { spec: { ...rollout, steps: [50], stepDuration: "10s", stepRequests: 20 } } },
+  RateLimit: {
+    ample: {
+      spec: { ...web, limits: [{ name: "each", by: { identity: true }, requests: 1_000 }] },
+    },
+    quota: {
+      spec: { ...web, limits: [{ name: "all", scope: "MESH", requests: 2, burst: 5 }] },
+      breaks: isRequest,
+      quota: { perSecond: 2, burst: 5 },
+    },
+  },
+  ConcurrencyLimit: { ample: { spec: { ...web, maxRequests: 60 } } },
+  Sidecar: {
+    "registry-only": {
+      spec: { egress: [{ hosts: ["./*"] }], outboundTrafficPolicy: { mode: "REGISTRY_ONLY" } },
+    },
+  },
+  ProxyConfig: { threads: { spec: { ...web, concurrency: 2 } } },
+  Telemetry: {
+    "error-log": {
+      spec: {
+        accessLogging: [
+          { providers: [{ name: "envoy" }], filter: { expression: "response.code >= 500" } },
+        ],
+      },
+    },
+  },
+  TrafficExtension: {
+    lua: { spec: { ...web, match: [{ mode: "SERVER" }], lua: { inlineCode: LUA } } },
+  },
+  RequestAuthentication: {
+    unreachable: {
+      spec: { ...web, jwtRules: [{ issuer: "id.example", jwksUri: "https://198.18.9.1/keys" }] },
+    },
+  },
+  MeshConfig: { paths: { spec: { pathNormalization: { normalization: "MERGE_SLASHES" } } } },
+  ServiceEntry: {
+    other: {
+      spec: {
+        hosts: ["other.example"],
+        resolution: "STATIC",
+        ports: [{ name: "http", number: PORTS.http, protocol: "HTTP" }],
+        endpoints: [{ address: "198.18.9.1" }],
+      },
+    },
+  },
+  WorkloadEntry: { other: { spec: { address: "198.18.9.2", labels: { app: "other" } } } },
+  KubernetesGateway: {
+    base: {
+      spec: {
+        gatewayClassName: "ironmesh",
+        listeners: PROTOCOLS.map((name) => ({
+          name,
+          port: PORTS[name] + GATEWAY_PORT_OFFSET,
+          protocol: name === "grpc" ? "HTTP" : name.toUpperCase(),
+        })),
+      },
+    },
+  },
+  HTTPRoute: {
+    base: gatewayRoute("http"),
+    header: gatewayRoute("http", {
+      filters: [
+        {
+          type: "RequestHeaderModifier",
+          requestHeaderModifier: { set: [{ name: "x-edge", value: "1" }] },
+        },
+      ],
+    }),
+  },
+  GRPCRoute: { base: gatewayRoute("grpc") },
+  TCPRoute: { base: gatewayRoute("tcp") },
+  UDPRoute: { base: gatewayRoute("udp") },
+  Gateway: {
+    other: {
+      spec: {
+        selector: { app: "edge" },
+        servers: [
+          { port: { number: 80, name: "http", protocol: "HTTP" }, hosts: ["other.example"] },
+        ],
+      },
+    },
+  },
+  BodyLimit: { ample: { spec: { ...edge, maxSize: "1Mi" } } },
+  ErrorPage: { page: { spec: { ...edge, pages: [{ body: "unavailable" }] } } },
+  Compression: { on: { spec: edge } },
+  ListenerPolicy: { headers: { spec: { ...edge, maxRequestHeadersSize: "32Ki" } } },
+  GatewayClass: "it changes no traffic",
+  PolicyTest: "it changes no traffic",
+  Namespace: "all resources are in one namespace",
+  ReferenceGrant: "all resources are in one namespace",
+  ListenerSet: "it compiles to a KubernetesGateway's listeners",
+  WorkloadGroup: "it compiles to Workloads",
+  EnvoyFilter: "it translates to other kinds",
+  WasmPlugin: "it runs in TrafficExtension's sandbox, and no registry is simulated",
+  TLSRoute: "the simulated TLS has no real ClientHello",
+  BackendTLSPolicy: "no simulated app speaks TLS",
+  OIDCAuthentication: "no OpenID provider is simulated",
+  KubernetesCluster: "no cluster is simulated",
+  TaskWorkload: "no cgroups are simulated",
+};
+
+/** `Kind/variant`. The variant `none` is the resource's absence. */
+export type VariantName = `${Kind}/${string}`;
+
+export const VARIANTS: ReadonlyMap<VariantName, Variant> = new Map(
+  Object.entries(TABLE).flatMap(([kind, row]) =>
+    Object.entries(
+      typeof row === "string" ? {} : { ...(row["base"] ? {} : { none: { spec: {} } }), ...row },
+    ).map(([name, variant]) => [`${kind as Kind}/${name}`, variant as Variant] as const),
+  ),
+);
+
+export const kindOf = (name: VariantName) => name.split("/")[0] as Kind;
+export const isAbsent = (name: VariantName): boolean => name.endsWith("/none");
+export const isDefault = (name: VariantName): boolean => isAbsent(name) || name.endsWith("/base");
+export const metadataOf = (kind: Kind) =>
+  kind === "MeshConfig"
+    ? { name: "mesh", namespace: "istio-system" }
+    : { name: "web", namespace: "default" };
+
+export function documentOf(name: VariantName): object {
+  const metadata = { ...metadataOf(kindOf(name)), labels: { variant: name.split("/")[1] } };
+  return { ...typeOf(kindOf(name)), metadata, spec: VARIANTS.get(name)?.spec };
+}
+
+/** The gateway is on the first host. Hosts' labels select the others. */
+export function workloads(): object[] {
+  const workload = (name: string, labels: { app: string; version?: string }, spec: object) => ({
+    ...typeOf("Workload"),
+    metadata: { name, labels },
+    spec: { serviceAccount: labels.app, process: { user: labels.app }, ...spec },
+  });
+  const ports = PROTOCOLS.map((name) => ({
+    name,
+    port: PORTS[name],
+    protocol: name.toUpperCase(),
+  }));
+  return [
+    workload("edge", { app: "edge" }, { hosts: ["vm0"], process: { agent: true } }),
+    ...["alice", "bob"].map((app) =>
+      workload(app, { app }, { hostSelector: { matchLabels: { clients: "yes" } } }),
+    ),
+    ...["v1", "v2"].map((version) =>
+      workload(
+        `web-${version}`,
+        { app: "web", version },
+        { hostSelector: { matchLabels: { web: version } }, services: [{ name: "web", ports }] },
+      ),
+    ),
+  ];
+}

@@ -1,0 +1,167 @@
+// Runs one scenario: it starts the mesh, runs the steps, waits for the mesh to heal, and checks it at rest.
+
+import { EPOLLRDHUP } from "#agent/os/sys/libc.ts";
+import { ACTIONS } from "./actions.ts";
+import { PORTS } from "./calls.ts";
+import { FAULTS } from "./faults.ts";
+import { describeCall } from "./invariants.ts";
+import type { Machine } from "./kernel/machine.ts";
+import { TcpSocket } from "./kernel/tcp.ts";
+import { NEVER } from "./model.ts";
+import { kindOf, metadataOf } from "./resources.ts";
+import { type Scenario, STEP_KINDS } from "./scenario.ts";
+import { type Violation, World } from "./world.ts";
+
+const WARM_UP_MS = 3_000;
+/** Traffic continues this long in the healed mesh. */
+const HEALED_MS = 6_000;
+/** No action, call or cleanup takes longer. */
+const PATIENCE_MS = 600_000;
+
+export interface Outcome {
+  readonly violation: Violation | undefined;
+  /** Equal for equal scenarios. */
+  readonly digest: string;
+  /** Without the time of blackouts. */
+  readonly simulatedMs: number;
+  readonly calls: number;
+  readonly failedCalls: number;
+}
+
+/** The product must be loaded (bundle.ts). Only one scenario can run at a time in a process. */
+export async function runScenario(
+  scenario: Scenario,
+  onLine: (line: string) => void = () => {},
+): Promise<Outcome> {
+  const world = new World(scenario, onLine);
+  const { mesh, model, invariants, onUncaught } = world;
+  process.on("uncaughtException", onUncaught).on("unhandledRejection", onUncaught);
+  const passed = play(world, scenario).then(
+    () => undefined,
+    (error): Violation => ({ invariant: "bug", message: error.stack }),
+  );
+  const violation = await mesh.scheduler.run(Promise.race([world.violation.promise, passed]));
+  process.off("uncaughtException", onUncaught).off("unhandledRejection", onUncaught);
+  const offMs = model.disruptions
+    .filter(({ machines }) => machines.includes(mesh.outside))
+    .reduce((sum, { fromMs, untilMs }) => sum + Math.min(untilMs, world.nowMs) - fromMs, 0);
+  const { calls, failed } = invariants;
+  return {
+    violation,
+    digest: mesh.digest,
+    simulatedMs: world.nowMs - offMs,
+    calls: calls.length,
+    failedCalls: failed.length,
+  };
+}
+
+async function play(world: World, scenario: Scenario): Promise<void> {
+  const { mesh, model, invariants } = world;
+  await world.start();
+  await world.sleep(WARM_UP_MS);
+  await runSteps(world, scenario);
+  const healedMs = model.disruptions.map((one) => invariants.recoveredMs(one));
+  const hasOldVersions = model.held.filter(({ untilMs }) => untilMs === NEVER).length > model.stored.size;
+  if (hasOldVersions || model.removed.size > 0) healedMs.push(model.healthyFromMs);
+  await world.sleep(Math.max(world.nowMs, ...healedMs) - world.nowMs + HEALED_MS);
+  await eventually(world, "healing", () => findReportedProblem(world));
+  await checkStored(world);
+  world.areClientsStopped = true;
+  await eventually(
+    world,
+    "healing",
+    async () => [...invariants.open].map((call) => `${describeCall(call)} hangs`)[0],
+  );
+  await Promise.all(
+    mesh.hosts
+      .filter((host) => !model.removed.has(host))
+      .map((host) => eventually(world, "leak", () => findLeak(world, host))),
+  );
+}
+
+async function runSteps(world: World, { steps }: Scenario): Promise<void> {
+  let actions: Promise<unknown> = Promise.resolve();
+  for (const { afterMs, is, ...args } of steps) {
+    const run = async (): Promise<unknown> => {
+      const kind = STEP_KINDS[is];
+      if (kind === undefined)
+        throw new Error(`no step is named ${is}: use one of ${Object.keys(STEP_KINDS)}`);
+      world.mesh.trace("step", `${is} ${JSON.stringify(args)}`);
+      return kind.run(world, args);
+    };
+    await world.sleep(afterMs);
+    if (is in FAULTS) world.faults.push(run());
+    else if (is in ACTIONS)
+      actions = actions.then(() => {
+        const limit = world.mesh.scheduler.after(PATIENCE_MS, () =>
+          world.fail("healing", `${is} does not end`),
+        );
+        return run().then(() => limit.cancel());
+      });
+    else await Promise.all([actions, world.untilFaultsEnd()]).then(run);
+  }
+  await Promise.all([actions, world.untilFaultsEnd()]);
+}
+
+async function eventually(
+  world: World,
+  invariant: Violation["invariant"],
+  findProblem: () => Promise<string | undefined>,
+): Promise<void> {
+  for (let waitMs = 1_000; ; waitMs *= 2) {
+    const problem = await findProblem();
+    if (problem === undefined) return;
+    if (waitMs > PATIENCE_MS / 4) world.fail(invariant, problem);
+    await world.sleep(waitMs);
+  }
+}
+
+/** Errors of traffic are right as long as a policy or the app fails calls. */
+async function findReportedProblem({ mesh, invariants }: World): Promise<string | undefined> {
+  const { out, err } = await mesh.meshctl("status");
+  const errors = `${out}${err}`.split("\n").filter((line) => line.startsWith("error:"));
+  return errors.find((line) => invariants.failed.length === 0 || !line.includes(" → "));
+}
+
+async function checkStored(world: World): Promise<void> {
+  const { mesh, model, setup } = world;
+  for (const [kind, expected] of model.stored) {
+    if (model.held.filter(({ name }) => kindOf(name) === kind).length === 1) continue;
+    const listed = await mesh.require(`get ${kind} -n ${metadataOf(kind).namespace} -o json`);
+    const found = /"variant": *"([\w-]+)"/.exec(listed)?.[1] ?? "none";
+    if (!expected.has(`${kind}/${found}`))
+      world.fail(
+        "durability",
+        `the servers store ${kind}/${found}, not ${[...expected].join(" or ")}`,
+      );
+  }
+  const hasAppErrors = world.invariants.failed.some(({ isAppError }) => isAppError);
+  if (setup.v2Status === 200 || !hasAppErrors || !model.stored.get("Rollout")?.has("Rollout/v2"))
+    return;
+  if (/promoted/.test((await mesh.meshctl("rollout status")).out))
+    world.fail(
+      "false-success",
+      `a Rollout promoted a version that responds with ${setup.v2Status}`,
+    );
+}
+
+/** A thread at rest has fewer, and one timer for each call or reconnect would exceed it. */
+const TIMERS_MAX = 40;
+
+/** Agents keep idle HTTP connections to apps and idle UDP sessions, and nothing else. */
+async function findLeak({ mesh, endpoints, setup }: World, host: Machine): Promise<string | undefined> {
+  const processes = mesh.services.get(host)?.processes ?? [];
+  const timers = Math.max(
+    ...processes.flatMap(({ threads }) => [...threads].map((one) => one.timers.size)),
+  );
+  if (processes.length !== 1) return `${host.name} has ${processes.length} agent processes at rest`;
+  if (timers > TIMERS_MAX) return `${host.name} has ${timers} timers at rest`;
+  const ended = processes[0]?.files.filter(
+    (one) => one instanceof TcpSocket && one.poll() & EPOLLRDHUP,
+  ).length;
+  if (ended !== 0) return `${host.name} holds ${ended} ended sockets at rest`;
+  const connections = endpoints.includes(host) || setup.clients.some(({ protocol }) => protocol === "udp")
+    ? [...(host.sockets.get(PORTS.tcp) ?? [])].filter(({ remote }) => remote).length
+    : JSON.parse((await mesh.meshctl("status --agent -o json", host)).out).openConnections;
+  return connections === 0 ? undefined : `${host.name} has ${connections} open connections at rest`;
+}

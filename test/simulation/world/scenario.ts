@@ -1,0 +1,105 @@
+// What a seed chooses. A scenario is plain JSON, so it can be shrunk, read, edited and replayed.
+import fc from "fast-check";
+import { isDefault, kindOf, VARIANTS } from "./resources.ts";
+import { ACTIONS, anyVariant, RESTORE } from "./actions.ts";
+import { BLACKOUT, FAULTS } from "./faults.ts";
+import { anyHostNumber, type StepKind } from "./step.ts";
+import type { Setup } from "./world.ts";
+
+export const STEP_KINDS: Readonly<Record<string, StepKind>> = {
+  ...FAULTS,
+  ...ACTIONS,
+  blackout: BLACKOUT,
+  restore: RESTORE,
+};
+
+/** Its other fields are the arguments of its kind. */
+export interface Step {
+  /** The time since the start of the step before. */
+  readonly afterMs: number;
+  readonly is: string;
+}
+
+export interface Scenario extends Setup {
+  readonly steps: readonly Step[];
+}
+
+const mostly = <T>(usual: fc.Arbitrary<T>, rare: fc.Arbitrary<T>, weight: number) =>
+  fc.oneof({ arbitrary: usual, weight }, rare);
+
+/** Each seed uses only some kinds, so that their combinations repeat (swarm testing). */
+const anySteps = fc.shuffledSubarray(Object.entries(STEP_KINDS), { minLength: 2 }).chain((kinds) => {
+  const choices = kinds.map(([is, { weight, args }]) => ({ weight, arbitrary: args.map((all) => ({ is, ...all })) }));
+  const step = fc
+    .tuple(fc.oneof(fc.nat(300), fc.nat(3_000), fc.nat(12_000)), fc.oneof(...choices))
+    .map(([afterMs, step]): Step => ({ afterMs, ...step }));
+  return fc.array(step, { minLength: 2, maxLength: 10 });
+});
+
+/** One variant of about every second kind. Those that fail calls are rarer, because they hide faults. */
+const anyFeatures = fc
+  .tuple(
+    fc.shuffledSubarray([...VARIANTS].flatMap(([name, { denies, breaks }]) => (denies || breaks ? [] : name))),
+    fc.array(anyVariant, { maxLength: 3 }),
+  )
+  .map((lists) => [...new Map(lists.flat().map((name) => [kindOf(name), name])).values()].filter((name) => !isDefault(name)));
+
+const anyClient = fc.record({
+  protocol: fc.constantFrom("http", "http", "grpc", "tcp", "udp"),
+  as: fc.constantFrom("alice", "alice", "bob", "bob", "gateway", "plaintext"),
+  host: anyHostNumber,
+  everyMs: fc.constantFrom(150, 500, 1_500),
+  connections: fc.constantFrom(1, 1, 8),
+  callsPerConnection: fc.constantFrom(1, 10, 10_000, 10_000),
+  whenSlow: fc.constantFrom("wait", "wait", "reconnect", "reconnect", "abort"),
+});
+
+const anyScenario = fc.record({
+  hosts: mostly(fc.integer({ min: 3, max: 5 }), fc.integer({ min: 6, max: 30 }), 30),
+  endpoints: fc.integer({ min: 1, max: 3 }),
+  v2Status: mostly(fc.constant(200), fc.constantFrom(404, 503), 10),
+  delayMs: fc.constantFrom(0.2, 0.2, 2, 15),
+  agentOptions: fc.subarray(["--workers=2", "--mode=all"]),
+  serverOptions: mostly(fc.constant<string[]>([]), fc.constant(["--certificate-lifetime=4m"]), 4),
+  features: anyFeatures,
+  clients: fc.array(anyClient, { minLength: 3, maxLength: 7 }),
+  steps: anySteps,
+});
+
+export const scenarioOf = (seed: number): Scenario => ({
+  seed,
+  ...(fc.sample(anyScenario, {
+    seed: Math.imul(seed, 0x9e3779b1),
+    numRuns: 1,
+    unbiased: true,
+  })[0] as Omit<Scenario, "seed">),
+});
+
+/**
+ * Removes each part that the failure does not need. A run takes seconds, so this tries each part
+ * once, where fast-check would try hundreds of values.
+ */
+export async function shrink(
+  failing: Scenario,
+  fails: (scenario: Scenario) => Promise<boolean>,
+): Promise<Scenario> {
+  let smallest = failing;
+  const attempt = async (change: Partial<Scenario>): Promise<void> => {
+    const candidate = { ...smallest, ...change };
+    if (!Bun.deepEquals(candidate, smallest) && (await fails(candidate))) smallest = candidate;
+  };
+  await attempt({ features: [] });
+  await attempt({ hosts: Math.min(5, failing.hosts) });
+  for (const list of ["steps", "clients", "features", "agentOptions", "serverOptions"] as const)
+    for (let i = smallest[list].length - 1; i >= 0; i--)
+      await attempt({ [list]: smallest[list].toSpliced(i, 1) });
+  for (const change of [{ v2Status: 200 }, { delayMs: 0.2 }, { endpoints: 1 }])
+    await attempt(change);
+  return smallest;
+}
+
+/** JSON with one line for each client and step. */
+export function formatScenario({ clients, steps, ...rest }: Scenario): string {
+  const lines = (list: readonly object[]) => list.map((one) => `\n  ${JSON.stringify(one)}`).join();
+  return `${JSON.stringify(rest).slice(0, -1)},\n "clients":[${lines(clients)}],\n "steps":[${lines(steps)}]}\n`;
+}
