@@ -49,9 +49,9 @@ export interface WriteOptions {
   readonly uid?: number | undefined;
   /**
    * What reaches the disk before the call returns. With `file`, a power loss can restore the old
-   * content. With `none`, it can also leave an empty file. Default: `file_and_directory`.
+   * content. Default: `file_and_directory`.
    */
-  readonly fsync?: "file_and_directory" | "file" | "none";
+  readonly fsync?: "file_and_directory" | "file";
 }
 
 /**
@@ -69,7 +69,7 @@ export function writeAtomicSync(
       if (typeof mode === "number") fchmodSync(fd, mode);
       if (uid !== undefined) fchownSync(fd, uid, -1);
       writeFileSync(fd, data);
-      if (fsync !== "none") fsyncSync(fd);
+      fsyncSync(fd);
     } finally {
       closeSync(fd);
     }

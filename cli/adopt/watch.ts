@@ -117,5 +117,5 @@ async function declaredPorts(agent: AdminClient): Promise<Declared> {
 
 /** Writes atomically, so that a full disk cannot destroy days of observation. */
 function saveObservation(file: string, seen: Observation): void {
-  writeAtomicSync(file, `${JSON.stringify(seen, undefined, 1)}\n`, { fsync: "none" });
+  writeAtomicSync(file, `${JSON.stringify(seen, undefined, 1)}\n`);
 }

@@ -117,7 +117,7 @@ export function updateContext(file: string, name: string, fields: Partial<Contex
 export function writeContexts(file: string, contexts: Contexts): void {
   mkdirSync(dirname(file), { recursive: true, mode: 0o700 });
   const text = `${JSON.stringify(contexts, undefined, 2)}\n`;
-  writeAtomicSync(file, text, { mode: 0o600, fsync: "none" });
+  writeAtomicSync(file, text, { mode: 0o600 });
 }
 
 /**

@@ -30,7 +30,7 @@ export class Observations {
     const path = this.#pathOf(host);
     mkdirSync(this.#directory, { recursive: true, mode: 0o700 });
     const text = `${membershipOf(host)}\n${JSON.stringify({ ...seen, host: host.name })}`;
-    writeAtomicSync(path, text, { fsync: "none" });
+    writeAtomicSync(path, text);
     this.#cached = undefined;
     const wanted = new Set([host, ...members].map((one) => this.#pathOf(one)));
     for (const file of readdirSync(this.#directory).map((name) => join(this.#directory, name)))
