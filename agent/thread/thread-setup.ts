@@ -2,6 +2,7 @@
 
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { MESH_PORT } from "#agent/api/schema/constants.ts";
+import { flowFileOf } from "#agent/api/session/admin.ts";
 import type { Random } from "#agent/base/clock.ts";
 import { SharedSlots } from "#agent/base/slots.ts";
 import type { HostDns } from "#agent/control/host/resolver-watcher.ts";
@@ -16,6 +17,7 @@ import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import type { ThreadConfig, ThreadNamesConfig } from "#agent/control/supervisor/thread-messages.ts";
 import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import { endListeners, storedOfThread, threadOf } from "#agent/os/tcp/listener-names.ts";
+import { openFlowFile } from "#agent/os/udp/flow-file.ts";
 import { SLOTS_PER_CALLER } from "#agent/proxy/connection/caller-shares.ts";
 import { bucketMemory } from "#agent/resilience/keyed-buckets.ts";
 import { resumptionMemory } from "./gateway/resumption-memory.ts";
@@ -58,6 +60,7 @@ export class ThreadSetup {
   readonly #slotMemory = new SharedArrayBuffer(SLOT_BYTES);
   readonly slots = new SharedSlots(this.#slotMemory);
   readonly #resumptionMemory = resumptionMemory();
+  #flowFileFd: number | undefined;
   readonly #buckets: ThreadConfig["buckets"];
   /** Secret seed of the hash that selects clients' slots and buckets. */
   readonly seed: readonly [number, number];
@@ -101,6 +104,7 @@ export class ThreadSetup {
    * (agent/control/supervisor/autoscaler.ts).
    */
   #configOf(index: number, facts: ThreadFacts, autoscales: boolean): ThreadConfig {
+    this.#flowFileFd ??= openFlowFile(flowFileOf(this.#options.adminSocket));
     const isOwn = !autoscales || index === 0;
     const { listensIpv6, names, notifySocket, kept } = facts;
     const { allowsTestFaults, connectionsMax, http, drainTimeoutMs, accessLog, io, redirect, dns } =
@@ -136,6 +140,7 @@ export class ThreadSetup {
       notifySocket,
       opensListeners: isOwn,
       receivesDatagrams: isOwn,
+      flowFileFd: this.#flowFileFd,
       kept: autoscales ? (index === 0 ? kept : []) : storedOfThread(index, kept),
       challengeDir: `${this.#options.stateDir}/${GIVEN_CHALLENGES}`,
       credentialDirs: [

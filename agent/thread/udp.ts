@@ -58,11 +58,13 @@ export class ThreadUdp {
   async #load() {
     const { UdpPlane } = await import("#agent/proxy/udp/udp-plane.ts");
     const { OsDatagrams } = await import("#agent/os/udp/datagram-network.ts");
+    const { flowFileAt } = await import("#agent/os/udp/flow-file.ts");
     const { UdpGateways } = await import("./gateway/udp-gateways.ts");
     const { loop, plane, rekeyElsewhere, routeReply } = this.#deps;
     const { meshPort, isRedirected, listensIpv6 } = this.#config;
     const network = new OsDatagrams(loop, new AppDials(loop, isRedirected));
-    const udp = new UdpPlane({ meshPort, rekeyElsewhere, routeReply }, plane, network);
+    const flowFile = flowFileAt(this.#config.flowFileFd, this.#deps.log);
+    const udp = new UdpPlane({ meshPort, flowFile, rekeyElsewhere, routeReply }, plane, network);
     this.#gateways = new UdpGateways({
       ...this.#deps,
       listensIpv6,

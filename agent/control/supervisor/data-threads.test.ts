@@ -58,6 +58,7 @@ const config = (index: number): ThreadConfig => ({
   notifySocket: undefined,
   opensListeners: true,
   receivesDatagrams: true,
+  flowFileFd: -1,
   kept: [],
   credentialDirs: [],
   challengeDir: "",

@@ -103,6 +103,8 @@ export interface ThreadConfig extends ListenerPorts {
   readonly opensListeners: boolean;
   /** Whether this thread receives the datagrams of local programs and gateway clients. */
   readonly receivesDatagrams: boolean;
+  /** See agent/os/udp/flow-file.ts. */
+  readonly flowFileFd: number;
   /** Inherited listeners: this thread's own, and those of other threads that it stands in for. */
   readonly kept: readonly { readonly fd: number; readonly name: string }[];
 }

@@ -77,6 +77,7 @@ async function serve(ports: readonly [host: number, inbound: number, workload: n
     notifySocket: undefined,
     opensListeners: true,
     receivesDatagrams: true,
+    flowFileFd: -1,
     kept: [],
     credentialDirs: [],
     challengeDir: "",

@@ -225,3 +225,91 @@ spec: { hosts: [apps], serviceAccount: web, process: { user: web }, services: [{
     "UDPRoute default/dns: spec.rules[0].backendRefs[0].port is 53, which is not a UDP port of the service: none",
   ]);
 });
+
+describe("a flow's endpoint", () => {
+  /** The service `pool`, whose endpoints are these apps. */
+  const pool = (...apps: readonly number[]): string =>
+    DNS +
+    udp(["pool"]) +
+    apps
+      .map(
+        (i) => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: pool-${i} }
+spec:
+  hosts: [apps]
+  serviceAccount: one
+  process: { uid: ${7_000 + i} }
+  services: [{ name: pool, ports: [{ port: 53, targetPort: ${5_303 + i}, protocol: UDP }] }]
+---
+`,
+      )
+      .join("");
+  const replies = (edge: UdpGateway): string[] =>
+    Array.from({ length: 12 }, (_, i) => edge.send(53, { fromPort: 4_000 + i }));
+  function withFlows(yaml = pool(0, 1)) {
+    const edge = new UdpGateway(yaml);
+    const before = replies(edge);
+    expect(new Set(before).size).toBe(2);
+    expect(before).not.toContain("nothing");
+    return { edge, before };
+  }
+
+  for (const how of ["handOver", "close", "kill"] as const)
+    test(`stays after an added endpoint and two replaced processes (${how})`, () => {
+      const { edge, before } = withFlows();
+      edge.use(pool(0, 1, 2));
+      for (let i = 0; i < 2; i++) {
+        edge.replace(how);
+        expect(replies(edge)).toEqual(before);
+        edge.pass(10_000);
+      }
+    });
+
+  test("stays in its backend after ten minutes, new weights and an upgrade", () => {
+    const { edge, before } = withFlows(DNS + udp(["one", "two"]));
+    for (let i = 0; i < 20; i++) {
+      edge.pass(30_000);
+      replies(edge);
+    }
+    edge.use(DNS + udp(["one", "two", "three=1000000"]));
+    edge.replace("handOver");
+    expect(replies(edge)).toEqual(before);
+  });
+
+  test("stays if the peer's agent ends the session, and closes the next dial", () => {
+    const { edge, before } = withFlows();
+    edge.use(pool(0, 1, 2));
+    edge.endSessions();
+    edge.dialsToClose = 1;
+    expect(replies(edge)).toEqual(before);
+  });
+
+  test("stays in a new version if the service hashes a header", () => {
+    const yaml = `${pool(0, 1)}
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: { name: pool }
+spec: { host: pool, trafficPolicy: { loadBalancer: { consistentHash: { httpHeaderName: user } } } }
+`;
+    const { edge, before } = withFlows(yaml);
+    edge.use(yaml);
+    expect(replies(edge)).toEqual(before);
+  });
+
+  test("changes if it was removed while no process ran", () => {
+    const { edge } = withFlows();
+    edge.replace("close");
+    edge.use(pool(2));
+    expect(new Set(replies(edge))).toEqual(new Set(["pool-2"]));
+  });
+
+  test("is forgotten if no process continues the flow", () => {
+    const { edge } = withFlows(DNS + udp(["one", "two"]));
+    edge.replace("close");
+    edge.use(DNS + udp(["one", "two", "three=1000000"]));
+    edge.pass(300_000);
+    expect(new Set(replies(edge))).toEqual(new Set(["three"]));
+  });
+});

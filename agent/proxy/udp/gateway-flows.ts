@@ -13,6 +13,7 @@ import type { Refused } from "#agent/proxy/context/proxy-context.ts";
 import { refusalOf } from "#agent/proxy/inbound/tcp.ts";
 import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
 import type { UdpPlan } from "./destination.ts";
+import { FlowAffinity } from "./flow-affinity.ts";
 import { FlowLimit } from "./flow-limit.ts";
 import { type Flow, FlowTable } from "./flow-table.ts";
 import { OutboundFlow } from "./outbound-flow.ts";
@@ -63,7 +64,8 @@ export class GatewayFlows {
       ingress?.countConnection("failed");
       return this.#refuse(reason, about);
     };
-    const plan = this.#planFor(client, to.port);
+    const affinity = new FlowAffinity(this.#udp, client.identity, from, to);
+    const plan = this.#planFor(client, to.port, (name) => affinity.hasCluster(name));
     if (plan === undefined) {
       this.#remember(key, "no_route");
       return fail("no_route");
@@ -79,10 +81,11 @@ export class GatewayFlows {
       from,
       original: to,
       caller: share,
+      affinity,
       gatewayClient: {
         ingress,
         replySender: datagram.replySender(),
-        replan: (now, before) => this.#planFor(now, to.port, before),
+        replan: (now, before) => this.#planFor(now, to.port, (name) => name === before.view.name),
       },
     });
     const limit = new FlowLimit(proxy, inbound, caller);
@@ -103,10 +106,12 @@ export class GatewayFlows {
     return flow;
   }
 
-  /**
-   * `before` is the flow's current cluster. The flow stays there if the route still includes it.
-   */
-  #planFor(client: ClientView, port: number, before?: UpstreamCluster): UdpPlan | undefined {
+  /** The flow stays in its current cluster if the route still includes that. */
+  #planFor(
+    client: ClientView,
+    port: number,
+    isCurrent: (cluster: string) => boolean,
+  ): UdpPlan | undefined {
     const routes = gatewayAt(client.mesh, port)?.routes ?? [];
     const route = tcpRouteIn(routes, "");
     if (route === undefined) return undefined;
@@ -117,8 +122,8 @@ export class GatewayFlows {
       const destination = pickDestination(route.destinations, chance);
       return destination && clusterOf(destination);
     };
-    const stays = before !== undefined && route.destinations.some((to) => clusterOf(to) === before);
-    const cluster = stays ? before : picked();
+    const current = route.destinations.map(clusterOf).find((to) => to && isCurrent(to.view.name));
+    const cluster = current ?? picked();
     return cluster && { cluster, pinned: undefined, route: route.name };
   }
 
@@ -132,8 +137,8 @@ export class GatewayFlows {
     });
   }
 
-  hostsChanged(): void {
-    for (const flow of this.#flows.all()) flow.onward.hostsChanged();
+  get onward(): readonly OutboundFlow[] {
+    return this.#flows.all().map(({ onward }) => onward);
   }
   endIdle(beforeMs: number): void {
     this.#flows.endIdle(beforeMs);

@@ -1,5 +1,5 @@
-// The UDP flow of one local program to one destination. The endpoint is chosen once, and replies
-// appear to come from the original destination.
+// The UDP flow of one local program to one destination. It keeps its endpoint while that is
+// healthy, and replies appear to come from the original destination.
 
 import { recordedCall } from "#agent/base/format/logged-call.ts";
 import type {
@@ -23,6 +23,7 @@ import { FAILOVERS_MAX } from "#agent/resilience/retry.ts";
 import { SIP_IDLE_MS } from "./addressed-replies.ts";
 import { type UdpPlan, udpPlanFor } from "./destination.ts";
 import { EarlyDatagrams } from "./early-datagrams.ts";
+import type { FlowAffinity } from "./flow-affinity.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";
 import type { OutboundSession, SessionUser } from "./outbound-session.ts";
@@ -50,12 +51,14 @@ export interface OutboundEnds {
   readonly hostAddress?: string | undefined;
   /** The share that the flow counts against. */
   readonly caller: Share;
+  readonly affinity: FlowAffinity;
   /** Set for a gateway's client. Absent if the sender is a local program. */
   readonly gatewayClient?: GatewayClient;
 }
 
 export class OutboundFlow implements Flow, SessionUser {
   readonly id: number;
+  readonly affinity: FlowAffinity;
   lastMs: number;
   readonly #udp: UdpContext;
   readonly #sessions: SessionPool;
@@ -71,6 +74,8 @@ export class OutboundFlow implements Flow, SessionUser {
   #target: Target | undefined;
   /** Positions of the endpoints that have failed since the last datagram was sent. */
   #tried: readonly number[] | undefined;
+  /** True if the peer closed the last dial without an error. */
+  #wasDialClosed = false;
   #family: FlowFamily | undefined;
   #session: OutboundSession | undefined;
   /** The previous session, usable while the next one is dialled. */
@@ -92,6 +97,7 @@ export class OutboundFlow implements Flow, SessionUser {
     ends: OutboundEnds,
   ) {
     this.id = ends.id;
+    this.affinity = ends.affinity;
     this.#udp = udp;
     this.#sessions = sessions;
     this.#client = client;
@@ -125,7 +131,7 @@ export class OutboundFlow implements Flow, SessionUser {
       this.sipPorts.read(bytes, start, end);
     }
     if (this.#session?.isSilent === true && this.#hasOtherEndpoint) this.#fail();
-    this.#target ??= this.#choose();
+    this.#target ??= this.#record(this.#choose());
     if (this.#target === undefined) this.#miss(bytes, start, end, ipFields);
     else if (this.#target.dialOpaque.is !== "mesh")
       this.#sendPlain(this.#target, bytes, start, end, ipFields);
@@ -166,8 +172,28 @@ export class OutboundFlow implements Flow, SessionUser {
   }
 
   #choose(): Target | undefined {
-    const hash = this.#cluster.view.hashKey?.ofSource(this.#ends.from.address);
-    return this.#pinned ?? this.#cluster.target(this.#cluster.pick([], hash));
+    if (this.#pinned !== undefined) return this.#pinned;
+    const hash = this.#hash;
+    const recorded = hash === undefined ? this.#recorded : undefined;
+    return recorded ?? this.#cluster.target(this.#cluster.pick([], hash));
+  }
+
+  /** Undefined unless the service hashes source addresses. */
+  get #hash(): number | undefined {
+    return this.#cluster.view.hashKey?.ofSource(this.#ends.from.address);
+  }
+
+  /** The endpoint that the flow had, possibly in another process, if it is still usable. */
+  get #recorded(): Target | undefined {
+    if (!this.affinity.isSet) return undefined;
+    const { targets } = this.#cluster.view;
+    const target = targets.find(({ endpoint }) => this.affinity.hasEndpoint(endpoint.id));
+    return target === undefined || this.#cluster.shouldFailOver(target) ? undefined : target;
+  }
+
+  #record(target: Target | undefined): Target | undefined {
+    if (target !== undefined) this.affinity.set(this.#cluster.view.name, target.endpoint.id);
+    return target;
   }
 
   #seal(dial: MeshTarget, bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
@@ -219,6 +245,7 @@ export class OutboundFlow implements Flow, SessionUser {
   ready(): void {
     const session = this.#session;
     if (session === undefined) return;
+    this.#wasDialClosed = false;
     for (const { bytes, ipFields } of this.#queue.splice(0)) {
       session.queuedBytes -= memoryOf(bytes);
       if (session.send(this.id, bytes, 0, bytes.length, ipFields)) this.#passed(bytes.length);
@@ -253,32 +280,41 @@ export class OutboundFlow implements Flow, SessionUser {
       this.#failOver(unsent);
       return;
     }
+    if (code !== "retired" && !this.#wasDialClosed) {
+      // An old process closes the dials that it has accepted. Its successor gets the next one.
+      this.#wasDialClosed = true;
+      for (const { bytes, ipFields } of unsent) this.take(bytes, 0, bytes.length, ipFields);
+      return;
+    }
     if (unsent.length > 0) this.#drop("unreachable", unsent.length);
-    if (code !== "retired") this.#leave(); // after a retirement the flow keeps its endpoint
+    if (code === "retired") return;
+    this.affinity.clear();
+    this.#leave();
   }
 
   /** Reports a failure, and sends the datagrams that waited for the endpoint to another one. */
   #failOver(unsent: readonly QueuedDatagram[]): void {
-    const { targets, hashKey } = this.#cluster.view;
+    const { targets } = this.#cluster.view;
     const tried = [...(this.#tried ?? []), targets.indexOf(this.#target as Target)];
     this.#tried = undefined;
     this.#fail();
     if (unsent.length === 0) return;
     // With consistent hashing, all flows of one key must reach the same endpoint.
-    const mayMove = this.#pinned === undefined && hashKey === undefined;
+    const mayMove = this.#pinned === undefined && this.#hash === undefined;
     const next = mayMove && tried.length <= FAILOVERS_MAX ? this.#cluster.pick(tried) : -1;
     if (next < 0 || tried.includes(next)) {
       this.#drop("unreachable", unsent.length);
       return;
     }
     this.#tried = tried;
-    this.#target = targets[next];
+    this.#target = this.#record(targets[next]);
     for (const { bytes, ipFields } of unsent) this.take(bytes, 0, bytes.length, ipFields);
   }
 
   /** Reports a failure. The next datagram picks an endpoint again, possibly the same one. */
   #fail(): void {
     if (this.#target !== undefined) this.#cluster.report(this.#target, "no_response");
+    this.affinity.clear();
     this.#leave();
   }
 
@@ -397,7 +433,7 @@ export class OutboundFlow implements Flow, SessionUser {
    * same endpoint, and old flows last as long as their programs.
    */
   #belongsElsewhere(target: Target): boolean {
-    return this.#cluster.view.hashKey !== undefined && this.#choose() !== target;
+    return this.#hash !== undefined && this.#choose() !== target;
   }
 
   /** Called when a host goes down or recovers. */
@@ -412,6 +448,7 @@ export class OutboundFlow implements Flow, SessionUser {
     if (this.isOver) return;
     this.isOver = true;
     const target = this.#target;
+    this.affinity.clear();
     this.#leave();
     this.#cluster.releaseConnection();
     releaseFlow(this.#udp, this.#ends.caller);

@@ -309,7 +309,9 @@ export class OutboundSession extends ErrorBoundary {
 
   #end(code: string): void {
     if (this.state === "over") return;
-    const how = this.state === "retired" ? "retired" : code;
+    // The end of an established session says nothing about the endpoint. The next dial does.
+    const isReplaceable = this.state === "ready" && code !== "protocol" && code !== "bug";
+    const how = this.state === "retired" || isReplaceable ? "retired" : code;
     this.state = "over";
     this.#path.stop();
     this.#limit.cancel();

@@ -1,5 +1,6 @@
 // Shared state, limits and drop counters of a thread's UDP proxy.
 import type { DatagramNetwork } from "#agent/base/net/datagrams.ts";
+import type { SharedFile } from "#agent/base/shared-file.ts";
 import type { Counter } from "#agent/observe/metrics/series.ts";
 import type { Share } from "#agent/proxy/connection/caller-shares.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
@@ -114,6 +115,8 @@ export interface UdpContext {
   readonly datagrams: DatagramNetwork;
   readonly drops: Drops;
   readonly bounds: UdpBounds;
+  /** See flow-affinity.ts. Undefined once the records belong to the next process. */
+  flowFile: SharedFile | undefined;
 }
 
 /**

@@ -13,6 +13,7 @@ import {
 } from "#agent/base/net/datagrams.ts";
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import type { Stream } from "#agent/base/net/net.ts";
+import type { SharedFile } from "#agent/base/shared-file.ts";
 import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
 import { callerOfProgram } from "#agent/proxy/connection/callers.ts";
 import { byPeerAuthentication, deniedAt } from "#agent/proxy/context/arrival.ts";
@@ -22,6 +23,7 @@ import {
   outboundConnection,
 } from "#agent/proxy/context/recorded-connection.ts";
 import { arrivalOf, udpInboundFor, udpPlanFor } from "./destination.ts";
+import { FlowAffinity } from "./flow-affinity.ts";
 import { FlowTable } from "./flow-table.ts";
 import { GatewayFlows } from "./gateway-flows.ts";
 import type { InboundFlow } from "./inbound-flow.ts";
@@ -54,6 +56,8 @@ const RELAYED_BYTES_PER_SECOND = 8 << 20;
 export interface UdpPlaneConfig {
   readonly meshPort: number;
   readonly bounds?: UdpBounds;
+  /** See flow-affinity.ts. Absent: no other process or thread continues the flows. */
+  readonly flowFile?: SharedFile;
   /** Passes keys to rekey() of the other threads. Absent: there are none. */
   readonly rekeyElsewhere?: (rekey: SessionRekey) => void;
   /** Passes an addressed reply to the main thread, which selects its peer. */
@@ -78,7 +82,7 @@ export class UdpPlane {
     const bounds = config.bounds ?? UDP_BOUNDS;
     this.#proxy = proxy;
     this.#config = config;
-    this.#udp = { proxy, datagrams, drops: new Drops(proxy), bounds };
+    this.#udp = { proxy, datagrams, drops: new Drops(proxy), bounds, flowFile: config.flowFile };
     this.#accepted = new FairSet(bounds.acceptedMax);
     this.#sessions = new SessionPool(this.#udp);
     this.#plaintextFlows = new PlaintextFlows(this.#udp);
@@ -101,6 +105,7 @@ export class UdpPlane {
       for (const session of this.#accepted.all()) session.sweep(nowMs);
       this.#plaintextFlows.endIdle(nowMs - flowIdleMs);
       this.#gateways.endIdle(nowMs - flowIdleMs);
+      for (const flow of this.#outboundFlows) flow.affinity.renew();
     });
     sweep.set(this.#proxy.context.nowMs() + flowIdleMs / SWEEPS);
   }
@@ -161,7 +166,8 @@ export class UdpPlane {
       releaseFlow(this.#udp, caller);
       return this.#refuse("overflow", about);
     }
-    const ends = { id: this.#sessions.newFlow(), from, original, caller, hostAddress };
+    const affinity = new FlowAffinity(this.#udp, identity, from, original);
+    const ends = { id: this.#sessions.newFlow(), from, original, caller, hostAddress, affinity };
     const flow = new OutboundFlow(this.#udp, this.#sessions, client, plan, ends);
     table.add(datagram.flowKey, flow);
     this.#proxy.clientChanges.track(flow, client, {
@@ -363,8 +369,11 @@ export class UdpPlane {
   }
 
   hostsChanged(): void {
-    for (const table of this.#flows.values()) for (const flow of table.all()) flow.hostsChanged();
-    this.#gateways.hostsChanged();
+    for (const flow of this.#outboundFlows) flow.hostsChanged();
+  }
+
+  get #outboundFlows(): readonly OutboundFlow[] {
+    return [...this.#flows.values()].flatMap((table) => table.all()).concat(this.#gateways.onward);
   }
 
   /**
@@ -373,6 +382,7 @@ export class UdpPlane {
    */
   handOver(): void {
     const { context } = this.#proxy;
+    this.#udp.flowFile = undefined;
     this.#sessions.retireAll();
     this.#isHandedOver = true;
     for (const session of [...this.#accepted.all()]) session.handOver();
@@ -382,6 +392,7 @@ export class UdpPlane {
 
   /** Ends and logs all flows. Peers and programs start again with the process that serves next. */
   close(): void {
+    this.#udp.flowFile = undefined;
     for (const table of this.#flows.values()) table.endAll();
     this.#plaintextFlows.endAll();
     this.#gateways.endAll();

@@ -3,6 +3,7 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { isRunning } from "#agent/io/host-files.ts";
 import { DatagramMesh } from "#test/e2e/support/datagram-mesh.ts";
+import { UID, VERSIONS } from "#test/e2e/support/ports.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 // Takes half a minute per backend. The fast tier covers datagrams in http.test.ts.
@@ -70,6 +71,38 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         });
     });
 
+    test("flows keep their endpoints through a crash of the calling agent, and an upgrade of either", async () => {
+      const apps = [
+        await on.mesh.remote("b", UID.versionOne),
+        await on.mesh.remote("b", UID.versionTwo),
+      ] as const;
+      await apps[0].run((kit, port) => kit.echoDatagrams(port), VERSIONS.one);
+      await apps[1].run((kit, port) => kit.echoDatagrams(port), VERSIONS.two);
+      await on.mesh.apply(
+        `${poolMember(UID.versionOne, VERSIONS.one)}---${poolMember(UID.versionTwo, VERSIONS.two)}`,
+      );
+      const { vip4: host } = await on.mesh.vipOf("pool.default.mesh");
+      const flowsOfFirstApp = async (): Promise<number[]> => {
+        const flows: number[] = [];
+        for (let i = 0; i < 24; i++) {
+          await on.untilEchoed(on.client, { host, socket: `pool ${i}`, withinMs: 5_000 });
+          if (await apps[0].run((kit) => kit.texts.splice(0).length > 0)) flows.push(i);
+        }
+        return flows;
+      };
+      const before = await flowsOfFirstApp();
+      expect(before.length % 24).toBeGreaterThan(0);
+      await on.mesh.kill("a");
+      on.mesh.startAgent("a");
+      await on.mesh.untilServing("a");
+      expect(await flowsOfFirstApp()).toEqual(before);
+      for (const upgraded of ["a", "b"] as const) {
+        expect((await on.mesh.upgrade(upgraded)).code).toBe(0);
+        pids.push((await on.mesh.untilServing(upgraded)).pid);
+        expect(await flowsOfFirstApp()).toEqual(before);
+      }
+    });
+
     describe("an upgrade in place", () => {
       for (const host of ["a", "b"] as const)
         test(`of the ${host === "b" ? "called" : "calling"} host's agent loses no datagram of an active socket, and changes its source port once`, async () => {
@@ -126,6 +159,17 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       });
     });
   });
+
+const poolMember = (uid: number, port: number): string => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: pool-${port} }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${uid} }
+  services: [{ name: pool, ports: [{ port: 514, targetPort: ${port}, protocol: UDP }] }]
+`;
 
 const GATEWAY = `
 apiVersion: ironmesh.dev/v1

@@ -1,5 +1,6 @@
 // A GatewayMesh with UDP. Host `edge` serves the UDP ports of Gateways to external clients, and the
 // apps behind it reply with their names.
+import type { SharedFile } from "#agent/base/shared-file.ts";
 import { UDP_BOUNDS, type UdpBounds } from "#agent/proxy/udp/udp-context.ts";
 import { UdpPlane } from "#agent/proxy/udp/udp-plane.ts";
 import { captured, MemoryCable, MemoryDatagrams } from "#test/support/network/memory-datagrams.ts";
@@ -7,6 +8,8 @@ import { GATEWAY_WORKLOAD, GatewayMesh } from "./gateway-mesh.ts";
 
 /** Services `one`, `two` and `three` with UDP port 53. */
 const APPS = ["one", "two", "three"];
+/** By port. Tests declare the workloads of the further ports. */
+const REPLIES = [...APPS, "pool-0", "pool-1", "pool-2"];
 const APP_PORT = 5_300;
 const SERVERS = APPS.map(
   (name, i) => `
@@ -24,9 +27,12 @@ spec:
 
 export class UdpGateway {
   readonly world: GatewayMesh;
-  readonly #gateway: UdpPlane;
+  #gateway: UdpPlane;
+  readonly #newGateway: () => UdpPlane;
   readonly #apps: UdpPlane;
   readonly #atGateway: MemoryDatagrams;
+  /** The apps' agent closes this many of the next dials. */
+  dialsToClose = 0;
   #replies: string[] = [];
   /**
    * Each app with the source address of the datagrams that it received. Another source port means
@@ -38,13 +44,24 @@ export class UdpGateway {
     this.world = new GatewayMesh(SERVERS + yaml, []);
     const { client, server, clock } = this.world.mesh;
     const cable = new MemoryCable(clock);
+    const flowBytes = new Uint8Array(2 << 20);
+    const flowFile: SharedFile = {
+      read: (into, offset) => into.set(flowBytes.subarray(offset, offset + into.length)),
+      write: (bytes, offset) => flowBytes.set(bytes, offset),
+    };
     const planeOf = ({ plane }: typeof client, datagrams: MemoryDatagrams): UdpPlane =>
-      new UdpPlane({ meshPort: 15_008, bounds: { ...UDP_BOUNDS, ...bounds } }, plane, datagrams);
+      new UdpPlane(
+        { meshPort: 15_008, flowFile, bounds: { ...UDP_BOUNDS, ...bounds } },
+        plane,
+        datagrams,
+      );
     this.#atGateway = new MemoryDatagrams(cable, "10.0.0.1");
-    this.#gateway = planeOf(client, this.#atGateway);
+    this.#newGateway = () => planeOf(client, this.#atGateway);
+    this.#gateway = this.#newGateway();
     this.#apps = planeOf(server, new MemoryDatagrams(cable, "10.0.0.2"));
     server.network.listenMesh(15_008, {
-      accept: (stream) => this.#apps.acceptMesh(stream),
+      accept: (stream) =>
+        this.dialsToClose-- > 0 ? stream.close() : this.#apps.acceptMesh(stream),
       identityOf: (name) => {
         const { view } = server.plane;
         const at = view?.tables.udpInboundByServerName(name);
@@ -54,7 +71,7 @@ export class UdpGateway {
     const send = cable.send.bind(cable);
     cable.send = (sent) => {
       const [from = "", to = ""] = sent.path.split(">");
-      const app = APPS[Number(to.split(":")[1]) - APP_PORT];
+      const app = REPLIES[Number(to.split(":")[1]) - APP_PORT];
       if (app === undefined) return send(sent);
       this.callers.add(`${app} ${from}`);
       cable.deliver({ path: `${to}>${from}`, bytes: new TextEncoder().encode(app) });
@@ -66,6 +83,18 @@ export class UdpGateway {
     this.world.use(gatewayWorkload + SERVERS + yaml);
     this.#gateway.swap();
     this.#apps.swap();
+  }
+
+  /** Replaces the gateway's UDP proxy, as the next process does. A killed one ends no flow. */
+  replace(how: "handOver" | "close" | "kill"): void {
+    if (how !== "kill") this.#gateway[how]();
+    this.#gateway = this.#newGateway();
+  }
+
+  /** Ends the sessions at the apps' agent. */
+  endSessions(): void {
+    this.#apps.close();
+    this.pass(50);
   }
 
   /** Sends one datagram from a client. Returns the replies joined by commas, or `nothing`. */
