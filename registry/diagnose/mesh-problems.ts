@@ -8,6 +8,7 @@ import { isNotice } from "#agent/api/session/admin.ts";
 import { WHOLE_HOST } from "#agent/api/session/drain.ts";
 import type { MemberReport } from "#agent/api/session/gossip.ts";
 import { interleave } from "#agent/base/interleave.ts";
+import type { HostRefusal } from "#registry/push/host-refusals.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 import type { TrafficMonitor } from "#registry/traffic/traffic-monitor.ts";
 
@@ -23,6 +24,7 @@ type Facts = Omit<MeshStatus, "problems">;
 export interface ProblemInputs {
   readonly nowMs: number;
   readonly clusters?: readonly MeshProblem[];
+  readonly refusals?: readonly HostRefusal[];
   readonly traffic: readonly MeshProblem[];
   readonly monitor: Pick<
     TrafficMonitor,
@@ -41,7 +43,7 @@ export function listProblems(status: Facts, inputs: ProblemInputs): MeshProblem[
       ...serverProblems(status, inputs.nowMs),
       ...(inputs.clusters ?? []),
     ],
-    absentHosts(status, inputs),
+    [...refusedHosts(connected, inputs), ...absentHosts(status, inputs)],
     connected.flatMap(sessionProblems),
     interleave(connected.map(agentWarnings)),
     inputs.traffic,
@@ -131,6 +133,20 @@ function serverProblems(status: Facts, nowMs: number): MeshProblem[] {
   ];
 }
 
+/** A connected host has been admitted since, or the refused machine was a copy of it. */
+function refusedHosts(connected: readonly HostStatus[], inputs: ProblemInputs): MeshProblem[] {
+  const reasons = new Map(inputs.refusals?.map(({ host, reason }) => [host, reason]));
+  for (const { name } of connected) reasons.delete(name);
+  return [...reasons].map(([host, reason]) =>
+    (inputs.recordOf(host) === undefined ? warning : error)(
+      "host_refused",
+      `host ${host}`,
+      `a config server refuses it: ${reason}`,
+      `join it again with a token from \`meshctl host token create --host ${host}\`, or run \`meshctl host leave\` on it`,
+    ),
+  );
+}
+
 /** The hosts of a scaling group end without notice, and a drained host is under maintenance. */
 const mayBeAbsent = (record: HostRecord | undefined) =>
   record?.removeAfterMs !== undefined || record?.drained?.includes(WHOLE_HOST);
@@ -159,8 +175,9 @@ function absentHosts({ hosts, missing }: Facts, inputs: ProblemInputs): MeshProb
     );
   // The latest failures come first, because the list may be truncated.
   absent.sort((a, b) => (members.get(b)?.sinceMs ?? 0) - (members.get(a)?.sinceMs ?? 0));
+  const refused = new Set(inputs.refusals?.map(({ host }) => host));
   const ofHosts = absent.flatMap((name) => {
-    if (mayBeAbsent(inputs.recordOf(name))) return [];
+    if (refused.has(name) || mayBeAbsent(inputs.recordOf(name))) return [];
     const place = `host ${name}`;
     if (!down.has(name))
       return warning(

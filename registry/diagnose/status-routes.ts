@@ -67,7 +67,7 @@ async function statusOf(deps: StatusDeps): Promise<MeshStatus> {
   const { store } = deps;
   const state = await store.state();
   const { epoch, version } = state;
-  const { hosts, missing } = await deps.meshSessions.statuses(state);
+  const { hosts, missing, refusals } = await deps.meshSessions.statuses(state);
   const [failure, auditFailures] = [deps.storeFailure(), deps.auditFailures()];
   const [sources, taskProblems] = [
     deps.sources(state),
@@ -88,6 +88,7 @@ async function statusOf(deps: StatusDeps): Promise<MeshStatus> {
   };
   const problems = listProblems(facts, {
     nowMs: deps.clock.wallMs(),
+    refusals,
     clusters: deps.clusterProblems(),
     traffic: deps.monitor.outages.problems,
     monitor: deps.monitor,

@@ -277,11 +277,7 @@ async function issueToReturning(
   const found = await returningHost(peer, deps);
   if (!found.ok)
     return found.error.is === "too_soon"
-      ? tooSoon(
-          c,
-          found.error.waitMs,
-          "this server has just started, and waits for running hosts to reconnect first",
-        )
+      ? tooSoon(c, found.error.waitMs, found.error.why)
       : refuse(c, 401, "not_a_host", found.error.why, NEW_TOKEN);
   const { host, ...returned }: Returning = found.value;
   const { remoteAddress } = c.env;

@@ -18,6 +18,7 @@ import { DuplicateSessions } from "./duplicate-sessions.ts";
 import { grantRoutes } from "./grant-routes.ts";
 import { JoinBatches } from "./join-batches.ts";
 import { hostRoutes } from "./routes.ts";
+import { ServerUptime } from "./server-uptime.ts";
 import { Sessions } from "./sessions.ts";
 import { tokenRoutes } from "./token-routes.ts";
 import { upgradeRoutes, upgradeTopics } from "./upgrade-routes.ts";
@@ -42,7 +43,8 @@ export function hostsFeature(
     addressOf: (host) => hub.recordOf(host)?.addresses[0],
     refuse: (copy, first) => hub.refuse(copy, first),
   });
-  for (const controller of [absent, duplicates, addresses])
+  const uptime = new ServerUptime(core, core);
+  for (const controller of [absent, duplicates, addresses, uptime])
     core.stack.defer(() => controller.stop());
   const joins = new JoinBatches({
     ...core,
@@ -65,11 +67,13 @@ export function hostsFeature(
       ...hostQueryTopics(hub),
       ...upgradeTopics(deps),
     },
-    start() {
+    async start() {
       addresses.start();
       hub.onActivated = (session) => void addresses.reconcile(session);
       if (config.consul !== undefined) duplicates.start();
       absent.start();
+      await uptime.start();
+      core.events.on("published", () => uptime.onPublished());
     },
   };
 }

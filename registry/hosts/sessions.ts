@@ -93,7 +93,7 @@ export class Sessions {
       });
       return;
     }
-    const host = await hostOf(peer, this.#trustDomain, this.#deps.store);
+    const host = await hostOf(peer, this.#trustDomain, this.#deps.store, this.#deps.hub.refusals);
     if (!host.ok) {
       refuse(socket, 401, "not_a_host", host.error);
       return;

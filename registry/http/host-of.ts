@@ -15,12 +15,13 @@ const HOST_ACCOUNT = "host.";
 
 /**
  * Returns the member host that the certificate identifies, or the reason for rejection. Workload
- * and foreign certificates are rejected.
+ * and foreign certificates are rejected. `refusals` is told of a former member.
  */
 export async function hostOf(
   peer: Peer,
   trustDomain: string,
   store: Store,
+  refusals?: { add(host: string, reason: string): void },
 ): Promise<Result<HostRecord, string>> {
   if (peer.is === "none") return err("this needs the host's client certificate");
   if (peer.is === "refused") return err(`the client certificate is rejected: ${peer.reason}`);
@@ -35,7 +36,16 @@ export async function hostOf(
   ) {
     return err("the client certificate does not belong to a host of this mesh");
   }
-  const host = await store.host(identity.value.serviceAccount.slice(HOST_ACCOUNT.length));
+  const name = identity.value.serviceAccount.slice(HOST_ACCOUNT.length);
+  const member = checkMembership(peer, await store.host(name));
+  if (!member.ok) refusals?.add(name, member.error);
+  return member;
+}
+
+function checkMembership(
+  peer: Extract<Peer, { is: "verified" }>,
+  host: HostRecord | undefined,
+): Result<HostRecord, string> {
   if (host === undefined) return err(NOT_A_MEMBER);
   if (!peer.serial.toLowerCase().startsWith(membershipIdOf(host))) return err(EARLIER_MEMBER);
   const fromMs = Math.max(host.memberSinceMs, host.minIssuedAtMs ?? 0);

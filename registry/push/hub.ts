@@ -28,6 +28,7 @@ import { BatchSigner, type ManifestSigner } from "./batch-signer.ts";
 import { type Candidate, CloneDetector, type Verdict } from "./clone-detector.ts";
 import { Debouncer } from "./debouncer.ts";
 import { GossipPool } from "./gossip-pool.ts";
+import { HostRefusals } from "./host-refusals.ts";
 
 /** The shortest pause between two pushes. */
 export const COALESCE_MS = 10;
@@ -73,6 +74,7 @@ export class Hub {
   readonly revocations = new RevocationFeeds(() => this.#pushes.request());
   readonly capabilities = new HostCapabilities();
   readonly cloneDetector: CloneDetector;
+  readonly refusals: HostRefusals;
   /** Called when a session becomes its host's active one. */
   onActivated: ((session: AgentSession) => void) | undefined;
   readonly #deps: HubDeps;
@@ -99,6 +101,7 @@ export class Hub {
     this.#pushes = new Debouncer(() => this.#push(), deps);
     this.#newCapabilities = new KeyedRateLimiter(NEW_CAPABILITIES, deps.clock);
     this.gossip = new GossipPool({ ...deps, onChange: () => this.#pushes.request() });
+    this.refusals = new HostRefusals(deps.clock);
     this.cloneDetector = new CloneDetector({
       ...deps,
       holderOf: (host) => this.#sessions.get(host),
@@ -339,6 +342,7 @@ export class Hub {
 
   /** Like noteCertificate(), but replaces a later expiry, which a wrong clock may have caused. */
   noteIssued(host: string, expiresAtMs: number): void {
+    this.refusals.forget(host);
     this.#certificateExpiries.set(host, expiresAtMs);
   }
 

@@ -17,6 +17,7 @@ import {
 } from "#registry/peers/other-servers.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import { SILENCE_WHEN_LOST_MAX_MS } from "./clone-detector.ts";
+import { type HostRefusal, hostRefusal, REFUSALS_MAX } from "./host-refusals.ts";
 import { connectedHosts, type HostStatusDeps, hostStatuses, withSession } from "./host-statuses.ts";
 import { type Hub, SESSIONS_MAX } from "./hub.ts";
 
@@ -32,6 +33,7 @@ const statusesShare = z.strictObject({
   hosts: z
     .array(z.strictObject({ name: hostName, sinceMs: wallTime, status: sessionStatus }))
     .max(SESSIONS_MAX),
+  refusals: z.array(hostRefusal).max(REFUSALS_MAX),
   isCut: z.boolean(),
 });
 const capabilitiesShare = z.strictObject({
@@ -81,9 +83,12 @@ export class MeshSessions {
    * The status of each host. If `missing` has a sentence, a host that appears disconnected may be
    * connected. For a host with two sessions this server's own wins, or else the newest.
    */
-  async statuses(
-    state: Pick<MeshState, "epoch" | "hosts">,
-  ): Promise<{ readonly hosts: readonly HostStatus[]; readonly missing: readonly string[] }> {
+  async statuses(state: Pick<MeshState, "epoch" | "hosts">): Promise<{
+    readonly hosts: readonly HostStatus[];
+    readonly missing: readonly string[];
+    /** Of all servers, so a host may appear several times. */
+    readonly refusals: readonly HostRefusal[];
+  }> {
     const response = await this.#deps.others.query({
       topic: "statuses",
       body: { epoch: state.epoch },
@@ -100,7 +105,14 @@ export class MeshSessions {
       own.isConnected ? own : withSession(own, remote.get(own.name)),
     );
     const missing = missingIn(response);
-    return { hosts, missing: missing.length > 0 ? missing : await this.#unaccounted(hosts) };
+    const refusals = response.shares
+      .flatMap(({ share }) => share.refusals)
+      .concat(this.#deps.hub.refusals.recent);
+    return {
+      hosts,
+      refusals,
+      missing: missing.length > 0 ? missing : await this.#unaccounted(hosts),
+    };
   }
 
   /** Never rejects. */
@@ -165,7 +177,7 @@ export class MeshSessions {
 export function statusesShareOf(epoch: number, deps: HostStatusDeps) {
   const all = connectedHosts(epoch, deps);
   const hosts = fitting(all);
-  return { hosts, isCut: hosts.length < all.length };
+  return { hosts, refusals: deps.hub.refusals.recent, isCut: hosts.length < all.length };
 }
 
 /** This server's response to the query of `remoteCapabilities()`. Common builds come first. */

@@ -10,6 +10,7 @@ import { readCertificate, verifyChain } from "#agent/pki/verify-chain.ts";
 import type { Issued, Issuer } from "#registry/ca/issuer.ts";
 import { hostOf } from "#registry/http/host-of.ts";
 import type { Peer } from "#registry/http/peer.ts";
+import type { Hub } from "#registry/push/hub.ts";
 import type { Store } from "#registry/store/store.ts";
 import type { SharedRoots } from "./shared-roots.ts";
 
@@ -17,6 +18,7 @@ export interface FormerRootDeps {
   readonly roots: SharedRoots;
   readonly issuer: Issuer;
   readonly store: Store;
+  readonly hub: Hub;
   readonly clock: Clock;
 }
 
@@ -29,7 +31,13 @@ const UNPROVEN = "its root is no longer trusted, and the host did not prove its 
 export async function underFormerRoot(
   peer: Peer,
   request: CertificateRequest | "unproven",
-  { roots: { formerRoots }, issuer: { trustDomain, trustBundle }, store, clock }: FormerRootDeps,
+  {
+    roots: { formerRoots },
+    issuer: { trustDomain, trustBundle },
+    store,
+    hub,
+    clock,
+  }: FormerRootDeps,
 ): Promise<Peer> {
   const roots = formerRoots.filter((root) => !trustBundle.includes(root));
   const chain = "chain" in peer ? peer.chain : undefined;
@@ -44,8 +52,10 @@ export async function underFormerRoot(
     const host = await hostOf(verified, trustDomain, store);
     if (!host.ok) return { is: "refused", reason: host.error };
     const [{ joinKey }, text] = [host.value, joinKeyText(sha256OfCertificate(leaf), request.csrs)];
-    if (joinKey === undefined || !isSignedByKey(joinKey, text, request.joinKeySignature ?? ""))
+    if (joinKey === undefined || !isSignedByKey(joinKey, text, request.joinKeySignature ?? "")) {
+      hub.refusals.add(host.value.name, UNPROVEN);
       return { is: "refused", reason: UNPROVEN };
+    }
   }
   const isValid = facts.notBeforeMs <= clock.wallMs() && clock.wallMs() < facts.notAfterMs;
   return isValid ? verified : { is: "expired", chain, roots };

@@ -25,6 +25,8 @@ import {
   type Tables,
   type TokenRecord,
   type TokenUse,
+  type UptimeChange,
+  type UptimeRecord,
 } from "./store.ts";
 import { allRows, commitChanges } from "./tables.ts";
 
@@ -72,7 +74,12 @@ export abstract class RowStore {
 
   async state(): Promise<MeshState> {
     const { epoch, version } = this.replica.head;
-    const { operators: _operators, tokens: _tokens, ...tables } = this.replica.tables;
+    const {
+      operators: _operators,
+      tokens: _tokens,
+      uptime: _uptime,
+      ...tables
+    } = this.replica.tables;
     return { epoch, version, ...tables };
   }
 
@@ -130,6 +137,18 @@ export abstract class RowStore {
     return findRow(this.replica.tables.hosts, TABLES.hosts, name);
   }
 
+  uptime(): UptimeRecord | undefined {
+    return uptimeOf(this.replica);
+  }
+
+  async changeUptime(compute: UptimeChange): Promise<void> {
+    await this.write<undefined, "unchanged">((replica) => {
+      const record = compute(uptimeOf(replica), replica.head.epoch);
+      if (record === undefined) return err("unchanged");
+      return ok({ changes: { putUptime: [record] }, audit: undefined, value: undefined });
+    });
+  }
+
   async operators(): Promise<Tables["operators"]> {
     return this.replica.tables.operators;
   }
@@ -159,6 +178,9 @@ export abstract class RowStore {
     return auditAfter(this.auditSegments, version, versionsMax, detail);
   }
 }
+
+const uptimeOf = ({ head, tables }: Replica): UptimeRecord | undefined =>
+  tables.uptime.find(({ epoch }) => epoch === head.epoch);
 
 export const accessOf = ({ operators, tokens, secrets }: Tables): Access => ({
   operators,

@@ -40,6 +40,8 @@ export const TABLES = {
   /** Includes used and expired tokens, for DEAD_TOKEN_RETENTION_MS. */
   tokens: ({ secretSha256 }: TokenRecord) => secretSha256,
   secrets: ({ name }: SealedSecret) => name,
+  /** At most one row. */
+  uptime: (_: UptimeRecord) => "servers",
 };
 
 export type Table = keyof typeof TABLES;
@@ -275,6 +277,23 @@ export interface OperatorRecord {
   readonly createdBy?: string;
 }
 
+/** See registry/hosts/server-uptime.ts. Times are on the wall clock. */
+export interface UptimeRecord {
+  readonly epoch: number;
+  /** Rises with each period. */
+  readonly sequence: number;
+  /** Downtime before this is unknown. */
+  readonly sinceMs: number;
+  /** In the order of their recording. */
+  readonly periods: readonly { readonly endMs: number; readonly lengthMs: number }[];
+}
+
+/** Returns the next record, or undefined to write nothing. */
+export type UptimeChange = (
+  record: UptimeRecord | undefined,
+  epoch: number,
+) => UptimeRecord | undefined;
+
 type AccessTable = "operators" | "tokens" | "secrets";
 export type Access = Pick<Tables, AccessTable>;
 /** The part that authenticates operators. Sessions are secrets. */
@@ -313,10 +332,10 @@ export interface SealedSecret {
 /** A consistent view of one version. An absent table is empty. */
 export type MeshState = Position &
   Pick<Tables, "resources" | "hosts" | "allocations" | "discovered" | "secrets"> &
-  Partial<Omit<Tables, AccessTable>>;
+  Partial<Omit<Tables, AccessTable | "uptime">>;
 
 /** The rows that a commit can change, besides resources. */
-export type MeshRows = TableChanges<Exclude<Table, AccessTable | "resources">>;
+export type MeshRows = TableChanges<Exclude<Table, AccessTable | "resources" | "uptime">>;
 
 export type DiscoveredChange = Required<TableChanges<"discovered">> & TableChanges<"tasks">;
 
@@ -429,6 +448,10 @@ export interface Store {
    */
   useTokens(uses: readonly TokenUse[]): Promise<readonly JoinVerdict[]>;
   host(name: string): Promise<HostRecord | undefined>;
+  /** Ignores the record of an earlier epoch, because the servers may have run after its backup. */
+  uptime(): UptimeRecord | undefined;
+  /** Creates no version. `compute` is called again if another server writes first. */
+  changeUptime(compute: UptimeChange): Promise<void>;
 
   operators(): Promise<readonly OperatorRecord[]>;
   access(): Promise<Access>;

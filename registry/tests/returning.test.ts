@@ -1,6 +1,6 @@
 // Tests hosts that return after their certificates have expired, against a real config server.
 
-import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
+import { afterEach, beforeEach, expect, setSystemTime, spyOn, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -325,4 +325,66 @@ test("a server that started 400 days ahead serves hosts and its operator once it
   expect(await renew(own, WEB)).toMatchObject({ status: 200 });
   const status = await apiRequest(registry, "GET", "/v1/status", undefined, { operator: token });
   expect(status.status).toBe(200);
+});
+
+/** Runs the server ten days ago, and removes these hosts then. */
+async function beforePowerCut(...removed: readonly string[]): Promise<void> {
+  await withMembers("vm1");
+  setSystemTime(Date.now() - 10 * DAY_MS);
+  try {
+    await serve({ certificateLifetimeMs: 11 * DAY_MS }); // TLS uses the real clock
+    for (const name of removed)
+      await apiRequest(registry, "DELETE", `/v1/hosts/${name}`, undefined, { operator });
+    await registry.close();
+  } finally {
+    setSystemTime();
+  }
+}
+
+async function refusals(): Promise<string[]> {
+  const { body } = await apiRequest<MeshStatus>(registry, "GET", "/v1/status", undefined, {
+    operator,
+  });
+  return body.problems
+    .filter(({ code }) => code === "host_refused")
+    .map(({ severity, place, message }) => `${severity} ${place}: ${message}`);
+}
+
+test("after ten days without power a host returns, but not with a key that was too old before", async () => {
+  await beforePowerCut();
+  await serve();
+  aheadMs = HOSTS_FIRST_MS;
+  expect(await renew(await certificateOf(VM1, 18.5), VM1)).toMatchObject({ status: 401 });
+  expect(await renew(await certificateOf(VM1, 10.5), VM1)).toMatchObject({ status: 200 });
+});
+
+test("a removed host stays out after a power cut that outlasts its revocation", async () => {
+  await beforePowerCut("vm1");
+  await serve();
+  aheadMs = HOSTS_FIRST_MS;
+  expect(await renew(await certificateOf(VM1, 10.5), VM1)).toMatchObject({ status: 401 });
+  expect(await refusals()).toEqual([expect.stringMatching(/^warning host vm1: .*not a member/)]);
+});
+
+test("the age of a backup is no downtime, because a host may have been removed meanwhile", async () => {
+  await beforePowerCut();
+  const path = join(directory, "store.sqlite");
+  await new SqliteStore({ path, epoch: 1, replaceEpoch: true }).close(); // as after the confirmation
+  await serve();
+  const host = await certificateOf(VM1, 10.5);
+  aheadMs = HOSTS_FIRST_MS;
+  expect((await renew(host, VM1)).said).toContain("too long ago");
+});
+
+test("status names a refused host and the reason until it returns, and ignores a forged certificate", async () => {
+  await withMembers("vm1");
+  await serve();
+  aheadMs = HOSTS_FIRST_MS;
+  await issuerAt(join(directory, "other"), joinedAtMs);
+  await renew(await certificateOf(VM1, 9, join(directory, "other")), VM1);
+  expect(await refusals()).toEqual([]);
+  await renew(await certificateOf(VM1, 9), VM1);
+  expect(await refusals()).toEqual([expect.stringMatching(/^error host vm1: .*--return-grace/)]);
+  await renew(await certificateOf(VM1, 0), VM1);
+  expect(await refusals()).toEqual([]);
 });

@@ -135,7 +135,7 @@ export const SERVER_OPTIONS = {
   },
   returnGraceMs: {
     flags: "--return-grace <duration>",
-    help: "time after its certificate expires in which a host may still renew it; 0s disables this",
+    help: "time after its certificate expires in which a host may still renew it, without the servers' downtime; 0s disables this",
     type: duration(),
     default: "168h",
   },

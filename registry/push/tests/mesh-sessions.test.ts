@@ -144,3 +144,12 @@ test("another server reports a host's session only if it responds to a ping", as
   link.handlers.delete("b");
   expect(await live()).toEqual({ sessions: [], isComplete: false });
 });
+
+test("the statuses include the hosts that another server has recently refused", async () => {
+  const { link, b, sessions } = await twoServers();
+  const refusals = async () => (await sessions.statuses({ epoch: 1, hosts: [] })).refusals;
+  b.hub.refusals.add("vm3", "too late");
+  expect(await refusals()).toEqual([{ host: "vm3", reason: "too late" }]);
+  for (const { clock } of [link, b]) clock.pass(150_000);
+  expect(await refusals()).toEqual([]);
+});
