@@ -29,7 +29,7 @@ export interface InvariantDeps {
 }
 
 /** Calls succeed again within this time after a fault, plus TCP's backoff. */
-const RECOVERY_MS = 10_000;
+const RECOVERY_MS = 8_000;
 const BACKOFF_MS_MAX = 30_000;
 /** Three times the default `baseEjectionTime`. */
 const EJECTION_MS = 90_000;
@@ -112,9 +112,10 @@ export class Invariants implements CallLog {
     const { last } = call.flow;
     const before = last?.servedBy[0];
     if (last === undefined || before === host) return;
+    if (this.#deps.model.mayHold(last.startMs, ({ hashes }) => hashes)) return;
     if (
       this.#mayBeDenied(call, last.startMs) ||
-      this.#isDisrupted(call, last.startMs, ["moves", "delays", "breaks"])
+      this.#isDisrupted(call, last.startMs, ["moves", "delays", "breaks"], last.servedBy)
     )
       return;
     this.#violate("affinity", call, `went to ${host.name}, although ${before?.name} is healthy`);
@@ -156,30 +157,30 @@ export class Invariants implements CallLog {
       client.protocol === "tcp"
         ? last !== undefined
         : call.method === "POST" && call.servedBy.length > 0 && !mayHold("timesOut");
-    return this.#isDisrupted(call, sinceMs, waits ? ["breaks"] : ["delays", "breaks"]);
+    return this.#isDisrupted(call, sinceMs, waits ? ["breaks"] : ["delays", "breaks"], client.protocol === "tcp" ? last?.servedBy : undefined);
   }
 
-  #isDisrupted({ flow }: Call, sinceMs: number, effects: readonly Effect[]): boolean {
-    const { mesh, model, endpoints } = this.#deps;
+  /** `servers` are the endpoints whose faults matter. */
+  #isDisrupted({ flow }: Call, sinceMs: number, effects: readonly Effect[], servers = this.#deps.endpoints): boolean {
+    const { mesh, model } = this.#deps;
     const own = flow.client.as === "gateway" ? mesh.hosts[0] : flow.machine;
-    const used = flow.client.protocol === "tcp" ? (flow.last?.servedBy ?? endpoints) : endpoints;
+    const hasDeadline = flow.client.protocol === "udp" || model.mayHold(sinceMs, ({ timesOut }) => timesOut);
     return model.disruptions.some(
       (one) =>
         effects.includes(one.effect) &&
-        one.machines.some((machine) => machine === own || used.includes(machine)) &&
-        sinceMs <= this.recoveredMs(one),
+        one.machines.some((machine) => machine === own || servers.includes(machine)) &&
+        sinceMs <= this.recoveredMs(one, hasDeadline),
     );
   }
 
-  /** When calls must succeed again. */
-  recoveredMs({ effect, machines, fromMs, untilMs }: Disruption): number {
+  /** When calls must succeed again. TCP's backoff fails only calls that have a deadline. */
+  recoveredMs({ effect, machines, fromMs, untilMs }: Disruption, hasDeadline = true): number {
     const { model, endpoints } = this.#deps;
-    if (effect !== "delays" && effect !== "breaks") return untilMs + RECOVERY_MS;
-    const mayEject =
-      machines.some((one) => endpoints.includes(one)) &&
-      model.mayHold(fromMs, ({ ejects }) => ejects);
-    return (
-      untilMs + RECOVERY_MS + (mayEject ? EJECTION_MS : Math.min(untilMs - fromMs, BACKOFF_MS_MAX))
-    );
+    const recoveredMs = untilMs + RECOVERY_MS;
+    if (effect !== "delays" && effect !== "breaks") return recoveredMs;
+    const mayEject = effect === "breaks" || machines.some((one) => endpoints.includes(one));
+    if (mayEject && model.mayHold(fromMs, ({ ejects }) => ejects)) return recoveredMs + EJECTION_MS;
+    const backsOff = hasDeadline || effect === "breaks";
+    return recoveredMs + (backsOff ? Math.min(untilMs - fromMs, BACKOFF_MS_MAX) : 0);
   }
 }

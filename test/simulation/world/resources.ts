@@ -11,6 +11,8 @@ export interface Variant {
   /** These calls may fail. */
   breaks?(call: Call): boolean;
   readonly isStrict?: true;
+  /** Open flows follow the hash. */
+  readonly hashes?: true;
   /** A failed endpoint stays unused for a while. */
   readonly ejects?: true;
   /** Calls do not wait for the end of an outage. */
@@ -72,8 +74,8 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
   },
   DestinationRule: {
     base: traffic(),
-    "round-robin": traffic({ loadBalancer: { simple: "ROUND_ROBIN" } }),
-    hash: traffic({ loadBalancer: { consistentHash: { useSourceIp: true } } }),
+    "round-robin": { ...traffic({ loadBalancer: { simple: "ROUND_ROBIN" }, outlierDetection: { consecutiveGatewayErrors: 2, maxEjectionPercent: 100 } }), ejects: true },
+    hash: { ...traffic({ loadBalancer: { consistentHash: { useSourceIp: true } } }), hashes: true },
     outliers: { ...traffic({ outlierDetection: { maxEjectionPercent: 100 } }), ejects: true },
     // A leaked slot soon exhausts these limits. Idle UDP flows would too.
     pool: traffic({

@@ -33,7 +33,7 @@ const anySteps = fc.shuffledSubarray(Object.entries(STEP_KINDS), { minLength: 2 
   const step = fc
     .tuple(fc.oneof(fc.nat(300), fc.nat(3_000), fc.nat(12_000)), fc.oneof(...choices))
     .map(([afterMs, step]): Step => ({ afterMs, ...step }));
-  return fc.array(step, { minLength: 2, maxLength: 10 });
+  return fc.array(step, { minLength: 4, maxLength: 16, size: "max" });
 });
 
 /** One variant of about every second kind. Those that fail calls are rarer, because they hide faults. */

@@ -12,7 +12,7 @@ export interface Inode {
   readonly type: "file" | "directory" | "link" | "socket";
   readonly ino: number;
   readonly entries: Map<string, Inode>;
-  /** A file's content, or a link's target. It is replaced, and never changed. */
+  /** A file's content, or a link's target. */
   bytes: Buffer;
   mode: number;
   uid: number;

@@ -26,7 +26,7 @@ interface Options {
   readonly throwIfNoEntry?: boolean;
 }
 
-class DiskFile extends OpenFile {
+export class DiskFile extends OpenFile {
   readonly node: Inode;
   readonly appends: boolean;
   position = 0;
@@ -78,7 +78,7 @@ function readProc(path: string): string | undefined {
     .join("");
 }
 
-function openSync(path: string, how: string | number = "r", mode = 0o600): number {
+export function openSync(path: string, how: string | number = "r", mode = 0o600): number {
   const flags =
     typeof how === "number" ? how : [...how].reduce((all, one) => all | (FLAGS[one] ?? 0), 0);
   const creates = flags & O_EXCL || (flags & O_CREAT && disk().find(path) === undefined);

@@ -1,6 +1,7 @@
 // libc's calls on the simulated kernel. They read and write the same structs as the real ones.
 // There is no IPv6, netlink, inotify, timerfd or io_uring: the agent also runs without the last three.
 import { readAddress, readPort, writeSockaddr } from "#agent/os/loop/address.ts";
+import { DiskFile, openSync } from "./fs.ts";
 import * as C from "#agent/os/sys/libc.ts";
 import { SYSCALLS } from "#agent/os/sys/syscalls.ts";
 import { RawSocket, UdpSocket, UnixSocket } from "#test/simulation/world/kernel/datagrams.ts";
@@ -285,13 +286,21 @@ export const LIBC: Readonly<Record<string, (...args: never[]) => number>> = {
   },
   syscall: (number: number) =>
     number === SYSCALLS.memfd_create ? open(new MemoryFile()) : unsupported(),
+  open: (path: Buffer, flags: number, mode: number) => openSync(path.toString().slice(0, -1), flags, mode),
+  pwrite: on(DiskFile, ({ node }, from: Uint8Array, length: number, at: number) => {
+    // Only for files in /run, which is not on the disk.
+    if (node.bytes.length < at + length) node.bytes = Buffer.concat([node.bytes], at + length);
+    node.bytes.set(from.subarray(0, length), at);
+    return length;
+  }),
   write: on(MemoryFile, (file, bytes: Uint8Array, length: number) => {
     file.bytes = Buffer.concat([file.bytes, bytes.subarray(0, length)]);
     return length;
   }),
-  pread: on(MemoryFile, ({ bytes }, to: Uint8Array, length: number, at: number) =>
-    bytes.copy(to, 0, at, at + length),
-  ),
+  pread: on(OpenFile, (file, to: Uint8Array, length: number, at: number) => {
+    const { bytes } = file instanceof DiskFile ? file.node : (file as MemoryFile);
+    return bytes.subarray(at, at + length).copy(to);
+  }),
   lseek: on(MemoryFile, ({ bytes }) => bytes.length),
   getdtablesize: () => 1_048_576,
   prctl: succeed,
