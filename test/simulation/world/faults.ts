@@ -19,8 +19,9 @@ async function lose(
   machines: readonly Machine[],
   ms: number,
   loss: PacketLoss,
+  isOutage = false,
 ): Promise<void> {
-  using _ = world.model.disrupt("delays", machines);
+  using _ = world.model.disrupt("delays", machines, isOutage);
   world.mesh.network.losses.add(loss);
   await world.sleep(ms);
   world.mesh.network.losses.delete(loss);
@@ -33,8 +34,8 @@ async function during(
   set: (machine: Machine, isFaulty: boolean) => unknown,
 ): Promise<void> {
   const machine = world.machine(on);
-  using _ = world.model.disrupt(effect, [machine]);
   set(machine, true);
+  using _ = world.model.disrupt(effect, [machine], !machine.isReachable);
   await world.sleep(ms);
   set(machine, false);
 }
@@ -52,7 +53,7 @@ export const FAULTS = {
   ),
   isolate: stepKind(2, { on: anyMachine, ms }, (world, { on, ms }) => {
     const machine = world.machine(on);
-    return lose(world, [machine], ms, (from, to) => Number(from === machine || to === machine));
+    return lose(world, [machine], ms, (from, to) => Number(from === machine || to === machine), true);
   }),
   /** In one direction. */
   partition: stepKind(2, { from: anyMachine, to: anyMachine, ms }, (world, args) => {

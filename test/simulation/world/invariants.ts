@@ -3,7 +3,7 @@ import { type Call, type CallLog, type Flow, MARKER } from "./calls.ts";
 import type { Machine } from "./kernel/machine.ts";
 import type { Mesh } from "./mesh.ts";
 import { type Disruption, type Effect, Model, NEVER } from "./model.ts";
-import { isRequest, VARIANTS, type Variant } from "./resources.ts";
+import { isRequest, VARIANTS } from "./resources.ts";
 
 export type Invariant =
   | "authorization"
@@ -31,8 +31,7 @@ export interface InvariantDeps {
 /** Calls succeed again within this time after a fault, plus TCP's backoff. */
 const RECOVERY_MS = 8_000;
 const BACKOFF_MS_MAX = 30_000;
-/** Three times the default `baseEjectionTime`. */
-const EJECTION_MS = 90_000;
+const DETECTION_MS = 4_000;
 
 export function describeCall({ id, flow, method, startMs }: Call): string {
   const { protocol, as } = flow.client;
@@ -43,6 +42,7 @@ export class Invariants implements CallLog {
   readonly calls: Call[] = [];
   readonly open = new Set<Call>();
   readonly failed: Call[] = [];
+  ejectedUntilMs = 0;
   readonly #deps: InvariantDeps;
   #admittedByQuota = 0;
 
@@ -115,7 +115,7 @@ export class Invariants implements CallLog {
     if (this.#deps.model.mayHold(last.startMs, ({ hashes }) => hashes)) return;
     if (
       this.#mayBeDenied(call, last.startMs) ||
-      this.#isDisrupted(call, last.startMs, ["moves", "delays", "breaks"], last.servedBy)
+      this.#disruptionsOf(call, last.startMs, ["moves", "delays", "breaks"], last.servedBy).length > 0
     )
       return;
     this.#violate("affinity", call, `went to ${host.name}, although ${before?.name} is healthy`);
@@ -139,48 +139,66 @@ export class Invariants implements CallLog {
     );
   }
 
-  #mayFail(call: Call): boolean {
-    const { model } = this.#deps;
-    const { client, machine, last } = call.flow;
-    const sinceMs = (client.protocol === "tcp" && last?.startMs) || call.startMs;
-    if (call.isAppError || model.removed.has(machine) || this.#mayBeDenied(call, sinceMs))
-      return true;
-    const mayHold = (key: keyof Variant) => model.mayHold(sinceMs, (variant) => variant[key]);
-    const isAppFailing = this.failed.some(
-      (one) => one.isAppError && one.startMs > sinceMs - EJECTION_MS,
-    );
-    if (isAppFailing && mayHold("ejects")) return true;
-    if (client.protocol === "udp")
-      return this.#isDisrupted(call, sinceMs, ["datagrams", "moves", "delays", "breaks"]);
-    // docs/reference/limits.md#outages: a connection waits, and so does a POST that an app has received.
-    const waits =
-      client.protocol === "tcp"
-        ? last !== undefined
-        : call.method === "POST" && call.servedBy.length > 0 && !mayHold("timesOut");
-    return this.#isDisrupted(call, sinceMs, waits ? ["breaks"] : ["delays", "breaks"], client.protocol === "tcp" ? last?.servedBy : undefined);
+  /** An ejection excuses failures only if the endpoint was at fault. */
+  onEjection(endpoint: Machine, forMs: number): void {
+    const nowMs = this.#nowMs;
+    const hasFailed =
+      this.failed.some(({ isAppError }) => isAppError) ||
+      this.#deps.model.mayHold(nowMs, ({ breaks }) => breaks) ||
+      this.#deps.model.disruptions.some(
+        (one) => nowMs <= recoveredMs(one) && (one.effect === "breaks" || (one.effect === "delays" && one.machines.includes(endpoint))),
+      );
+    if (hasFailed) this.ejectedUntilMs = Math.max(this.ejectedUntilMs, nowMs + forMs);
   }
 
-  /** `servers` are the endpoints whose faults matter. */
-  #isDisrupted({ flow }: Call, sinceMs: number, effects: readonly Effect[], servers = this.#deps.endpoints): boolean {
+  #mayFail(call: Call): boolean {
+    const { model, endpoints } = this.#deps;
+    const { client, machine, last } = call.flow;
+    const sinceMs = (client.protocol === "tcp" && last?.startMs) || call.startMs;
+    if (call.isAppError || model.removed.has(machine) || this.#mayBeDenied(call, sinceMs)) return true;
+    // docs/reference/limits.md#outages: a connection waits, and so does a POST that an app has received.
+    if (client.protocol === "tcp" && last !== undefined)
+      return this.#disruptionsOf(call, sinceMs, ["breaks"], last.servedBy).length > 0;
+    const waits = isRequest(call) && call.method === "POST" && !model.mayHold(sinceMs, ({ timesOut }) => timesOut);
+    if (waits && call.servedBy.length > 0) return this.#disruptionsOf(call, sinceMs, ["breaks"], call.servedBy).length > 0;
+    if (sinceMs <= this.ejectedUntilMs) return true;
+    const effects: Effect[] = client.protocol === "udp" ? ["datagrams", "moves"] : [];
+    const [first, ...more] = this.#disruptionsOf(call, sinceMs, [...effects, "delays", "breaks"], endpoints);
+    return first !== undefined && (more.length > 0 || !this.#mustFailOver(call, first));
+  }
+
+  /** New work avoids a host that is out, if another endpoint can take it. */
+  #mustFailOver({ flow, startMs }: Call, { isOutage, machines, fromMs, untilMs }: Disruption): boolean {
+    const { model, endpoints } = this.#deps;
+    return (
+      isOutage &&
+      endpoints.length > 1 &&
+      flow.client.as !== "plaintext" &&
+      !machines.includes(flow.machine) &&
+      machines.every((one) => endpoints.includes(one)) &&
+      startMs > fromMs + DETECTION_MS &&
+      this.#nowMs < untilMs &&
+      !model.disruptions.some(({ effect }) => effect === "moves") &&
+      !model.mayHold(startMs, ({ usesSubsets, ejects }) => usesSubsets || ejects)
+    );
+  }
+
+  /** Those of the client's or the gateway's host, and of `servers`. */
+  #disruptionsOf({ flow }: Call, sinceMs: number, effects: readonly Effect[], servers: readonly Machine[]): Disruption[] {
     const { mesh, model } = this.#deps;
     const own = flow.client.as === "gateway" ? mesh.hosts[0] : flow.machine;
     const hasDeadline = flow.client.protocol === "udp" || model.mayHold(sinceMs, ({ timesOut }) => timesOut);
-    return model.disruptions.some(
+    return model.disruptions.filter(
       (one) =>
         effects.includes(one.effect) &&
         one.machines.some((machine) => machine === own || servers.includes(machine)) &&
-        sinceMs <= this.recoveredMs(one, hasDeadline),
+        sinceMs <= recoveredMs(one, hasDeadline),
     );
   }
+}
 
-  /** When calls must succeed again. TCP's backoff fails only calls that have a deadline. */
-  recoveredMs({ effect, machines, fromMs, untilMs }: Disruption, hasDeadline = true): number {
-    const { model, endpoints } = this.#deps;
-    const recoveredMs = untilMs + RECOVERY_MS;
-    if (effect !== "delays" && effect !== "breaks") return recoveredMs;
-    const mayEject = effect === "breaks" || machines.some((one) => endpoints.includes(one));
-    if (mayEject && model.mayHold(fromMs, ({ ejects }) => ejects)) return recoveredMs + EJECTION_MS;
-    const backsOff = hasDeadline || effect === "breaks";
-    return recoveredMs + (backsOff ? Math.min(untilMs - fromMs, BACKOFF_MS_MAX) : 0);
-  }
+/** When calls must succeed again. TCP's backoff fails only calls that have a deadline. */
+export function recoveredMs({ effect, fromMs, untilMs }: Disruption, hasDeadline = true): number {
+  const backsOff = effect === "breaks" || (effect === "delays" && hasDeadline);
+  return untilMs + RECOVERY_MS + (backsOff ? Math.min(untilMs - fromMs, BACKOFF_MS_MAX) : 0);
 }

@@ -27,6 +27,8 @@ export type Effect = "none" | "datagrams" | "moves" | "delays" | "breaks";
 export interface Disruption extends Interval {
   readonly effect: Effect;
   readonly machines: readonly Machine[];
+  /** No packet reaches or leaves them. */
+  readonly isOutage: boolean;
 }
 
 export class Model {
@@ -49,8 +51,8 @@ export class Model {
   }
 
   /** It lasts until the result is disposed. */
-  disrupt(effect: Effect, machines: readonly Machine[]): Disposable {
-    const disruption = { effect, machines, fromMs: this.#scheduler.nowMs, untilMs: NEVER };
+  disrupt(effect: Effect, machines: readonly Machine[], isOutage = false): Disposable {
+    const disruption = { effect, machines, isOutage, fromMs: this.#scheduler.nowMs, untilMs: NEVER };
     this.disruptions.push(disruption);
     return {
       [Symbol.dispose]: () => {

@@ -13,6 +13,8 @@ export interface Variant {
   readonly isStrict?: true;
   /** Open flows follow the hash. */
   readonly hashes?: true;
+  /** A request cannot use every endpoint. */
+  readonly usesSubsets?: true;
   /** A failed endpoint stays unused for a while. */
   readonly ejects?: true;
   /** Calls do not wait for the end of an outage. */
@@ -90,7 +92,7 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
     },
   },
   VirtualService: {
-    v1: routes({ route: [to("v1")] }),
+    v1: { ...routes({ route: [to("v1")] }), usesSubsets: true },
     retries: routes(
       {
         match: [{ method: { exact: "GET" } }],
@@ -112,7 +114,7 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
       breaks: isRequest,
     },
   },
-  Rollout: { v2: { spec: { ...rollout, steps: [50], stepDuration: "10s", stepRequests: 20 } } },
+  Rollout: { v2: { spec: { ...rollout, steps: [50], stepDuration: "10s", stepRequests: 20 }, usesSubsets: true } },
   RateLimit: {
     ample: {
       spec: { ...web, limits: [{ name: "each", by: { identity: true }, requests: 1_000 }] },

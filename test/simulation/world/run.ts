@@ -4,7 +4,7 @@ import { EPOLLRDHUP } from "#agent/os/sys/libc.ts";
 import { ACTIONS } from "./actions.ts";
 import { PORTS } from "./calls.ts";
 import { FAULTS } from "./faults.ts";
-import { describeCall } from "./invariants.ts";
+import { describeCall, recoveredMs } from "./invariants.ts";
 import type { Machine } from "./kernel/machine.ts";
 import { TcpSocket } from "./kernel/tcp.ts";
 import { NEVER } from "./model.ts";
@@ -60,7 +60,7 @@ async function play(world: World, scenario: Scenario): Promise<void> {
   await world.start();
   await world.sleep(WARM_UP_MS);
   await runSteps(world, scenario);
-  const healedMs = model.disruptions.map((one) => invariants.recoveredMs(one));
+  const healedMs = [invariants.ejectedUntilMs, ...model.disruptions.map((one) => recoveredMs(one))];
   const hasOldVersions = model.held.filter(({ untilMs }) => untilMs === NEVER).length > model.stored.size;
   if (hasOldVersions || model.removed.size > 0) healedMs.push(model.healthyFromMs);
   await world.sleep(Math.max(world.nowMs, ...healedMs) - world.nowMs + HEALED_MS);

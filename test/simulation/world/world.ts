@@ -34,6 +34,7 @@ export interface Violation {
 
 /** A bug of the product, a gap in a stand-in, a wrong command line, or an agent that gave up. */
 const BUG = /"bug":|internal error|TypeError|is not a function|the simulat|: exit 2$|agent ended: [1-9]/;
+const EJECTION = /"endpoint ejected".*"endpoint":"([\d.]+).*"forMs":(\d+)/;
 
 export class World {
   readonly setup: Setup;
@@ -58,6 +59,9 @@ export class World {
       onUncaught: this.onUncaught,
       onLine: (line) => {
         onLine(line);
+        const [, address = "", forMs] = EJECTION.exec(line) ?? [];
+        const ejected = this.mesh.network.machines.get(address);
+        if (ejected !== undefined) this.invariants.onEjection(ejected, Number(forMs));
         if (BUG.test(line)) this.fail("bug", line);
       },
     });
