@@ -290,6 +290,19 @@ function suite(backend: Backend): void {
   test("an app's reply from another port does not leave the host", () =>
     expectOtherPortsDiscarded(61_001));
 
+  test("a client whose port is in use on this host reaches the app, as in NTP and SIP", async () => {
+    for (const family of ["ip", "ip6"] as const) {
+      const call = {
+        act: "callApp",
+        address: HOST[family],
+        port: APP,
+        from: PEER[family],
+        fromPort: APP,
+      };
+      expect(await agent.send<string>(call)).toEndWith(PEER[family]);
+    }
+  });
+
   test("a client that forges a server's address and port does not block that server", async () => {
     const forged = { from: PEER.ip, fromPort: UNDECLARED + 2 };
     await peer.send({ act: "echoDatagrams", port: forged.fromPort });

@@ -18,6 +18,20 @@ export function callApp(
   loop: Loop,
   batch: DatagramBatch,
   apps: AppDials,
+  call: AppCall,
+  events: DatagramEvents,
+): AppSocket | string {
+  const socket = openFlow(loop, batch, apps, call, events);
+  // A local socket on all addresses can have the client's port, as the app itself does in NTP and SIP.
+  return socket === "EADDRINUSE"
+    ? openFlow(loop, batch, apps, { ...call, fromPort: undefined }, events)
+    : socket;
+}
+
+function openFlow(
+  loop: Loop,
+  batch: DatagramBatch,
+  apps: AppDials,
   { address, port, from, fromPort, isPublished, isNeighbour }: AppCall,
   events: DatagramEvents,
 ): AppSocket | string {
