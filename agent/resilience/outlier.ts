@@ -1,6 +1,8 @@
 // Outlier detection (passive health checking), as in Envoy, with Istio's fields. An endpoint that
 // fails several times in a row is ejected, for longer each time. All counts are in slots, so the
 // threads of an agent share them.
+
+import { UNREACHABLE } from "#agent/base/net/net.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import type { Endpoint, OutlierPolicy } from "#agent/policy/clusters.ts";
 
@@ -10,8 +12,24 @@ const EJECTION_MS_MAX = 300_000;
 /**
  * The outcome of an attempt, for health purposes. `gateway_error` is 502, 503 or 504, which also
  * count as 5xx. So do local origin failures (`no_response`), unless they are counted separately.
+ * `unreachable` is such a failure too, but never ejects the last endpoint: that would only prolong
+ * an outage of this host's own link.
  */
-export type Verdict = "success" | "server_error" | "gateway_error" | "no_response";
+export type Verdict = "success" | "server_error" | "gateway_error" | "no_response" | "unreachable";
+
+/** Errors of a dial whose cause may be this host or its link. */
+const UNREACHABLE_CODES = [
+  ...UNREACHABLE,
+  "host_down",
+  "EADDRNOTAVAIL",
+  "ENOBUFS",
+  "EMFILE",
+  "ENFILE",
+  "EPERM",
+];
+
+export const verdictOfDial = (code = ""): Verdict =>
+  UNREACHABLE_CODES.includes(code) ? "unreachable" : "no_response";
 
 /** `errorCodes` are the statuses that count as errors. The default is 5xx. */
 export function verdictOf(status: number, errorCodes?: readonly number[]): Verdict {
@@ -58,6 +76,13 @@ export class OutlierDetector {
   }
 
   report(endpoint: Endpoint, verdict: Verdict, nowMs: number): void {
+    if (verdict === "unreachable") {
+      const isUsable = (other: Endpoint) =>
+        !isEjected(this.#slots.read(other.slots.ejectedUntilMs), nowMs);
+      if (this.#endpoints.some((other) => other.id !== endpoint.id && isUsable(other)))
+        this.report(endpoint, "no_response", nowMs);
+      return;
+    }
     const { consecutiveLocal } = this.#policy;
     if (consecutiveLocal === undefined)
       this.#count(endpoint, verdict === "no_response" ? "gateway_error" : verdict, nowMs);
@@ -72,7 +97,11 @@ export class OutlierDetector {
     }
   }
 
-  #count(endpoint: Endpoint, verdict: Exclude<Verdict, "no_response">, nowMs: number): void {
+  #count(
+    endpoint: Endpoint,
+    verdict: Exclude<Verdict, "no_response" | "unreachable">,
+    nowMs: number,
+  ): void {
     const { consecutive5xx, consecutiveGatewayErrors } = endpoint.slots;
     if (verdict !== "gateway_error") this.#clear(consecutiveGatewayErrors);
     if (verdict === "success") {

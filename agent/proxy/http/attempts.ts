@@ -27,6 +27,7 @@ import type {
   UpstreamListener,
 } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-cluster.ts";
+import { type Verdict, verdictOfDial } from "#agent/resilience/outlier.ts";
 import {
   type AttemptFailure,
   isDenial,
@@ -588,7 +589,11 @@ export class Attempts implements Waiter {
     if (this.#context.deps.log.isDebug)
       this.#debug("attempt failed", { reason: kind, transport: this.transportFailure });
     if (kind === "per_try_timeout") this.reportTimeout("route");
-    else if (failure !== FAILURES.tunnel_denied) this.reportLoss();
+    else if (failure === FAILURES.connect_timeout) this.reportLoss("unreachable");
+    else if (failure !== FAILURES.tunnel_denied)
+      this.reportLoss(
+        failure === FAILURES.connect_failure ? verdictOfDial(this.transportFailure) : undefined,
+      );
     this.drop();
     const retry = this.#exchange.plan?.retry;
     const wants = retry !== undefined && retriesFailure(retry, kind);
@@ -702,8 +707,8 @@ export class Attempts implements Waiter {
   }
 
   /** Reports a missing or malformed response to outlier detection. */
-  reportLoss(): void {
-    if (this.target !== undefined) this.#exchange.plan?.cluster?.report(this.target, "no_response");
+  reportLoss(verdict: Verdict = "no_response"): void {
+    if (this.target !== undefined) this.#exchange.plan?.cluster?.report(this.target, verdict);
   }
 
   /**

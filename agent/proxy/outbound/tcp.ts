@@ -58,6 +58,7 @@ import { Failover, REDIAL_PAUSE_MS, silentTunnelMs } from "#agent/proxy/upstream
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-cluster.ts";
 import { vouchFor } from "#agent/resilience/host-health.ts";
+import { type Verdict, verdictOfDial } from "#agent/resilience/outlier.ts";
 import { isDenial } from "#agent/resilience/retry.ts";
 
 /** Maximum failed dials for one connection. Nothing has been sent yet, so a retry is always safe. */
@@ -503,7 +504,7 @@ class OutboundTcp implements RelayHooks {
     if (target === "later") return this.#redialAfter(REDIAL_PAUSE_MS);
     // One connection that waits for its host's link must not eject the endpoints.
     const isRepeated = code === NO_ROUTE && elapsedMs >= TRANSIENT_AFTER_MS;
-    if (!isDenial(code) && !isRepeated) this.#report("no_response");
+    if (!isDenial(code) && !isRepeated) this.#report(verdictOfDial(code));
     if (target === undefined && ++this.#failures < ATTEMPTS_MAX)
       target = this.#failover.next(cluster);
     const next = target === undefined ? this.#startOver(code) : this.#prepareDial(target);
@@ -633,7 +634,7 @@ class OutboundTcp implements RelayHooks {
     return { ...target.dialOpaque, ...facts };
   }
 
-  #report(verdict: "success" | "no_response"): void {
+  #report(verdict: Verdict): void {
     this.#awaitsApp = false;
     if (this.#target !== undefined) this.#tcpPlan.cluster.report(this.#target, verdict);
   }

@@ -313,7 +313,7 @@ export class OutboundFlow implements Flow, SessionUser {
 
   /** Reports a failure. The next datagram picks an endpoint again, possibly the same one. */
   #fail(): void {
-    if (this.#target !== undefined) this.#cluster.report(this.#target, "no_response");
+    if (this.#target !== undefined) this.#cluster.report(this.#target, "unreachable");
     this.affinity.clear();
     this.#leave();
   }

@@ -5,7 +5,13 @@ import { SharedSlots } from "#agent/base/slots.ts";
 import type { Cluster, Endpoint, OutlierPolicy } from "#agent/policy/clusters.ts";
 import type { RetryPolicy } from "#agent/policy/routing.ts";
 import { Balancer, NONE } from "#agent/resilience/balancer.ts";
-import { type Ejection, isEjected, OutlierDetector, verdictOf } from "#agent/resilience/outlier.ts";
+import {
+  type Ejection,
+  isEjected,
+  OutlierDetector,
+  verdictOf,
+  verdictOfDial,
+} from "#agent/resilience/outlier.ts";
 import { retriesFailure, retriesStatus } from "#agent/resilience/retry.ts";
 
 const SLOTS_EACH = 5;
@@ -68,6 +74,17 @@ function share(balancer: Balancer, picks: number, tried: readonly number[] = [])
   }
   return counts.map((n) => n / picks);
 }
+
+test("an unreachable endpoint is ejected unless it is the last one, and one that refuses always is", () => {
+  const { detector, ejections } = fixture({
+    weights: [1, 1],
+    outlier: { consecutive5xx: 1, maxEjectionPercent: 100 },
+  });
+  for (const i of [0, 1]) detector.report(endpoint(i), verdictOfDial("ENETUNREACH"), 1_000);
+  expect(ejections.map((one) => one.endpoint.id)).toEqual([endpoint(0).id]);
+  detector.report(endpoint(1), verdictOfDial("ECONNREFUSED"), 1_000);
+  expect(ejections).toHaveLength(2);
+});
 
 const HASHES = [1, 77, 4_000_000_000, -5];
 
