@@ -12,7 +12,7 @@ import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 import { type CanaryPlan, runCanary } from "./canary.ts";
 import type { CanaryDeps } from "./canary-wave.ts";
-import { findRegressions } from "./verdict.ts";
+import { evidenceOfWave, findRegressions } from "./verdict.ts";
 import { planWaves } from "./waves.ts";
 
 test("each build has canaries, busy hosts go first, and no wave has both hosts of a pair", () => {
@@ -45,9 +45,26 @@ const callers = (calls: number, errors: number): TrafficRow => ({
 });
 const OTHERS = undefined;
 
+test("a 404 does not verify a wave", () => {
+  const rows = [{ ...row("a", 1_000, 3), rejected: 990 }];
+  expect(evidenceOfWave({ windowSeconds: 20, rows })).toEqual({ succeeded: 7, failed: 3 });
+});
+
 test.each<[string, TrafficRow[], TrafficRow[], string | undefined]>([
   ["errors on the canary", [row("a", 500, 0)], [row("a", 500, 25)], "a: inbound calls to web"],
   ["errors after a short baseline", [row("a", 20, 0)], [row("a", 1_000, 150)], "a: inbound calls"],
+  [
+    "only 404 on the canary",
+    [row("a", 500, 0)],
+    [{ ...row("a", 1_000, 0), rejected: 1_000 }],
+    "a: inbound calls to web",
+  ],
+  [
+    "a few more 404",
+    [{ ...row("a", 500, 0), rejected: 200 }],
+    [{ ...row("a", 1_000, 0), rejected: 450 }],
+    undefined,
+  ],
   ["two errors", [row("a", 50, 0)], [row("a", 50, 2)], undefined],
   ["as many errors as before", [row("a", 500, 50)], [row("a", 100, 14)], undefined],
   [

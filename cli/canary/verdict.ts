@@ -26,19 +26,43 @@ export interface Comparison {
 const CALLS_MIN = 20;
 /** Chance reaches it in 1 of 250 tests. A wave often has few calls, and is cheap to repeat. */
 const WAVE_CONFIDENCE = 7;
+const REJECTED_INCREASE_PERCENT = 10;
 
 /** Returns one sentence per regression. Empty if the wave is as healthy as before. */
 export const findRegressions = (comparison: Comparison): readonly string[] => [
-  ...ownRegressions(comparison),
-  ...clientRegressions(comparison),
+  ...risesOfErrors(comparison),
+  ...risesOfErrors(ofRejections(comparison)).map((rise) => `${rise}, counting 4xx responses`),
   ...hostsWithoutTraffic(comparison),
   ...vanishedTraffic(comparison),
 ];
 
+const risesOfErrors = (comparison: Comparison): string[] => [
+  ...ownRegressions(comparison),
+  ...clientRegressions(comparison),
+];
+
+/** Clients cause most 4xx responses, so only a large rise counts, as in a Rollout. */
+function ofRejections({ wave, before, during, increasePercentMax }: Comparison): Comparison {
+  const convert = (traffic: HostTraffic): HostTraffic => ({
+    ...traffic,
+    rows: traffic.rows.map((row) => ({ ...row, errors: row.rejected ?? 0 })),
+  });
+  return {
+    wave,
+    before: convert(before),
+    during: convert(during),
+    increasePercentMax: Math.max(increasePercentMax, REJECTED_INCREASE_PERCENT),
+  };
+}
+
 /** The wave's requests and new connections. Old connections do not show that the build can open one. */
 export function evidenceOfWave({ rows }: HostTraffic) {
   const { calls, bad } = sum(rows, ({ host }) => host !== undefined);
-  return { succeeded: Math.round(Math.max(0, calls - bad)), failed: Math.round(bad) };
+  const rejected = rows.reduce(
+    (total, row) => total + (row.host === undefined ? 0 : (row.rejected ?? 0)),
+    0,
+  );
+  return { succeeded: Math.round(Math.max(0, calls - bad - rejected)), failed: Math.round(bad) };
 }
 
 const successesOf = (rows: readonly TrafficRow[]): number =>

@@ -57,7 +57,16 @@ export function hostTraffic(
     const host = named.has(record.host)
       ? { host: record.host, activeSlots: activeSlots(record, window) }
       : {};
-    rows.push({ ...host, reporter, service, calls, errors, responses, faults });
+    rows.push({
+      ...host,
+      reporter,
+      service,
+      calls,
+      errors,
+      rejected: field("rejected"),
+      responses,
+      faults,
+    });
   }
   return sumRows(rows);
 }
@@ -81,6 +90,7 @@ function sumRows(rows: readonly TrafficRow[]): TrafficRow[] {
       ...a,
       calls: a.calls + b.calls,
       errors: a.errors + b.errors,
+      rejected: (a.rejected ?? 0) + (b.rejected ?? 0),
       responses: (a.responses ?? 0) + (b.responses ?? 0),
       faults: (a.faults ?? 0) + (b.faults ?? 0),
       activeSlots: Math.max(a.activeSlots ?? 0, b.activeSlots ?? 0),

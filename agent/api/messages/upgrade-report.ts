@@ -50,6 +50,8 @@ export const trafficRow = z.object({
   calls: z.number(),
   /** Calls that ended with 5xx, 401, 403 or 429, got no response, or were reset. */
   errors: z.number(),
+  /** Responses with another 4xx status. Absent: none. */
+  rejected: z.number().optional(),
   /** Server errors, failed dials, requests that their clients gave up, and seconds of stalls. */
   faults: z.number().optional(),
   /** Responses on TCP connections. Absent: none. */

@@ -57,13 +57,14 @@ export const DENIAL_STATUSES: readonly number[] = [401, 403, 429];
 
 /**
  * Maps gRPC statuses to HTTP statuses, because gRPC always responds with 200. Lists only server
- * errors and denials.
+ * errors, denials and unknown methods.
  */
 export const GRPC_AS_HTTP: { readonly [status: string]: number } = {
   2: 500, // UNKNOWN
   4: 504, // DEADLINE_EXCEEDED
   7: 403, // PERMISSION_DENIED
   8: 429, // RESOURCE_EXHAUSTED
+  12: 404, // UNIMPLEMENTED, which a gRPC client also derives from 404
   13: 500, // INTERNAL
   14: 503, // UNAVAILABLE
   15: 500, // DATA_LOSS
