@@ -55,8 +55,15 @@ export class Disk {
 
   get(path: string, followsLink = true): Inode {
     const inode = this.find(path, followsLink);
-    if (inode === undefined) throw systemError("ENOENT", path);
-    return inode;
+    if (inode !== undefined) return inode;
+    this.entriesOf(dirname(path)); // a parent's error comes first
+    throw systemError("ENOENT", path);
+  }
+
+  entriesOf(path: string, followsLink = true): Map<string, Inode> {
+    const { type, entries } = this.get(path, followsLink);
+    if (type !== "directory") throw systemError("ENOTDIR", path);
+    return entries;
   }
 
   create(path: string, type: Inode["type"], mode: number, uid: number): Inode {
@@ -69,15 +76,15 @@ export class Disk {
   /** Returns the first directory that it created. */
   createDirectories(path: string, mode: number, uid: number): string | undefined {
     if (this.find(path)?.type === "directory") return undefined;
-    const first = this.createDirectories(dirname(path), mode, uid);
+    const parent = dirname(path);
+    const first = this.find(parent, false) ? undefined : this.createDirectories(parent, mode, uid);
     this.create(path, "directory", mode, uid);
     return first ?? path;
   }
 
   /** Replaces the directory entry. */
   link(path: string, inode: Inode | undefined): void {
-    const { entries, type } = this.get(dirname(path));
-    if (type !== "directory") throw systemError("ENOTDIR", path);
+    const entries = this.entriesOf(dirname(path));
     const name = basename(path);
     const set = (to: Inode | undefined) => (to ? entries.set(name, to) : entries.delete(name));
     const before = entries.get(name);

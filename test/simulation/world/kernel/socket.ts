@@ -94,7 +94,8 @@ export abstract class Socket extends OpenFile {
   #sharesPortWith(other: Socket): boolean {
     const both = (name: number) => [this, other].every((one) => one.option(SOL_SOCKET, name));
     return (
-      (both(SO_REUSEPORT) && other.uid === this.uid) || (both(SO_REUSEADDR) && !other.isListening)
+      (both(SO_REUSEPORT) && other.uid === this.uid) ||
+      (both(SO_REUSEADDR) && (this.protocol === "udp" || !other.isListening))
     );
   }
 

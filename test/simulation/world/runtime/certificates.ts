@@ -1,5 +1,5 @@
 // Verifies certificate chains at a simulated time, with OpenSSL's error codes.
-import { X509Certificate } from "node:crypto";
+import { createPrivateKey, X509Certificate } from "node:crypto";
 import { BoundedMap } from "#agent/base/bounded-map.ts";
 
 export class Certificate {
@@ -7,6 +7,7 @@ export class Certificate {
   readonly x509: X509Certificate;
   readonly validMs: readonly [number, number];
   readonly #issuers = new WeakMap<Certificate, boolean>();
+  #key: string | undefined;
   #legacy: object | undefined;
 
   constructor(pem: string) {
@@ -18,6 +19,11 @@ export class Certificate {
   get legacy(): object {
     this.#legacy ??= this.x509.toLegacyObject();
     return this.#legacy;
+  }
+
+  hasKey(pem: string): boolean {
+    if (this.#key !== pem && this.x509.checkPrivateKey(createPrivateKey(pem))) this.#key = pem;
+    return this.#key === pem;
   }
 
   isIssuedBy(issuer: Certificate): boolean {

@@ -10,6 +10,7 @@ import { buildChain, type Certificate, chainError, parseCertificates } from "./c
 
 export interface TlsOptions {
   readonly cert?: unknown;
+  readonly key?: unknown;
   readonly ca?: unknown;
   readonly secureContext?: TlsOptions;
   readonly serverName?: string | undefined;
@@ -30,6 +31,7 @@ export interface Handlers {
 }
 
 interface Hello {
+  readonly isAlert?: boolean;
   readonly serverName?: string | undefined;
   readonly alpn?: readonly string[];
   readonly chain?: string;
@@ -100,6 +102,7 @@ export class Connection {
   #unsent: Buffer | undefined;
   #afterSent: "nothing" | "drain" | "shutdown" | "close" = "nothing";
   #isPaused = false;
+  #isClosing = false;
   #hasPeerEnded = false;
 
   constructor(fd: number, handlers: Handlers, tls?: TlsOptions) {
@@ -107,6 +110,7 @@ export class Connection {
     this.socket = this.#thread.process.files[fd] as TcpSocket;
     this.#handlers = handlers;
     this.#tls = tls;
+    this.#serverName = tls?.serverName || undefined;
     this.#context = tls?.secureContext ?? tls;
     this.#watch = watch(this.socket, () => this.onReady());
   }
@@ -123,10 +127,15 @@ export class Connection {
     if (this.socket.state === "syn_sent") return;
     if (this.#state === "connecting") this.#open();
     if (this.#state !== "closed") this.#flush();
-    while (this.#state !== "closed" && !this.#isPaused && !this.#hasPeerEnded && this.#read());
+    while (this.#state !== "closed" && this.#wantsInput && this.#read());
     if (!this.#hasPeerEnded) return;
     if (this.socket.error !== 0) this.#fail(-this.socket.takeError());
     else if (this.socket.info.hasSentFin) this.#close();
+  }
+
+  /** A socket error overrides a pause. */
+  get #wantsInput(): boolean {
+    return !this.#hasPeerEnded && (!this.#isPaused || this.socket.error !== 0);
   }
 
   #open(): void {
@@ -138,7 +147,7 @@ export class Connection {
     this.#state = tls === undefined ? "open" : "hello";
     this.#handlers.open?.(this);
     if (tls !== undefined && !tls.isServer)
-      this.#sendHello({ serverName: tls.serverName, alpn: protocolsOf(tls.ALPNProtocols) });
+      this.#sendHello({ serverName: this.#serverName, alpn: protocolsOf(tls.ALPNProtocols) });
   }
 
   /** Returns whether to read again. */
@@ -163,12 +172,16 @@ export class Connection {
 
   #onEnd(): void {
     this.#hasPeerEnded = true;
-    if (this.#state === "open") this.#handlers.end(this);
-    else this.#fail(-E.ECONNRESET);
+    if (this.#state !== "open") this.#close();
+    else if (!this.#isClosing) this.#handlers.end(this);
   }
 
   #onHello(hello: Hello): void {
     const tls = this.#tls as TlsOptions;
+    if (hello.isAlert) {
+      this.#close();
+      return;
+    }
     if (tls.isServer && this.#state === "hello") {
       this.#onClientHello(hello, tls);
       return;
@@ -190,16 +203,17 @@ export class Connection {
     );
   }
 
-  #onClientHello({ serverName, alpn: offered }: Hello, tls: TlsOptions): void {
+  #onClientHello({ serverName, alpn: offered = [] }: Hello, tls: TlsOptions): void {
     this.#serverName = serverName;
     const context = serverName ? this.#handlers.serverName?.(this.data, serverName) : undefined;
-    if (context === false) {
-      this.#handlers.handshake?.(this, false, systemError("EPROTO", "unrecognized name"));
-      this.terminate();
+    const supported = protocolsOf(tls.ALPNProtocols);
+    const alpn = supported.filter((one) => offered.includes(one));
+    if (context === false || (alpn.length === 0 && supported.length > 0 && offered.length > 0)) {
+      this.#sendHello({ isAlert: true });
+      this.#close();
       return;
     }
     this.#context = context ?? this.#context;
-    const alpn = protocolsOf(tls.ALPNProtocols).filter((one) => offered?.includes(one));
     this.alpnProtocol = alpn[0] ?? false;
     this.#state = "certificate";
     this.#sendHello({ alpn, chain: `${this.#context?.cert}`, requestCert: tls.requestCert });
@@ -258,7 +272,16 @@ export class Connection {
     this.#flush();
   }
 
+  /** Bun sends close_notify, and then reads until the peer ends too. */
   end(): void {
+    this.#isClosing = true;
+    this.resume();
+    if (this.#state === "open" && !this.#hasPeerEnded && !this.socket.info.hasSentFin)
+      this.shutdown();
+    else this.closeWhenSent();
+  }
+
+  closeWhenSent(): void {
     this.#afterSent = "close";
     this.resume();
     this.#flush();
@@ -279,7 +302,11 @@ export class Connection {
 
   #close(error?: Error): void {
     if (this.#state === "closed") return;
+    const isInHandshake = this.#state === "hello" || this.#state === "certificate";
     this.#state = "closed";
+    // Bun reports a socket error after its own hello only to `close`.
+    if (isInHandshake && (error === undefined || this.socket.info.written === 0))
+      this.#handlers.handshake?.(this, false, systemError("ECONNRESET", "handshake"));
     this.#watch.stop();
     this.#thread.process.close(this.fd);
     this.#handlers.close(this, error);

@@ -1,6 +1,6 @@
 // node:fs and node:fs/promises on the simulated disk, with the few files of /proc that the agent needs.
 import { constants } from "node:fs";
-import { resolve } from "node:path";
+import { basename, dirname, resolve } from "node:path";
 import { Readable } from "node:stream";
 import type { Inode } from "#test/simulation/world/kernel/disk.ts";
 import { Epoll, OpenFile, systemError } from "#test/simulation/world/kernel/open-file.ts";
@@ -13,6 +13,8 @@ const FLAGS: Readonly<Record<string, number>> = {
   a: O_CREAT | O_APPEND,
   x: O_EXCL,
 };
+/** The units' UMask=. */
+export const UMASK = 0o077;
 
 type Data = string | Uint8Array;
 interface Options {
@@ -82,7 +84,7 @@ export function openSync(path: string, how: string | number = "r", mode = 0o600)
   const flags =
     typeof how === "number" ? how : [...how].reduce((all, one) => all | (FLAGS[one] ?? 0), 0);
   const creates = flags & O_EXCL || (flags & O_CREAT && disk().find(path) === undefined);
-  const node = creates ? disk().create(path, "file", mode, uid()) : disk().get(path);
+  const node = creates ? disk().create(path, "file", mode & ~UMASK, uid()) : disk().get(path);
   if (flags & O_CREAT && node.type === "directory") throw systemError("EISDIR", path);
   if (flags & O_TRUNC) disk().write(node, Buffer.alloc(0));
   return current().process.open(new DiskFile(node, (flags & O_APPEND) !== 0));
@@ -106,6 +108,12 @@ function writeSync(fd: number, data: Data, offset = 0, length = Number.POSITIVE_
   return bytes.length;
 }
 
+/** Resolves the links before the last name. Throws if they lead to no directory. */
+function entryPath(path: string): string {
+  disk().entriesOf(dirname(path));
+  return resolve(calls.realpath(dirname(path)), basename(path));
+}
+
 const calls = {
   open: openSync,
   write: writeSync,
@@ -116,7 +124,7 @@ const calls = {
   exists: (path: string) => disk().find(path) !== undefined,
   fsync: (fd: number) => disk().sync(fileOf(fd).node),
   ftruncate: (fd: number, length = 0) =>
-    disk().write(fileOf(fd).node, fileOf(fd).node.bytes.subarray(0, length)),
+    disk().write(fileOf(fd).node, Buffer.concat([fileOf(fd).node.bytes], length)),
   chmod: (path: string, mode: number) => void Object.assign(disk().get(path), { mode }),
   fchmod: (fd: number, mode: number) => void Object.assign(fileOf(fd).node, { mode }),
   fchown: (fd: number, uid: number) => void Object.assign(fileOf(fd).node, { uid }),
@@ -126,10 +134,13 @@ const calls = {
       throw systemError("EINVAL", path);
     return target ?? disk().get(path, false).bytes.toString();
   },
-  realpath: (path: string): string =>
-    disk().get(path, false).type === "link"
-      ? calls.realpath(resolve(path, "..", calls.readlink(path)))
-      : path,
+  realpath(path: string): string {
+    if (dirname(path) === path) return "/";
+    const parent = calls.realpath(dirname(path));
+    return disk().get(path, false).type === "link"
+      ? calls.realpath(resolve(parent, calls.readlink(path)))
+      : resolve(parent, basename(path));
+  },
   read: (fd: number, to: Uint8Array, offset: number, length: number, at: number) =>
     fileOf(fd).node.bytes.copy(to, offset, at, at + length),
   readFile(path: string | number, options?: BufferEncoding | Options) {
@@ -152,36 +163,41 @@ const calls = {
   copyFile: (from: string, to: string): void => calls.writeFile(to, disk().get(from).bytes),
   mkdir: (path: string, { recursive, mode = 0o700 }: Options = {}) =>
     recursive
-      ? disk().createDirectories(path, mode, uid())
-      : void disk().create(path, "directory", mode, uid()),
+      ? disk().createDirectories(path, mode & ~UMASK, uid())
+      : void disk().create(path, "directory", mode & ~UMASK, uid()),
   readdir(path: string, options?: Options) {
     if (path === "/proc/self/fd")
       return current().process.files.flatMap((file, fd) => (file ? `${fd}` : []));
-    const { type, entries } = disk().get(path);
-    if (type !== "directory") throw systemError("ENOTDIR", path);
-    return [...entries].map(([name, node]) =>
+    return [...disk().entriesOf(path)].map(([name, node]) =>
       options?.withFileTypes ? { name, ...statsOf(node) } : name,
     );
   },
   rm(path: string, { force, recursive }: Options = {}): void {
-    if (force && disk().find(path, false) === undefined) return;
+    if (force && !disk().find(path, false) && disk().find(dirname(path))?.type !== "file") return;
     if (disk().get(path, false).type === "directory" && !recursive)
-      throw systemError("EISDIR", path);
+      throw Object.assign(systemError("EISDIR", path), { code: "ERR_FS_EISDIR" });
     disk().unlink(path);
   },
   rmdir(path: string): void {
-    if (disk().get(path).entries.size > 0) throw systemError("ENOTEMPTY", path);
+    if (disk().entriesOf(path, false).size > 0) throw systemError("ENOTEMPTY", path);
     disk().unlink(path);
   },
   rename(from: string, to: string): void {
-    const node = disk().get(from, false);
-    if (disk().find(to, false)?.entries.size) throw systemError("ENOTEMPTY", to);
-    disk().link(to, node);
-    disk().unlink(from);
+    const [source, target] = [entryPath(from), entryPath(to)];
+    const [node, old] = [disk().get(source, false), disk().find(target, false)];
+    if (node === old) return;
+    if (target.startsWith(`${source}/`)) throw systemError("EINVAL", to);
+    if (source.startsWith(`${target}/`)) throw systemError("ENOTEMPTY", to);
+    if (old !== undefined && node.type === "directory") calls.rmdir(target);
+    else if (old?.type === "directory") throw systemError("EISDIR", to);
+    disk().link(target, node);
+    disk().unlink(source);
   },
   link(from: string, to: string): void {
-    if (disk().find(to, false) !== undefined) throw systemError("EEXIST", to);
-    disk().link(to, disk().get(from));
+    const node = disk().get(from, false);
+    if (disk().entriesOf(dirname(to)).has(basename(to))) throw systemError("EEXIST", to);
+    if (node.type === "directory") throw systemError("EPERM", from);
+    disk().link(to, node);
   },
   symlink(target: string, path: string): void {
     disk().create(path, "link", 0o777, uid()).bytes = Buffer.from(target);

@@ -1,14 +1,14 @@
 // The globals and built-in modules that the product sees. Each acts for the running thread.
 import realOs from "node:os";
-import { DatabaseSync } from "./sqlite.ts";
 import realZlib from "node:zlib";
 import { UdpSocket } from "#test/simulation/world/kernel/datagrams.ts";
 import { systemError } from "#test/simulation/world/kernel/open-file.ts";
 import { current } from "#test/simulation/world/kernel/process.ts";
 import { acceptOn, Connection, type Handlers, type TlsOptions, watch } from "./connection.ts";
 import { crypto, webCrypto } from "./crypto.ts";
-import { fs, fsPromises } from "./fs.ts";
+import { fs, fsPromises, UMASK } from "./fs.ts";
 import { http, https, net, tls } from "./net.ts";
+import { DatabaseSync } from "./sqlite.ts";
 import { spawn, Worker, workerScopes } from "./workers.ts";
 
 const ignore = (): void => {};
@@ -23,13 +23,17 @@ const timerWith =
         task(...args);
       });
     let timer = start();
+    let isCleared = false;
     const timeout = {
-      cancel: () => timer.cancel(),
+      cancel() {
+        isCleared = true;
+        timer.cancel();
+      },
       ref: () => timeout,
       unref: () => timeout,
       refresh() {
         timer.cancel();
-        timer = start();
+        if (!isCleared) timer = start();
       },
     };
     return timeout;
@@ -106,7 +110,7 @@ const simulatedProcess = {
   getuid: ownUid,
   geteuid: ownUid,
   getgid: ownUid,
-  umask: () => 0o077,
+  umask: () => UMASK,
   cwd: () => "/",
   cpuUsage: () => ({ user: 0, system: 0 }),
   memoryUsage: Object.assign(() => ({ rss: RSS_BYTES, heapUsed: RSS_BYTES }), {

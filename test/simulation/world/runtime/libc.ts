@@ -160,7 +160,7 @@ function tcpInfo(socket: TcpSocket): Buffer {
   words[14] = machine.scheduler.nowMs - info.lastAckMs;
   words[17] = machine.network.delayMs * 3_000;
   words[25] = info.totalRetransmits;
-  words[30] = info.acked + Number(info.isClient);
+  words[30] = info.acked + Number(info.isClient && info.segmentsIn > 0);
   words[32] = info.received;
   words[35] = info.segmentsIn;
   words[50] = Math.min(info.sent, info.written - Number(info.hasSentFin));

@@ -10,6 +10,7 @@ import { E, systemError } from "#test/simulation/world/kernel/open-file.ts";
 import { current } from "#test/simulation/world/kernel/process.ts";
 import { ANY, type End } from "#test/simulation/world/kernel/socket.ts";
 import { TcpSocket } from "#test/simulation/world/kernel/tcp.ts";
+import { parseCertificates } from "./certificates.ts";
 import { acceptOn, Connection, type TlsOptions } from "./connection.ts";
 
 interface Options extends TlsOptions {
@@ -47,16 +48,14 @@ export class Socket extends Duplex {
         if (!isTls) this.#drain();
         this.emit("connect");
       },
-      handshake: (_: unknown, __: boolean, error: Error | null) => this.#secure(options, error),
+      handshake: (_: unknown, isDone: boolean, error: Error | null) =>
+        isDone ? this.#secure(options, error) : this.destroy(error as Error),
       data: (_: unknown, chunk: Uint8Array) => {
         this.setTimeout(this.#idleMs);
         if (!this.push(chunk)) this.connection.pause();
       },
       drain: () => this.#drain(),
-      end: () => {
-        this.push(null);
-        this.read(0);
-      },
+      end: () => this.#end(),
       close: (_: unknown, error?: Error) => void (error && this.destroy(error)),
     };
     this.connection = new Connection(
@@ -83,6 +82,11 @@ export class Socket extends Duplex {
       this.emit("secureConnect");
       this.#drain();
     }
+  }
+
+  #end(): void {
+    this.push(null);
+    this.read(0);
   }
 
   #drain(): void {
@@ -115,8 +119,10 @@ export class Socket extends Duplex {
 
   override _destroy(error: Error | null, done: (error: Error | null) => void): void {
     this.#idle?.cancel();
-    if (this.writableFinished) this.connection.end();
+    if (this.writableFinished) this.connection.closeWhenSent();
     else this.connection.close();
+    // Unlike Node, Bun emits "end" after destroy().
+    if (error === null && !this.connecting) this.#end();
     done(error);
   }
 
@@ -275,7 +281,13 @@ export const tls = {
   rootCertificates: [],
   connect: connectWith(true),
   createServer: serverWith(true),
-  createSecureContext: (context: TlsOptions) => ({ context }),
+  createSecureContext(context: TlsOptions) {
+    if (context.key && parseCertificates(context.cert)[0]?.hasKey(`${context.key}`) === false)
+      throw Object.assign(new Error("key values mismatch"), {
+        code: "ERR_OSSL_X509_KEY_VALUES_MISMATCH",
+      });
+    return { context };
+  },
 };
 
 function httpWith(isTls: boolean) {
