@@ -3,7 +3,14 @@
 import fc from "fast-check";
 import type { Machine } from "./kernel/machine.ts";
 import { type CommandResult, SERVER_STATE } from "./mesh.ts";
-import { documentOf, isAbsent, kindOf, metadataOf, VARIANTS, type VariantName } from "./resources.ts";
+import {
+  documentOf,
+  isAbsent,
+  kindOf,
+  metadataOf,
+  VARIANTS,
+  type VariantName,
+} from "./resources.ts";
 import { anyHost, anyMember, anyServer, stepKind } from "./step.ts";
 import type { World } from "./world.ts";
 
@@ -25,7 +32,11 @@ const ATTEMPTS_MAX = 20;
 async function attempt(world: World, line: string, machine?: Machine): Promise<CommandResult> {
   const { mesh, model, nowMs } = world;
   const result = await mesh.meshctl(line, machine);
-  if (result.status === 1 && model.isHealthySince(nowMs) && !model.removed.has(machine ?? mesh.outside))
+  if (
+    result.status === 1 &&
+    model.isHealthySince(nowMs) &&
+    !model.removed.has(machine ?? mesh.outside)
+  )
     world.fail("healing", `meshctl ${line} failed in a healthy mesh: ${result.err}`);
   return result;
 }
@@ -153,7 +164,8 @@ export const ACTIONS = {
       );
     for (const build of world.builds.keys()) world.builds.set(build, 200);
     // After an unknown result, a canary rolls back by itself.
-    while (mesh.hosts.some(({ disk }) => disk.find("/var/lib/ironmesh/agent/build-canary"))) await world.sleep(1_000);
+    while (mesh.hosts.some(({ disk }) => disk.find("/var/lib/ironmesh/agent/build-canary")))
+      await world.sleep(1_000);
   }),
 
   restart: stepKind(2, { on: anyMember }, async (world, { on }) => {
@@ -170,7 +182,9 @@ export const ACTIONS = {
       as: "alice",
       host: world.mesh.hosts.length - 1,
       everyMs: 1_000,
-      connections: 1, callsPerConnection: 5, whenSlow: "wait",
+      connections: 1,
+      callsPerConnection: 5,
+      whenSlow: "wait",
     });
   }),
 

@@ -32,7 +32,8 @@ export const PRODUCT = {
 };
 
 /** These modules' variables belong to a thread. All others are caches, which threads can share. */
-const WITH_THREAD_STATE = /^agent\/(os\/|thread\/|control\/|io\/own-command)/;
+const WITH_THREAD_STATE =
+  /^agent\/(os\/|thread\/|control\/|io\/own-command|plugin\/lua\/interpreter)/;
 const VARIABLE = /^(export )?(?:let|const(?= OWN_FILE)) (\w+)(?::.*?)?(?: = (.*))?;$/gm;
 
 function transform(source: string, path: string, isEntryPoint: boolean): string {

@@ -1,8 +1,8 @@
 // A client of the service `web`. It checks every byte of the response, and
 // never retries. Most clients wait for ever, so a call that hangs stays visible.
 import http2 from "node:http2";
-import { within } from "#agent/base/clock.ts";
 import dns from "dns-packet";
+import { within } from "#agent/base/clock.ts";
 import { collect } from "./app.ts";
 import {
   type Call,
@@ -93,7 +93,8 @@ function grpcChannel(target: Target): Channel {
     stream.on("error", (error) => Object.assign(seen, { "grpc-message": reasonOf(error) }));
     stream.on("close", () => {
       // gRPC's transparent retry (gRFC A6).
-      if (stream.rstCode === http2.constants.NGHTTP2_REFUSED_STREAM && !call.flow.isClosedByClient) send(call, done);
+      if (stream.rstCode === http2.constants.NGHTTP2_REFUSED_STREAM && !call.flow.isClosedByClient)
+        send(call, done);
       else
         done(
           seen["grpc-status"] === "0"
@@ -196,7 +197,8 @@ export async function runClient(client: Client, deps: ClientDeps): Promise<void>
   while (!deps.isStopped()) {
     const flow: Flow = { client, machine, isClosedByClient: false };
     // Like most runtimes, it caches the address.
-    if (deps.address === undefined && (host === undefined || process.random.unit() < 0.1)) host = await resolve("web.default.mesh");
+    if (deps.address === undefined && (host === undefined || process.random.unit() < 0.1))
+      host = await resolve("web.default.mesh");
     const channel: Channel =
       host === undefined
         ? { send: (_, done) => done("the name does not resolve"), close() {} }
@@ -206,7 +208,12 @@ export async function runClient(client: Client, deps: ClientDeps): Promise<void>
 }
 
 /** Returns when the client needs a new connection. */
-async function runFlow(flow: Flow, channel: Channel, deps: ClientDeps, survivesFailures: boolean): Promise<void> {
+async function runFlow(
+  flow: Flow,
+  channel: Channel,
+  deps: ClientDeps,
+  survivesFailures: boolean,
+): Promise<void> {
   const thread = current();
   const { protocol, everyMs, connections, callsPerConnection, whenSlow } = flow.client;
   const close = (): void => {
@@ -216,7 +223,9 @@ async function runFlow(flow: Flow, channel: Channel, deps: ClientDeps, survivesF
   for (let calls = 0; calls < callsPerConnection && !deps.isStopped(); calls++) {
     const call = beginCall(flow, deps.log);
     const ended = makeCall(call, channel, deps.log);
-    const isSuccess = await (whenSlow === "wait" || protocol === "udp" ? ended : within(thread, SLOW_MS, ended));
+    const isSuccess = await (whenSlow === "wait" || protocol === "udp"
+      ? ended
+      : within(thread, SLOW_MS, ended));
     if (isSuccess === undefined) {
       if (whenSlow === "reconnect") return void ended.then(close);
       deps.log.open.delete(call);
@@ -241,7 +250,9 @@ async function makeCall(call: Call, channel: Channel, log: CallLog): Promise<boo
   const result = await new Promise<Buffer | string>((done) => channel.send(call, done));
   const failure = typeof result === "string" ? result : undefined;
   if (typeof result !== "string" && log.open.has(call) && !result.equals(messageOf(call)))
-    log.corrupted(`the client received ${result.length} wrong bytes for call ${call.id} of ${call.bytes} bytes`);
+    log.corrupted(
+      `the client received ${result.length} wrong bytes for call ${call.id} of ${call.bytes} bytes`,
+    );
   log.end(call, failure);
   return failure === undefined;
 }

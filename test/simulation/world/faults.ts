@@ -53,7 +53,13 @@ export const FAULTS = {
   ),
   isolate: stepKind(2, { on: anyMachine, ms }, (world, { on, ms }) => {
     const machine = world.machine(on);
-    return lose(world, [machine], ms, (from, to) => Number(from === machine || to === machine), true);
+    return lose(
+      world,
+      [machine],
+      ms,
+      (from, to) => Number(from === machine || to === machine),
+      true,
+    );
   }),
   /** In one direction. */
   partition: stepKind(2, { from: anyMachine, to: anyMachine, ms }, (world, args) => {

@@ -115,7 +115,8 @@ export class Invariants implements CallLog {
     if (this.#deps.model.mayHold(last.startMs, ({ hashes }) => hashes)) return;
     if (
       this.#mayBeDenied(call, last.startMs) ||
-      this.#disruptionsOf(call, last.startMs, ["moves", "delays", "breaks"], last.servedBy).length > 0
+      this.#disruptionsOf(call, last.startMs, ["moves", "delays", "breaks"], last.servedBy).length >
+        0
     )
       return;
     this.#violate("affinity", call, `went to ${host.name}, although ${before?.name} is healthy`);
@@ -129,7 +130,15 @@ export class Invariants implements CallLog {
     }
     this.failed.push(call);
     this.#deps.mesh.trace("client", `${describeCall(call)} failed: ${failure}`);
-    if (!this.#mayFail(call)) this.#violate("availability", call, `failed: ${failure}`);
+    // An agent that reaches no endpoint keeps trying them, unless they deserved an ejection.
+    const hasGivenUp =
+      failure.endsWith("no healthy upstream") &&
+      call.startMs > this.ejectedUntilMs &&
+      this.#deps.model.removed.size === 0 &&
+      this.#disruptionsOf(call, call.startMs, ["moves", "breaks"], this.#deps.endpoints).length ===
+        0;
+    if (hasGivenUp || !this.#mayFail(call))
+      this.#violate("availability", call, `failed: ${failure}`);
   }
 
   #mayBeDenied(call: Call, sinceMs: number): boolean {
@@ -146,7 +155,9 @@ export class Invariants implements CallLog {
       this.failed.some(({ isAppError }) => isAppError) ||
       this.#deps.model.mayHold(nowMs, ({ breaks }) => breaks) ||
       this.#deps.model.disruptions.some(
-        (one) => nowMs <= recoveredMs(one) && (one.effect === "breaks" || (one.effect === "delays" && one.machines.includes(endpoint))),
+        (one) =>
+          nowMs <= recoveredMs(one) &&
+          (one.effect === "breaks" || (one.effect === "delays" && one.machines.includes(endpoint))),
       );
     if (hasFailed) this.ejectedUntilMs = Math.max(this.ejectedUntilMs, nowMs + forMs);
   }
@@ -155,20 +166,33 @@ export class Invariants implements CallLog {
     const { model, endpoints } = this.#deps;
     const { client, machine, last } = call.flow;
     const sinceMs = (client.protocol === "tcp" && last?.startMs) || call.startMs;
-    if (call.isAppError || model.removed.has(machine) || this.#mayBeDenied(call, sinceMs)) return true;
+    if (call.isAppError || model.removed.has(machine) || this.#mayBeDenied(call, sinceMs))
+      return true;
     // docs/reference/limits.md#outages: a connection waits, and so does a POST that an app has received.
     if (client.protocol === "tcp" && last !== undefined)
       return this.#disruptionsOf(call, sinceMs, ["breaks"], last.servedBy).length > 0;
-    const waits = isRequest(call) && call.method === "POST" && !model.mayHold(sinceMs, ({ timesOut }) => timesOut);
-    if (waits && call.servedBy.length > 0) return this.#disruptionsOf(call, sinceMs, ["breaks"], call.servedBy).length > 0;
+    const waits =
+      isRequest(call) &&
+      call.method === "POST" &&
+      !model.mayHold(sinceMs, ({ timesOut }) => timesOut);
+    if (waits && call.servedBy.length > 0)
+      return this.#disruptionsOf(call, sinceMs, ["breaks"], call.servedBy).length > 0;
     if (sinceMs <= this.ejectedUntilMs) return true;
     const effects: Effect[] = client.protocol === "udp" ? ["datagrams", "moves"] : [];
-    const [first, ...more] = this.#disruptionsOf(call, sinceMs, [...effects, "delays", "breaks"], endpoints);
+    const [first, ...more] = this.#disruptionsOf(
+      call,
+      sinceMs,
+      [...effects, "delays", "breaks"],
+      endpoints,
+    );
     return first !== undefined && (more.length > 0 || !this.#mustFailOver(call, first));
   }
 
   /** New work avoids a host that is out, if another endpoint can take it. */
-  #mustFailOver({ flow, startMs }: Call, { isOutage, machines, fromMs, untilMs }: Disruption): boolean {
+  #mustFailOver(
+    { flow, startMs }: Call,
+    { isOutage, machines, fromMs, untilMs }: Disruption,
+  ): boolean {
     const { model, endpoints } = this.#deps;
     return (
       isOutage &&
@@ -184,10 +208,16 @@ export class Invariants implements CallLog {
   }
 
   /** Those of the client's or the gateway's host, and of `servers`. */
-  #disruptionsOf({ flow }: Call, sinceMs: number, effects: readonly Effect[], servers: readonly Machine[]): Disruption[] {
+  #disruptionsOf(
+    { flow }: Call,
+    sinceMs: number,
+    effects: readonly Effect[],
+    servers: readonly Machine[],
+  ): Disruption[] {
     const { mesh, model } = this.#deps;
     const own = flow.client.as === "gateway" ? mesh.hosts[0] : flow.machine;
-    const hasDeadline = flow.client.protocol === "udp" || model.mayHold(sinceMs, ({ timesOut }) => timesOut);
+    const hasDeadline =
+      flow.client.protocol === "udp" || model.mayHold(sinceMs, ({ timesOut }) => timesOut);
     return model.disruptions.filter(
       (one) =>
         effects.includes(one.effect) &&

@@ -52,7 +52,13 @@ export class Model {
 
   /** It lasts until the result is disposed. */
   disrupt(effect: Effect, machines: readonly Machine[], isOutage = false): Disposable {
-    const disruption = { effect, machines, isOutage, fromMs: this.#scheduler.nowMs, untilMs: NEVER };
+    const disruption = {
+      effect,
+      machines,
+      isOutage,
+      fromMs: this.#scheduler.nowMs,
+      untilMs: NEVER,
+    };
     this.disruptions.push(disruption);
     return {
       [Symbol.dispose]: () => {
@@ -63,7 +69,9 @@ export class Model {
 
   /** When the mesh has had time to heal from its last disruption. */
   get healthyFromMs(): number {
-    const faults = this.disruptions.filter(({ effect }) => effect !== "datagrams" && effect !== "moves");
+    const faults = this.disruptions.filter(
+      ({ effect }) => effect !== "datagrams" && effect !== "moves",
+    );
     return Math.max(0, ...faults.map(({ untilMs }) => untilMs + CONVERGENCE_MS));
   }
 

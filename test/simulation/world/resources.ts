@@ -76,14 +76,23 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
   },
   DestinationRule: {
     base: traffic(),
-    "round-robin": { ...traffic({ loadBalancer: { simple: "ROUND_ROBIN" }, outlierDetection: { consecutiveGatewayErrors: 2, maxEjectionPercent: 100 } }), ejects: true },
+    "round-robin": {
+      ...traffic({
+        loadBalancer: { simple: "ROUND_ROBIN" },
+        outlierDetection: { consecutiveGatewayErrors: 2, maxEjectionPercent: 100 },
+      }),
+      ejects: true,
+    },
     hash: { ...traffic({ loadBalancer: { consistentHash: { useSourceIp: true } } }), hashes: true },
     outliers: { ...traffic({ outlierDetection: { maxEjectionPercent: 100 } }), ejects: true },
     // A leaked slot soon exhausts these limits. Idle UDP flows would too.
     pool: traffic({
       portLevelSettings: [PORTS.http, PORTS.grpc, PORTS.tcp].map((number) => ({
         port: { number },
-        connectionPool: { tcp: { maxConnections: 60 }, http: { http2MaxRequests: 60, maxRequestsPerConnection: 3 } },
+        connectionPool: {
+          tcp: { maxConnections: 60 },
+          http: { http2MaxRequests: 60, maxRequestsPerConnection: 3 },
+        },
       })),
     }),
     "connect-timeout": {
@@ -114,7 +123,12 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
       breaks: isRequest,
     },
   },
-  Rollout: { v2: { spec: { ...rollout, steps: [50], stepDuration: "10s", stepRequests: 20 }, usesSubsets: true } },
+  Rollout: {
+    v2: {
+      spec: { ...rollout, steps: [50], stepDuration: "10s", stepRequests: 20 },
+      usesSubsets: true,
+    },
+  },
   RateLimit: {
     ample: {
       spec: { ...web, limits: [{ name: "each", by: { identity: true }, requests: 1_000 }] },

@@ -61,7 +61,8 @@ async function play(world: World, scenario: Scenario): Promise<void> {
   await world.sleep(WARM_UP_MS);
   await runSteps(world, scenario);
   const healedMs = [invariants.ejectedUntilMs, ...model.disruptions.map((one) => recoveredMs(one))];
-  const hasOldVersions = model.held.filter(({ untilMs }) => untilMs === NEVER).length > model.stored.size;
+  const hasOldVersions =
+    model.held.filter(({ untilMs }) => untilMs === NEVER).length > model.stored.size;
   if (hasOldVersions || model.removed.size > 0) healedMs.push(model.healthyFromMs);
   await world.sleep(Math.max(world.nowMs, ...healedMs) - world.nowMs + HEALED_MS);
   await eventually(world, "healing", () => findReportedProblem(world));
@@ -149,7 +150,10 @@ async function checkStored(world: World): Promise<void> {
 const TIMERS_MAX = 40;
 
 /** Agents keep idle HTTP connections to apps and idle UDP sessions, and nothing else. */
-async function findLeak({ mesh, endpoints, setup }: World, host: Machine): Promise<string | undefined> {
+async function findLeak(
+  { mesh, endpoints, setup }: World,
+  host: Machine,
+): Promise<string | undefined> {
   const processes = mesh.services.get(host)?.processes ?? [];
   const timers = Math.max(
     ...processes.flatMap(({ threads }) => [...threads].map((one) => one.timers.size)),
@@ -160,8 +164,9 @@ async function findLeak({ mesh, endpoints, setup }: World, host: Machine): Promi
     (one) => one instanceof TcpSocket && one.poll() & EPOLLRDHUP,
   ).length;
   if (ended !== 0) return `${host.name} holds ${ended} ended sockets at rest`;
-  const connections = endpoints.includes(host) || setup.clients.some(({ protocol }) => protocol === "udp")
-    ? [...(host.sockets.get(PORTS.tcp) ?? [])].filter(({ remote }) => remote).length
-    : JSON.parse((await mesh.meshctl("status --agent -o json", host)).out).openConnections;
+  const connections =
+    endpoints.includes(host) || setup.clients.some(({ protocol }) => protocol === "udp")
+      ? [...(host.sockets.get(PORTS.tcp) ?? [])].filter(({ remote }) => remote).length
+      : JSON.parse((await mesh.meshctl("status --agent -o json", host)).out).openConnections;
   return connections === 0 ? undefined : `${host.name} has ${connections} open connections at rest`;
 }

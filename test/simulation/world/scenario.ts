@@ -1,8 +1,8 @@
 // What a seed chooses. A scenario is plain JSON, so it can be shrunk, read, edited and replayed.
 import fc from "fast-check";
-import { isDefault, kindOf, VARIANTS } from "./resources.ts";
 import { ACTIONS, anyVariant, RESTORE } from "./actions.ts";
 import { BLACKOUT, FAULTS } from "./faults.ts";
+import { isDefault, kindOf, VARIANTS } from "./resources.ts";
 import { anyHostNumber, type StepKind } from "./step.ts";
 import type { Setup } from "./world.ts";
 
@@ -28,21 +28,32 @@ const mostly = <T>(usual: fc.Arbitrary<T>, rare: fc.Arbitrary<T>, weight: number
   fc.oneof({ arbitrary: usual, weight }, rare);
 
 /** Each seed uses only some kinds, so that their combinations repeat (swarm testing). */
-const anySteps = fc.shuffledSubarray(Object.entries(STEP_KINDS), { minLength: 2 }).chain((kinds) => {
-  const choices = kinds.map(([is, { weight, args }]) => ({ weight, arbitrary: args.map((all) => ({ is, ...all })) }));
-  const step = fc
-    .tuple(fc.oneof(fc.nat(300), fc.nat(3_000), fc.nat(12_000)), fc.oneof(...choices))
-    .map(([afterMs, step]): Step => ({ afterMs, ...step }));
-  return fc.array(step, { minLength: 4, maxLength: 16, size: "max" });
-});
+const anySteps = fc
+  .shuffledSubarray(Object.entries(STEP_KINDS), { minLength: 2 })
+  .chain((kinds) => {
+    const choices = kinds.map(([is, { weight, args }]) => ({
+      weight,
+      arbitrary: args.map((all) => ({ is, ...all })),
+    }));
+    const step = fc
+      .tuple(fc.oneof(fc.nat(300), fc.nat(3_000), fc.nat(12_000)), fc.oneof(...choices))
+      .map(([afterMs, step]): Step => ({ afterMs, ...step }));
+    return fc.array(step, { minLength: 4, maxLength: 16, size: "max" });
+  });
 
 /** One variant of about every second kind. Those that fail calls are rarer, because they hide faults. */
 const anyFeatures = fc
   .tuple(
-    fc.shuffledSubarray([...VARIANTS].flatMap(([name, { denies, breaks }]) => (denies || breaks ? [] : name))),
+    fc.shuffledSubarray(
+      [...VARIANTS].flatMap(([name, { denies, breaks }]) => (denies || breaks ? [] : name)),
+    ),
     fc.array(anyVariant, { maxLength: 3 }),
   )
-  .map((lists) => [...new Map(lists.flat().map((name) => [kindOf(name), name])).values()].filter((name) => !isDefault(name)));
+  .map((lists) =>
+    [...new Map(lists.flat().map((name) => [kindOf(name), name])).values()].filter(
+      (name) => !isDefault(name),
+    ),
+  );
 
 const anyClient = fc.record({
   protocol: fc.constantFrom("http", "http", "grpc", "tcp", "udp"),

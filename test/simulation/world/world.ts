@@ -8,7 +8,8 @@ import { Mesh, type MeshOptions } from "./mesh.ts";
 import { Model } from "./model.ts";
 import {
   documentOf,
-  isAbsent, isDefault,
+  isAbsent,
+  isDefault,
   kindOf,
   VARIANTS,
   type VariantName,
@@ -33,7 +34,8 @@ export interface Violation {
 }
 
 /** A bug of the product, a gap in a stand-in, a wrong command line, or an agent that gave up. */
-const BUG = /"bug":|internal error|TypeError|is not a function|the simulat|: exit 2$|agent ended: [1-9]/;
+const BUG =
+  /"bug":|internal error|TypeError|is not a function|the simulat|: exit 2$|agent ended: [1-9]/;
 const EJECTION = /"endpoint ejected".*"endpoint":"([\d.]+).*"forMs":(\d+)/;
 
 export class World {
@@ -145,7 +147,13 @@ export class World {
     const { mesh, endpoints, invariants: log } = this;
     const { as, host } = client;
     const run = (target?: Machine) => () =>
-      Array.from({ length: client.connections }, () => runClient(client, { log, address: target?.address, isStopped: () => this.areClientsStopped }));
+      Array.from({ length: client.connections }, () =>
+        runClient(client, {
+          log,
+          address: target?.address,
+          isStopped: () => this.areClientsStopped,
+        }),
+      );
     if (as === "gateway") mesh.addProgram(mesh.outside, "root", run(mesh.hosts[0]));
     else if (as === "plaintext")
       mesh.addProgram(mesh.outside, "root", run(endpoints[host % endpoints.length]));

@@ -1,7 +1,6 @@
 // libc's calls on the simulated kernel. They read and write the same structs as the real ones.
 // There is no IPv6, netlink, inotify, timerfd or io_uring: the agent also runs without the last three.
 import { readAddress, readPort, writeSockaddr } from "#agent/os/loop/address.ts";
-import { DiskFile, openSync } from "./fs.ts";
 import * as C from "#agent/os/sys/libc.ts";
 import { SYSCALLS } from "#agent/os/sys/syscalls.ts";
 import { RawSocket, UdpSocket, UnixSocket } from "#test/simulation/world/kernel/datagrams.ts";
@@ -9,6 +8,7 @@ import { E, Epoll, MemoryFile, OpenFile } from "#test/simulation/world/kernel/op
 import { current } from "#test/simulation/world/kernel/process.ts";
 import { type End, type Message, Socket } from "#test/simulation/world/kernel/socket.ts";
 import { TcpSocket } from "#test/simulation/world/kernel/tcp.ts";
+import { DiskFile, openSync } from "./fs.ts";
 
 /** A pointer's upper bits select one of the process's mappings. */
 export const MAPPING_BITS = 21;
@@ -286,7 +286,8 @@ export const LIBC: Readonly<Record<string, (...args: never[]) => number>> = {
   },
   syscall: (number: number) =>
     number === SYSCALLS.memfd_create ? open(new MemoryFile()) : unsupported(),
-  open: (path: Buffer, flags: number, mode: number) => openSync(path.toString().slice(0, -1), flags, mode),
+  open: (path: Buffer, flags: number, mode: number) =>
+    openSync(path.toString().slice(0, -1), flags, mode),
   pwrite: on(DiskFile, ({ node }, from: Uint8Array, length: number, at: number) => {
     // Only for files in /run, which is not on the disk.
     if (node.bytes.length < at + length) node.bytes = Buffer.concat([node.bytes], at + length);

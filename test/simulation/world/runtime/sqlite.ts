@@ -8,5 +8,7 @@ const databases = new WeakMap<object, Real>();
 export function DatabaseSync(path: string): Real {
   const { disk } = current().machine;
   if (disk.find(path) === undefined) disk.install(path, Buffer.alloc(4_096));
-  return databases.getOrInsertComputed(disk.get(path), () => Object.assign(new Real(":memory:"), { close() {} }));
+  return databases.getOrInsertComputed(disk.get(path), () =>
+    Object.assign(new Real(":memory:"), { close() {} }),
+  );
 }
