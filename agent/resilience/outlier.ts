@@ -2,7 +2,7 @@
 // fails several times in a row is ejected, for longer each time. All counts are in slots, so the
 // threads of an agent share them.
 
-import { UNREACHABLE } from "#agent/base/net/net.ts";
+import { LOCAL_DIAL_ERRORS, UNREACHABLE } from "#agent/base/net/net.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import type { Endpoint, OutlierPolicy } from "#agent/policy/clusters.ts";
 
@@ -18,15 +18,7 @@ const EJECTION_MS_MAX = 300_000;
 export type Verdict = "success" | "server_error" | "gateway_error" | "no_response" | "unreachable";
 
 /** Errors of a dial whose cause may be this host or its link. */
-const UNREACHABLE_CODES = [
-  ...UNREACHABLE,
-  "host_down",
-  "EADDRNOTAVAIL",
-  "ENOBUFS",
-  "EMFILE",
-  "ENFILE",
-  "EPERM",
-];
+const UNREACHABLE_CODES = [...UNREACHABLE, ...LOCAL_DIAL_ERRORS, "host_down", "EMFILE", "ENFILE"];
 
 export const verdictOfDial = (code = ""): Verdict =>
   UNREACHABLE_CODES.includes(code) ? "unreachable" : "no_response";

@@ -1,7 +1,7 @@
 // Decides whether a failed attempt may be retried, by Istio's retryOn conditions with Envoy's
 // semantics (router_filter.html#x-envoy-retry-on, #x-envoy-retry-grpc-on). A gRPC status counts
 // only in a trailers-only response, before any message.
-import type { DialTarget } from "#agent/base/net/net.ts";
+import { type DialTarget, LOCAL_DIAL_ERRORS } from "#agent/base/net/net.ts";
 import type { ClusterLimits } from "#agent/policy/clusters.ts";
 import type { RetryPolicy } from "#agent/policy/routing.ts";
 
@@ -18,6 +18,10 @@ export const FAILOVERS_MAX = 7;
  */
 export const isRejectedByAgent = (target: DialTarget | undefined, code: string): boolean =>
   target?.is === "mesh" && (code === "ECONNRESET" || code === "tls_error");
+
+/** True if this host could not begin a dial to another agent. The client's own connection would not notice. */
+export const isLocalDialError = (target: DialTarget | undefined, code: string): boolean =>
+  target?.is === "mesh" && LOCAL_DIAL_ERRORS.includes(code);
 
 /** A denial concerns one client, so outlier detection must not eject the endpoint for all. */
 export const isDenial = (code: string | undefined): boolean => code === "tunnel_denied";

@@ -22,6 +22,9 @@ export const UNPROCESSED = "unprocessed";
 /** The errors of a dial over a path that is out. A host that refuses has responded. */
 export const UNREACHABLE: readonly string[] = ["ETIMEDOUT", "EHOSTUNREACH", "ENETUNREACH"];
 
+/** The errors of a dial that this host cannot begin: it lacks ports or memory, or its firewall reloads. */
+export const LOCAL_DIAL_ERRORS: readonly string[] = ["EADDRNOTAVAIL", "ENOBUFS", "EPERM"];
+
 export type CloseReason =
   /** Both directions closed normally, and every received byte has been delivered. */
   | { readonly is: "ended" }

@@ -31,6 +31,7 @@ import { type Verdict, verdictOfDial } from "#agent/resilience/outlier.ts";
 import {
   type AttemptFailure,
   isDenial,
+  isLocalDialError,
   retriesFailure,
   retriesGrpcStatus,
   retriesStatus,
@@ -619,6 +620,7 @@ export class Attempts implements Waiter {
     return (
       (failure === FAILURES.connect_timeout ||
         code === "host_down" ||
+        isLocalDialError(this.target?.dialOpaque, code) ||
         UNREACHABLE.includes(code)) &&
       (connection.outlastsOutages === true || this.#hasLeftSilent) &&
       this.#context.nowMs() < Math.max(cluster.outageLimitMs, synLimitMs) &&

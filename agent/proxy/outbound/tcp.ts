@@ -59,7 +59,7 @@ import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-cluster.ts";
 import { vouchFor } from "#agent/resilience/host-health.ts";
 import { type Verdict, verdictOfDial } from "#agent/resilience/outlier.ts";
-import { isDenial } from "#agent/resilience/retry.ts";
+import { isDenial, isLocalDialError } from "#agent/resilience/retry.ts";
 
 /** Maximum failed dials for one connection. Nothing has been sent yet, so a retry is always safe. */
 const ATTEMPTS_MAX = 3;
@@ -503,7 +503,7 @@ class OutboundTcp implements RelayHooks {
       this.#target && this.#failover.afterFailedDial(cluster, this.#target, code, elapsedMs);
     if (target === "later") return this.#redialAfter(REDIAL_PAUSE_MS);
     // One connection that waits for its host's link must not eject the endpoints.
-    const isRepeated = code === NO_ROUTE && elapsedMs >= TRANSIENT_AFTER_MS;
+    const isRepeated = this.#isOwnFault(code) && elapsedMs >= TRANSIENT_AFTER_MS;
     if (!isDenial(code) && !isRepeated) this.#report(verdictOfDial(code));
     if (target === undefined && ++this.#failures < ATTEMPTS_MAX)
       target = this.#failover.next(cluster);
@@ -563,13 +563,17 @@ class OutboundTcp implements RelayHooks {
   #startOver(code: string): DialTarget | "later" | undefined {
     const nowMs = this.#proxy.context.nowMs();
     const isSlow = nowMs - this.#dialledMs >= TRANSIENT_AFTER_MS;
-    const isTransient = code === NO_ROUTE || (isSlow && TRANSIENT_ERRORS.includes(code));
+    const isTransient = this.#isOwnFault(code) || (isSlow && TRANSIENT_ERRORS.includes(code));
     const isLimited =
       this.#gateway !== undefined || this.#tcpPlan.cluster.view.limits.isConnectTimeoutSet === true;
     if (!isTransient || isLimited || nowMs - this.#firstDialMs >= SYN_RETRIES_MS) return undefined;
     this.#failures = 0;
     this.#failover.reset();
     return isSlow ? this.#firstTarget() : this.#redialAfter(TRANSIENT_AFTER_MS);
+  }
+
+  #isOwnFault(code: string): boolean {
+    return code === NO_ROUTE || isLocalDialError(this.#target?.dialOpaque, code);
   }
 
   #redialAfter(pauseMs: number): "later" {

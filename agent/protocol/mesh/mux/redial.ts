@@ -4,6 +4,7 @@ import { Backoff } from "#agent/base/backoff.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import {
   IGNORE,
+  LOCAL_DIAL_ERRORS,
   type MeshTarget,
   type Stream,
   type StreamHandler,
@@ -132,6 +133,7 @@ export class Redial<Request extends Stream> {
     // A gateway between networks resets the connections to a host that it cannot reach.
     const isUnreachable =
       UNREACHABLE.includes(code) ||
+      LOCAL_DIAL_ERRORS.includes(code) ||
       (code === "ECONNRESET" && this.#target.crossNetwork !== undefined);
     if (isUnreachable && clock.nowMs() < this.#unreachableUntilMs) {
       this.#limit.cancel();
