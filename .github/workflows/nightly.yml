@@ -37,6 +37,17 @@ jobs:
           name: test-logs
           path: dist/test-logs
 
+  simulation:
+    name: Fresh seeds of the simulated mesh
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: npm ci
+      - run: npm run simulate -- --count 1000
+
   lua-interpreter:
     name: The committed Lua interpreter matches its sources
     runs-on: ubuntu-24.04

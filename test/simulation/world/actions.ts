@@ -70,7 +70,8 @@ async function change(
   const version = Number(/resource undo (\d+)/.exec(result.out + result.err)?.[1]);
   world.lastChange = STORED.includes(result.status) && version ? { version, before } : undefined;
   if (STORED.includes(result.status)) model.resolve(kind, names);
-  else if (result.status === ROLLED_BACK) model.resolve(kind, before);
+  else if (result.status === ROLLED_BACK || result.err.includes("nothing was stored"))
+    model.resolve(kind, before);
   else model.resolve(kind, [...before, ...names]);
   return result;
 }
@@ -131,7 +132,7 @@ export const ACTIONS = {
     if (last !== undefined) await change(world, [...last.before], `resource undo ${last.version}`);
   }),
 
-  drain: stepKind(2, { on: anyHost }, async (world, { on }) => {
+  drain: stepKind(2, { on: fc.constantFrom("vm1", "vm2", "vm3") }, async (world, { on }) => {
     const host = world.machine(on);
     if (world.model.removed.has(host)) return;
     using _ = world.model.disrupt("moves", [host]);
@@ -143,6 +144,11 @@ export const ACTIONS = {
     installBuild(world, 200);
     using _ = world.model.disrupt("datagrams", [world.machine(on)]);
     await attempt(world, "upgrade", world.machine(on));
+  }),
+
+  "roll-back": stepKind(1, { on: anyHost }, async (world, { on }) => {
+    using _ = world.model.disrupt("datagrams", [world.machine(on)]);
+    await world.mesh.meshctl("upgrade --rollback", world.machine(on));
   }),
 
   "canary-upgrade": stepKind(2, { status }, async (world, { status }) => {
@@ -170,7 +176,7 @@ export const ACTIONS = {
 
   restart: stepKind(2, { on: anyMember }, async (world, { on }) => {
     const machine = world.machine(on);
-    using _ = world.model.disrupt("delays", [machine]);
+    using _ = world.model.disrupt("restarts", [machine]);
     world.mesh.services.get(machine)?.restart();
     await world.mesh.untilReady(machine);
   }),

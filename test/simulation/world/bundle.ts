@@ -1,6 +1,6 @@
 // Bundles the unchanged product for the simulation. Its globals, its built-in modules and a few
 // modules that talk to the kernel resolve to stand-ins.
-import { readFileSync } from "node:fs";
+import { readFileSync, rmSync } from "node:fs";
 import { isBuiltin } from "node:module";
 import { join, relative } from "node:path";
 import type { BunPlugin } from "bun";
@@ -91,12 +91,13 @@ const plugin = (entries: readonly string[]): BunPlugin => ({
 
 const keyOf = (expression: string): string => expression.replace(".", "_");
 
-/** Bundles the programs into dist/simulation/NAME/, and lets simulated processes run them. */
+/** Bundles the programs, and lets simulated processes run them. */
 export async function loadPrograms(
   name: string,
   programs: Readonly<Record<string, string>>,
 ): Promise<void> {
-  const outdir = join(ROOT, "dist/simulation", name);
+  const outdir = join(ROOT, "dist/simulation", `${name}-${process.pid}`);
+  process.once("exit", () => rmSync(outdir, { recursive: true }));
   const exports = Object.entries(programs).map(
     ([program, path]) =>
       `export const ${program} = async () => (await import("${ROOT}/${path}")).run();\n`,

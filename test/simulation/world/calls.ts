@@ -3,6 +3,7 @@ import type { Machine } from "./kernel/machine.ts";
 
 export const PORTS = { http: 8_080, grpc: 9_090, tcp: 7_000, udp: 5_000 };
 export type Protocol = keyof typeof PORTS;
+export const PROTOCOLS = Object.keys(PORTS) as Protocol[];
 /** The gateway listens this far above the app's ports. */
 export const GATEWAY_PORT_OFFSET = 1;
 

@@ -1,13 +1,19 @@
 // The faults that a seed can choose. They overlap with each other, and with the operator's actions.
 import fc from "fast-check";
+import { MESH_PORT } from "#agent/api/schema/constants.ts";
 import type { Machine } from "./kernel/machine.ts";
 import type { PacketLoss } from "./kernel/network.ts";
 import { E } from "./kernel/open-file.ts";
+import { TcpSocket } from "./kernel/tcp.ts";
+import { UIDS } from "./mesh.ts";
 import type { Effect } from "./model.ts";
-import { anyMachine, anyMember, stepKind } from "./step.ts";
+import { anyHost, anyMachine, anyMember, stepKind } from "./step.ts";
 import type { World } from "./world.ts";
 
-const ms = fc.constantFrom(300, 1_500, 5_000, 12_000, 25_000);
+const ms = fc.oneof(
+  { arbitrary: fc.constantFrom(300, 1_500, 5_000, 12_000, 25_000), weight: 30 },
+  fc.constant(70_000),
+);
 const DAY_MS = 86_400_000;
 /** systemd's watchdog can kill an agent that pauses for longer. */
 const PAUSE_MS_MAX = 2_000;
@@ -100,6 +106,27 @@ export const FAULTS = {
       (machine, kills) => kills && world.mesh.services.get(machine)?.main?.kill("SIGKILL"),
     ),
   ),
+  /** A firewall resets the connections between agents. */
+  "reset-sessions": stepKind(3, { on: anyHost }, async (world, { on }) => {
+    const host = world.machine(on);
+    using _ = world.model.disrupt("restarts", [host]);
+    for (const socket of [...host.sockets.values()].flatMap((sockets) => [...sockets])) {
+      const isOpen = socket instanceof TcpSocket && socket.state === "open";
+      if (isOpen && [socket.local.port, socket.remote?.port].includes(MESH_PORT)) socket.reset();
+    }
+  }),
+  "app-crash": stepKind(2, { on: anyHost, ms }, async (world, { on, ms }) => {
+    const host = world.machine(on);
+    const findApp = () =>
+      [...host.processes.values()].find(({ options }) => options.uid === UIDS.web);
+    const app = findApp();
+    if (app === undefined) return;
+    using _ = world.model.disrupt("breaks", [host], true);
+    for (const file of app.files) if (file instanceof TcpSocket) file.reset();
+    app.exit("SIGKILL");
+    await world.sleep(ms);
+    if (host.isOn && findApp() === undefined) host.spawn(app.options, () => world.startApp(host));
+  }),
   "power-loss": stepKind(3, { on: anyMachine, ms }, (world, args) =>
     during(world, "breaks", args, (machine, isOff) =>
       isOff ? world.powerOff(machine) : machine.powerOn(),

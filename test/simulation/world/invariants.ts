@@ -2,7 +2,7 @@
 import { type Call, type CallLog, type Flow, MARKER } from "./calls.ts";
 import type { Machine } from "./kernel/machine.ts";
 import type { Mesh } from "./mesh.ts";
-import { type Disruption, type Effect, Model, NEVER } from "./model.ts";
+import type { Disruption, Effect, Model } from "./model.ts";
 import { isRequest, VARIANTS } from "./resources.ts";
 
 export type Invariant =
@@ -31,6 +31,7 @@ export interface InvariantDeps {
 /** Calls succeed again within this time after a fault, plus TCP's backoff. */
 const RECOVERY_MS = 8_000;
 const BACKOFF_MS_MAX = 30_000;
+const CONNECT_ERROR = /UNREACH|ETIMEDOUT|does not resolve|no reply|STREAM_CANCEL/;
 const DETECTION_MS = 4_000;
 
 export function describeCall({ id, flow, method, startMs }: Call): string {
@@ -88,8 +89,7 @@ export class Invariants implements CallLog {
     const policy = model.mustHold(startMs, ({ denies }) => denies?.(call));
     if (policy !== undefined)
       this.#violate("authorization", call, `passed ${policy} on ${host.name}`);
-    const removedMs = model.removed.get(flow.machine) ?? NEVER;
-    if (startMs > removedMs + Model.PUSH_MS && model.isHealthySince(startMs))
+    if (model.excluded.has(flow.machine))
       this.#violate("revocation", call, `reached ${host.name} after its host's removal`);
     if (isRequest(call) && servedBy.length === 1) this.#checkQuota(call);
     if (flow.client.protocol === "udp") this.#checkAffinity(call, host);
@@ -137,7 +137,7 @@ export class Invariants implements CallLog {
       this.#deps.model.removed.size === 0 &&
       this.#disruptionsOf(call, call.startMs, ["moves", "breaks"], this.#deps.endpoints).length ===
         0;
-    if (hasGivenUp || !this.#mayFail(call))
+    if (hasGivenUp || !this.#mayFail(call, failure))
       this.#violate("availability", call, `failed: ${failure}`);
   }
 
@@ -157,12 +157,13 @@ export class Invariants implements CallLog {
       this.#deps.model.disruptions.some(
         (one) =>
           nowMs <= recoveredMs(one) &&
-          (one.effect === "breaks" || (one.effect === "delays" && one.machines.includes(endpoint))),
+          (one.effect === "breaks" ||
+            (["delays", "restarts"].includes(one.effect) && one.machines.includes(endpoint))),
       );
     if (hasFailed) this.ejectedUntilMs = Math.max(this.ejectedUntilMs, nowMs + forMs);
   }
 
-  #mayFail(call: Call): boolean {
+  #mayFail(call: Call, failure: string): boolean {
     const { model, endpoints } = this.#deps;
     const { client, machine, last } = call.flow;
     const sinceMs = (client.protocol === "tcp" && last?.startMs) || call.startMs;
@@ -171,20 +172,15 @@ export class Invariants implements CallLog {
     // docs/reference/limits.md#outages: a connection waits, and so does a POST that an app has received.
     if (client.protocol === "tcp" && last !== undefined)
       return this.#disruptionsOf(call, sinceMs, ["breaks"], last.servedBy).length > 0;
-    const waits =
-      isRequest(call) &&
-      call.method === "POST" &&
-      !model.mayHold(sinceMs, ({ timesOut }) => timesOut);
-    if (waits && call.servedBy.length > 0)
+    const timesOut = model.mayHold(sinceMs, (variant) => variant.timesOut);
+    if (isRequest(call) && call.method === "POST" && call.servedBy.length > 0 && !timesOut)
       return this.#disruptionsOf(call, sinceMs, ["breaks"], call.servedBy).length > 0;
     if (sinceMs <= this.ejectedUntilMs) return true;
-    const effects: Effect[] = client.protocol === "udp" ? ["datagrams", "moves"] : [];
-    const [first, ...more] = this.#disruptionsOf(
-      call,
-      sinceMs,
-      [...effects, "delays", "breaks"],
-      endpoints,
-    );
+    const effects: Effect[] =
+      client.protocol === "udp" ? ["breaks", "datagrams", "moves"] : ["breaks"];
+    // On the bare network, an outage gives no 503 and no reset. A gateway has connect timeouts.
+    if (CONNECT_ERROR.test(failure) || timesOut || client.as === "gateway") effects.push("delays");
+    const [first, ...more] = this.#disruptionsOf(call, sinceMs, effects, endpoints);
     return first !== undefined && (more.length > 0 || !this.#mustFailOver(call, first));
   }
 
@@ -207,6 +203,16 @@ export class Invariants implements CallLog {
     );
   }
 
+  #effectOf(one: Disruption): Effect {
+    if (one.effect !== "restarts") return one.effect;
+    const overlaps = (other: Disruption): boolean =>
+      other !== one &&
+      other.effect !== "none" &&
+      other.fromMs <= recoveredMs(one) &&
+      one.fromMs <= recoveredMs(other);
+    return this.#deps.model.disruptions.some(overlaps) ? "breaks" : "delays";
+  }
+
   /** Those of the client's or the gateway's host, and of `servers`. */
   #disruptionsOf(
     { flow }: Call,
@@ -220,7 +226,7 @@ export class Invariants implements CallLog {
       flow.client.protocol === "udp" || model.mayHold(sinceMs, ({ timesOut }) => timesOut);
     return model.disruptions.filter(
       (one) =>
-        effects.includes(one.effect) &&
+        effects.includes(this.#effectOf(one)) &&
         one.machines.some((machine) => machine === own || servers.includes(machine)) &&
         sinceMs <= recoveredMs(one, hasDeadline),
     );

@@ -20,14 +20,15 @@ export interface Interval {
  *   datagrams  lose datagrams
  *   moves      also move UDP flows
  *   delays     also fail new connections, while open ones wait
+ *   restarts   the same, because streams resume; but with a second fault they may be reset
  *   breaks     fail everything
  */
-export type Effect = "none" | "datagrams" | "moves" | "delays" | "breaks";
+export type Effect = "none" | "datagrams" | "moves" | "delays" | "restarts" | "breaks";
 
 export interface Disruption extends Interval {
   readonly effect: Effect;
   readonly machines: readonly Machine[];
-  /** No packet reaches or leaves them. */
+  /** Their apps serve no call at all. */
   readonly isOutage: boolean;
 }
 
@@ -39,6 +40,8 @@ export class Model {
   readonly held: (Interval & { readonly name: VariantName })[] = [];
   /** When each removed host was removed. */
   readonly removed = new Map<Machine, number>();
+  /** The removed hosts that every host must reject by now. */
+  readonly excluded = new Set<Machine>();
   readonly #scheduler: Scheduler;
   readonly #changedMs = new Map<Kind, number>();
 
@@ -98,6 +101,8 @@ export class Model {
   update(): void {
     const { nowMs } = this.#scheduler;
     if (!this.isHealthySince(nowMs)) return;
+    for (const [host, removedMs] of this.removed)
+      if (removedMs + Model.PUSH_MS < nowMs) this.excluded.add(host);
     for (const one of this.held) {
       const kind = kindOf(one.name);
       const isPushed = (this.#changedMs.get(kind) ?? 0) + Model.PUSH_MS < nowMs;

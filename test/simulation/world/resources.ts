@@ -1,7 +1,7 @@
 // The resources that a seed can choose, and what the users' pages promise for each. Every kind needs
 // a row, so a new kind does not compile until it has variants, or a reason to have none.
 import { type Kind, typeOf } from "#agent/api/kinds.ts";
-import { type Call, GATEWAY_PORT_OFFSET, PORTS, type Protocol } from "./calls.ts";
+import { type Call, GATEWAY_PORT_OFFSET, PORTS, PROTOCOLS, type Protocol } from "./calls.ts";
 
 /** Without any of the optional fields, a variant must change no call's outcome. */
 export interface Variant {
@@ -43,7 +43,6 @@ const gatewayRoute = (protocol: Protocol, rule = {}): Variant => ({
     rules: [{ backendRefs: [{ name: "web", port: PORTS[protocol] }], ...rule }],
   },
 });
-const PROTOCOLS = Object.keys(PORTS) as Protocol[];
 const LUA =
   'function envoy_on_request(handle) handle:body() handle:headers():replace("x-lua", "1") end';
 const rollout = { from: { host: "web", subset: "v1" }, to: { host: "web", subset: "v2" } };

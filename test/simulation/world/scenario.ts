@@ -1,6 +1,7 @@
 // What a seed chooses. A scenario is plain JSON, so it can be shrunk, read, edited and replayed.
 import fc from "fast-check";
 import { ACTIONS, anyVariant, RESTORE } from "./actions.ts";
+import { type Client, PROTOCOLS } from "./calls.ts";
 import { BLACKOUT, FAULTS } from "./faults.ts";
 import { isDefault, kindOf, VARIANTS } from "./resources.ts";
 import { anyHostNumber, type StepKind } from "./step.ts";
@@ -27,27 +28,72 @@ export interface Scenario extends Setup {
 const mostly = <T>(usual: fc.Arbitrary<T>, rare: fc.Arbitrary<T>, weight: number) =>
   fc.oneof({ arbitrary: usual, weight }, rare);
 
-/** Each seed uses only some kinds, so that their combinations repeat (swarm testing). */
-const anySteps = fc
-  .shuffledSubarray(Object.entries(STEP_KINDS), { minLength: 2 })
-  .chain((kinds) => {
-    const choices = kinds.map(([is, { weight, args }]) => ({
-      weight,
-      arbitrary: args.map((all) => ({ is, ...all })),
-    }));
-    const step = fc
-      .tuple(fc.oneof(fc.nat(300), fc.nat(3_000), fc.nat(12_000)), fc.oneof(...choices))
-      .map(([afterMs, step]): Step => ({ afterMs, ...step }));
-    return fc.array(step, { minLength: 4, maxLength: 16, size: "max" });
-  });
+const NETWORK = ["packet-loss", "isolate", "partition", "link-down", "dial-errors"];
 
-/** One variant of about every second kind. Those that fail calls are rarer, because they hide faults. */
+/**
+ * A seed concentrates on some kinds of steps and on some machines, so that they meet (swarm
+ * testing). A fault that may fail every call would also hide the effects of milder ones.
+ */
+const FOCUSES: readonly { kinds: readonly string[]; machines: readonly string[] }[] = [
+  {
+    kinds: [...NETWORK, "reset-sessions", "upgrade", "roll-back", "restart", "rotate-root"],
+    machines: ["vm0", "vm1"],
+  },
+  {
+    kinds: [...NETWORK, "power-loss", "app-crash", "kill", "pause", "drain", "upgrade"],
+    machines: ["vm1"],
+  },
+  {
+    kinds: [
+      ...NETWORK,
+      "power-loss",
+      "kill",
+      "pause",
+      "full-disk",
+      "wrong-clock",
+      "apply",
+      "stage",
+      "undo",
+      "join",
+      "remove",
+      "rotate-root",
+    ],
+    machines: ["server0", "server1", "consul"],
+  },
+  { kinds: Object.keys(STEP_KINDS), machines: ["vm0", "vm1", "server0"] },
+  { kinds: Object.keys(STEP_KINDS), machines: [] },
+];
+
+function anyStepOf(is: string, machines: readonly string[]): fc.Arbitrary<Step> {
+  const { args } = STEP_KINDS[is] as StepKind;
+  const isInFocus = (one: object): boolean => "on" in one && machines.includes(`${one.on}`);
+  return fc
+    .tuple(fc.oneof(fc.nat(300), fc.nat(3_000), fc.nat(10_000)), fc.array(args, { minLength: 10 }))
+    .map(([afterMs, choices]) => ({ afterMs, is, ...(choices.find(isInFocus) ?? choices[0]) }));
+}
+
+const anySteps = fc.constantFrom(...FOCUSES).chain(({ kinds, machines }) => {
+  const weighted = kinds.flatMap((is) => Array<string>(STEP_KINDS[is]?.weight ?? 1).fill(is));
+  return fc
+    .shuffledSubarray(weighted, { minLength: 3, maxLength: 10 })
+    .chain((some) =>
+      fc.array(fc.oneof(...some.map((is) => anyStepOf(is, machines))), {
+        minLength: 4,
+        maxLength: 12,
+        size: "max",
+      }),
+    );
+});
+
+/** One variant of about every second kind. Those that fail calls are rarer, because they hide faults, and so is Lua, which is slow to load. */
 const anyFeatures = fc
   .tuple(
     fc.shuffledSubarray(
-      [...VARIANTS].flatMap(([name, { denies, breaks }]) => (denies || breaks ? [] : name)),
+      [...VARIANTS].flatMap(([name, { denies, breaks }]) =>
+        denies || breaks || name.endsWith("/lua") ? [] : name,
+      ),
     ),
-    fc.array(anyVariant, { maxLength: 3 }),
+    fc.array(anyVariant, { maxLength: 2 }),
   )
   .map((lists) =>
     [...new Map(lists.flat().map((name) => [kindOf(name), name])).values()].filter(
@@ -59,21 +105,33 @@ const anyClient = fc.record({
   protocol: fc.constantFrom("http", "http", "grpc", "tcp", "udp"),
   as: fc.constantFrom("alice", "alice", "bob", "bob", "gateway", "plaintext"),
   host: anyHostNumber,
-  everyMs: fc.constantFrom(150, 500, 1_500),
-  connections: fc.constantFrom(1, 1, 8),
+  everyMs: fc.constantFrom(300, 700, 1_500),
+  connections: fc.constantFrom(1, 4),
   callsPerConnection: fc.constantFrom(1, 10, 10_000, 10_000),
   whenSlow: fc.constantFrom("wait", "wait", "reconnect", "reconnect", "abort"),
 });
 
+/** The first host always uses every protocol. */
+const anyClients = fc.array(anyClient, { minLength: 6, maxLength: 9 }).map((clients) =>
+  clients.map((client, i): Client => {
+    const protocol = PROTOCOLS[i];
+    return protocol === undefined ? client : { ...client, protocol, as: "alice", host: 0 };
+  }),
+);
+
 const anyScenario = fc.record({
-  hosts: mostly(fc.integer({ min: 3, max: 5 }), fc.integer({ min: 6, max: 30 }), 30),
+  hosts: mostly(fc.integer({ min: 3, max: 5 }), fc.integer({ min: 6, max: 30 }), 50),
   endpoints: fc.integer({ min: 1, max: 3 }),
   v2Status: mostly(fc.constant(200), fc.constantFrom(404, 503), 10),
   delayMs: fc.constantFrom(0.2, 0.2, 2, 15),
   agentOptions: fc.subarray(["--workers=2", "--mode=all"]),
-  serverOptions: mostly(fc.constant<string[]>([]), fc.constant(["--certificate-lifetime=4m"]), 4),
+  serverOptions: mostly(
+    fc.constant<readonly string[]>([]),
+    fc.constant(["--certificate-lifetime=4m"]),
+    4,
+  ),
   features: anyFeatures,
-  clients: fc.array(anyClient, { minLength: 3, maxLength: 7 }),
+  clients: anyClients,
   steps: anySteps,
 });
 

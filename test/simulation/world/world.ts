@@ -120,8 +120,7 @@ export class World {
   async start(): Promise<void> {
     const { mesh, model } = this;
     await mesh.startServers();
-    for (const host of this.endpoints)
-      mesh.addProgram(host, "web", () => new App(this.invariants, () => this.#statusOn(host)));
+    for (const host of this.endpoints) mesh.addProgram(host, "web", () => this.startApp(host));
     await Promise.all(mesh.hosts.map((host) => mesh.join(host, this.versionOn(host))));
     const features = model.held.flatMap(({ name }) => (isAbsent(name) ? [] : documentOf(name)));
     await mesh.require(
@@ -135,6 +134,10 @@ export class World {
       mesh.scheduler.after(isAnyOn ? 500 : 20_000, update);
     };
     update();
+  }
+
+  startApp(host: Machine): App {
+    return new App(this.invariants, () => this.#statusOn(host));
   }
 
   #statusOn(host: Machine): number {

@@ -1,0 +1,80 @@
+// Shows that the invariants can fail: each test reports a wrong outcome to a world that does not run.
+import { expect, test } from "bun:test";
+import { type Call, type Client, messageOf } from "./calls.ts";
+import type { VariantName } from "./resources.ts";
+import { scenarioOf, shrink } from "./scenario.ts";
+import { World } from "./world.ts";
+
+function fixture(features: VariantName[], protocol: Client["protocol"] = "http") {
+  const world = new World({ ...scenarioOf(1), hosts: 3, endpoints: 2, features }, () => {});
+  const [own, a, b] = [world.machine("vm0"), world.machine("vm1"), world.machine("vm2")];
+  const client = { ...(world.setup.clients[0] as Client), protocol, as: "bob" } as const;
+  const flow = { client, machine: own, isClosedByClient: false };
+  const violated: string[] = [];
+  world.fail = (invariant) => void violated.push(invariant);
+  const { invariants: log, model, mesh } = world;
+  const begin = (): Call => log.begin(flow, "POST", 100);
+  const pass = (ms: number): void => {
+    mesh.scheduler.clock.pass(ms);
+    model.update();
+  };
+  return { log, model, own, a, b, begin, pass, violated };
+}
+
+test("a denied call may pass only until every host must have the policy", () => {
+  const { log, model, a, begin, pass, violated } = fixture([]);
+  model.propose("AuthorizationPolicy/deny-bob");
+  model.resolve("AuthorizationPolicy", ["AuthorizationPolicy/deny-bob"]);
+  for (const ms of [1_000, 3_000, 1]) {
+    expect(violated).toEqual([]);
+    pass(ms);
+    log.served(begin(), a);
+  }
+  expect(violated).toEqual(["authorization"]);
+});
+
+test("plaintext under STRICT, a POST that runs twice and a removed host's call are violations", () => {
+  const { log, model, own, a, b, begin, pass, violated } = fixture(["PeerAuthentication/strict"]);
+  const call = begin();
+  log.onPayload(own, a, messageOf(call));
+  for (const host of [a, b]) log.served(call, host);
+  model.removed.set(own, call.startMs);
+  pass(5_000);
+  log.served(begin(), a);
+  expect(violated).toEqual(["plaintext", "at-most-once", "revocation"]);
+});
+
+test("the first request above a quota's bound is a violation", () => {
+  const { log, a, begin, violated } = fixture(["RateLimit/quota"]);
+  for (let i = 0; i < 6; i++) log.served(begin(), a);
+  expect(violated).toEqual(["quota"]);
+});
+
+test("a call may fail when one of two endpoints goes out, but not 5 s later", () => {
+  const { log, model, a, begin, pass, violated } = fixture([]);
+  model.disrupt("breaks", [a], true);
+  log.end(begin(), "503");
+  expect(violated).toEqual([]);
+  pass(5_000);
+  log.end(begin(), "503");
+  expect(violated).toEqual(["availability"]);
+});
+
+test("a flow that leaves a healthy endpoint is a violation", () => {
+  const { log, a, b, begin, violated } = fixture([], "udp");
+  for (const host of [a, a, b]) {
+    const call = begin();
+    log.served(call, host);
+    log.end(call);
+  }
+  expect(violated).toEqual(["affinity"]);
+});
+
+test("shrinking keeps only the parts that a failure needs", async () => {
+  const scenario = scenarioOf(1);
+  const needed = scenario.steps.slice(1, 3);
+  const smallest = await shrink(scenario, async ({ steps }) =>
+    needed.every((step) => steps.includes(step)),
+  );
+  expect(smallest).toMatchObject({ steps: needed, clients: [], features: [] });
+});

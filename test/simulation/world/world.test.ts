@@ -1,0 +1,22 @@
+// A few seeds of the simulated mesh, and the shrunk scenarios of faults that seeds have found. They run
+// in a process of their own, because the simulation handles uncaught errors itself.
+import { expect, test } from "bun:test";
+import { globSync } from "node:fs";
+import { isFullTier } from "#test/support/base/full-tier.ts";
+
+async function simulate(scenarios: readonly string[]): Promise<string[]> {
+  const { stdout, stderr, exitCode } =
+    await Bun.$`npm run --silent simulate -- --no-shrink ${scenarios}`.nothrow().quiet();
+  const lines = `${stdout}${stderr}`.trim().split("\n");
+  expect(lines.filter((line) => !line.startsWith("ok "))).toEqual([]);
+  expect([exitCode, lines.length]).toEqual([0, scenarios.length]);
+  return lines;
+}
+
+test("the invariants hold, and a seed gives the same trace after other seeds", async () => {
+  const regressions = isFullTier ? globSync(`${import.meta.dir}/regressions/*.json`) : [];
+  const lines = await simulate(["1", "2", ...regressions, "1"]);
+  const traces = lines.map((line) => line.split("trace ")[1]);
+  expect(traces.at(-1)).toBe(traces[0]);
+  expect(traces[1]).not.toBe(traces[0]);
+}, 600_000);
