@@ -15,11 +15,14 @@ import {
   WAITS_MAX,
   waitMsOf,
 } from "#agent/base/net/relay-state.ts";
+import { userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
 import type { Slots } from "#agent/base/slots.ts";
 
 export interface ParkedRelaysDeps {
   readonly timers: Timers;
   readonly slots: Pick<Slots, "add">;
+  /** Whether that host was unreachable at any time in the last `ms`. */
+  wasSilent(address: string, ms: number): boolean;
   /** Gives the relay to a thread. Returns false if none is serving. */
   adopt(relay: MovedRelay): boolean;
   /** Has all threads park that relay. `done` follows their add(), unless the result is cancelled. */
@@ -128,13 +131,18 @@ export class ParkedRelays {
     for (const slot of relay.slots ?? []) this.#deps.slots.add(slot, sign);
   }
 
-  #wait(parked: Parked, times: number): void {
+  #wait(parked: Parked, times: number, outageMs = 0): void {
     const { end } = parked.relay.down;
     const before = this.#progress.get(end.peerAddress);
     const check = (): void => {
       const isStuck = this.#progress.get(end.peerAddress) === before;
-      if (times === 1 || isStuck) this.#drop(parked, "timeout");
-      else this.#wait(parked, times - 1);
+      // The peer has agreed to resume, and its connections would outlast the outage.
+      const isInOutage =
+        end.is === "link" && end.isAnnounced && this.#deps.wasSilent(end.peerAddress, waitMs);
+      if (isInOutage && outageMs < userTimeoutMsOf({}))
+        this.#wait(parked, times, outageMs + waitMs);
+      else if (times === 1 || isStuck) this.#drop(parked, "timeout");
+      else this.#wait(parked, times - 1, outageMs);
     };
     const waitMs = waitMsOf(end.is === "socket" || end.isAnnounced);
     parked.limit = this.#deps.timers.after(waitMs, check, 0);

@@ -17,7 +17,7 @@ import type {
 } from "#agent/control/supervisor/handover-messages.ts";
 import type { NamedDescriptor, Notifier } from "#agent/os/process/sd-notify.ts";
 import { FdPassing, RELAY_BATCH_FORMAT, STORED_RELAYS_NAME } from "#agent/os/tcp/fd-passing.ts";
-import { ParkedRelays } from "./parked-relays.ts";
+import { ParkedRelays, type ParkedRelaysDeps } from "./parked-relays.ts";
 
 export interface HandoverThread {
   readonly handle: { send(message: HandoverToThread): void };
@@ -32,6 +32,7 @@ export interface RelayMovesDeps {
   readonly timers: Timers;
   readonly log: Log;
   readonly slots: Slots;
+  readonly pool: Pick<ParkedRelaysDeps, "wasSilent">;
   threads(): readonly HandoverThread[];
   /** They may have outlived the predecessor. */
   hasOldProcesses(): boolean;
@@ -86,6 +87,7 @@ export class RelayMoves {
       {
         timers: deps.timers,
         slots: deps.slots,
+        wasSilent: (address, ms) => deps.pool.wasSilent(address, ms),
         adopt: (relay) => this.#adopt(relay),
         release: (claim, done) => this.#release(claim, done),
         drop: (relay, reason) => {

@@ -46,6 +46,7 @@ class AgentProcess {
       {
         timers: { after: (ms, task) => fabric.clock.after(ms, () => this.#isDead || task()) },
         slots,
+        wasSilent: () => false,
         adopt: (relay) => {
           this.post(() => this.anyThread.mover?.adopt(relay));
           return true;
