@@ -111,7 +111,7 @@ export class Invariants implements CallLog {
   #checkAffinity(call: Call, host: Machine): void {
     const { last } = call.flow;
     const before = last?.servedBy[0];
-    if (last === undefined || before === host) return;
+    if (last === undefined || before === host || last.id > call.id) return;
     if (this.#deps.model.mayHold(last.startMs, ({ hashes }) => hashes)) return;
     if (
       this.#mayBeDenied(call, last.startMs) ||

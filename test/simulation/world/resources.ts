@@ -17,7 +17,7 @@ export interface Variant {
   readonly usesSubsets?: true;
   /** A failed endpoint stays unused for a while. */
   readonly ejects?: true;
-  /** Calls do not wait for the end of an outage. */
+  /** A timeout or a limit can fail the calls that wait in an outage. */
   readonly timesOut?: true;
   /** A mesh-wide limit of HTTP and gRPC requests. */
   readonly quota?: { readonly perSecond: number; readonly burst: number };
@@ -85,15 +85,18 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
     hash: { ...traffic({ loadBalancer: { consistentHash: { useSourceIp: true } } }), hashes: true },
     outliers: { ...traffic({ outlierDetection: { maxEjectionPercent: 100 } }), ejects: true },
     // A leaked slot soon exhausts these limits. Idle UDP flows would too.
-    pool: traffic({
-      portLevelSettings: [PORTS.http, PORTS.grpc, PORTS.tcp].map((number) => ({
-        port: { number },
-        connectionPool: {
-          tcp: { maxConnections: 60 },
-          http: { http2MaxRequests: 60, maxRequestsPerConnection: 3 },
-        },
-      })),
-    }),
+    pool: {
+      timesOut: true,
+      ...traffic({
+        portLevelSettings: [PORTS.http, PORTS.grpc, PORTS.tcp].map((number) => ({
+          port: { number },
+          connectionPool: {
+            tcp: { maxConnections: 60 },
+            http: { http2MaxRequests: 60, maxRequestsPerConnection: 3 },
+          },
+        })),
+      }),
+    },
     "connect-timeout": {
       ...traffic({ connectionPool: { tcp: { connectTimeout: "3s" } } }),
       timesOut: true,
@@ -138,7 +141,7 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
       quota: { perSecond: 2, burst: 5 },
     },
   },
-  ConcurrencyLimit: { ample: { spec: { ...web, maxRequests: 60 } } },
+  ConcurrencyLimit: { ample: { spec: { ...web, maxRequests: 60 }, timesOut: true } },
   Sidecar: {
     "registry-only": {
       spec: { egress: [{ hosts: ["./*"] }], outboundTrafficPolicy: { mode: "REGISTRY_ONLY" } },

@@ -1,4 +1,4 @@
-// A few seeds of the simulated mesh, and the shrunk scenarios of faults that seeds have found. They run
+// A few seeds of the simulated mesh, and small scenarios of faults that seeds have found. They run
 // in a process of their own, because the simulation handles uncaught errors itself.
 import { expect, test } from "bun:test";
 import { globSync } from "node:fs";
