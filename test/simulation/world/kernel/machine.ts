@@ -19,6 +19,8 @@ export class Machine {
   readonly sockets = new Map<number, Set<Socket>>();
   /** What starts at each boot. */
   readonly units = new Set<() => void>();
+  /** Each clears state that is in memory, but in no simulated process. */
+  readonly onPowerOff = new Set<() => void>();
   isOn = true;
   isLinkUp = true;
   /** The errno with which connect() to other machines fails, or 0. */
@@ -78,6 +80,7 @@ export class Machine {
   powerOff(): void {
     this.isOn = false;
     for (const process of this.processes.values()) process.exit("power");
+    for (const clear of this.onPowerOff) clear();
     for (const sockets of this.sockets.values()) for (const socket of sockets) socket.destroy();
     this.disk.loseUnsynced();
     this.disk.unlink("/run");

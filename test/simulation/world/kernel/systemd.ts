@@ -42,13 +42,15 @@ export class Service {
   /** `systemctl enable --now`. */
   enable(): void {
     this.#machine.units.add(this.#start);
+    this.#machine.onPowerOff.add(this.#deactivate);
     this.#start();
   }
 
   /** `systemctl disable --now`. */
   disable(): void {
     this.#machine.units.delete(this.#start);
-    this.restart();
+    if (this.main === undefined) this.#deactivate();
+    else this.restart();
   }
 
   restart(): void {
@@ -75,6 +77,12 @@ export class Service {
     this.#killAfter(START_TIMEOUT_MS);
   };
 
+  /** An inactive unit has no pending restart and no stored descriptors. */
+  readonly #deactivate = (): void => {
+    this.#timer?.cancel();
+    for (const file of this.#stored.keys()) this.#forget(file);
+  };
+
   #listen(address: string): string {
     const socket = new UnixSocket(this.#machine, 0);
     socket.bind({ address, port: 0 }); // after a restart, the first socket stays
@@ -91,10 +99,10 @@ export class Service {
       this.#timer?.cancel();
       this.#unit.output(`systemd: ${this.#unit.name} ended: ${status}\n`, 2);
       for (const other of this.processes) other.exit("SIGKILL");
-      const isWanted = this.#machine.isOn && this.#machine.units.has(this.#start);
+      const isWanted = this.#machine.units.has(this.#start);
       if (isWanted && status !== RESTART_PREVENT_EXIT_STATUS)
-        this.#machine.scheduler.after(this.#unit.restartMs, this.#start);
-      else for (const file of this.#stored.keys()) this.#forget(file);
+        this.#timer = this.#machine.scheduler.after(this.#unit.restartMs, this.#start);
+      else this.#deactivate();
     });
   }
 
