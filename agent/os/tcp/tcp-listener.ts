@@ -1,5 +1,6 @@
 // TCP listeners on our epoll loop. They accept connections and read each one's original
 // destination.
+import type { Timer } from "#agent/base/clock.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import { IGNORE, type OriginalDestination } from "#agent/base/net/net.ts";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
@@ -28,15 +29,14 @@ export interface TcpAcceptor {
 
 /** Maximum accepts per listener and loop iteration. The rest wait in the kernel's queue. */
 const ACCEPTS_MAX = 64;
-/** How long a listener pauses when the process is out of file descriptors. */
-const EXHAUSTED_PAUSE_MS = 100;
+/** How long a listener pauses after an error such as EMFILE, which leaves the socket ready. */
+const ERROR_PAUSE_MS = 100;
 
 export class TcpListener implements Watcher {
   readonly #loop: Loop;
   readonly fd: number;
   readonly #acceptor: TcpAcceptor;
-  /** Number of times that accept failed with EMFILE or ENFILE. */
-  exhausted = 0;
+  #pauseTimer: Timer | undefined;
 
   readonly #port: number | undefined;
   readonly #isLocal: boolean;
@@ -62,7 +62,7 @@ export class TcpListener implements Watcher {
       const fd = accept(this.#loop, this.fd);
       if (fd < 0) {
         const code = errnoName(this.#loop.errno());
-        if (code === "EMFILE" || code === "ENFILE") this.#pause();
+        if (code !== "EAGAIN" && code !== "ECONNABORTED") this.#pause();
         return;
       }
       this.#accepted(fd, {
@@ -96,9 +96,15 @@ export class TcpListener implements Watcher {
   }
 
   #pause(): void {
-    this.exhausted++;
+    this.#unwatch();
+    this.#pauseTimer = this.#loop.wheel.after(ERROR_PAUSE_MS, () =>
+      this.#loop.watch(this.fd, this, "level"),
+    );
+  }
+
+  #unwatch(): void {
+    this.#pauseTimer?.cancel();
     this.#loop.unwatch(this.fd);
-    this.#loop.wheel.after(EXHAUSTED_PAUSE_MS, () => this.#loop.watch(this.fd, this, "level"));
   }
 
   /**
@@ -106,7 +112,7 @@ export class TcpListener implements Watcher {
    * the socket too.
    */
   handOver(): void {
-    this.#loop.unwatch(this.fd);
+    this.#unwatch();
     this.#loop.closeLater(this.fd);
   }
 
@@ -116,14 +122,14 @@ export class TcpListener implements Watcher {
    */
   close(): void {
     this.onReady();
-    this.#loop.unwatch(this.fd);
+    this.#unwatch();
     this.#loop.closeLater(this.fd);
   }
 
   /** Like close(), but also shuts the socket down for every process that has a copy. */
   retire(): void {
     this.onReady();
-    this.#loop.unwatch(this.fd);
+    this.#unwatch();
     endListener(this.#loop.libc, this.fd);
   }
 }
