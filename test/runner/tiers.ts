@@ -89,6 +89,8 @@ const OF_RUNTIME = without(
   files("agent/os/tls/**/*"),
 );
 const RUNTIME_TESTS = suite("agent/os and allocations", OF_RUNTIME);
+/** It starts a process with its own options. */
+const WORLD = files("test/simulation/world/world");
 const UNIT_TESTS = [
   suite(
     "registry, cli and docs",
@@ -106,7 +108,10 @@ const UNIT_TESTS = [
   suite("agent", without(files("agent/**/*"), [...PROXY, ...OF_RUNTIME])),
   simulated(suite("agent/proxy", PROXY)),
   simulated(
-    suite("simulations", without(files("test/simulation/**/*"), [...PROXY, ...OF_RUNTIME])),
+    suite(
+      "simulations",
+      without(files("test/simulation/**/*"), [...WORLD, ...PROXY, ...OF_RUNTIME]),
+    ),
   ),
   suite("fuzz", files("test/fuzz/*")),
 ];
@@ -159,7 +164,7 @@ function fast(): Stage[] {
         shortRun(CONSUL_TESTS),
         RUNTIME_TESTS,
         ...onHosts.map((job) => ({ ...job, env: SHORT_PROCESS_ENV })),
-        ...eachFile(withProductionOptions),
+        ...eachFile([...WORLD, ...withProductionOptions]),
       ]),
     ],
   ];
@@ -184,7 +189,7 @@ function full(): Stage[] {
     RUNTIME_TESTS,
     ...UNIT_TESTS,
     CONSUL_TESTS,
-    ...eachFile(platforms),
+    ...eachFile([...WORLD, ...platforms]),
     suite("tests in network namespaces", files("test/netns/**/*")),
     suite("the same calls through Envoy", files("test/differential/**/*")),
     // These come last, because their many threads would slow down Ansible.

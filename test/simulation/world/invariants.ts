@@ -152,7 +152,7 @@ export class Invariants implements CallLog {
   onEjection(endpoint: Machine, forMs: number): void {
     const nowMs = this.#nowMs;
     const hasFailed =
-      this.failed.some(({ isAppError }) => isAppError) ||
+      this.calls.some(({ isAppError }) => isAppError) ||
       this.#deps.model.mayHold(nowMs, ({ breaks }) => breaks) ||
       this.#deps.model.disruptions.some(
         (one) =>
@@ -175,7 +175,7 @@ export class Invariants implements CallLog {
     const timesOut = model.mayHold(sinceMs, (variant) => variant.timesOut);
     if (isRequest(call) && call.method === "POST" && call.servedBy.length > 0 && !timesOut)
       return this.#disruptionsOf(call, sinceMs, ["breaks"], call.servedBy).length > 0;
-    if (sinceMs <= this.ejectedUntilMs) return true;
+    if (sinceMs <= this.ejectedUntilMs && !failure.includes("does not resolve")) return true;
     const effects: Effect[] =
       client.protocol === "udp" ? ["breaks", "datagrams", "moves"] : ["breaks"];
     // On the bare network, an outage gives no 503 and no reset. A gateway has connect timeouts.
@@ -187,9 +187,12 @@ export class Invariants implements CallLog {
   /** New work avoids a host that is out, if another endpoint can take it. */
   #mustFailOver(
     { flow, startMs }: Call,
-    { isOutage, machines, fromMs, untilMs }: Disruption,
+    { isOutage, effect, machines, fromMs, untilMs }: Disruption,
   ): boolean {
     const { model, endpoints } = this.#deps;
+    // Without a probe, datagrams still go to a running host whose app is down.
+    if (flow.client.protocol === "udp" && effect === "breaks" && machines.every(({ isOn }) => isOn))
+      return false;
     return (
       isOutage &&
       endpoints.length > 1 &&
