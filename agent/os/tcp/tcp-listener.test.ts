@@ -10,7 +10,7 @@ const sleep = (ms: number) => new Promise<void>((resolve) => loop.wheel.after(ms
 
 beforeEach(() => {
   loop = new Loop();
-  loop.start();
+  void loop.start();
   listener = listenOn(loop, "127.0.0.1", 0, { onAccept: (stream) => stream.close() });
   loop.libc.shutdown(listener.fd, SHUT_RDWR); // as another process with a copy can
 });

@@ -74,15 +74,13 @@ function anyStepOf(is: string, machines: readonly string[]): fc.Arbitrary<Step> 
 
 const anySteps = fc.constantFrom(...FOCUSES).chain(({ kinds, machines }) => {
   const weighted = kinds.flatMap((is) => Array<string>(STEP_KINDS[is]?.weight ?? 1).fill(is));
-  return fc
-    .shuffledSubarray(weighted, { minLength: 3, maxLength: 10 })
-    .chain((some) =>
-      fc.array(fc.oneof(...some.map((is) => anyStepOf(is, machines))), {
-        minLength: 4,
-        maxLength: 12,
-        size: "max",
-      }),
-    );
+  return fc.shuffledSubarray(weighted, { minLength: 3, maxLength: 10 }).chain((some) =>
+    fc.array(fc.oneof(...some.map((is) => anyStepOf(is, machines))), {
+      minLength: 4,
+      maxLength: 12,
+      size: "max",
+    }),
+  );
 });
 
 /** One variant of about every second kind. Those that fail calls are rarer, because they hide faults, and so is Lua, which is slow to load. */
