@@ -23,6 +23,10 @@ export const isRejectedByAgent = (target: DialTarget | undefined, code: string):
 export const isLocalDialError = (target: DialTarget | undefined, code: string): boolean =>
   target?.is === "mesh" && LOCAL_DIAL_ERRORS.includes(code);
 
+/** False for the default policy, which must not repeat a call that an app may have run before it crashed. */
+export const isStated = ({ countsResends, retriesAppFailures }: RetryPolicy): boolean =>
+  countsResends === true || retriesAppFailures === true;
+
 /** A denial concerns one client, so outlier detection must not eject the endpoint for all. */
 export const isDenial = (code: string | undefined): boolean => code === "tunnel_denied";
 

@@ -32,6 +32,7 @@ import {
   type AttemptFailure,
   isDenial,
   isLocalDialError,
+  isStated,
   retriesFailure,
   retriesGrpcStatus,
   retriesStatus,
@@ -487,9 +488,9 @@ export class Attempts implements Waiter {
    * `isReusable`: the response is complete.
    */
   retryOnStatus(status: number, isReusable: boolean): boolean {
-    const { plan, grpc } = this.#exchange;
+    const { grpc } = this.#exchange;
     if (this.#failOverIfUnprocessed()) return true;
-    const retry = plan?.retry;
+    const retry = this.#statusRetry;
     if (retry === undefined) return false;
     const grpcStatus = grpc.hasStatus ? statusInHead(this.#context.responseHead) : undefined;
     const isWanted =
@@ -506,6 +507,12 @@ export class Attempts implements Waiter {
     this.drop(isReusable && this.#exchange.isRequestSent);
     this.#backOff();
     return true;
+  }
+
+  /** The policy for this attempt's response. */
+  get #statusRetry() {
+    const retry = this.#exchange.plan?.retry;
+    return retry && (this.stream?.isAppReset !== true || isStated(retry)) ? retry : undefined;
   }
 
   /** A waypoint that has just lost the service responds on its open tunnels with an empty 503. */

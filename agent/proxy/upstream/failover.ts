@@ -71,7 +71,7 @@ export class Failover {
     // A pod may be gone before its endpoint is, and its address may have another identity by then.
     const isUnavailable = isIstioPeer(endpoint)
       ? !isDenial(code)
-      : code === UNPROCESSED || isRejectedByAgent(dialOpaque, code);
+      : code === UNPROCESSED || code === "host_down" || isRejectedByAgent(dialOpaque, code);
     const next = isUnavailable ? this.next(cluster) : undefined;
     if (next !== undefined || !isUnexpectedDial(endpoint, code)) return next;
     const limitMs = Math.min(PROPAGATION_MS, cluster.view.limits.connectTimeoutMs);

@@ -34,6 +34,9 @@ import {
   wasChecked,
 } from "./client.ts";
 
+/** A check is safe to repeat, so its retries count as stated. */
+const CHECK_RETRY = { ...DEFAULT_RETRY, countsResends: true } as const;
+
 /** Applies the mutations of the providers that have allowed the request. */
 const APPLY_MUTATIONS: HttpFilter<Allowed, ChainRequest> = {
   onRequest: (request) => request.pause && applyMutations(request, allowedIn(request.pause)),
@@ -77,7 +80,7 @@ const extAuthzClient = perThread((proxy) => {
     soon: (task) => deps.http2.soon(task),
     connect: (stream, provider, workload) => {
       const client = proxy.view?.client(workload);
-      const serve = client && connectorToProvider(proxy, client, provider, DEFAULT_RETRY);
+      const serve = client && connectorToProvider(proxy, client, provider, CHECK_RETRY);
       if (typeof serve === "function") serve(stream);
       else stream.reset();
     },

@@ -1,7 +1,7 @@
 // Tests gRPC calls through two agents: statuses, deadlines, retries and message counts.
 import { describe, expect, test } from "bun:test";
 import { TAGS_LABEL } from "#agent/observe/metrics/series.ts";
-import { CODE } from "#agent/protocol/http2/frames/frame.ts";
+import { CODE, FRAME } from "#agent/protocol/http2/frames/frame.ts";
 import { settle } from "#test/support/http/http-conversation.ts";
 import { Http2End } from "#test/support/http/http2-end.ts";
 import {
@@ -170,6 +170,15 @@ test("a call that gets UNAVAILABLE before any message is retried", () => {
   expect(heads).toHaveLength(2);
   response(3, "0");
   expect(call.client.take()[0]).toContain("grpc-status=0");
+});
+
+test("a call is not retried by default if the app resets it, because it may have run", () => {
+  const call = begun({ sharesConnections: true });
+  call.apps[0]?.word(FRAME.rstStream, 1, CODE.internalError);
+  settle(call.mesh, 300);
+  expect(call.client.take()[0]).toContain("grpc-status=14");
+  const heads = call.apps.flatMap((app) => app.take()).filter((line) => line.startsWith("HEADERS"));
+  expect(heads).toHaveLength(1);
 });
 
 describe("gRPC messages", () => {

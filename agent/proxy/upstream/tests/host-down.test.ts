@@ -61,6 +61,23 @@ test("a dial to a host that goes down is abandoned, and the request is served el
   expect(clients.map(({ text }) => text)).toEqual([ok(), ok()]);
 });
 
+test("abandoned dials need no retry budget", () => {
+  const made = mesh("http", [0, 1], {
+    limits: {
+      ...cluster().limits,
+      retryBudget: undefined,
+      maxRetries: 0,
+      isConnectTimeoutSet: true,
+    },
+  });
+  made.fabric.silent.add(`${SILENT}:15008`);
+  const clients = sendTwo(made);
+  settle(made, 100);
+  markDown(made, 1);
+  settle(made, 100);
+  expect(clients.map(({ text }) => text)).toEqual([ok(), ok()]);
+});
+
 test("an idempotent request without a response is retried elsewhere when its host goes down", () => {
   for (const [request, isRetried] of [
     [GET, true],
