@@ -68,12 +68,15 @@ export class RelayMoves {
   readonly #releases = new Map<number, (holder: LinkHolder) => void>();
   #releaseId = 0;
   #lazyFdPassing: FdPassing | undefined;
-  #inbox: number | undefined;
+  /** The mailbox of each old process. */
+  readonly #inboxes: Set<number>;
   #outbox: ReturnType<FdPassing["openMailbox"]>;
   readonly #poll: PeriodicTask;
   #receivedAtMs = 0;
   #nextThread = 0;
   #hasServed = false;
+  /** Until then the upgrade may fail, so the inboxes still belong to the predecessor. */
+  #hasSucceeded = false;
 
   /** `kept` lists the inherited descriptors for which holdsRelays() is true. */
   constructor(
@@ -81,7 +84,7 @@ export class RelayMoves {
     deps: RelayMovesDeps,
   ) {
     this.#deps = deps;
-    this.#poll = new PeriodicTask({}, deps, () => this.#pollInbox());
+    this.#poll = new PeriodicTask({}, deps, () => this.#pollInboxes());
     this.#parked = new ParkedRelays(
       { relaysMax },
       {
@@ -97,7 +100,7 @@ export class RelayMoves {
         },
       },
     );
-    this.#inbox = kept.find(({ name }) => name === MAILBOX)?.fd;
+    this.#inboxes = new Set(kept.filter(({ name }) => name === MAILBOX).map(({ fd }) => fd));
     const stored = kept.filter(({ name }) => name === STORED_RELAYS_NAME).map(({ fd }) => fd);
     if (stored.length === 0) return;
     const { relays, lost } = this.#fdPassing.recover(stored);
@@ -126,8 +129,9 @@ export class RelayMoves {
 
   /** Call when this process has become the host's agent. Its predecessor then starts sending. */
   succeed(): void {
+    this.#hasSucceeded = true;
     this.#receivedAtMs = this.#deps.clock.nowMs();
-    this.#pollInbox();
+    this.#pollInboxes();
   }
 
   onMessage(thread: HandoverThread, message: HandoverFromThread): void {
@@ -136,7 +140,7 @@ export class RelayMoves {
     else if (message.type === "link_released")
       this.#releases.get(message.requestId)?.(message.holder);
     else {
-      this.#readInbox();
+      this.#readInboxes();
       this.#parked.claim(message.claim, (found) => {
         if (!this.#deps.threads().includes(thread)) return false;
         if (typeof found !== "string") this.#holdFor(thread, found);
@@ -153,7 +157,7 @@ export class RelayMoves {
     this.#releases.set(requestId, (holder) => {
       if (holder !== "none") done(holder);
       else if (--repliesLeft === 0)
-        done(this.#inbox !== undefined || this.#deps.hasOldProcesses() ? "unreachable" : "none");
+        done(this.#inboxes.size > 0 || this.#deps.hasOldProcesses() ? "unreachable" : "none");
     });
     for (const { handle } of threads) handle.send({ type: "release_link", requestId, claim });
     return { cancel: () => void this.#releases.delete(requestId) };
@@ -193,47 +197,58 @@ export class RelayMoves {
     this.#lost.clear();
   }
 
-  // ---- from a predecessor
+  // ---- from old processes
 
-  #pollInbox(): void {
-    this.#readInbox();
-    if (this.#inbox === undefined) return;
-    if (this.#isInboxQuiet) this.#poll.schedule(POLL_QUIET_MS + SLACK_MS, SLACK_MS);
+  #pollInboxes(): void {
+    this.#readInboxes();
+    if (this.#inboxes.size === 0) return;
+    if (this.#areInboxesQuiet) this.#poll.schedule(POLL_QUIET_MS + SLACK_MS, SLACK_MS);
     else this.#poll.schedule(POLL_MS);
   }
 
-  get #isInboxQuiet(): boolean {
-    return this.#inbox === undefined || this.#deps.clock.nowMs() - this.#receivedAtMs > QUIET_MS;
+  get #areInboxesQuiet(): boolean {
+    return this.#inboxes.size === 0 || this.#deps.clock.nowMs() - this.#receivedAtMs > QUIET_MS;
   }
 
-  #readInbox(withinMs = READ_MS_MAX): void {
+  #readInboxes(withinMs = READ_MS_MAX): void {
+    if (!this.#hasSucceeded) return;
+    const untilMs = this.#deps.clock.nowMs() + withinMs;
+    for (const inbox of this.#inboxes) this.#read(inbox, untilMs);
+  }
+
+  #read(inbox: number, untilMs: number): void {
     const { clock } = this.#deps;
-    const untilMs = clock.nowMs() + withinMs;
-    while (this.#inbox !== undefined && clock.nowMs() < untilMs) {
-      const relays = this.#fdPassing.receive(this.#inbox);
-      if (relays === "empty") return;
-      if (relays === "closed") {
-        this.#fdPassing.close(this.#inbox);
-        this.#inbox = undefined;
-        return;
-      }
-      this.#receivedAtMs = this.#deps.clock.nowMs();
+    while (clock.nowMs() < untilMs) {
+      const relays = this.#fdPassing.receive(inbox);
+      if (relays === "closed") this.#close(inbox);
+      if (typeof relays === "string") return;
+      this.#receivedAtMs = clock.nowMs();
       for (const relay of relays) this.#parked.add(relay);
     }
   }
 
-  #closeInbox(): void {
+  #close(inbox: number): void {
+    this.#fdPassing.close(inbox);
+    this.#inboxes.delete(inbox);
+  }
+
+  #shutDownInboxes(): void {
+    if (!this.#hasSucceeded) return;
     this.#poll.stop();
-    if (this.#inbox !== undefined) this.#fdPassing.refuseMore(this.#inbox);
-    this.#readInbox(Number.POSITIVE_INFINITY);
+    for (const inbox of this.#inboxes) this.#fdPassing.refuseMore(inbox);
+    this.#readInboxes(Number.POSITIVE_INFINITY);
   }
 
   // ---- to the next process
 
-  /** Opens the mailbox for a successor that is about to start. Call settleMailbox() afterwards. */
+  /**
+   * Opens the mailbox for a successor that is about to start, and returns it with those of the old
+   * processes. Call settleMailbox() afterwards.
+   */
   openMailbox(): readonly NamedDescriptor[] {
     this.#outbox = this.#fdPassing.openMailbox();
-    return this.#outbox === undefined ? [] : [{ name: MAILBOX, fd: this.#outbox.reader }];
+    const readers = this.#outbox === undefined ? [] : [this.#outbox.reader, ...this.#inboxes];
+    return readers.map((fd) => ({ name: MAILBOX, fd }));
   }
 
   /** `isInUse` is true if the successor serves. */
@@ -260,19 +275,18 @@ export class RelayMoves {
     const drained = drain();
     if (writer === undefined) {
       this.#broadcast({ type: "stop_moving" });
-      this.#closeInbox();
+      this.#shutDownInboxes();
       this.#deps.log.warn(
         "the new agent cannot take over TCP connections: they stay with this process",
       );
     } else {
+      for (const inbox of this.#inboxes) this.#close(inbox); // the successor reads them now
       this.#broadcast({ type: "move_out", limitMs: undefined });
       void this.#until(() => !this.#fdPassing.hasReader(writer), POLL_QUIET_MS).then(() =>
         this.#broadcast({ type: "stop_moving" }),
       );
     }
     await drained;
-    await this.#until(() => this.#isInboxQuiet);
-    this.#closeInbox();
     await this.#until(() => this.isEmpty);
   }
 
@@ -287,11 +301,11 @@ export class RelayMoves {
     const isReady = (thread: HandoverThread): boolean =>
       thread.isDrained || this.#ready.has(thread);
     await Promise.race([this.#until(() => this.#deps.threads().every(isReady)), drained]);
-    await this.#until(() => this.#isInboxQuiet); // the predecessor is stopping too
+    await this.#until(() => this.#areInboxesQuiet); // the predecessor is stopping too
     this.#broadcast({ type: "move_out", limitMs: MOVE_LIMIT_MS });
     // Peers are waiting from now on, so a slow reader of the last bytes must not delay the restart.
     await Promise.race([drained, this.#wait(MOVE_LIMIT_MS + CUT_MS)]);
-    this.#closeInbox();
+    this.#shutDownInboxes();
     const connections = this.#parked.size;
     this.#parked.passOn((relays) => {
       const stored = this.#fdPassing.store(relays, notifier);
