@@ -33,6 +33,8 @@ export interface RedialEvents<Request> {
 
 export const FIRST_RETRY_MS = 25;
 const RETRY_MS_MAX = 1_000;
+/** TCP's longest retransmission timeout (TCP_RTO_MAX). */
+const RTO_MS_MAX = 120_000;
 /**
  * Errors that end the retries. The listener outlives an agent that is being replaced, so they mean
  * that no agent is coming.
@@ -71,6 +73,8 @@ export class Redial<Request extends Stream> {
   readonly #events: RedialEvents<Request>;
   /** Until this time, an unreachable peer extends `#limit`. It may not have noticed the loss. */
   readonly #unreachableUntilMs: number;
+  /** After an outage, our `pause` may wait in the old session for a retransmission until this time. */
+  #pauseDueMs = 0;
   #limit: Timer;
   #retry: Timer | undefined;
   readonly #backoff = new Backoff({ baseMs: FIRST_RETRY_MS, maxMs: RETRY_MS_MAX });
@@ -135,7 +139,10 @@ export class Redial<Request extends Stream> {
       UNREACHABLE.includes(code) ||
       LOCAL_DIAL_ERRORS.includes(code) ||
       (code === "ECONNRESET" && this.#target.crossNetwork !== undefined);
-    if (isUnreachable && clock.nowMs() < this.#unreachableUntilMs) {
+    const nowMs = clock.nowMs();
+    if (isUnreachable) this.#pauseDueMs = nowMs + RTO_MS_MAX;
+    const mayLackPause = code === "unknown" && nowMs < this.#pauseDueMs;
+    if ((isUnreachable || mayLackPause) && nowMs < this.#unreachableUntilMs) {
       this.#limit.cancel();
       this.#limit = this.#wait();
     }
