@@ -1,5 +1,9 @@
 // Runs the store's contract on the simulated Consul, and tests what a real Consul cannot show.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { text } from "node:stream/consumers";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
@@ -19,26 +23,21 @@ function start() {
 
 describe("the store's contract on the simulated Consul", () => {
   const { send } = start();
-  let server: Bun.Server<undefined>;
-  let stores = 0;
-  beforeAll(() => {
-    server = Bun.serve({
-      hostname: "127.0.0.1",
-      port: 0,
-      idleTimeout: 0,
-      async fetch(request) {
-        const { method, url, signal } = request;
-        const { body, ...head } = await send(method, url, await request.text(), signal);
-        return new Response(body, head);
-      },
-    });
+  const server = createServer(async (request, response) => {
+    const { method = "", url = "" } = request;
+    const { status, headers, body } = await send(method, url, await text(request));
+    response.writeHead(status, headers).end(body);
   });
-  afterAll(() => server.stop(true));
+  let stores = 0;
+  beforeAll(() => once(server.listen(0, "127.0.0.1"), "listening"));
+  afterAll(() => server.close().closeAllConnections());
   storeContract(() =>
     ConsulStore.open(
       { prefix: `ironmesh/${stores++}`, epoch: 7, sealKey: new Uint8Array(32) },
       {
-        consul: new ConsulClient({ url: server.url.origin }),
+        consul: new ConsulClient({
+          url: `http://127.0.0.1:${(server.address() as AddressInfo).port}`,
+        }),
         clock: systemClock(),
         timers: systemTimers(),
         random: new SeededRandom(1),
