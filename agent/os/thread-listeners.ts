@@ -159,6 +159,13 @@ export class ThreadListeners {
     this.#updateFallback(isTrustNew);
   }
 
+  /** Like openMesh(), but before the first update(). Throws CannotListen. */
+  openOnlyMesh(keys: MeshKeys): void {
+    this.#fallback = keys.identities[0];
+    this.#openMesh();
+    this.openMesh(keys);
+  }
+
   /**
    * The runtime selects certificates by SNI only. A client without SNI gets the listener's default
    * certificate. That cannot be changed, so a new listener takes over the same socket.

@@ -160,7 +160,7 @@ function makeTransports(
   const calls = threadCalls(loop);
   const handover = new RelayHandover(config, { loop, calls, metrics, log, send });
   const streams: MuxPool = new MuxPool(
-    { alpns: STREAM_ALPNS, sessionAlpn: MESH_ALPN_STREAMS },
+    { alpns: STREAM_ALPNS, sessionAlpn: MESH_ALPN_STREAMS, meshPort: config.meshPort },
     {
       network: crossNetwork,
       clock: loop,

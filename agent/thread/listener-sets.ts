@@ -43,6 +43,7 @@ export class ListenerSets {
   #keys: MeshKeys | undefined;
   #served: readonly [snapshot: Snapshot, workloads: readonly WorkloadListener[]] | undefined;
   #isClosed = false;
+  #forResumption: ThreadListeners | undefined;
 
   constructor(deps: ListenerSetsDeps) {
     this.#deps = deps;
@@ -108,6 +109,28 @@ export class ListenerSets {
   openMesh(keys: MeshKeys): void {
     this.#keys = keys;
     for (const { listeners } of this.#sets.values()) listeners.openMesh(keys);
+    this.#forResumption?.openMesh(keys);
+  }
+
+  /**
+   * Shares the mesh port again after this thread has given up its sets. A request cannot move, so
+   * its peer redials until the kernel selects this socket.
+   */
+  listenForResumption(isNeeded: boolean): void {
+    if (isNeeded === (this.#forResumption !== undefined)) return;
+    this.#forResumption?.close();
+    this.#forResumption = undefined;
+    if (!isNeeded || this.#keys === undefined) return;
+    const { loop, log } = this.#deps;
+    this.#forResumption = this.#deps.open(
+      new ListenerStore({ thread: 0, notifySocket: undefined, stored: [], waits: true }, loop),
+    );
+    try {
+      this.#forResumption.openOnlyMesh(this.#keys);
+    } catch (error) {
+      if (!(error instanceof CannotListen)) throw error;
+      log.warn("failed to listen for requests that wait to resume", { reason: error.message });
+    }
   }
 
   /** Throws CannotListen. */

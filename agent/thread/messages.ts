@@ -43,7 +43,7 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
       datagrams.proxy.value?.onCertificatesRenewed(renewed);
       const revoked = message.keys.identities.filter(({ isRevoked }) => isRevoked);
       plane.localCallers.setRevoked(new Set(revoked.map(({ identity }) => identity)));
-      if (!plane.isReplaced) sets.openMesh(message.keys);
+      sets.openMesh(message.keys);
     },
     revoked: (message) => {
       meshTls.setRevoked(message.ids);
@@ -96,6 +96,7 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
     adopt: toHandover,
     claimed: toHandover,
     release_link: toHandover,
+    probe_peer: toHandover,
     dropped: toHandover,
     lost: toHandover,
     fault: (message) => {

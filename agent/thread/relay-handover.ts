@@ -98,6 +98,11 @@ export class RelayHandover {
         this.#deps.send({ type: "link_released", requestId: message.requestId, holder });
         return;
       }
+      case "probe_peer":
+        this.#streams?.probe(message.address, (result) =>
+          this.#deps.send({ type: "peer_probed", address: message.address, result }),
+        );
+        return;
       case "lost":
         this.countLost(message.reason, message.count);
         return;

@@ -94,6 +94,7 @@ function run(thread: ListeningThread): (message: ToThread) => void {
   loop.onIterationEnd = () => {
     beat();
     logs.access.flushAudits();
+    thread.sets.listenForResumption(streams.needsListener);
     rebalancer.poll();
     drain.poll();
     trimmer.poll();

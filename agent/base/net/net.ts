@@ -513,7 +513,7 @@ export const IGNORE: StreamHandler = {
 /** Prefix of a unix socket address: a file system path, or `@NAME` for an abstract socket. */
 export const UNIX = "unix://";
 
-/** Three of these stay below the 10 s for which a lost stream waits (relay-state.ts). */
+/** Three of these stay below the 10 s for which a lost stream waits (peer-waits.ts). */
 const ROUND_TRIP_MS_MAX = 3_000;
 
 /**

@@ -123,17 +123,6 @@ export function movableOf(stream: Stream | undefined): Movable | undefined {
   return "moveOut" in stream ? (stream as MovableStream) : undefined;
 }
 
-/**
- * How long a link waits for its peer: longer after an agreed pause than after a broken connection.
- */
-export const waitMsOf = (isAnnounced: boolean): number => (isAnnounced ? 20_000 : 10_000);
-
-/**
- * Maximum repeats of the wait while other links of the same peer are being resumed. Thousands of
- * them take time on a busy host.
- */
-export const WAITS_MAX = 6;
-
 export const socketsOf = ({ down, up }: MovedRelay): readonly MovedSocket[] =>
   [down.end, up.end].filter((end) => end.is === "socket");
 
@@ -172,7 +161,7 @@ export interface LinkClaim extends Pick<MovedLink, "peer" | "lostSession"> {
 
 /**
  * The result of a search that yields no relay. `other_thread`: a new session can reach the link.
- * `unreachable`: a thread or process that accepts no sessions may have it.
+ * `unreachable`: an exiting thread or an old process may have it.
  */
 export type LinkHolder = "none" | "other_thread" | "unreachable";
 

@@ -2,12 +2,7 @@
 // threads.
 
 import { GOSSIP_PORT } from "#agent/api/schema/constants.ts";
-import {
-  GOSSIP_MEMBERS_MAX,
-  type MembersResponse,
-  SERVER_MEMBER,
-} from "#agent/api/session/gossip.ts";
-import { BoundedMap } from "#agent/base/bounded-map.ts";
+import { type MembersResponse, SERVER_MEMBER } from "#agent/api/session/gossip.ts";
 import type { Random } from "#agent/base/clock.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { Slots } from "#agent/base/slots.ts";
@@ -49,8 +44,6 @@ export class GossipPool implements Subsystem {
   readonly #deps: GossipPoolDeps;
   readonly #hosts: HostHealthTable;
   readonly #crossNetworkHosts: CrossNetworkHosts;
-  /** When the latest silence of each member's address ended. Infinite while it lasts. */
-  readonly #silentUntilMs = new BoundedMap<string, number>(GOSSIP_MEMBERS_MAX);
   #session: GossipSession | undefined;
   #hasLeft = false;
   #ports: HeartbeatPorts | undefined;
@@ -129,17 +122,8 @@ export class GossipPool implements Subsystem {
     if (!this.#hasLeft) this.#crossNetworkHosts.markUnreachable(host);
   }
 
-  /** Whether the member at this address was unreachable at any time in the last `ms`. */
-  wasSilent(address: string, ms: number): boolean {
-    const untilMs = this.#silentUntilMs.get(address);
-    return untilMs !== undefined && untilMs > this.#deps.clock.nowMs() - ms;
-  }
-
   #setHealth(host: string, health: HostHealth): void {
-    const { log, clock } = this.#deps;
-    const address = this.list.pool?.roster.get(host)?.address ?? "";
-    if (health === "silent") this.#silentUntilMs.set(address, Number.POSITIVE_INFINITY);
-    else if (this.wasSilent(address, 0)) this.#silentUntilMs.set(address, clock.nowMs());
+    const { log } = this.#deps;
     const isDown = health !== "up";
     const wasDown = this.#hosts.isDown(host);
     this.#hosts.set(host, health);

@@ -339,6 +339,7 @@ export class DataThreads {
         this.#deps.onMoving?.(thread, message);
         return;
       case "link_released":
+      case "peer_probed":
         this.#deps.onMoving?.(thread, { ...message, holder: this.#recall(thread, message.holder) });
         return;
       case "bug":

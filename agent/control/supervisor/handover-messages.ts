@@ -1,5 +1,6 @@
 // Messages between the main thread and a data thread for handing relays over to another process
 // (agent/control/upgrade/relay-moves.ts, agent/thread/relay-handover.ts).
+import type { ProbeResult } from "#agent/base/net/peer-waits.ts";
 import type { LinkClaim, LinkHolder, MovedRelay } from "#agent/base/net/relay-state.ts";
 
 export type HandoverToThread =
@@ -16,6 +17,8 @@ export type HandoverToThread =
     }
   /** See MuxPool.release(). */
   | { readonly type: "release_link"; readonly requestId: number; readonly claim: LinkClaim }
+  /** See MuxPool.probe(). The reply is `peer_probed`. */
+  | { readonly type: "probe_peer"; readonly address: string }
   /** The main thread has reset this parked relay. The data thread writes its access log record. */
   | { readonly type: "dropped"; readonly relay: MovedRelay }
   /** Connections lost in the main thread, to be added to the data thread's counter. */
@@ -26,5 +29,6 @@ export type HandoverFromThread =
   | { readonly type: "claim"; readonly requestId: number; readonly claim: LinkClaim }
   /** The reply to `release_link`. It follows the `parked` of that relay. */
   | { readonly type: "link_released"; readonly requestId: number; readonly holder: LinkHolder }
+  | { readonly type: "peer_probed"; readonly address: string; readonly result: ProbeResult }
   /** Sent after a `drain` that spares movable relays, once only those remain open. */
   | { readonly type: "only_movable" };

@@ -3,31 +3,31 @@
 import { expect, test } from "bun:test";
 import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { MovedRelay } from "#agent/base/net/relay-state.ts";
-import { userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { PARKED_BYTES_MAX, ParkedRelays } from "./parked-relays.ts";
 
-function parking(silentForMs = 0) {
+function parking() {
   const clock = new VirtualClock();
   const dropped: string[] = [];
   const parked = new ParkedRelays(
     { relaysMax: 65_536 },
     {
       timers: clock,
-      wasSilent: (_, ms) => clock.nowMs() - ms < silentForMs,
+      clock,
+      probe() {},
       slots: { add: () => 0 },
       adopt: () => false,
       release: () => ({ cancel() {} }),
       drop: ({ down }) => void dropped.push(down.end.peerAddress),
     },
   );
-  const park = (peerAddress: string, length: number, link = {}): void => {
-    const end = { is: "socket", fd: -1, peerAddress, peerPort: 1, ...link } as const;
+  const park = (peerAddress: string, length: number): void => {
+    const end = { is: "socket", fd: -1, peerAddress, peerPort: 1 } as const;
     const up = { end, unsent: NO_BYTES, unread: NO_BYTES, sentBytes: 0 };
     const down = { ...up, unread: { length } as Uint8Array };
     parked.add({ down, up, ageMs: 0, idleMs: 0, facts: {} } satisfies MovedRelay);
   };
-  return { parked, park, dropped, clock };
+  return { parked, park, dropped };
 }
 
 test("a host that has filled the memory loses a relay to make space for another host's", () => {
@@ -43,16 +43,4 @@ test("relays with few bytes are bounded too", () => {
   const { parked, park } = parking();
   for (let at = 0; at < 5_000; at++) park("hostile", 131_072);
   expect(parked.size * 131_072).toBe(2 * PARKED_BYTES_MAX);
-});
-
-test.each([
-  [70_000, 100_000],
-  [Number.POSITIVE_INFINITY, userTimeoutMsOf({}) + 20_000],
-])("a paused relay whose peer is silent for %p ms waits about %p ms", (silentForMs, waitMs) => {
-  const { park, dropped, clock } = parking(silentForMs);
-  park("peer", 0, { is: "link", id: "1", peer: { identity: "a" }, isAnnounced: true });
-  clock.pass(waitMs - 1);
-  expect(dropped).toEqual([]);
-  clock.pass(20_000);
-  expect(dropped).toEqual(["peer"]);
 });

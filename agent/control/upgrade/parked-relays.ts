@@ -3,8 +3,9 @@
 // once. An exiting process passes all of them to the next.
 //
 //   holding --serve()--> serving --hold()--> holding --passOn()--> passing on
-import type { Timer, Timers } from "#agent/base/clock.ts";
+import type { Timer } from "#agent/base/clock.ts";
 import { FairSet } from "#agent/base/fair-set.ts";
+import { PeerWaits, type PeerWaitsDeps } from "#agent/base/net/peer-waits.ts";
 import {
   bytesIn,
   claimKey,
@@ -12,17 +13,11 @@ import {
   type LinkClaim,
   type LinkHolder,
   type MovedRelay,
-  WAITS_MAX,
-  waitMsOf,
 } from "#agent/base/net/relay-state.ts";
-import { userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
 import type { Slots } from "#agent/base/slots.ts";
 
-export interface ParkedRelaysDeps {
-  readonly timers: Timers;
+export interface ParkedRelaysDeps extends PeerWaitsDeps {
   readonly slots: Pick<Slots, "add">;
-  /** Whether that host was unreachable at any time in the last `ms`. */
-  wasSilent(address: string, ms: number): boolean;
   /** Gives the relay to a thread. Returns false if none is serving. */
   adopt(relay: MovedRelay): boolean;
   /** Has all threads park that relay. `done` follows their add(), unless the result is cancelled. */
@@ -47,6 +42,8 @@ const FEW_BYTES = 131_072;
  * parking.
  */
 const CLAIM_MS = 2_000;
+/** Paces the dials of a peer whose stream may be in an old process. */
+const REDIAL_MS = 100;
 const RETRY_MS = 20;
 /** Limits of one batch. */
 const RELAYS_MAX = 126;
@@ -55,17 +52,16 @@ const BYTES_MAX = 16 << 20;
 interface Parked {
   readonly relay: MovedRelay;
   readonly key: string | undefined;
-  limit: Timer | undefined;
+  readonly limit: Timer;
 }
 
 export class ParkedRelays {
+  readonly waits: PeerWaits;
   readonly #deps: ParkedRelaysDeps;
   /** Grouped by client host. */
   readonly #all: FairSet<Parked>;
   readonly #byKey = new Map<string, Parked>();
   readonly #claims = new Map<string, { readonly reply: ClaimReply; readonly waits: Timer[] }>();
-  /** Per client host, the number of relays claimed while others waited. */
-  readonly #progress = new Map<string, number>();
   readonly #bytesOf = new Map<string, number>();
   #bytes = 0;
   #state: "holding" | "serving" | PassOn = "holding";
@@ -73,6 +69,7 @@ export class ParkedRelays {
 
   constructor({ relaysMax }: { readonly relaysMax: number }, deps: ParkedRelaysDeps) {
     this.#deps = deps;
+    this.waits = new PeerWaits(deps);
     this.#all = new FairSet(relaysMax);
   }
 
@@ -89,8 +86,14 @@ export class ParkedRelays {
     }
     const admission = this.#all.admit(callerOf(relay), () => true);
     if (typeof admission === "object") this.#drop(admission.evict, "overflow");
-    const parked: Parked = { relay, key, limit: undefined };
-    this.#wait(parked, WAITS_MAX);
+    const { end } = relay.down;
+    const wait = {
+      address: end.peerAddress,
+      isAnnounced: end.is === "socket" || end.isAnnounced,
+      outlastsOutage: key === undefined ? undefined : () => true,
+    };
+    const limit = this.waits.start(wait, () => this.#drop(parked, "timeout"));
+    const parked: Parked = { relay, key, limit };
     this.#all.add(callerOf(relay), parked);
     if (key !== undefined) this.#byKey.set(key, parked);
     this.#count(relay, 1);
@@ -131,23 +134,6 @@ export class ParkedRelays {
     for (const slot of relay.slots ?? []) this.#deps.slots.add(slot, sign);
   }
 
-  #wait(parked: Parked, times: number, outageMs = 0): void {
-    const { end } = parked.relay.down;
-    const before = this.#progress.get(end.peerAddress);
-    const check = (): void => {
-      const isStuck = this.#progress.get(end.peerAddress) === before;
-      // The peer has agreed to resume, and its connections would outlast the outage.
-      const isInOutage =
-        end.is === "link" && end.isAnnounced && this.#deps.wasSilent(end.peerAddress, waitMs);
-      if (isInOutage && outageMs < userTimeoutMsOf({}))
-        this.#wait(parked, times, outageMs + waitMs);
-      else if (times === 1 || isStuck) this.#drop(parked, "timeout");
-      else this.#wait(parked, times - 1, outageMs);
-    };
-    const waitMs = waitMsOf(end.is === "socket" || end.isAnnounced);
-    parked.limit = this.#deps.timers.after(waitMs, check, 0);
-  }
-
   /** `reply` is called within CLAIM_MS. A wrong id and a wrong identity look the same. */
   claim(claim: LinkClaim, reply: ClaimReply): void {
     const key = claimKey(claim.id ?? claim.lostSession ?? "", claim.peer);
@@ -165,6 +151,8 @@ export class ParkedRelays {
       // Unless its session is lost, the relay may be about to read the peer's `pause` or FIN.
       if (holder === "other_thread" || (holder === "none" && claim.lostSession !== undefined))
         fail(holder);
+      else if (claim.lostSession !== undefined && claim.id !== undefined)
+        waits.push(this.#deps.timers.after(REDIAL_MS, () => fail(holder), 0));
     });
     waits.push(search);
   }
@@ -223,8 +211,7 @@ export class ParkedRelays {
   #give(relay: MovedRelay, key: string | undefined): boolean {
     if (key === undefined) return this.#deps.adopt(relay);
     if (this.#takeClaim(key)?.(relay) !== true) return false;
-    const caller = callerOf(relay);
-    if (this.size > 0) this.#progress.set(caller, (this.#progress.get(caller) ?? 0) + 1);
+    this.waits.onProgress(callerOf(relay));
     return true;
   }
 
@@ -241,11 +228,10 @@ export class ParkedRelays {
   }
 
   #remove(parked: Parked): void {
-    parked.limit?.cancel();
+    parked.limit.cancel();
     this.#all.delete(callerOf(parked.relay), parked);
     if (parked.key !== undefined) this.#byKey.delete(parked.key);
     this.#count(parked.relay, -1);
-    if (this.size === 0) this.#progress.clear();
   }
 }
 

@@ -17,7 +17,7 @@ import type {
 } from "#agent/control/supervisor/handover-messages.ts";
 import type { NamedDescriptor, Notifier } from "#agent/os/process/sd-notify.ts";
 import { FdPassing, RELAY_BATCH_FORMAT, STORED_RELAYS_NAME } from "#agent/os/tcp/fd-passing.ts";
-import { ParkedRelays, type ParkedRelaysDeps } from "./parked-relays.ts";
+import { ParkedRelays } from "./parked-relays.ts";
 
 export interface HandoverThread {
   readonly handle: { send(message: HandoverToThread): void };
@@ -32,7 +32,6 @@ export interface RelayMovesDeps {
   readonly timers: Timers;
   readonly log: Log;
   readonly slots: Slots;
-  readonly pool: Pick<ParkedRelaysDeps, "wasSilent">;
   threads(): readonly HandoverThread[];
   /** They may have outlived the predecessor. */
   hasOldProcesses(): boolean;
@@ -90,7 +89,8 @@ export class RelayMoves {
       {
         timers: deps.timers,
         slots: deps.slots,
-        wasSilent: (address, ms) => deps.pool.wasSilent(address, ms),
+        clock: deps.clock,
+        probe: (address) => this.#nextServing()?.handle.send({ type: "probe_peer", address }),
         adopt: (relay) => this.#adopt(relay),
         release: (claim, done) => this.#release(claim, done),
         drop: (relay, reason) => {
@@ -137,6 +137,8 @@ export class RelayMoves {
   onMessage(thread: HandoverThread, message: HandoverFromThread): void {
     if (message.type === "parked") this.#parked.add(message.relay);
     else if (message.type === "only_movable") this.#ready.add(thread);
+    else if (message.type === "peer_probed")
+      this.#parked.waits.onProbed(message.address, message.result);
     else if (message.type === "link_released")
       this.#releases.get(message.requestId)?.(message.holder);
     else {

@@ -223,3 +223,17 @@ test("a revocation ends a connection that waits for a new session", () => {
   mesh.pass(100);
   expect(app.closed).toEqual(RESET);
 });
+
+test("bytes before the reply to a pause arrive, although their session is reset", () => {
+  const mesh = new MovingMesh();
+  const { client, app } = mesh.connect("mesh");
+  const [session] = mesh.caller.sessions;
+  Object.assign(session ?? {}, { write: (_: unknown, start: number, end: number) => end - start });
+  client.send("in flight");
+  mesh.pass(10);
+  mesh.called.upgrade();
+  mesh.pass(100);
+  session?.reset();
+  mesh.pass(3_000);
+  expect([app.text, client.closed]).toEqual(["in flight", undefined]);
+});

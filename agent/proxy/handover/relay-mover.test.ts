@@ -242,7 +242,7 @@ describe("a hostile member", () => {
     }
   });
 
-  test.each([{ sent: 3 }, { sent: 5 }, { received: 0 }, { received: 2 ** 63 }])(
+  test.each([{ sent: 3 }, { sent: 5 }, { received: 5 }, { received: 2 ** 63 }])(
     "that owns the link and lies about an offset gets a reset: %j",
     (lie) => {
       const { pair, reply, mesh } = tryResume(CLIENT_ID, () => lie);

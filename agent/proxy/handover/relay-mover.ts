@@ -21,7 +21,7 @@ import { RelayCheckpointer, type StoreRelays } from "./relay-checkpoint.ts";
 import { recordLostRelay, restoreRelay } from "./restore-relay.ts";
 
 export interface RelayMoverDeps {
-  readonly streams: Pick<MuxPool, "restore">;
+  readonly streams: Pick<MuxPool, "restore" | "abandonUnresponsive">;
   /** Wraps a descriptor that this thread received in a stream. */
   openSocket(socket: MovedSocket): Stream;
   park(relay: MovedRelay): void;
@@ -99,6 +99,7 @@ export class RelayMover implements RelayMoves {
     this.#moveSome(limitMs === undefined ? MOVES_PER_POLL : Number.POSITIVE_INFINITY);
     if (limitMs === undefined) return;
     const { context, deps } = this.#proxy;
+    deps.wheel.after(limitMs - POLL_MS, () => this.#deps.streams.abandonUnresponsive());
     deps.wheel.after(limitMs, () => {
       for (const connection of context.open.all()) connection.cut();
     });
@@ -193,8 +194,11 @@ export class RelayMover implements RelayMoves {
   }
 }
 
-function replyTo({ id }: Resume, holder: LinkHolder): FrameKind {
+function replyTo({ id, lostSession }: Resume, holder: LinkHolder): FrameKind {
   if (holder === "other_thread") return FRAME.misdirected;
-  if (id !== undefined) return FRAME.unknown;
+  if (id !== undefined)
+    return holder === "unreachable" && lostSession !== undefined
+      ? FRAME.misdirected
+      : FRAME.unknown;
   return holder === "unreachable" ? FRAME.decline : FRAME.accept;
 }

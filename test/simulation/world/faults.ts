@@ -109,7 +109,9 @@ export const FAULTS = {
   /** A firewall resets the connections between agents. */
   "reset-sessions": stepKind(3, { on: anyHost }, async (world, { on }) => {
     const host = world.machine(on);
-    using _ = world.model.disrupt("restarts", [host]);
+    // After a reset, a client that responds but cannot dial looks like one that has rebooted.
+    const canDial = world.mesh.hosts.every(({ dialError }) => dialError === 0);
+    using _ = world.model.disrupt(canDial ? "delays" : "breaks", [host]);
     for (const socket of [...host.sockets.values()].flatMap((sockets) => [...sockets])) {
       const isOpen = socket instanceof TcpSocket && socket.state === "open";
       if (isOpen && [socket.local.port, socket.remote?.port].includes(MESH_PORT)) socket.reset();

@@ -115,8 +115,12 @@ export class Invariants implements CallLog {
     if (this.#deps.model.mayHold(last.startMs, ({ hashes }) => hashes)) return;
     if (
       this.#mayBeDenied(call, last.startMs) ||
-      this.#disruptionsOf(call, last.startMs, ["moves", "delays", "breaks"], last.servedBy).length >
-        0
+      this.#disruptionsOf(
+        call,
+        last.startMs,
+        ["moves", "delays", "restarts", "breaks"],
+        last.servedBy,
+      ).length > 0
     )
       return;
     this.#violate("affinity", call, `went to ${host.name}, although ${before?.name} is healthy`);
@@ -169,6 +173,7 @@ export class Invariants implements CallLog {
     const sinceMs = (client.protocol === "tcp" && last?.startMs) || call.startMs;
     if (call.isAppError || model.removed.has(machine) || this.#mayBeDenied(call, sinceMs))
       return true;
+    if (isRequest(call) && this.#mayOutlastDrain(call)) return true;
     // docs/reference/limits.md#outages: a connection waits, and so does a POST that an app has received.
     if (client.protocol === "tcp" && last !== undefined)
       return this.#disruptionsOf(call, sinceMs, ["breaks"], last.servedBy).length > 0;
@@ -179,7 +184,8 @@ export class Invariants implements CallLog {
     const effects: Effect[] =
       client.protocol === "udp" ? ["breaks", "datagrams", "moves"] : ["breaks"];
     // On the bare network, an outage gives no 503 and no reset. A gateway has connect timeouts.
-    if (CONNECT_ERROR.test(failure) || timesOut || client.as === "gateway") effects.push("delays");
+    if (CONNECT_ERROR.test(failure) || timesOut || client.as === "gateway")
+      effects.push("delays", "restarts");
     const [first, ...more] = this.#disruptionsOf(call, sinceMs, effects, endpoints);
     return first !== undefined && (more.length > 0 || !this.#mustFailOver(call, first));
   }
@@ -206,14 +212,11 @@ export class Invariants implements CallLog {
     );
   }
 
-  #effectOf(one: Disruption): Effect {
-    if (one.effect !== "restarts") return one.effect;
-    const overlaps = (other: Disruption): boolean =>
-      other !== one &&
-      other.effect !== "none" &&
-      other.fromMs <= recoveredMs(one) &&
-      one.fromMs <= recoveredMs(other);
-    return this.#deps.model.disruptions.some(overlaps) ? "breaks" : "delays";
+  /** docs/operations/upgrading.md: a restart resets the requests that a second fault delays. */
+  #mayOutlastDrain(call: Call): boolean {
+    const of = (effects: readonly Effect[]) =>
+      this.#disruptionsOf(call, call.startMs, effects, this.#deps.endpoints).length;
+    return of(["restarts"]) > 0 && of(["restarts", "delays", "datagrams"]) > 1;
   }
 
   /** Those of the client's or the gateway's host, and of `servers`. */
@@ -229,7 +232,7 @@ export class Invariants implements CallLog {
       flow.client.protocol === "udp" || model.mayHold(sinceMs, ({ timesOut }) => timesOut);
     return model.disruptions.filter(
       (one) =>
-        effects.includes(this.#effectOf(one)) &&
+        effects.includes(one.effect) &&
         one.machines.some((machine) => machine === own || servers.includes(machine)) &&
         sinceMs <= recoveredMs(one, hasDeadline),
     );

@@ -20,7 +20,7 @@ export interface Interval {
  *   datagrams  lose datagrams
  *   moves      also move UDP flows
  *   delays     also fail new connections, while open ones wait
- *   restarts   the same, because streams resume; but with a second fault they may be reset
+ *   restarts   also reset the requests that a second fault delays
  *   breaks     fail everything
  */
 export type Effect = "none" | "datagrams" | "moves" | "delays" | "restarts" | "breaks";

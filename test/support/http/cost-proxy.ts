@@ -110,7 +110,7 @@ export function planeOf(
     },
   };
   const streams = new MuxPool(
-    { alpns: STREAM_ALPNS, sessionAlpn: "streams" },
+    { alpns: STREAM_ALPNS, sessionAlpn: "streams", meshPort: 15_008 },
     {
       ...muxDeps(network, { nowMs: () => 1_000.5, after: () => ({ cancel: () => {} }) }),
       soon: (task) => void tasks.push(task),

@@ -319,7 +319,7 @@ export class Host {
     const { process, sharesConnections } = options;
     const alpns = sharesConnections ? STREAM_ALPNS : { ...STREAM_ALPNS, http: "", http2: "" };
     this.streams = new MuxPool(
-      { alpns, sessionAlpn: MESH_ALPN_STREAMS },
+      { alpns, sessionAlpn: MESH_ALPN_STREAMS, meshPort: 15_008 },
       {
         ...muxDeps(process?.network ?? this.network, fabric.clock),
         budget: this.muxBudget,

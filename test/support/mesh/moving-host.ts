@@ -46,7 +46,11 @@ class AgentProcess {
       {
         timers: { after: (ms, task) => fabric.clock.after(ms, () => this.#isDead || task()) },
         slots,
-        wasSilent: () => false,
+        clock: fabric.clock,
+        probe: (peer) =>
+          this.threads[0]?.streams.probe(peer, (result) =>
+            this.parked.waits.onProbed(peer, result),
+          ),
         adopt: (relay) => {
           this.post(() => this.anyThread.mover?.adopt(relay));
           return true;
@@ -116,7 +120,7 @@ class AgentProcess {
         const dialled = network.dial(target, handler);
         if (target.is === "mesh" && target.dedicatedTo !== undefined) this.#host.dedicatedDials++;
         if (target.is === "mesh") this.#host.sessions.push(dialled);
-        if (target.is === "mesh") return this.track(dialled);
+        if (target.is === "mesh" || target.isProbe) return this.track(dialled);
         const socket = this.own(this.#host.open(dialled));
         socket.handler = handler;
         return socket;

@@ -19,6 +19,7 @@ import { muxDeps } from "./mux-deps.ts";
 export const CONFIG = {
   alpns: { http: "inner", http2: "inner2", tcp: "tcp", connectCheck: "check" },
   sessionAlpn: "carrier",
+  meshPort: 15_008,
 };
 export const TARGET: MeshTarget = {
   is: "mesh",

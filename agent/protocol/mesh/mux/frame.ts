@@ -82,7 +82,7 @@ export const FRAME = {
   ack: 26,
   /** The reply to `resume`. Payload: the number of last bytes to send again, as a word. */
   resumed: 27,
-  /** The reply to `resume` or `replace` if another thread has the stream: try a new session. */
+  /** The reply to `resume` or `replace` if another thread may have the stream: try a new session. */
   misdirected: 28,
   /** Like `open`. Asks whether a silent session's streams could resume. Payload: its secret. */
   replace: 29,

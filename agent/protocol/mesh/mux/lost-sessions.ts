@@ -3,14 +3,9 @@
 //
 // The new session may belong to any thread. A relay then moves there, as in an upgrade. A request in
 // progress cannot move, so its peer dials again until it reaches this thread.
+import type { Timer } from "#agent/base/clock.ts";
 import { IGNORE, type MeshPeer, type Stream } from "#agent/base/net/net.ts";
-import {
-  claimKey,
-  type LinkClaim,
-  type LinkHolder,
-  WAITS_MAX,
-  waitMsOf,
-} from "#agent/base/net/relay-state.ts";
+import { claimKey, type LinkClaim, type LinkHolder } from "#agent/base/net/relay-state.ts";
 import { FRAME, type Resume, streamIdIn } from "./frame.ts";
 import type { MuxSession } from "./session.ts";
 import { MuxStream, type MuxStreamDeps } from "./stream.ts";
@@ -26,7 +21,7 @@ export class LostSessions {
   readonly #deps: LostSessionsDeps;
   /** Both maps use the claimKey() of a session's secret. */
   readonly #open = new Map<string, MuxSession>();
-  readonly #lost = new Map<string, { readonly lastId: number; readonly untilMs: number }>();
+  readonly #lost = new Map<string, { readonly lastId: number; readonly wait: Timer }>();
 
   constructor(deps: LostSessionsDeps) {
     this.#deps = deps;
@@ -39,13 +34,20 @@ export class LostSessions {
 
   onOver(session: MuxSession): void {
     const key = keyOf(session);
-    if (!this.#open.delete(key) || !session.isLost) return;
-    const nowMs = this.#deps.clock.nowMs();
-    for (const [oldKey, { untilMs }] of this.#lost) {
-      if (untilMs > nowMs && this.#lost.size < LOST_MAX) break;
-      this.#lost.delete(oldKey);
-    }
-    this.#lost.set(key, { lastId: session.lastId, untilMs: nowMs + WAITS_MAX * waitMsOf(false) });
+    if (!this.#open.delete(key) || !session.mayLackStreams) return;
+    this.#forget(key);
+    const [oldest = ""] = this.#lost.keys();
+    if (this.#lost.size >= LOST_MAX) this.#forget(oldest);
+    const wait = this.#deps.waits.start(
+      { address: session.peerAddress, isAnnounced: false, outlastsOutage: () => true },
+      () => this.#forget(key),
+    );
+    this.#lost.set(key, { lastId: session.lastId, wait });
+  }
+
+  #forget(key: string): void {
+    this.#lost.get(key)?.wait.cancel();
+    this.#lost.delete(key);
   }
 
   /** Serves a request for a stream of this thread. Returns false if there is no such stream. */

@@ -89,15 +89,13 @@ export class OutputBuffer {
         bytes.subarray(Math.max(0, this.ackedOffset - offset), length),
       ),
     );
-    const pieces = new Map<number, Uint8Array[]>();
-    for (let at = 0; at + FRAME_HEADER_BYTES <= frames.length; ) {
-      const word = readWord(frames, at);
-      const next = at + FRAME_HEADER_BYTES + (word >>> 8);
-      if ((word & 255) === FRAME.data)
-        addTo(pieces, readWord(frames, at + 4), frames.subarray(at + FRAME_HEADER_BYTES, next));
-      at = next;
-    }
-    return new Map([...pieces].map(([id, payloads]) => [id, concat(payloads)]));
+    return payloadsIn(frames);
+  }
+
+  /** The same for one stream. Empty beyond one chunk, because a peer can cause a call for each stream. */
+  unackedPayloadOf(id: number): Uint8Array {
+    if (this.#full.length > 0) return NO_BYTES;
+    return payloadsIn(this.bytes.subarray(this.#unackedAt, this.end), id).get(id) ?? NO_BYTES;
   }
 
   /** Shrinks the current chunk to its contents. */
@@ -162,4 +160,17 @@ export class OutputBuffer {
       if (freeChunks.length < FREE_CHUNKS_MAX) freeChunks.push(chunk.bytes);
     }
   }
+}
+
+function payloadsIn(frames: Uint8Array, onlyId?: number): Map<number, Uint8Array> {
+  const pieces = new Map<number, Uint8Array[]>();
+  for (let at = 0; at + FRAME_HEADER_BYTES <= frames.length; ) {
+    const word = readWord(frames, at);
+    const id = readWord(frames, at + 4);
+    const next = at + FRAME_HEADER_BYTES + (word >>> 8);
+    if ((word & 255) === FRAME.data && id === (onlyId ?? id))
+      addTo(pieces, id, frames.subarray(at + FRAME_HEADER_BYTES, next));
+    at = next;
+  }
+  return new Map([...pieces].map(([id, payloads]) => [id, concat(payloads)]));
 }

@@ -11,6 +11,7 @@ import {
   type Stream,
   type StreamHandler,
 } from "#agent/base/net/net.ts";
+import { PeerWaits, type ProbeResult, probeHost } from "#agent/base/net/peer-waits.ts";
 import type { LinkClaim, LinkHolder, MovedEnd, MovedLink } from "#agent/base/net/relay-state.ts";
 import { isRevoked } from "#agent/base/net/revoked-serials.ts";
 import { MuxDialler, type MuxDiallerDeps } from "./dialler.ts";
@@ -36,6 +37,8 @@ const WINDOW_UPDATE_MS = 10;
 export interface MuxPoolConfig extends Pick<MuxSessionDeps, "alpns"> {
   /** The ALPN of a session's connection. Only dials with one of `alpns` are multiplexed. */
   readonly sessionAlpn: string;
+  /** The port on which all agents accept sessions. */
+  readonly meshPort: number;
   /** Default ACCEPTED_MAX. */
   readonly acceptedMax?: number;
 }
@@ -47,7 +50,7 @@ type OwnDeps =
   | "lingering"
   | "detached"
   | "onWindowLowered"
-  | "progress"
+  | "waits"
   | "dialResume"
   | "resumeBeside"
   | "preconnect";
@@ -71,6 +74,7 @@ interface Accepted {
 export class MuxPool implements Network {
   readonly scratch: Scratch;
   readonly #sessionAlpn: string;
+  readonly #meshPort: number;
   readonly #typeByAlpn: ReadonlyMap<string, StreamType>;
   readonly #deps: MuxPoolDeps & MuxSessionDeps;
   readonly #dialler: MuxDialler;
@@ -79,18 +83,25 @@ export class MuxPool implements Network {
   readonly #accepted: FairSet<Accepted>;
   /** Set while draining: the end of the wait for peers. */
   #waitUntilMs: number | undefined;
+  /** True while draining on a host that keeps serving. */
+  #isSuperseded = false;
   /** Makes an idle loop call pollDrained() at that time. */
   #wakeup: Timer | undefined;
   #windowUpdate: Timer | undefined;
 
   constructor(
-    { alpns, sessionAlpn, acceptedMax = ACCEPTED_MAX }: MuxPoolConfig,
+    { alpns, sessionAlpn, meshPort, acceptedMax = ACCEPTED_MAX }: MuxPoolConfig,
     deps: MuxPoolDeps,
   ) {
     this.scratch = deps.network.scratch;
     this.#sessionAlpn = sessionAlpn;
+    this.#meshPort = meshPort;
     this.#typeByAlpn = new Map(STREAM_TYPES.map((type) => [alpns[type], type]));
     this.#accepted = new FairSet(acceptedMax);
+    const waits: PeerWaits = new PeerWaits({
+      ...deps,
+      probe: (address) => this.probe(address, (result) => waits.onProbed(address, result)),
+    });
     this.#deps = {
       ...deps,
       alpns,
@@ -99,7 +110,7 @@ export class MuxPool implements Network {
       lingering: { count: 0 },
       detached: new Map(),
       onWindowLowered: () => this.#updateWindows(),
-      progress: new Map(),
+      waits,
       preconnect: (target, onOpen) => this.#dialler.preconnect(target, onOpen),
       resumeBeside: (request, run) => this.#dialler.resumeBeside(request, run),
       dialResume: (target, resume, handler) => this.#open("tcp", target, handler, resume),
@@ -114,6 +125,10 @@ export class MuxPool implements Network {
   /** True once the wait of drain() is over. */
   get hasWaited(): boolean {
     return this.#waitUntilMs !== undefined && this.#deps.clock.nowMs() >= this.#waitUntilMs;
+  }
+  /** True if this thread has given up its listener, and a peer must reach it to resume a stream. */
+  get needsListener(): boolean {
+    return this.#isSuperseded && this.#deps.waits.hasReachablePeer;
   }
 
   dial(target: DialTarget, handler: StreamHandler): Stream {
@@ -140,6 +155,16 @@ export class MuxPool implements Network {
   /** See LostSessions.release(). */
   release(claim: LinkClaim): LinkHolder {
     return this.#lost.release(claim, this.#isDraining);
+  }
+
+  /** See probeHost(). */
+  probe(address: string, report: (result: ProbeResult) => void): void {
+    probeHost({ address, port: this.#meshPort }, this.#deps, report);
+  }
+
+  /** Resets the sessions whose peers have not replied to a `pause`, so that their relays can move. */
+  abandonUnresponsive(): void {
+    for (const session of [...this.#sessions()]) if (session.hasSuspendedStream) session.abandon();
   }
 
   /** Fails the streams of revoked peers that have no session. `ids`: see revoked-serials.ts. */
@@ -209,6 +234,7 @@ export class MuxPool implements Network {
    * further call can only shorten that.
    */
   drain(waitMs = STOP_WAIT_MS): void {
+    this.#isSuperseded = waitMs > STOP_WAIT_MS;
     const untilMs = this.#deps.clock.nowMs() + waitMs;
     if (untilMs >= (this.#waitUntilMs ?? Number.POSITIVE_INFINITY)) return;
     this.#waitUntilMs = untilMs;
@@ -220,6 +246,7 @@ export class MuxPool implements Network {
   /** Undoes drain(). */
   resume(): void {
     this.#waitUntilMs = undefined;
+    this.#isSuperseded = false;
     this.#wakeup?.cancel();
   }
 
@@ -238,7 +265,7 @@ export class MuxPool implements Network {
    * because a late frame from a peer would cause a reset.
    */
   pollDrained(): boolean {
-    let isDrained = this.#accepted.size === 0 || this.hasWaited;
+    let isDrained = (this.#accepted.size === 0 && this.#deps.waits.isEmpty) || this.hasWaited;
     for (const { ping, writer } of this.#sessions()) {
       if (writer.isBlocked && ping.isConfirmed) ping.requireConfirmation();
       ping.startConfirming();

@@ -10,15 +10,14 @@ import {
   type StreamHandler,
   UNREACHABLE,
 } from "#agent/base/net/net.ts";
-import { WAITS_MAX, waitMsOf } from "#agent/base/net/relay-state.ts";
+import type { PeerWaits } from "#agent/base/net/peer-waits.ts";
 import { userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
 import type { Resume } from "./frame.ts";
 
 export interface RedialDeps<Request extends Stream> {
   readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;
-  /** Number of streams that this thread has resumed, by peer address. */
-  readonly progress: Map<string, number>;
+  readonly waits: PeerWaits;
   /** The stream opens if the peer accepts. It fails with `unknown` or `refused` if the peer does not. */
   dialResume(target: MeshTarget, resume: Resume, handler: StreamHandler): Request;
 }
@@ -40,30 +39,6 @@ const RTO_MS_MAX = 120_000;
  * that no agent is coming.
  */
 const FINAL = ["ECONNREFUSED", "no_alpn", "wrong_identity", "revoked"];
-
-type ProgressDeps = Pick<RedialDeps<Stream>, "timers" | "progress">;
-
-export function countProgress({ progress }: ProgressDeps, address: string): void {
-  progress.set(address, (progress.get(address) ?? 0) + 1);
-}
-
-/** Calls `onTimeout` after waitMsOf(), or later while other streams of that peer are resuming. */
-export function waitForPeer(
-  { address, isAnnounced }: { readonly address: string; readonly isAnnounced: boolean },
-  { timers, progress }: ProgressDeps,
-  onTimeout: () => void,
-): Timer {
-  let timer: Timer;
-  const wait = (times: number): void => {
-    const before = progress.get(address);
-    timer = timers.after(waitMsOf(isAnnounced), () => {
-      if (times === 1 || progress.get(address) === before) onTimeout();
-      else wait(times - 1);
-    });
-  };
-  wait(WAITS_MAX);
-  return { cancel: () => timer.cancel() };
-}
 
 export class Redial<Request extends Stream> {
   readonly #target: MeshTarget;
@@ -106,7 +81,7 @@ export class Redial<Request extends Stream> {
 
   #wait(): Timer {
     const peer = { address: this.#target.address, isAnnounced: this.#isAnnounced };
-    return waitForPeer(peer, this.#deps, () => this.#fail("timeout"));
+    return this.#deps.waits.start(peer, () => this.#fail("timeout"));
   }
 
   #dial(): void {
@@ -120,7 +95,7 @@ export class Redial<Request extends Stream> {
 
   #onAccepted(request: Request): void {
     this.#limit.cancel();
-    countProgress(this.#deps, this.#target.address);
+    this.#deps.waits.onProgress(this.#target.address);
     this.#events.onResumed(request);
   }
 

@@ -1,6 +1,5 @@
 // Lets a mux stream outlive its session and its process (docs/design/upgrade.md). In the new session
-// both ends exchange their offsets, and each sends exactly the bytes that the other lacks. After an
-// agreed pause, no bytes are missing.
+// both ends exchange their offsets, and each sends exactly the bytes that the other lacks.
 //
 //   flowing --`pause` sent--> pausing --the peer's `pause`--> detached --moveOut()--> a record
 //      |  \<-----`decline`------/                             ^    |
@@ -26,13 +25,7 @@ import {
 import type { WindowBudget } from "#agent/base/net/window-budget.ts";
 import { canResume, FRAME, type FrameKind, type Resume, type StreamType } from "./frame.ts";
 import type { Receiver } from "./receiver.ts";
-import {
-  countProgress,
-  Redial,
-  type RedialDeps,
-  type RedialFailure,
-  waitForPeer,
-} from "./redial.ts";
+import { Redial, type RedialDeps, type RedialFailure } from "./redial.ts";
 import { UnackedBytes } from "./unacked-bytes.ts";
 
 /** `lost`: the connection was reset or replaced. `closed`: the peer's process has closed it. */
@@ -82,6 +75,7 @@ interface ResumableStream<Request extends ResumeStream> {
   onSessionLost(code: string): void;
   proceed(): void;
   sendUrgent(): void;
+  copyUnacked(): Uint8Array;
   catchUp(): void;
   watchLateReset(run: () => void): () => void;
   detach(): void;
@@ -96,6 +90,8 @@ const SKIPS_MAX = 64;
 /** A stream is isolated after it has sent this much, and has then delayed this many writes. */
 const BULK_BYTES = 1 << 20;
 const DELAYS_MAX = 4;
+/** Beyond this many waiting streams, the closed ones do not outlast an outage. */
+const DETACHED_MAX = 16_384;
 
 export class Resumption<Request extends ResumeStream> implements Movable {
   readonly #stream: ResumableStream<Request>;
@@ -207,7 +203,7 @@ export class Resumption<Request extends ResumeStream> implements Movable {
   endAttempt(): void {
     const stream = this.#stream;
     stream.abandonSession();
-    countProgress(stream.deps, stream.peerAddress);
+    stream.deps.waits.onProgress(stream.peerAddress);
   }
 
   // ---- Movable interface, for the relay
@@ -346,6 +342,7 @@ export class Resumption<Request extends ResumeStream> implements Movable {
       if (!agrees) return;
     }
     this.#isAnnounced = true;
+    this.#addUnacked(this.#stream.copyUnacked()); // the session may be lost before it delivers them
     this.#detach();
   }
 
@@ -386,9 +383,19 @@ export class Resumption<Request extends ResumeStream> implements Movable {
     else if (leaves || this.#lostSession === undefined) stream.deps.soon(() => this.#park());
     else {
       stream.deps.detached.set(this.#key, this);
-      const peer = { address: stream.peerAddress, isAnnounced: false };
-      this.#wait = waitForPeer(peer, stream.deps, () => this.#giveUp("timeout"));
+      const outlastsOutage = (): boolean => this.#outlastsOutage();
+      const wait = { address: stream.peerAddress, isAnnounced: false, outlastsOutage };
+      this.#wait = stream.deps.waits.start(wait, () => this.#giveUp("timeout"));
     }
+  }
+
+  /** No connection limit counts a stream that its owner has closed, so a peer could pile them up. */
+  #outlastsOutage(): boolean {
+    const { isClosing, peerAddress, deps } = this.#stream;
+    if (!isClosing) return true;
+    const spareBytes = deps.budget.acquire(peerAddress, 1);
+    deps.budget.release(peerAddress, spareBytes);
+    return spareBytes > 0 && deps.detached.size <= DETACHED_MAX;
   }
 
   #stopWaiting(): void {

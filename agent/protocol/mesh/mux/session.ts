@@ -106,8 +106,8 @@ export class MuxSession implements StreamHandler, FrameEvents {
   secret: string | undefined;
   /** The highest stream id so far. */
   lastId = 0;
-  /** True if the session is over, and its streams may resume. */
-  isLost = false;
+  /** True if the session was lost while its peer could still open streams. */
+  mayLackStreams = false;
   /** `requested`: we sent `retire`, and the peer has not acknowledged it yet. */
   retirement: "none" | "requested" | "retired" = "none";
   /** The peer has sent `retire`. */
@@ -163,6 +163,9 @@ export class MuxSession implements StreamHandler, FrameEvents {
     return this.target === undefined || this.writer.output.ackedOffset > 0
       ? this.secret
       : undefined;
+  }
+  get hasSuspendedStream(): boolean {
+    return [...this.#streams.values()].some(({ isSuspended }) => isSuspended);
   }
   get streamCount(): number {
     return this.#streams.size;
@@ -284,8 +287,8 @@ export class MuxSession implements StreamHandler, FrameEvents {
     const end = cause !== undefined && secret !== undefined ? { cause, secret } : undefined;
     const unacked = end && this.writer.output.unackedPayloads();
     this.#state = "over";
+    this.mayLackStreams = end?.cause === "lost" && this.retirement !== "retired";
     this.retirement = "retired";
-    this.isLost = end?.cause === "lost";
     this.#reader.stop();
     this.writer.close();
     this.#stopReplacing?.();

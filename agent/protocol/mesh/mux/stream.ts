@@ -329,6 +329,11 @@ export class MuxStream implements Stream {
     return written;
   }
 
+  /** See OutputBuffer.unackedPayloadOf(). The stream must be attached. */
+  copyUnacked(): Uint8Array {
+    return (this.#session as ParentSession).writer.output.unackedPayloadOf(this.id);
+  }
+
   deliver(bytes: Uint8Array, start: number, end: number): void {
     this.handler.onData(this, bytes, start, end);
   }
