@@ -21,6 +21,9 @@ export function isDown(slots: Slots, { slots: { hostHealth } }: Endpoint): boole
   return health === HOST_DOWN || health === HOST_LEAVING;
 }
 
+export const isLeaving = (slots: Slots, { slots: { hostHealth } }: Endpoint): boolean =>
+  hostHealth !== undefined && slots.read(hostHealth) === HOST_LEAVING;
+
 /** Records a successful connection to the endpoint. Costs one read while every host is up. */
 export function vouchFor(slots: Slots, endpoint: Endpoint): void {
   if (slots.read(HOSTS_DOWN_SLOT) === 0) return;

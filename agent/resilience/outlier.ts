@@ -5,15 +5,18 @@
 import { LOCAL_DIAL_ERRORS, UNREACHABLE } from "#agent/base/net/net.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import type { Endpoint, OutlierPolicy } from "#agent/policy/clusters.ts";
+import { isDown } from "./host-health.ts";
 
 /** Envoy's max_ejection_time. A longer baseEjectionTime replaces it. */
 const EJECTION_MS_MAX = 300_000;
+/** Dials from an outage of all endpoints may still fail for this long. */
+const RECOVERY_MS = 5_000;
 
 /**
  * The outcome of an attempt, for health purposes. `gateway_error` is 502, 503 or 504, which also
  * count as 5xx. So do local origin failures (`no_response`), unless they are counted separately.
- * `unreachable` is such a failure too, but never ejects the last endpoint: that would only prolong
- * an outage of this host's own link.
+ * `unreachable` is such a failure too, unless all endpoints are: ejections would only prolong an
+ * outage of this host's own link.
  */
 export type Verdict = "success" | "server_error" | "gateway_error" | "no_response" | "unreachable";
 
@@ -56,6 +59,9 @@ export class OutlierDetector {
   readonly #endpoints: readonly Endpoint[];
   readonly #slots: Slots;
   readonly #onEject: (ejection: Ejection) => void;
+  /** The ids of the endpoints whose last attempt on this thread was `unreachable`. */
+  readonly #unreachable = new Set<string>();
+  #outageMs = Number.NEGATIVE_INFINITY;
 
   constructor(
     config: { policy: OutlierPolicy; endpoints: readonly Endpoint[] },
@@ -68,13 +74,27 @@ export class OutlierDetector {
   }
 
   report(endpoint: Endpoint, verdict: Verdict, nowMs: number): void {
-    if (verdict === "unreachable") {
-      const isUsable = (other: Endpoint) =>
-        !isEjected(this.#slots.read(other.slots.ejectedUntilMs), nowMs);
-      if (this.#endpoints.some((other) => other.id !== endpoint.id && isUsable(other)))
-        this.report(endpoint, "no_response", nowMs);
-      return;
+    if (verdict === "unreachable") this.#onUnreachable(endpoint, nowMs);
+    else {
+      if (this.#unreachable.size > 0) this.#unreachable.delete(endpoint.id);
+      this.#record(endpoint, verdict, nowMs);
     }
+  }
+
+  #onUnreachable(endpoint: Endpoint, nowMs: number): void {
+    const unreachable = this.#unreachable.add(endpoint.id);
+    const isUsable = (one: Endpoint): boolean =>
+      !unreachable.has(one.id) &&
+      !isDown(this.#slots, one) &&
+      !isEjected(this.#slots.read(one.slots.ejectedUntilMs), nowMs);
+    if (!this.#endpoints.some(isUsable)) {
+      this.#outageMs = nowMs;
+      for (const { id, slots } of this.#endpoints)
+        if (unreachable.has(id)) this.#clear(slots.ejectedUntilMs);
+    } else if (nowMs - this.#outageMs >= RECOVERY_MS) this.#record(endpoint, "no_response", nowMs);
+  }
+
+  #record(endpoint: Endpoint, verdict: Exclude<Verdict, "unreachable">, nowMs: number): void {
     const { consecutiveLocal } = this.#policy;
     if (consecutiveLocal === undefined)
       this.#count(endpoint, verdict === "no_response" ? "gateway_error" : verdict, nowMs);

@@ -19,10 +19,12 @@ import { endpointParty } from "#agent/proxy/context/destination.ts";
 import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
+import { isDown } from "#agent/resilience/host-health.ts";
 import { FAILOVERS_MAX } from "#agent/resilience/retry.ts";
 import { SIP_IDLE_MS } from "./addressed-replies.ts";
 import { type UdpPlan, udpPlanFor } from "./destination.ts";
 import { EarlyDatagrams } from "./early-datagrams.ts";
+import type { CheckedFlow } from "./endpoint-check.ts";
 import type { FlowAffinity } from "./flow-affinity.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";
@@ -31,6 +33,9 @@ import { NORMAL_CLOSE_CODES } from "./session-messages.ts";
 import type { SessionPool } from "./session-pool.ts";
 import { isSipMessage, SipPorts } from "./sip-ports.ts";
 import { type DropReason, releaseFlow, type UdpContext } from "./udp-context.ts";
+
+/** A longer first datagram is not retained for another endpoint. */
+const RETAINED_BYTES_MAX = 1_500;
 
 /** An empty datagram needs memory too. */
 const memoryOf = (queued: Uint8Array): number => queued.length + 256;
@@ -56,7 +61,7 @@ export interface OutboundEnds {
   readonly gatewayClient?: GatewayClient;
 }
 
-export class OutboundFlow implements Flow, SessionUser {
+export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   readonly id: number;
   readonly affinity: FlowAffinity;
   lastMs: number;
@@ -72,8 +77,14 @@ export class OutboundFlow implements Flow, SessionUser {
   #pinned: Target | undefined;
   #route: string | undefined;
   #target: Target | undefined;
-  /** Positions of the endpoints that have failed since the last datagram was sent. */
+  /** Positions of the endpoints that have failed for the current datagram. */
   #tried: readonly number[] | undefined;
+  /** True once the endpoint's app may have state for this flow. */
+  #isEstablished = false;
+  /** The only datagram that the endpoint got, until its reply. A refusal can mean no other. */
+  #first: QueuedDatagram | undefined;
+  #replyMs = Number.NEGATIVE_INFINITY;
+  #hasDialFailed = false;
   /** True if the peer closed the last dial without an error. */
   #wasDialClosed = false;
   #family: FlowFamily | undefined;
@@ -130,8 +141,9 @@ export class OutboundFlow implements Flow, SessionUser {
       this.sipPorts ??= new SipPorts();
       this.sipPorts.read(bytes, start, end);
     }
-    if (this.#session?.isSilent === true && this.#hasOtherEndpoint) this.#fail();
-    this.#target ??= this.#record(this.#choose());
+    if (this.#session?.isSilent === true && !this.#startCheck() && this.#hasOtherEndpoint)
+      this.#fail();
+    if (this.#target === undefined) this.#select();
     if (this.#target === undefined) this.#miss(bytes, start, end, ipFields);
     else if (this.#target.dialOpaque.is !== "mesh")
       this.#sendPlain(this.#target, bytes, start, end, ipFields);
@@ -171,11 +183,44 @@ export class OutboundFlow implements Flow, SessionUser {
     return this.#pinned === undefined && target !== undefined && this.#cluster.hasOtherUp(target);
   }
 
+  /** With consistent hashing, all flows of one key must reach the same endpoint. */
+  get #mayMove(): boolean {
+    return (
+      this.#pinned === undefined &&
+      this.#hash === undefined &&
+      this.#cluster.view.targets.length > 1
+    );
+  }
+
+  #select(): void {
+    const recorded = this.#mayMove ? this.#recorded : undefined;
+    this.#target = this.#record(recorded ?? this.#choose());
+    if (recorded === undefined) return;
+    this.#isEstablished = true;
+    this.hostsChanged();
+    this.#target ??= this.#record(this.#choose());
+  }
+
   #choose(): Target | undefined {
-    if (this.#pinned !== undefined) return this.#pinned;
-    const hash = this.#hash;
-    const recorded = hash === undefined ? this.#recorded : undefined;
-    return recorded ?? this.#cluster.target(this.#cluster.pick([], hash));
+    return this.#pinned ?? this.#cluster.target(this.#cluster.pick([], this.#hash));
+  }
+
+  /** Returns false if the flow needs no evidence to select again. */
+  #startCheck(): boolean {
+    if (this.#target?.dialOpaque.is !== "mesh" || !this.#isEstablished || !this.#mayMove)
+      return false;
+    this.#sessions.checks.add(this, this.#cluster, this.#target);
+    return true;
+  }
+
+  suspects({ key }: Target): boolean {
+    if (this.#target?.key !== key) return false;
+    const isHostDown = isDown(this.#udp.proxy.deps.slots, this.#target.endpoint);
+    return isHostDown || this.#hasDialFailed || this.#session?.isSilent === true;
+  }
+
+  onEndpointLost(sinceMs: number): void {
+    if (this.#replyMs <= sinceMs) this.#runProtected(() => this.#failOver([...this.#queue]));
   }
 
   /** Undefined unless the service hashes source addresses. */
@@ -183,12 +228,11 @@ export class OutboundFlow implements Flow, SessionUser {
     return this.#cluster.view.hashKey?.ofSource(this.#ends.from.address);
   }
 
-  /** The endpoint that the flow had, possibly in another process, if it is still usable. */
+  /** The endpoint that the flow had, possibly in another process. */
   get #recorded(): Target | undefined {
     if (!this.affinity.isSet) return undefined;
     const { targets } = this.#cluster.view;
-    const target = targets.find(({ endpoint }) => this.affinity.hasEndpoint(endpoint.id));
-    return target === undefined || this.#cluster.shouldFailOver(target) ? undefined : target;
+    return targets.find(({ endpoint }) => this.affinity.hasEndpoint(endpoint.id));
   }
 
   #record(target: Target | undefined): Target | undefined {
@@ -201,9 +245,10 @@ export class OutboundFlow implements Flow, SessionUser {
     const by = session?.state === "ready" ? session : this.#stillGood;
     if (by === undefined) {
       const datagram = { bytes: bytes.slice(start, end), ipFields };
-      if (session === undefined) this.#failOver([datagram]);
+      if (session === undefined) this.#onDialFailed([datagram]);
       else this.#enqueue(session, datagram);
-    } else if (by.send(this.id, bytes, start, end, ipFields)) this.#passed(end - start);
+    } else if (by.send(this.id, bytes, start, end, ipFields))
+      this.#passed(bytes, start, end, ipFields);
   }
 
   #join(dial: MeshTarget): OutboundSession | undefined {
@@ -248,12 +293,16 @@ export class OutboundFlow implements Flow, SessionUser {
     this.#wasDialClosed = false;
     for (const { bytes, ipFields } of this.#queue.splice(0)) {
       session.queuedBytes -= memoryOf(bytes);
-      if (session.send(this.id, bytes, 0, bytes.length, ipFields)) this.#passed(bytes.length);
+      if (session.send(this.id, bytes, 0, bytes.length, ipFields))
+        this.#passed(bytes, 0, bytes.length, ipFields);
     }
   }
 
   onReply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields, port?: number): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
+    this.#replyMs = this.lastMs;
+    this.#first = undefined;
+    this.#tried = undefined;
     const { from, original } = this.#ends;
     const sender =
       port === undefined
@@ -276,39 +325,43 @@ export class OutboundFlow implements Flow, SessionUser {
     // The dial may have reached the peer's old process, whose replies still arrive.
     if (this.#stillGood !== undefined) return;
     const unsent = this.#queue.splice(0);
-    if (!NORMAL_CLOSE_CODES.includes(code)) {
-      this.#failOver(unsent);
-      return;
-    }
-    if (code !== "retired" && !this.#wasDialClosed) {
+    if (code === "retired") {
+      if (unsent.length > 0) this.#drop("unreachable", unsent.length);
+    } else if (NORMAL_CLOSE_CODES.includes(code) && !this.#wasDialClosed) {
       // An old process closes the dials that it has accepted. Its successor gets the next one.
       this.#wasDialClosed = true;
       for (const { bytes, ipFields } of unsent) this.take(bytes, 0, bytes.length, ipFields);
-      return;
-    }
-    if (unsent.length > 0) this.#drop("unreachable", unsent.length);
-    if (code === "retired") return;
-    this.affinity.clear();
-    this.#leave();
+    } else if (code === "ECONNREFUSED") this.#failOver(unsent);
+    else this.#onDialFailed(unsent);
+  }
+
+  #onDialFailed(unsent: readonly QueuedDatagram[]): void {
+    this.#hasDialFailed = true;
+    if (!this.#startCheck()) this.#failOver(unsent);
+    else if (unsent.length > 0) this.#drop("unreachable", unsent.length);
   }
 
   /** Reports a failure, and sends the datagrams that waited for the endpoint to another one. */
   #failOver(unsent: readonly QueuedDatagram[]): void {
+    if (this.#target !== undefined) this.#cluster.report(this.#target, "unreachable");
+    if (this.#move(unsent)) return;
+    this.affinity.clear();
+    this.#leave();
+    if (unsent.length > 0) this.#drop("unreachable", unsent.length);
+  }
+
+  /** Continues at an untried endpoint. Returns false if there is none. */
+  #move(unsent: readonly QueuedDatagram[]): boolean {
     const { targets } = this.#cluster.view;
     const tried = [...(this.#tried ?? []), targets.indexOf(this.#target as Target)];
     this.#tried = undefined;
-    this.#fail();
-    if (unsent.length === 0) return;
-    // With consistent hashing, all flows of one key must reach the same endpoint.
-    const mayMove = this.#pinned === undefined && this.#hash === undefined;
-    const next = mayMove && tried.length <= FAILOVERS_MAX ? this.#cluster.pick(tried) : -1;
-    if (next < 0 || tried.includes(next)) {
-      this.#drop("unreachable", unsent.length);
-      return;
-    }
+    const next = this.#mayMove && tried.length <= FAILOVERS_MAX ? this.#cluster.pick(tried) : -1;
+    if (next < 0 || tried.includes(next)) return false;
+    this.#leave();
     this.#tried = tried;
     this.#target = this.#record(targets[next]);
     for (const { bytes, ipFields } of unsent) this.take(bytes, 0, bytes.length, ipFields);
+    return true;
   }
 
   /** Reports a failure. The next datagram picks an endpoint again, possibly the same one. */
@@ -320,6 +373,9 @@ export class OutboundFlow implements Flow, SessionUser {
 
   #leave(): void {
     this.#target = undefined;
+    this.#isEstablished = false;
+    this.#hasDialFailed = false;
+    this.#first = undefined;
     this.#early?.stop();
     this.#early = undefined;
     this.#session?.users.delete(this.id);
@@ -347,7 +403,7 @@ export class OutboundFlow implements Flow, SessionUser {
           this.#runProtected(() => this.onReply(reply, from, to, fields)),
         onRefused: () => {
           this.#drop("unreachable");
-          this.onRefused();
+          this.#runProtected(() => this.onRefused());
         },
         onNotSent: (lost) => this.#drop("not_sent", lost),
       });
@@ -358,12 +414,14 @@ export class OutboundFlow implements Flow, SessionUser {
       }
       this.#plain = opened;
     }
-    if (this.#plain.send(bytes, start, end, ipFields)) this.#passed(end - start);
+    if (this.#plain.send(bytes, start, end, ipFields)) this.#passed(bytes, start, end, ipFields);
     else this.#drop("not_sent");
   }
 
-  /** Without the mesh, the program would have received this ICMP error itself. */
+  /** The program gets the ICMP error, as without the mesh, unless another endpoint takes the datagram. */
   onRefused(): void {
+    const refused = this.#first === undefined ? [] : [this.#first];
+    if (this.#move(refused) && refused.length > 0) return;
     const { original, from, gatewayClient } = this.#ends;
     if (gatewayClient === undefined) this.#udp.datagrams.refuse(original, from);
   }
@@ -377,9 +435,14 @@ export class OutboundFlow implements Flow, SessionUser {
     }
   }
 
-  #passed(bytes: number): void {
-    this.#tried = undefined;
+  #passed(datagram: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     if (this.#target === undefined) return;
+    const bytes = end - start;
+    const retains = !this.#isEstablished && bytes <= RETAINED_BYTES_MAX && this.#mayMove;
+    this.#first = retains ? { bytes: datagram.slice(start, end), ipFields } : undefined;
+    if (this.#isEstablished) this.#tried = undefined;
+    this.#isEstablished ||= this.#session?.isSilent !== true;
+    this.#hasDialFailed = false;
     if (this.#family === undefined) {
       this.#family = familyOf(this.#udp, this.#client, this.#cluster, this.#target);
       this.#family.opened();
@@ -439,8 +502,10 @@ export class OutboundFlow implements Flow, SessionUser {
   /** Called when a host goes down or recovers. */
   hostsChanged(): void {
     const target = this.#target;
-    if (target === undefined) return;
-    if (this.#cluster.shouldFailOver(target) || this.#belongsElsewhere(target)) this.#leave();
+    if (target === undefined || (this.suspects(target) && this.#startCheck())) return;
+    if (!this.#cluster.shouldFailOver(target) && !this.#belongsElsewhere(target)) return;
+    this.affinity.clear();
+    this.#leave();
   }
 
   /** `limited` is the decision id, if a RateLimit dropped any datagrams. */

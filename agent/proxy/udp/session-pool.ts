@@ -1,11 +1,13 @@
 // The pool of datagram sessions that this thread has dialled.
 import type { MeshTarget } from "#agent/base/net/net.ts";
 import { ALPN_DATAGRAMS } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { EndpointChecks } from "./endpoint-check.ts";
 import { OutboundSession } from "./outbound-session.ts";
 import { ADDRESSED_FLOW, NORMAL_CLOSE_CODES } from "./session-messages.ts";
 import type { UdpContext } from "./udp-context.ts";
 
 export class SessionPool {
+  readonly checks: EndpointChecks;
   readonly #udp: UdpContext;
   readonly #sessions = new Map<string, OutboundSession>();
   /** For each failed target, the time before which it is not dialled again. */
@@ -15,6 +17,7 @@ export class SessionPool {
 
   constructor(udp: UdpContext) {
     this.#udp = udp;
+    this.checks = new EndpointChecks(udp.proxy.context);
   }
 
   /** Returns a 32-bit id that identifies a flow within its session. */

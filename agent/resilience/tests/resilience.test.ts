@@ -75,13 +75,16 @@ function share(balancer: Balancer, picks: number, tried: readonly number[] = [])
   return counts.map((n) => n / picks);
 }
 
-test("an unreachable endpoint is ejected unless it is the last one, and one that refuses always is", () => {
-  const { detector, ejections } = fixture({
+test("an unreachable endpoint is ejected until all are unreachable, and one that refuses always is", () => {
+  const { detector, ejections, balancer } = fixture({
     weights: [1, 1],
     outlier: { consecutive5xx: 1, maxEjectionPercent: 100 },
   });
   for (const i of [0, 1]) detector.report(endpoint(i), verdictOfDial("ENETUNREACH"), 1_000);
   expect(ejections.map((one) => one.endpoint.id)).toEqual([endpoint(0).id]);
+  detector.report(endpoint(1), "success", 1_000);
+  detector.report(endpoint(0), verdictOfDial("ETIMEDOUT"), 1_000);
+  expect([balancer.pick(1_000, [1]), balancer.pick(1_000, [0])]).toEqual([0, 1]);
   detector.report(endpoint(1), verdictOfDial("ECONNREFUSED"), 1_000);
   expect(ejections).toHaveLength(2);
 });

@@ -1,5 +1,5 @@
 // What always holds for calls. It comes from the users' pages, and uses none of the product's code.
-import { type Call, type CallLog, type Flow, MARKER } from "./calls.ts";
+import { type Call, type CallLog, type Flow, MARKER, PORTS } from "./calls.ts";
 import type { Machine } from "./kernel/machine.ts";
 import type { Mesh } from "./mesh.ts";
 import type { Disruption, Effect, Model } from "./model.ts";
@@ -43,7 +43,8 @@ export class Invariants implements CallLog {
   readonly calls: Call[] = [];
   readonly open = new Set<Call>();
   readonly failed: Call[] = [];
-  ejectedUntilMs = 0;
+  /** By the app's port. */
+  readonly ejectedUntilMs = new Map<number, number>();
   readonly #deps: InvariantDeps;
   #admittedByQuota = 0;
 
@@ -113,16 +114,18 @@ export class Invariants implements CallLog {
     const before = last?.servedBy[0];
     if (last === undefined || before === host || last.id > call.id) return;
     if (this.#deps.model.mayHold(last.startMs, ({ hashes }) => hashes)) return;
-    if (
-      this.#mayBeDenied(call, last.startMs) ||
-      this.#disruptionsOf(
-        call,
-        last.startMs,
-        ["moves", "delays", "restarts", "breaks"],
-        last.servedBy,
-      ).length > 0
-    )
-      return;
+    // In its own outage, a host reaches only an endpoint of its own.
+    const mayMove = ({ effect, isOutage, machines }: Disruption): boolean =>
+      effect !== "delays" ||
+      !isOutage ||
+      machines.some((one) => this.#deps.endpoints.includes(one));
+    const faults = this.#disruptionsOf(
+      call,
+      last.startMs,
+      ["moves", "delays", "breaks"],
+      last.servedBy,
+    );
+    if (this.#mayBeDenied(call, last.startMs) || faults.some(mayMove)) return;
     this.#violate("affinity", call, `went to ${host.name}, although ${before?.name} is healthy`);
   }
 
@@ -137,7 +140,7 @@ export class Invariants implements CallLog {
     // An agent that reaches no endpoint keeps trying them, unless they deserved an ejection.
     const hasGivenUp =
       failure.endsWith("no healthy upstream") &&
-      call.startMs > this.ejectedUntilMs &&
+      !this.#isEjected(call, call.startMs) &&
       this.#deps.model.removed.size === 0 &&
       this.#disruptionsOf(call, call.startMs, ["moves", "breaks"], this.#deps.endpoints).length ===
         0;
@@ -153,7 +156,7 @@ export class Invariants implements CallLog {
   }
 
   /** An ejection excuses failures only if the endpoint was at fault. */
-  onEjection(endpoint: Machine, forMs: number): void {
+  onEjection(endpoint: Machine, port: number, forMs: number): void {
     const nowMs = this.#nowMs;
     const hasFailed =
       this.calls.some(({ isAppError }) => isAppError) ||
@@ -164,23 +167,32 @@ export class Invariants implements CallLog {
           (one.effect === "breaks" ||
             (["delays", "restarts"].includes(one.effect) && one.machines.includes(endpoint))),
       );
-    if (hasFailed) this.ejectedUntilMs = Math.max(this.ejectedUntilMs, nowMs + forMs);
+    if (hasFailed)
+      this.ejectedUntilMs.set(port, Math.max(this.ejectedUntilMs.get(port) ?? 0, nowMs + forMs));
+  }
+
+  #isEjected({ flow }: Call, atMs: number): boolean {
+    return atMs <= (this.ejectedUntilMs.get(PORTS[flow.client.protocol]) ?? 0);
   }
 
   #mayFail(call: Call, failure: string): boolean {
     const { model, endpoints } = this.#deps;
     const { client, machine, last } = call.flow;
     const sinceMs = (client.protocol === "tcp" && last?.startMs) || call.startMs;
-    if (call.isAppError || model.removed.has(machine) || this.#mayBeDenied(call, sinceMs))
+    if (
+      call.isAppError ||
+      model.removed.has(machine) ||
+      this.#mayBeDenied(call, sinceMs) ||
+      this.#mayOutlastDrain(call)
+    )
       return true;
-    if (isRequest(call) && this.#mayOutlastDrain(call)) return true;
     // docs/reference/limits.md#outages: a connection waits, and so does a POST that an app has received.
     if (client.protocol === "tcp" && last !== undefined)
       return this.#disruptionsOf(call, sinceMs, ["breaks"], last.servedBy).length > 0;
     const timesOut = model.mayHold(sinceMs, (variant) => variant.timesOut);
     if (isRequest(call) && call.method === "POST" && call.servedBy.length > 0 && !timesOut)
       return this.#disruptionsOf(call, sinceMs, ["breaks"], call.servedBy).length > 0;
-    if (sinceMs <= this.ejectedUntilMs && !failure.includes("does not resolve")) return true;
+    if (this.#isEjected(call, sinceMs) && !failure.includes("does not resolve")) return true;
     const effects: Effect[] =
       client.protocol === "udp" ? ["breaks", "datagrams", "moves"] : ["breaks"];
     // On the bare network, an outage gives no 503 and no reset. A gateway has connect timeouts.
@@ -193,12 +205,9 @@ export class Invariants implements CallLog {
   /** New work avoids a host that is out, if another endpoint can take it. */
   #mustFailOver(
     { flow, startMs }: Call,
-    { isOutage, effect, machines, fromMs, untilMs }: Disruption,
+    { isOutage, machines, fromMs, untilMs }: Disruption,
   ): boolean {
     const { model, endpoints } = this.#deps;
-    // Without a probe, datagrams still go to a running host whose app is down.
-    if (flow.client.protocol === "udp" && effect === "breaks" && machines.every(({ isOn }) => isOn))
-      return false;
     return (
       isOutage &&
       endpoints.length > 1 &&
@@ -216,7 +225,7 @@ export class Invariants implements CallLog {
   #mayOutlastDrain(call: Call): boolean {
     const of = (effects: readonly Effect[]) =>
       this.#disruptionsOf(call, call.startMs, effects, this.#deps.endpoints).length;
-    return of(["restarts"]) > 0 && of(["restarts", "delays", "datagrams"]) > 1;
+    return isRequest(call) && of(["restarts"]) > 0 && of(["restarts", "delays", "datagrams"]) > 1;
   }
 
   /** Those of the client's or the gateway's host, and of `servers`. */

@@ -60,7 +60,10 @@ async function play(world: World, scenario: Scenario): Promise<void> {
   await world.start();
   await world.sleep(WARM_UP_MS);
   await runSteps(world, scenario);
-  const healedMs = [invariants.ejectedUntilMs, ...model.disruptions.map((one) => recoveredMs(one))];
+  const healedMs = [
+    ...invariants.ejectedUntilMs.values(),
+    ...model.disruptions.map((one) => recoveredMs(one)),
+  ];
   const hasOldVersions =
     model.held.filter(({ untilMs }) => untilMs === NEVER).length > model.stored.size;
   if (hasOldVersions || model.removed.size > 0) healedMs.push(model.healthyFromMs);

@@ -36,7 +36,7 @@ export interface Violation {
 /** A bug of the product, a gap in a stand-in, a wrong command line, or an agent that gave up. */
 const BUG =
   /"bug":|internal error|TypeError|is not a function|the simulat|: exit 2$|agent ended: [1-9]/;
-const EJECTION = /"endpoint ejected".*"endpoint":"([\d.]+).*"forMs":(\d+)/;
+const EJECTION = /"endpoint ejected".*"endpoint":"([\d.]+):(\d+).*"forMs":(\d+)/;
 
 export class World {
   readonly setup: Setup;
@@ -61,9 +61,9 @@ export class World {
       onUncaught: this.onUncaught,
       onLine: (line) => {
         onLine(line);
-        const [, address = "", forMs] = EJECTION.exec(line) ?? [];
+        const [, address = "", port, forMs] = EJECTION.exec(line) ?? [];
         const ejected = this.mesh.network.machines.get(address);
-        if (ejected !== undefined) this.invariants.onEjection(ejected, Number(forMs));
+        if (ejected !== undefined) this.invariants.onEjection(ejected, Number(port), Number(forMs));
         if (BUG.test(line)) this.fail("bug", line);
       },
     });

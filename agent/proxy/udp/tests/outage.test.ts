@@ -12,6 +12,7 @@ function withFlow() {
   const dial = network.dial.bind(network);
   network.dial = (target, handler) => {
     const stream = dial(target, handler);
+    if (target.is !== "mesh") return stream;
     dialled.push(target.address);
     streams.push(stream);
     return stream;
@@ -45,7 +46,7 @@ test("a flow keeps its source port through an outage of five minutes, and its re
   expect([mesh.atApp.length, mesh.callers.size, dialled.length]).toEqual([2, 1, 2]);
 });
 
-test("a flow with another endpoint leaves a silent session", () => {
+test("a flow leaves a silent session only once another endpoint responds", () => {
   const { mesh, dialled, send, setSilent } = withFlow();
   const ports = service().ports.map((port) => ({ ...port, protocol: "udp" as const }));
   mesh.swapClient({
@@ -57,8 +58,13 @@ test("a flow with another endpoint leaves a silent session", () => {
   send();
   expect(dialled).toEqual(["10.0.0.2"]);
   setSilent(true);
-  send();
-  send();
+  mesh.fabric.silent.add("10.0.0.2:15008").add("10.0.0.3:15008");
+  mesh.fabric.host("10.0.0.3").listen(15_008, () => {});
+  for (let i = 0; i < 150; i++) send();
+  mesh.fabric.silent.delete("10.0.0.3:15008");
+  for (let i = 0; i < 10; i++) send();
+  expect(dialled).toEqual(["10.0.0.2"]);
+  for (let i = 0; i < 20; i++) send();
   expect(dialled).toContain("10.0.0.3");
 });
 
