@@ -1,4 +1,4 @@
-// Tests one member's own error handling. test/simulation/ tests whole pools.
+// Tests one member's own error handling. The tests folder has whole pools.
 import { expect, mock, test } from "bun:test";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";

@@ -77,18 +77,16 @@ const WITH_CONSUL = files(
   "registry/store/consul",
 );
 const CONSUL_TESTS = suite("registry with Consul", WITH_CONSUL);
-/** These run the data path, which one process then compiles only once. */
-const PROXY = files(
-  "agent/proxy/**/*",
-  "test/conformance/**/*",
-  "test/simulation/{mux-frames,request-spellings,resumption}",
-);
 /** These measure the runtime, so they keep its default options. */
 const OF_RUNTIME = without(
-  files("agent/os/**/*", "test/simulation/*garbage*"),
+  files("agent/os/**/*", "agent/proxy/tests/http2-garbage"),
   files("agent/os/tls/**/*"),
 );
 const RUNTIME_TESTS = suite("agent/os and allocations", OF_RUNTIME);
+/** These run the data path, which one process then compiles only once. */
+const PROXY = without(files("agent/proxy/**/*", "test/conformance/**/*"), OF_RUNTIME);
+/** These run hundreds of instances of one component. */
+const MANY_HOSTS = files("agent/membership/tests/*", "registry/quota/*");
 /** It starts a process with its own options. */
 const WORLD = files("test/simulation/world/world");
 const UNIT_TESTS = [
@@ -102,16 +100,13 @@ const UNIT_TESTS = [
         "test/ansible/files",
         "test/{contract,golden,decisions,demo,docs,documents,routes,runner,support}/**/*",
       ),
-      WITH_CONSUL,
+      [...WITH_CONSUL, ...MANY_HOSTS],
     ),
   ),
-  suite("agent", without(files("agent/**/*"), [...PROXY, ...OF_RUNTIME])),
+  suite("agent", without(files("agent/**/*"), [...PROXY, ...OF_RUNTIME, ...MANY_HOSTS])),
   simulated(suite("agent/proxy", PROXY)),
   simulated(
-    suite(
-      "simulations",
-      without(files("test/simulation/**/*"), [...WORLD, ...PROXY, ...OF_RUNTIME]),
-    ),
+    suite("simulations", [...MANY_HOSTS, ...without(files("test/simulation/**/*"), WORLD)]),
   ),
   suite("fuzz", files("test/fuzz/*")),
 ];
@@ -218,7 +213,7 @@ function full(): Stage[] {
 
 function large(): Stage[] {
   const cpuBound = files(
-    "test/simulation/{gossip,convergence}",
+    "agent/membership/tests/gossip",
     "registry/push/tests/incremental",
     "test/differential/calls",
     "test/differential/{precedence,validation}/*",

@@ -4,7 +4,7 @@
 //   waiting --timer--> connecting --onOpen, hello--> open
 //      ^----- onClose, timeout, invalid message (backoff, next server) -----/
 //
-// Sockets, clock and randomness are injected, so that test/simulation runs it unchanged. Messages
+// Sockets, clock and randomness are injected, so that unit tests run it unchanged. Messages
 // go to the ConfigApplier in order: a delta is verified and compiled before the next message is
 // handled.
 

@@ -1,5 +1,5 @@
 // Tests that open work survives a reset or silent session, case by case.
-// test/simulation/resumption.test.ts mixes the cases at random.
+// resumption.test.ts mixes the cases at random.
 
 import { expect, test } from "bun:test";
 import { compileRetry } from "#agent/policy/compile/routes/route-fields.ts";

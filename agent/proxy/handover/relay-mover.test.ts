@@ -1,4 +1,4 @@
-// Tests the handover of relays between processes, case by case. test/simulation/resumption.test.ts
+// Tests the handover of relays between processes, case by case. resumption.test.ts
 // mixes the cases at random.
 import { describe, expect, test } from "bun:test";
 import { MESH_ALPN_STREAMS } from "#agent/api/session/mesh-wire.ts";

@@ -7,8 +7,8 @@ import type { CatalogHost } from "#registry/catalog/catalog.ts";
 import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { findExportedServices } from "#registry/model/exported-services.ts";
 import { SourceFailure } from "#registry/sources/source.ts";
-import { type SimulatedNode, SimulatedPool } from "#test/simulation/simulated-pool.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { type SimulatedNode, SimulatedPool } from "#test/support/network/gossip-pool.ts";
 import type { ClusterApi, Lease } from "./cluster-api.ts";
 import {
   ClusterExport,

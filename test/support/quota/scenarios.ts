@@ -1,4 +1,4 @@
-// Simulated runs of mesh-wide rate limits, for test/simulation/quotas.test.ts.
+// Simulated runs of mesh-wide rate limits, for registry/quota/quota-server.test.ts.
 import type { TokenRequest } from "#agent/quota/messages.ts";
 import { arrivals, pickHost, type Shape, Tally } from "./load.ts";
 import { LIMIT, SimulatedQuotas } from "./simulated-quotas.ts";

@@ -1,5 +1,5 @@
 // Tests the path and the headers that an app gets through a gateway and from a mesh client.
-// test/simulation/request-spellings.test.ts searches for spellings that evade a policy.
+// request-spellings.test.ts searches for spellings that evade a policy.
 import { expect, test } from "bun:test";
 import { policy, warningsOf } from "#test/support/gateway/gateway-api-yaml.ts";
 import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";

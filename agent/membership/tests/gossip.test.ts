@@ -3,7 +3,11 @@
 import { expect, test } from "bun:test";
 import { encodePacket } from "#agent/membership/codec.ts";
 import { fullTierTest, sampleSize } from "#test/support/base/full-tier.ts";
-import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
+import {
+  type PoolConfig,
+  type SimulatedNode,
+  SimulatedPool,
+} from "#test/support/network/gossip-pool.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const SEEDS = Number(process.env["GOSSIP_SEEDS"] ?? (isFull ? 2 : 0));

@@ -7,7 +7,7 @@ import type { Member } from "#agent/membership/member.ts";
 import { MemberTable } from "#agent/membership/member-table.ts";
 import { Roster } from "#agent/membership/roster.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
-import { type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
+import { type SimulatedNode, SimulatedPool } from "#test/support/network/gossip-pool.ts";
 
 const poolOf = (members: number): SimulatedPool =>
   new SimulatedPool({ members, seed: 1, loss: 0, delayMaxMs: 2, isUnsealed: true });

@@ -3,7 +3,11 @@
 // in bytes.
 import { expect, test } from "bun:test";
 import { encodePacket } from "#agent/membership/codec.ts";
-import { type PoolConfig, type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
+import {
+  type PoolConfig,
+  type SimulatedNode,
+  SimulatedPool,
+} from "#test/support/network/gossip-pool.ts";
 
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const SEED = Number(process.env["SEED"] ?? 1);

@@ -4,7 +4,7 @@ import { expect, test } from "bun:test";
 import type { Claim } from "#agent/membership/claim.ts";
 import { decodePacket, encodePacket, type Message } from "#agent/membership/codec.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
-import { type SimulatedNode, SimulatedPool } from "./simulated-pool.ts";
+import { type SimulatedNode, SimulatedPool } from "#test/support/network/gossip-pool.ts";
 
 type Nodes = [SimulatedNode, SimulatedNode, SimulatedNode, ...SimulatedNode[]];
 
