@@ -3,6 +3,7 @@
 import { EPOLLRDHUP } from "#agent/os/sys/libc.ts";
 import { ACTIONS } from "./actions.ts";
 import { PORTS } from "./calls.ts";
+import { findLaggingHost } from "./convergence.ts";
 import { FAULTS } from "./faults.ts";
 import { describeCall, recoveredMs } from "./invariants.ts";
 import type { Machine } from "./kernel/machine.ts";
@@ -69,6 +70,7 @@ async function play(world: World, scenario: Scenario): Promise<void> {
   if (hasOldVersions || model.removed.size > 0) healedMs.push(model.healthyFromMs);
   await world.sleep(Math.max(world.nowMs, ...healedMs) - world.nowMs + HEALED_MS);
   await eventually(world, "healing", () => findReportedProblem(world));
+  await eventually(world, "healing", () => findLaggingHost(world));
   await checkStored(world);
   world.areClientsStopped = true;
   await eventually(
