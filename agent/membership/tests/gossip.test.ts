@@ -1,7 +1,7 @@
 // Seeded simulation of gossip pools in virtual time. SEED, GOSSIP_SEEDS, GOSSIP_MEMBERS and
 // GOSSIP_LARGE_SEEDS select other runs. All 100 large runs take an hour on one core.
-import { expect, test } from "bun:test";
-import { encodePacket } from "#agent/membership/codec.ts";
+import { expect, spyOn, test } from "bun:test";
+import { decodePacket, encodePacket } from "#agent/membership/codec.ts";
 import { fullTierTest, sampleSize } from "#test/support/base/full-tier.ts";
 import {
   type PoolConfig,
@@ -44,15 +44,17 @@ function agreeAfterChurn(members: number, seed: number): void {
   expect(pool.nodes.some(({ isUp }) => !isUp)).toBe(true);
 }
 
-/**
- * Regression seeds: a restarted member learned nothing from its first exchange, and started the
- * next one only a minute later.
- */
-for (const seed of isFull ? [31, 80] : []) {
-  test(`200 members agree after churn (regression seed ${seed})`, () => {
-    agreeAfterChurn(200, seed);
-  }, 300_000);
-}
+test("a restarted member exchanges its state three times, because its first partner may know nothing", () => {
+  const pool = sixMembers(1, UNSEALED);
+  const node = pool.pick();
+  const dials = spyOn(node, "request");
+  node.crash();
+  node.start();
+  pool.clock.pass(5_000);
+  const sent = dials.mock.calls.map(([, bytes]) => decodePacket(bytes)?.message.is);
+  expect(sent.filter((is) => is === "exchange")).toHaveLength(3);
+});
+
 for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
   test(`${MEMBERS} members agree after churn (seed ${seed})`, () => {
     agreeAfterChurn(MEMBERS, seed);
@@ -64,70 +66,59 @@ for (let seed = FIRST_SEED; seed < FIRST_SEED + LARGE_SEEDS; seed++) {
   }, 300_000);
 }
 
+/** Cuts the power of one of six members after `prepare`. The limits are for all others to mark it down. */
+function expectDetection(
+  { seeds, medianMs, worstMs }: { seeds: number; medianMs: number; worstMs: number },
+  prepare: (pool: SimulatedPool, victim: SimulatedNode) => void,
+  config: Partial<PoolConfig> = {},
+): void {
+  const windows = Array.from({ length: seeds }, (_, i) => {
+    const pool = sixMembers(i + 1, { ...UNSEALED, ...config });
+    const victim = pool.pick();
+    prepare(pool, victim);
+    victim.crash();
+    const others = pool.nodes.filter((node) => node !== victim);
+    return pool.msUntil(() => others.every((n) => n.markedDown.has(victim.name)), 20_000);
+  }).sort((a, b) => a - b);
+  expect(windows[seeds >> 1]).toBeLessThanOrEqual(medianMs);
+  expect(windows.at(-1)).toBeLessThanOrEqual(worstMs);
+}
+
 for (const restMs of [0, 30_000])
   test(`in a pool of six, a power loss is detected within 1.5 s, with a median of 1.1 s (after ${restMs} ms idle)`, () => {
-    const windows: number[] = [];
-    for (let seed = 1; seed <= sampleSize(40); seed++) {
-      const pool = sixMembers(seed, UNSEALED);
-      pool.clock.pass(restMs);
-      const victim = pool.pick();
-      victim.crash();
-      const others = pool.nodes.filter((node) => node !== victim);
-      windows.push(pool.msUntil(() => others.every((n) => n.markedDown.has(victim.name)), 10_000));
-    }
-    windows.sort((a, b) => a - b);
-    expect(windows[windows.length >> 1]).toBeLessThanOrEqual(1_100);
-    expect(windows.at(-1)).toBeLessThanOrEqual(1_500);
+    const limits = { seeds: 40, medianMs: 1_100, worstMs: 1_500 };
+    expectDetection(limits, (pool) => pool.clock.pass(restMs));
   });
 
 test("a power loss soon after an agent restart is detected within 1.5 s", () => {
-  const windows: number[] = [];
-  for (let seed = 1; seed <= sampleSize(20); seed++) {
-    const pool = sixMembers(seed, UNSEALED);
+  expectDetection({ seeds: sampleSize(20), medianMs: 1_200, worstMs: 1_500 }, (pool, victim) => {
     pool.clock.pass(30_000);
-    const victim = pool.pick();
     victim.crash();
     pool.clock.pass(200); // too short for others to suspect it
     victim.start();
     pool.clock.pass(3_000);
-    victim.crash();
-    const others = pool.nodes.filter((node) => node !== victim);
-    windows.push(pool.msUntil(() => others.every((n) => n.markedDown.has(victim.name)), 20_000));
-  }
-  windows.sort((a, b) => a - b);
-  expect(windows[windows.length >> 1]).toBeLessThanOrEqual(1_200);
-  expect(windows.at(-1)).toBeLessThanOrEqual(1_500);
+  });
 });
 
 test("a power loss is detected within 2 s when half of the members run an earlier version", () => {
-  const windows: number[] = [];
-  for (let seed = 1; seed <= 20; seed++) {
-    const pool = sixMembers(seed, { ...UNSEALED, oldVersionEvery: 2 });
-    pool.clock.pass(30_000);
-    const victim = pool.pick();
-    victim.crash();
-    const others = pool.nodes.filter((node) => node !== victim);
-    windows.push(pool.msUntil(() => others.every((n) => n.markedDown.has(victim.name)), 10_000));
-  }
-  windows.sort((a, b) => a - b);
-  expect(windows[windows.length >> 1]).toBeLessThanOrEqual(1_100);
-  expect(windows.at(-1)).toBeLessThanOrEqual(2_000);
+  const limits = { seeds: 20, medianMs: 1_100, worstMs: 2_000 };
+  expectDetection(limits, (pool) => pool.clock.pass(30_000), { oldVersionEvery: 2 });
 });
 
 test("when all members repeatedly stall for up to 0.4 s, a death is detected within 5 s, with a median of 3 s", () => {
-  const windows: number[] = [];
-  for (let seed = 1; seed <= sampleSize(30); seed++) {
-    const pool = sixMembers(seed, UNSEALED);
+  expectDetection({ seeds: sampleSize(30), medianMs: 3_000, worstMs: 5_000 }, (pool) => {
     for (const node of pool.nodes) node.starve(400, 600);
     pool.clock.pass(10_000);
-    const victim = pool.pick();
-    victim.crash();
-    const others = pool.nodes.filter((node) => node !== victim);
-    windows.push(pool.msUntil(() => others.every((n) => n.markedDown.has(victim.name)), 20_000));
-  }
-  windows.sort((a, b) => a - b);
-  expect(windows[windows.length >> 1]).toBeLessThanOrEqual(3_000);
-  expect(windows.at(-1)).toBeLessThanOrEqual(5_000);
+  });
+});
+
+test("a power loss after a freeze and late acks is detected within 2 s", () => {
+  expectDetection({ seeds: sampleSize(20), medianMs: 1_200, worstMs: 2_000 }, (pool, victim) => {
+    victim.freeze();
+    pool.clock.pass(3_000);
+    victim.thaw();
+    pool.clock.pass(2_000);
+  });
 });
 
 test("a restarted member without its old state refutes its death within 3 s", () => {
@@ -208,23 +199,6 @@ test("forged acks without the probe's nonce do not keep a dead member up", () =>
   for (const other of others) expect(other.markedDown.has("vm-1")).toBe(true);
 });
 
-test("a power loss after a freeze and late acks is detected within 2 s", () => {
-  const windows: number[] = [];
-  for (let seed = 1; seed <= sampleSize(20); seed++) {
-    const pool = sixMembers(seed, UNSEALED);
-    const [victim, ...others] = pool.nodes;
-    victim?.freeze();
-    pool.clock.pass(3_000);
-    victim?.thaw();
-    pool.clock.pass(2_000);
-    victim?.crash();
-    windows.push(pool.msUntil(() => others.every((n) => n.markedDown.has("vm-0")), 10_000));
-  }
-  windows.sort((a, b) => a - b);
-  expect(windows[windows.length >> 1]).toBeLessThanOrEqual(1_200);
-  expect(windows.at(-1)).toBeLessThanOrEqual(2_000);
-});
-
 test("a member accuses no others after a freeze, and a member that leaves is marked down", () => {
   const pool = sixMembers(8);
   const [sleeper, leaver, ...others] = pool.nodes;
@@ -244,7 +218,7 @@ test("a host whose clock is ten minutes off is marked down within 2 s, and recov
     for (let seed = 1; seed <= sampleSize(10); seed++) {
       const pool = sixMembers(seed, UNSEALED);
       const [wrong, ...others] = pool.nodes as [SimulatedNode, ...SimulatedNode[]];
-      wrong.clockAheadMs = aheadMs;
+      wrong.machine.clockAheadMs = aheadMs;
       const isLowered = () => others.every(({ markedDown: lowered }) => lowered.has("vm-0"));
       expect(pool.msUntil(isLowered, 10_000)).toBeLessThanOrEqual(2_000);
       expect(Math.round((wrong.knownAheadMs ?? 0) / 60_000)).toBe(aheadMs / 60_000);
@@ -253,7 +227,7 @@ test("a host whose clock is ten minutes off is marked down within 2 s, and recov
       pool.clock.pass(20_000);
       expect(isLowered()).toBe(true);
       expect(pool.nodes.map(({ markedDown: lowered }) => lowered.size)).toEqual([0, 1, 1, 1, 1, 1]);
-      wrong.clockAheadMs = 0;
+      wrong.machine.clockAheadMs = 0;
       expect(pool.msUntil(() => pool.disagreement() === undefined, 10_000)).toBeLessThan(3_000);
       expect(wrong.knownAheadMs).toBeUndefined();
     }
@@ -262,7 +236,7 @@ test("a host whose clock is ten minutes off is marked down within 2 s, and recov
 
 test("no member is marked down when half of the clocks are wrong", () => {
   const pool = sixMembers(11);
-  for (const node of pool.nodes.slice(0, 3)) node.clockAheadMs = 3_600_000;
+  for (const node of pool.nodes.slice(0, 3)) node.machine.clockAheadMs = 3_600_000;
   pool.clock.pass(10_000);
   for (const node of pool.nodes) expect(node.markedDown.size).toBe(0);
 });
@@ -279,11 +253,11 @@ fullTierTest()(
     });
     pool.clock.pass(20_000);
     const [wrong, ...others] = pool.nodes as [SimulatedNode, ...SimulatedNode[]];
-    wrong.clockAheadMs = -600_000;
+    wrong.machine.clockAheadMs = -600_000;
     const isLowered = () => others.every(({ markedDown: lowered }) => lowered.has("vm-0"));
     // The member's clock readings come from the members that it probed in the last six seconds.
     expect(pool.msUntil(isLowered, 30_000)).toBeLessThan(10_000);
-    wrong.clockAheadMs = 0;
+    wrong.machine.clockAheadMs = 0;
     expect(
       pool.msUntil(() => others.every(({ markedDown: lowered }) => lowered.size === 0), 30_000),
     ).toBeLessThan(10_000);

@@ -51,7 +51,7 @@ fullTierTest()(
     const config = { members: 80, seed: 2, loss: 0, delayMaxMs: 2, isUnsealed: true };
     const pool = new SimulatedPool(config);
     const liars = pool.nodes.slice(0, 18);
-    for (const liar of liars) liar.clockAheadMs = 3_600_000;
+    for (const liar of liars) liar.machine.clockAheadMs = 3_600_000;
     pool.clock.pass(10_000);
     const subject = pool.nodes[40] as SimulatedNode;
     for (let round = 1; round < 24; round++) {

@@ -1,7 +1,7 @@
-// Simulates a gossip pool in virtual time. Every member runs the agents' real state machine,
-// including encryption. The network loses and delays packets, and can be cut in one direction.
+// Gossip members on the simulated mesh's machines and network. They run without the rest of an agent,
+// so that a pool can have 10,000 of them.
 import { assert } from "#agent/base/assert.ts";
-import { type Random, SeededRandom } from "#agent/base/clock.ts";
+import type { Random } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import type { GossipNet } from "#agent/membership/gossip-net.ts";
 import { HEARTBEAT_MS, type HeartbeatPlan, Heartbeats } from "#agent/membership/heartbeats.ts";
@@ -10,7 +10,10 @@ import type { MemberView } from "#agent/membership/member.ts";
 import { type HeartbeatEndpoint, WATCHED_BY_OTHERS } from "#agent/membership/neighbours.ts";
 import { type MemberAddress, Roster } from "#agent/membership/roster.ts";
 import { Swim } from "#agent/membership/swim.ts";
+import { Machine } from "#test/simulation/world/kernel/machine.ts";
+import type { Network } from "#test/simulation/world/kernel/network.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { createNetwork } from "./machines.ts";
 
 /** How long agents wait for a reply over a stream. */
 const STREAM_MS = 3_000;
@@ -37,6 +40,7 @@ export interface PoolConfig {
 
 export class SimulatedPool {
   readonly clock = new VirtualClock();
+  readonly network: Network;
   readonly random: Random;
   readonly nodes: readonly SimulatedNode[];
   readonly config: PoolConfig;
@@ -53,7 +57,10 @@ export class SimulatedPool {
 
   constructor(config: PoolConfig) {
     this.config = config;
-    this.random = new SeededRandom(config.seed);
+    this.network = createNetwork(config.seed, this.clock);
+    this.network.delayMs = config.delayMaxMs / 2;
+    this.network.losses.add((from, to) => Number(this.isCut(from, to)));
+    this.random = this.network.scheduler.random;
     this.key = this.randomBytes(KEY_BYTES);
     this.nodes = Array.from({ length: config.members }, (_, i) => new SimulatedNode(this, i));
     this.roster = Roster.of(this.nodes.map(({ address }) => address));
@@ -90,15 +97,8 @@ export class SimulatedPool {
     });
   }
 
-  /** Whether a message from one member can reach another, ignoring random loss. */
-  passes(from: SimulatedNode, to: SimulatedNode): boolean {
-    return (
-      from.isUp && to.isUp && !(this.cuts.size > 0 && this.cuts.has(`${from.name}>${to.name}`))
-    );
-  }
-
-  delayMs(): number {
-    return 0.1 + this.random.unit() * this.config.delayMaxMs;
+  isCut(from: Machine, to: Machine): boolean {
+    return this.cuts.size > 0 && this.cuts.has(`${from.name}>${to.name}`);
   }
 
   pick(): SimulatedNode {
@@ -150,17 +150,15 @@ const isWrong = ({ status, isDown }: MemberView, isUp: boolean): boolean =>
 export class SimulatedNode implements GossipNet {
   readonly name: string;
   readonly address: MemberAddress;
+  readonly machine: Machine;
   readonly #pool: SimulatedPool;
   swim: Swim | undefined;
-  isUp = false;
   #frozen: (() => void)[] | undefined;
   #heartbeats: Heartbeats | undefined;
   /** The heartbeats in its socket buffer. */
   #waiting: Uint8Array[] = [];
   #clockReads = 0;
-  /** The offset of its wall clock. */
-  clockAheadMs = 0;
-  /** The offset that it has detected itself. */
+  /** The offset of its wall clock, as it has detected it. */
   knownAheadMs: number | undefined;
   /** Member name -> when this member last marked it down. */
   readonly markedDown = new Map<string, number>();
@@ -170,7 +168,12 @@ export class SimulatedNode implements GossipNet {
   constructor(pool: SimulatedPool, at: number) {
     this.#pool = pool;
     this.name = `vm-${at}`;
-    this.address = { name: this.name, address: "10.0.0.1", port: at + 1 };
+    this.machine = new Machine(this.name, `10.0.${at >> 8}.${at & 255}`, pool.network);
+    this.address = { name: this.name, address: this.machine.address, port: at + 1 };
+  }
+
+  get isUp(): boolean {
+    return this.machine.isOn;
   }
 
   get views(): readonly MemberView[] {
@@ -183,7 +186,7 @@ export class SimulatedNode implements GossipNet {
       clock: {
         // Like a real clock, it never returns the same value twice.
         nowMs: () => clock.nowMs() + ++this.#clockReads * 1e-9,
-        wallMs: () => clock.wallMs() + this.clockAheadMs,
+        wallMs: () => this.machine.wallMs,
       },
       timers: {
         after: (ms: number, task: () => void) => clock.after(ms, () => this.#whenAwake(task)),
@@ -243,8 +246,7 @@ export class SimulatedNode implements GossipNet {
     pool.heartbeats++;
     pool.bytes += datagram.length;
     const node = pool.nodeAt({ port });
-    if (!pool.passes(this, node) || pool.random.unit() < pool.config.loss) return;
-    pool.clock.after(pool.delayMs(), () => node.#waiting.push(datagram));
+    this.#sendDatagram(node, () => node.#waiting.push(datagram));
   }
 
   /** Boots with no state except the server's member list. */
@@ -252,7 +254,7 @@ export class SimulatedNode implements GossipNet {
     const { clock, random } = this.#pool;
     this.#waiting = [];
     this.markedDown.clear();
-    this.isUp = true;
+    this.machine.powerOn();
     this.swim = new Swim(
       { name: this.name, server: this.#pool.config.server },
       {
@@ -312,7 +314,7 @@ export class SimulatedNode implements GossipNet {
 
   /** Simulates a power loss. */
   crash(): void {
-    this.isUp = false;
+    this.machine.isOn = false;
     this.swim?.stop();
     this.#heartbeats = undefined;
     this.swim = undefined;
@@ -323,8 +325,12 @@ export class SimulatedNode implements GossipNet {
     pool.datagrams++;
     pool.countPacket(datagram);
     const node = pool.nodeAt(to);
-    if (!pool.passes(this, node) || pool.random.unit() < pool.config.loss) return;
-    pool.clock.after(pool.delayMs(), () => node.#whenAwake(() => node.swim?.receive(datagram)));
+    this.#sendDatagram(node, () => node.#whenAwake(() => node.swim?.receive(datagram)));
+  }
+
+  #sendDatagram(to: SimulatedNode, receive: () => void): void {
+    const { network, random, config } = this.#pool;
+    if (random.unit() >= config.loss) network.send(this.machine, to.machine, undefined, receive);
   }
 
   request(
@@ -335,16 +341,17 @@ export class SimulatedNode implements GossipNet {
     const pool = this.#pool;
     const node = pool.nodeAt(to);
     pool.countPacket(request);
-    pool.clock.after(pool.delayMs(), () => {
-      if (!pool.passes(this, node) || !pool.passes(node, this)) {
-        pool.clock.after(STREAM_MS, () => this.#whenAwake(() => onReply(undefined)));
-        return;
-      }
-      node.#whenAwake(() => {
-        const bytes = node.swim?.respond(request);
-        if (bytes !== undefined) pool.countPacket(bytes);
-        pool.clock.after(pool.delayMs(), () => this.#whenAwake(() => onReply(bytes)));
+    const timeout = this.#time.timers.after(STREAM_MS, () => onReply(undefined));
+    if (pool.isCut(node.machine, this.machine)) return; // the handshake fails
+    const limitMs = pool.clock.nowMs() + STREAM_MS;
+    const respond = (): void => {
+      const bytes = node.swim?.respond(request);
+      if (bytes !== undefined) pool.countPacket(bytes);
+      pool.network.send(node.machine, this.machine, undefined, () => {
+        timeout.cancel();
+        if (pool.clock.nowMs() < limitMs) this.#whenAwake(() => onReply(bytes));
       });
-    });
+    };
+    pool.network.send(this.machine, node.machine, undefined, () => node.#whenAwake(respond));
   }
 }

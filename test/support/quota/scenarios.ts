@@ -42,7 +42,7 @@ export async function simulate(scenario: Scenario) {
     admitted: 0,
   }));
   await mesh.pass(1_000);
-  mesh.roundTripMs = scenario.roundTripMs ?? mesh.roundTripMs;
+  mesh.setRoundTrip(scenario.roundTripMs ?? 2);
   const { leader, clock, random } = mesh;
   if (leader === undefined) throw new Error("no server leads");
   mesh.selected.add("hoarder");
@@ -52,8 +52,6 @@ export async function simulate(scenario: Scenario) {
     arrivals(scenario.offered, random),
     clock.nowMs(),
   ];
-  let messages = 0;
-  mesh.onSent = () => messages++;
   const send = (atMs: number): void => {
     const host = hosts[pickHost(shape, hosts.length, atMs, random)] as (typeof hosts)[number];
     const counted = Number(atMs >= SETTLED_MS);
@@ -79,7 +77,6 @@ export async function simulate(scenario: Scenario) {
   await mesh.pass(10);
   return {
     tally,
-    messagesPerSecond: messages / seconds,
     worstShare: worstShare(hosts, limit * (seconds - SETTLED_MS / 1_000)),
   };
 }

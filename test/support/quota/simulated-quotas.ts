@@ -1,8 +1,8 @@
-// The product's quota servers and hosts on a virtual clock. Only the network is simulated. The store
+// The product's quota servers and hosts on the simulated mesh's machines and network. The store
 // is the real SQLite one, with Consul's latency, and shared if there are several servers.
 import { timeoutOf } from "#agent/api/ironmesh/rate-limit.ts";
 import { durationMs } from "#agent/api/schema/duration.ts";
-import { SeededRandom, type Timers } from "#agent/base/clock.ts";
+import type { Random, Timers } from "#agent/base/clock.ts";
 import { HostTokens } from "#agent/quota/host-tokens.ts";
 import type { LinkDeps } from "#agent/quota/leader-link.ts";
 import type { Verdict } from "#agent/quota/messages.ts";
@@ -10,7 +10,10 @@ import { ThreadTokens } from "#agent/quota/thread-tokens.ts";
 import type { Rate } from "#registry/quota/limit.ts";
 import { type MeshLimit, QuotaServer } from "#registry/quota/quota-server.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
+import { Machine } from "#test/simulation/world/kernel/machine.ts";
+import type { Network } from "#test/simulation/world/kernel/network.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { createNetwork } from "#test/support/network/machines.ts";
 
 export const LIMIT = "default/api:all";
 const THREAD_MS = 0.05;
@@ -32,7 +35,8 @@ export interface SimulatedHost {
 
 export class SimulatedQuotas {
   readonly clock: VirtualClock;
-  readonly random: SeededRandom;
+  readonly network: Network;
+  readonly random: Random;
   readonly nodes: Node[] = [];
   readonly store = new SqliteStore({ path: ":memory:", epoch: 1 }).quotas;
   /** The hosts that may use LIMIT. */
@@ -40,7 +44,6 @@ export class SimulatedQuotas {
   limits: ReadonlyMap<string, MeshLimit> = new Map();
   /** Sees each message of a host. */
   onSent: (text: string) => void = () => {};
-  roundTripMs = 2;
   /** Of the hosts that are added later. */
   timeoutMs = durationMs(timeoutOf({ name: "all", requests: 1 }));
   readonly urls: readonly string[];
@@ -48,9 +51,16 @@ export class SimulatedQuotas {
 
   constructor({ servers = 3, seed = 1, clock = new VirtualClock() } = {}) {
     this.clock = clock;
-    this.random = new SeededRandom(seed);
+    this.network = createNetwork(seed, clock);
+    this.random = this.network.scheduler.random;
+    this.setRoundTrip(2);
     this.urls = Array.from({ length: servers }, (_, i) => `https://server-${i}`);
     for (let i = 0; i < servers; i++) this.start(i);
+  }
+
+  /** Sets the mean. */
+  setRoundTrip(ms: number): void {
+    this.network.delayMs = ms / 3;
   }
 
   setRate(rate: Rate, isKeyed = true): this {
@@ -98,12 +108,12 @@ export class SimulatedQuotas {
 
   connect(host: string, ...[url, events]: Parameters<LinkDeps["connect"]>) {
     const node = this.nodes[this.urls.indexOf(url)] as Node;
+    const [near, far] = [this.#machine(host), this.#machine(url)];
     const toServer = (task: () => void): void =>
-      void this.clock.after(this.roundTripMs / 2, () => this.#runOn(node, task));
-    const close = (reason: string): void =>
-      void this.clock.after(this.roundTripMs / 2, () => events.onClose(reason));
-    const send = (text: string): void =>
-      void this.clock.after(this.roundTripMs / 2, () => events.onText(text));
+      this.network.send(near, far, undefined, () => this.#runOn(node, task));
+    const toHost = (task: () => void): void => this.network.send(far, near, undefined, task);
+    const close = (reason: string): void => toHost(() => events.onClose(reason));
+    const send = (text: string): void => toHost(() => events.onText(text));
     let peer: ReturnType<QuotaServer["accept"]> | undefined;
     if (node.state === "killed") close("refused");
     node.resets.push(() => close("reset"));
@@ -174,6 +184,10 @@ export class SimulatedQuotas {
       this.#hasPromises = false;
       for (let i = 0; i < 8; i++) await undefined;
     }
+  }
+
+  #machine(name: string): Machine {
+    return this.network.machines.get(name) ?? new Machine(name, name, this.network);
   }
 
   #runOn(node: Node, task: () => void): void {

@@ -6,12 +6,13 @@ import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 const nextIteration = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 
 export class Scheduler {
-  readonly clock = new VirtualClock();
+  readonly clock: VirtualClock;
   readonly random: SeededRandom;
   #afterPromises: (() => void) | undefined;
   readonly #nativeWork: (() => Promise<void>)[] = [];
 
-  constructor(seed: number) {
+  constructor(seed: number, clock = new VirtualClock()) {
+    this.clock = clock;
     this.random = new SeededRandom(seed);
   }
 
