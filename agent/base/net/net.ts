@@ -108,6 +108,8 @@ export interface Stream {
    * That agent may then try another endpoint (ADR 99).
    */
   resetUnprocessed?(): void;
+  /** On a dialled MuxStream: makes close() deliver the written bytes even if the session is lost. */
+  lingerOnClose?(): void;
   /** On a MuxStream: see MeshTarget. */
   readonly isOnlyEndpoint?: boolean;
   /** On an accepted MuxStream: reports the same for the current request, before its error response. */

@@ -237,3 +237,16 @@ test("bytes before the reply to a pause arrive, although their session is reset"
   mesh.pass(3_000);
   expect([app.text, client.closed]).toEqual(["in flight", undefined]);
 });
+
+test("an upload's last bytes arrive, although they cross an early 2xx and their session is reset", () => {
+  const { mesh, client, send, respond, apps } = httpMesh();
+  send(POST.slice(0, -2), client);
+  const [session] = mesh.caller.sessions;
+  Object.assign(session ?? {}, { write: (_: unknown, start: number, end: number) => end - start });
+  send(POST.slice(-2), client);
+  respond();
+  expect(client.text).toEndWith("ok");
+  session?.die(RESET);
+  mesh.pass(5_000);
+  expect(apps[0]?.text).toBe("dy");
+});

@@ -635,6 +635,8 @@ export class Exchange
       this.isUploading = true;
       return;
     }
+    // An early response may have crossed the body's last bytes.
+    if (!isReusable && this.requestBody.contentBytes > 0) this.attempts.stream?.lingerOnClose?.();
     this.attempts.drop(isReusable && this.isRequestSent, true);
     const { filters } = this;
     if (this.#isFiltered) this.#awaitFilters();

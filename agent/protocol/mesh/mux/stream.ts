@@ -111,6 +111,7 @@ export class MuxStream implements Stream {
   #sendBaseBytes = WINDOW_BYTES;
   #isWriteBlocked = false;
   #isReset = false;
+  #lingersOnClose = false;
   #owesPong = false;
   /** The error code to report once the buffered data has been delivered. */
   #pendingError: string | undefined;
@@ -143,9 +144,9 @@ export class MuxStream implements Stream {
   get isResumable(): boolean {
     return this.isOpen && this.type !== "connectCheck" && this.resumeRequest === undefined;
   }
-  /** False for an HTTP client, which closes only when it no longer needs its request. */
+  /** An HTTP client usually closes only when it no longer needs its request. */
   get #lingers(): boolean {
-    return this.isResumable && (this.isOpaque || this.#isServer);
+    return this.isResumable && (this.isOpaque || this.#isServer || this.#lingersOnClose);
   }
   get #isServer(): boolean {
     return this.#session?.target === undefined;
@@ -208,6 +209,10 @@ export class MuxStream implements Stream {
   sendUrgent(): void {
     this.#isUrgentDue = false;
     sendUrgent(this);
+  }
+
+  lingerOnClose(): void {
+    this.#lingersOnClose = true;
   }
 
   markAppReset(): void {
