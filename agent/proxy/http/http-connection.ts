@@ -391,7 +391,7 @@ export class HttpConnection
     const exchange = this.#borrow();
     exchange.response.keepsAlive = false;
     // For delayReset(). The body's framing may be unknown, so all further input is discarded.
-    const isUploading = this.#handler.ingress !== undefined && this.#stream.endWithUpload?.();
+    const isUploading = this.#stream.endWithUpload?.();
     if (isUploading) exchange.requestBody.begin(UNTIL_ITS_END);
     this.#state = isUploading ? "body" : "responding";
     exchange.reply(localReply(failure));
@@ -450,8 +450,6 @@ export class HttpConnection
   /** With HTTP/2, curl 7.88 loses a response if RST_STREAM(NO_ERROR) follows it at once. */
   delayReset(): boolean {
     if (this.#state !== "body" || this.#stream.enableFullDuplex === undefined) return false;
-    const isOverLimit = this.#exchange?.details === FAILURES.body_too_large.details;
-    if (!isOverLimit && this.#handler.ingress === undefined) return false;
     this.#stream.enableFullDuplex();
     return true;
   }

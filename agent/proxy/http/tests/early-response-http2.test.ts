@@ -50,11 +50,15 @@ test("the client's cancellation reaches the app", () => {
   expectEnd([], [`RST 1 ${CODE.cancel}`]);
 });
 
-test.each([
-  ["an error", "413", "text/plain"],
-  ["the end of a gRPC call", "200", "application/grpc"],
-])("%s stops the request", (_name, status, type) => {
-  start(status, [["content-type", type]]).expectEnd([STOP], [`RST 1 ${CODE.cancel}`]);
+test("the end of a gRPC call stops the request", () => {
+  start("200", [["content-type", "application/grpc"]]).expectEnd([STOP], [`RST 1 ${CODE.cancel}`]);
+});
+
+test("an error stops the request after a second, in which curl reads the response", () => {
+  const { hop, client, expectEnd } = start("413");
+  expect(client.take()).toEqual([]);
+  hop.pass(1_000);
+  expectEnd([STOP], [`RST 1 ${CODE.cancel}`]);
 });
 
 test("an upload to a slow app delays no other stream, and outlasts the client's connection", () => {
