@@ -190,6 +190,14 @@ test("streams that cannot move survive repeated upgrades, in one old process per
   expect((await mesh.check("a")).stdout).toContain(`pid ${first[0]} (`);
 });
 
+test("requests in old processes resume after a reset of their sessions", async () => {
+  const resumed = () => mesh.metric("b", "ironmesh_connections_resumed_total");
+  const before = await resumed();
+  await mesh.hosts.run("a", ["ss", "-Kt", "dport = :15008"], { uid: 0 });
+  await eventually("three requests resume", async () => (await resumed()) >= before + 3);
+  for (const holder of lasting) await holder.expectAlive();
+});
+
 test("the serving agent counts old streams in its byte metrics and towards maxConnections", async () => {
   const bytes = () => mesh.metric("b", "istio_tcp_received_bytes_total", 'sa/client"');
   const before = await bytes();
