@@ -4,6 +4,7 @@ import { Lazy } from "#agent/base/lazy.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { FIRST_RULES_SLOT } from "#agent/base/slots.ts";
 import { storedTcpListeners, storedToAdopt, threadOf } from "#agent/os/tcp/listener-names.ts";
+import { ListenerRepair } from "#agent/os/tcp/listener-repair.ts";
 import { ListenerStore } from "#agent/os/tcp/listener-store.ts";
 import type { Acceptors } from "#agent/os/thread-listeners.ts";
 import { ThreadListeners } from "#agent/os/thread-listeners.ts";
@@ -49,7 +50,11 @@ export function openListeners(path: DataPath) {
   const { dns } = config;
   const names = dns && startDns(loop, store, network, Object.assign(config, { dns }));
   const demoPorts = config.demo && new DemoPorts(config.demo, loop, plane);
-  return { ...path, datagrams, sets, connectCheck, names, demoPorts };
+  const repair = new ListenerRepair(config, {
+    ...path,
+    sockets: () => [...sets.sockets, ...(names?.sockets() ?? [])],
+  });
+  return { ...path, repair, datagrams, sets, connectCheck, names, demoPorts };
 }
 
 function makeAcceptors(path: DataPath, datagrams: ThreadUdp): Acceptors {

@@ -43,6 +43,7 @@ export function queryHandler(deps: QueryDeps): (query: Query<ThreadQueryName>) =
       }),
     sockets(reply) {
       rebalancer.pause();
+      deps.repair.pause();
       reply([...sets.sockets, ...datagrams.sockets(), ...(names?.sockets() ?? [])]);
     },
     end(reply) {

@@ -35,6 +35,7 @@ import {
   SOL_IPV6,
   SOL_SOCKET,
   SOL_TCP,
+  TCP_INFO,
   TCP_KEEPCNT,
   TCP_KEEPIDLE,
   TCP_KEEPINTVL,
@@ -54,6 +55,7 @@ const LENGTH_AT = ARGUMENTS_AT + 64;
 const VALUE_AT = ARGUMENTS_AT + 128;
 /** Connections wait here while all threads are busy; the kernel caps it at net.core.somaxconn. */
 const BACKLOG = 4096;
+const TCP_CLOSE = 7;
 
 export function setOption(
   loop: Loop,
@@ -137,6 +139,16 @@ export function listenTcp(loop: Loop, address: string, port: number): Result<num
   loop.libc.close(fd);
   return err(reason);
 }
+
+/** True for a TCP socket that neither listens nor has a connection. */
+export function isTcpClosed(loop: Loop, fd: number): boolean {
+  loop.arena.words[LENGTH_AT >> 2] = 1; // tcpi_state
+  const result = loop.libc.getsockopt(fd, SOL_TCP, TCP_INFO, loop.at(VALUE_AT), loop.at(LENGTH_AT));
+  return result === 0 && loop.arena.bytes[VALUE_AT] === TCP_CLOSE;
+}
+
+/** Returns false, and sets errno, if another socket has taken the port. */
+export const listenAgain = (loop: Loop, fd: number): boolean => loop.libc.listen(fd, BACKLOG) === 0;
 
 /** The source of a dialled socket. */
 export interface DialFrom {

@@ -167,6 +167,25 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       );
     });
 
+    test("the agents reopen their destroyed listeners", async () => {
+      const ports =
+        "( sport >= :15001 and sport <= :15008 ) or ( sport > :15100 and sport < :15200 )";
+      const ss = async (host: "a" | "b", flags: string) =>
+        (await lab.mesh.hosts.run(host, ["ss", flags, ports], { uid: 0 })).stdout.split("\n")
+          .length;
+      const before = [await ss("a", "-Hltn"), await ss("b", "-Hltn")];
+      // Each run may destroy only one of a port's sockets.
+      for (const host of ["a", "b"] as const) for (let i = 0; i < 4; i++) await ss(host, "-KHltn");
+      await eventually(
+        "all ports listen",
+        async () => `${[await ss("a", "-Hltn"), await ss("b", "-Hltn")]}` === `${before}`,
+      );
+      await ss("b", "-KHtn"); // so that the call needs a new session
+      const to = { host: ADDRESS.b, port: BACKEND.echo };
+      expect(await talkTo(client, to, "reopened", "one")).toBe("one");
+      expect(lab.mesh.log("agent-b")).toMatch(/reopened a listener.*15008/);
+    });
+
     for (const dialled of ["an endpoint", "a virtual IP"])
       test(`a client that writes long after the agent closed its connection to ${dialled} is reset, and sends no plaintext`, async () => {
         const onA = async (command: string) =>
