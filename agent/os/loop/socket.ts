@@ -148,7 +148,13 @@ export function isTcpClosed(loop: Loop, fd: number): boolean {
 }
 
 /** Returns false, and sets errno, if another socket has taken the port. */
-export const listenAgain = (loop: Loop, fd: number): boolean => loop.libc.listen(fd, BACKLOG) === 0;
+export function listenAgain(loop: Loop, fd: number): boolean {
+  // AF_UNSPEC clears the socket's shutdown flags, which accepted sockets would inherit.
+  loop.arena.bytes.fill(0, SOCKADDR_AT, SOCKADDR_AT + 16);
+  loop.libc.connect(fd, loop.at(SOCKADDR_AT), 16);
+  takeError(loop, fd);
+  return loop.libc.listen(fd, BACKLOG) === 0;
+}
 
 /** The source of a dialled socket. */
 export interface DialFrom {
