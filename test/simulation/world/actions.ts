@@ -26,7 +26,7 @@ export const anyVariant = fc.oneof(
 const STORED: readonly unknown[] = [0, 4, 5];
 const ROLLED_BACK = 3;
 /** A checked change must notice this many failed calls. */
-const FAILURES_MIN = 30;
+const FAILURES_MIN = 15;
 const ATTEMPTS_MAX = 20;
 
 async function attempt(world: World, line: string, machine?: Machine): Promise<CommandResult> {
@@ -69,7 +69,8 @@ async function change(
   const result = await attempt(world, `${line} --yes`);
   const version = Number(/resource undo (\d+)/.exec(result.out + result.err)?.[1]);
   world.lastChange = STORED.includes(result.status) && version ? { version, before } : undefined;
-  if (STORED.includes(result.status)) model.resolve(kind, names);
+  const isDelivered = result.err.includes(`${world.mesh.hosts.length} connected agents run`);
+  if (STORED.includes(result.status)) model.resolve(kind, names, isDelivered);
   else if (result.status === ROLLED_BACK || result.err.includes("nothing was stored"))
     model.resolve(kind, before);
   else model.resolve(kind, [...before, ...names]);
@@ -105,21 +106,83 @@ function installBuild(world: World, status: number): void {
   world.mesh.installPackage(build);
 }
 
+const INSPECTIONS = ["host list", "server list", "edges", "stat", "describe web", "policy quota"];
+
 const status = fc.constantFrom(200, 200, 404, 503);
 
 export const ACTIONS = {
-  apply: stepKind(8, { variant: anyVariant }, (world, { variant }) =>
-    apply(world, variant, "--now"),
+  apply: stepKind(8, { variant: anyVariant, via: anyServer }, (world, { variant, via }) =>
+    apply(world, variant, `--now --wait 3s --context ${via}`),
   ),
+
+  /** Several operators change different kinds at once, and then revert them through other servers. */
+  "apply-and-revert": stepKind(
+    3,
+    { variants: fc.uniqueArray(anyVariant, { selector: kindOf, minLength: 1, maxLength: 3 }) },
+    async (world, { variants }) => {
+      await Promise.all(
+        variants.map(async (variant, i) => {
+          const [before = variant] = world.model.stored.get(kindOf(variant)) ?? [];
+          await apply(world, variant, `--now --context server${i}`);
+          await apply(world, before, `--now --context server${(i + 1) % 3}`);
+        }),
+      );
+      world.lastChange = undefined;
+    },
+  ),
+
+  /** A spare host starts the app, and then joins its Workload. */
+  "scale-up": stepKind(2, {}, async (world) => {
+    const { mesh, model, endpoints } = world;
+    const host = mesh.hosts[1 + endpoints.length];
+    if (host === undefined || model.removed.has(host)) return;
+    using _ = model.disrupt("moves", []);
+    endpoints.push(host);
+    mesh.addProgram(host, "web", () => world.startApp(host));
+    await insist(world, `host set ${host.name} --label web=v1`);
+  }),
+
+  renew: stepKind(2, { on: anyHost }, (world, { on }) =>
+    attempt(world, "host renew", world.machine(on)),
+  ),
+
+  inspect: stepKind(1, { via: anyServer }, async (world, { via }) => {
+    for (const line of INSPECTIONS) await attempt(world, `${line} --context ${via}`);
+  }),
+
+  /** The audit log must extend a checkpoint until the end. */
+  checkpoint: stepKind(1, {}, async (world) => {
+    world.mesh.outside.disk.install(
+      "/root/checkpoint",
+      await insist(world, "auth audit checkpoint"),
+    );
+    world.finalChecks.set("audit", () => insist(world, "auth audit verify /root/checkpoint"));
+  }),
+
+  "revoke-operator": stepKind(1, { via: anyServer }, async (world, { via }) => {
+    const { mesh } = world;
+    const name = `operator-${Math.floor(world.nowMs)}`;
+    const { status, out } = await attempt(world, `auth operator create ${name} -o json`);
+    if (status !== 0) return;
+    if ((await attempt(world, `auth operator revoke ${name} --context ${via}`)).status !== 0)
+      return;
+    world.finalChecks.set(name, async () => {
+      for (const server of mesh.servers)
+        if (
+          (await mesh.meshctl(mesh.loginCommand(server, JSON.parse(out).token, name))).status === 0
+        )
+          world.fail("revocation", `${server.name} accepts the revoked ${name}`);
+    });
+  }),
 
   stage: stepKind(4, { variant: anyVariant }, async (world, { variant }) => {
     const { model, invariants } = world;
     const failedBefore = invariants.failed.length;
-    const isHealthy = failedBefore === 0 && model.disruptions.length === 0;
     const result = await apply(world, variant, "--staged");
     const failures = invariants.failed.filter((call) =>
       VARIANTS.get(variant)?.breaks?.(call),
     ).length;
+    const isHealthy = failedBefore === 0 && model.disruptions.length === 0;
     if (isHealthy && result?.status === 0 && failures >= FAILURES_MIN)
       world.fail(
         "false-success",
@@ -146,6 +209,19 @@ export const ACTIONS = {
     await attempt(world, "upgrade", world.machine(on));
   }),
 
+  /** The new process dies. If it had accepted connections, they are lost. */
+  "failed-upgrade": stepKind(2, { on: anyHost, ms: fc.nat(500) }, async (world, { on, ms }) => {
+    const host = world.machine(on);
+    const processes = () => world.mesh.services.get(host)?.processes ?? [];
+    const before = processes();
+    installBuild(world, 200);
+    using _ = world.model.disrupt("breaks", [host]);
+    const upgrade = world.mesh.meshctl("upgrade", host);
+    await world.sleep(100 + ms);
+    for (const one of processes()) if (!before.includes(one)) one.kill("SIGKILL");
+    await upgrade;
+  }),
+
   "roll-back": stepKind(1, { on: anyHost }, async (world, { on }) => {
     using _ = world.model.disrupt("datagrams", [world.machine(on)]);
     await world.mesh.meshctl("upgrade --rollback", world.machine(on));
@@ -163,7 +239,7 @@ export const ACTIONS = {
     const failures = invariants.failed.filter(
       (call) => call.isAppError && call.startMs > nowMs,
     ).length;
-    if (wasHealthy && result.status === 0 && failures >= FAILURES_MIN)
+    if (wasHealthy && status !== 200 && result.status === 0 && failures >= FAILURES_MIN)
       world.fail(
         "false-success",
         `a canary upgrade passed, although its build gave ${status} to ${failures} calls`,
@@ -256,4 +332,5 @@ export const RESTORE = stepKind(1, {}, async (world) => {
     mesh.services.get(other)?.enable();
   }
   world.lastChange = undefined;
+  world.finalChecks.delete("audit");
 });

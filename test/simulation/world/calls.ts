@@ -1,11 +1,14 @@
 // The calls between the simulated apps. Each is a message that the server checks and echoes.
 import type { Machine } from "./kernel/machine.ts";
+import type { CallBehavior, Transport } from "./traffic/behaviors.ts";
 
 export const PORTS = { http: 8_080, grpc: 9_090, tcp: 7_000, udp: 5_000 };
 export type Protocol = keyof typeof PORTS;
 export const PROTOCOLS = Object.keys(PORTS) as Protocol[];
 /** The gateway listens this far above the app's ports. */
 export const GATEWAY_PORT_OFFSET = 1;
+/** The app is its own external authorizer, and responds to probes here too. */
+export const AUTHORIZER_PORT = 8_090;
 
 export interface Client {
   readonly protocol: Protocol;
@@ -24,52 +27,77 @@ export interface Client {
 export interface Flow {
   readonly client: Client;
   readonly machine: Machine;
+  readonly transport: Transport;
+  /** The host in its requests. */
+  readonly name: string;
+  readonly startMs: number;
+  /** The app's machine, if the client dials its address. */
+  readonly server?: Machine;
+  /** That machine has no agent. */
+  readonly isExternal?: true;
   /** The latest call that succeeded. */
   last?: Call;
-  isClosedByClient: boolean;
+  /** When the client closed it. */
+  closedMs?: number;
+  /** Only for a stream that has reached the app. */
+  isOpenAtApp?(): boolean;
 }
 
 export interface Call {
   readonly id: number;
   readonly flow: Flow;
-  readonly method: "GET" | "POST";
+  readonly method: "GET" | "HEAD" | "POST";
+  readonly behavior: CallBehavior | undefined;
+  /** How long its behavior delays it. */
+  readonly pauseMs: number;
   readonly bytes: number;
   readonly startMs: number;
   /** The hosts whose app has processed it. */
   readonly servedBy: Machine[];
   /** The app itself responded with an error. */
   isAppError?: boolean;
+  /** Of a datagram, as the app saw it. */
+  sourcePort?: number | undefined;
+}
+
+/** The client, as the app sees it. */
+export interface Peer {
+  readonly address: string | undefined;
+  /** Only for UDP. */
+  readonly port?: number;
+  /** A request's `x-forwarded-client-cert`, without `By`. */
+  readonly identity?: string;
 }
 
 /** What the apps report. */
 export interface CallLog {
   readonly calls: readonly Call[];
-  begin(flow: Flow, method: Call["method"], bytes: number): Call;
-  served(call: Call, host: Machine): void;
+  begin(call: Omit<Call, "id" | "startMs" | "servedBy">): Call;
+  served(call: Call, host: Machine, peer: Peer): void;
+  closed(flow: Flow): void;
   /** `failure` is undefined for a success. */
   end(call: Call, failure?: string): void;
   /** The calls that have not ended, and that no client has aborted. */
   readonly open: Set<Call>;
-  corrupted(what: string): void;
+  corrupted(call: Call | undefined, what: string): void;
 }
 
-/** Starts each message, so that plaintext is visible on the network. */
+/** Is in each message, so that plaintext is visible on the network. */
 export const MARKER = "PLAINTEXT";
-export const HEADER_BYTES = MARKER.length + 8;
-export const MESSAGE_BYTES_MAX = 400_000;
+/** gRPC's prefix with the length, which every message has. */
+const PREFIX_BYTES = 5;
+const ID_BYTES = 8;
+export const HEADER_BYTES = PREFIX_BYTES + MARKER.length + ID_BYTES;
+export const MESSAGE_BYTES_MAX = 1_000_000;
 const PATTERN = Buffer.from(
   Uint8Array.from({ length: 2 * MESSAGE_BYTES_MAX }, (_, i) => Math.imul(i, 0x9e3779b1) >>> 24),
 );
 
-export const messageOf = ({ id, bytes }: Call): Buffer =>
-  Buffer.concat([Buffer.from(`${MARKER}${`${id}`.padStart(8)}`), PATTERN.subarray(id)], bytes);
+export function messageOf({ id, bytes }: Call): Buffer {
+  const header = Buffer.from(`${"\0".repeat(PREFIX_BYTES)}${MARKER}${`${id}`.padStart(ID_BYTES)}`);
+  header.writeUInt32BE(bytes - PREFIX_BYTES, 1);
+  return Buffer.concat([header, PATTERN.subarray(id)], bytes);
+}
 
 export const idOf = (message: Buffer): number =>
-  Number(message.toString("latin1", MARKER.length, HEADER_BYTES));
-
-/** The message as gRPC frames it. */
-export function grpcMessageOf(call: Call): Buffer {
-  const prefix = Buffer.alloc(5);
-  prefix.writeUInt32BE(call.bytes, 1);
-  return Buffer.concat([prefix, messageOf(call)]);
-}
+  Number(message.toString("latin1", HEADER_BYTES - ID_BYTES, HEADER_BYTES));

@@ -5,8 +5,8 @@ import type { Machine } from "./kernel/machine.ts";
 import type { PacketLoss } from "./kernel/network.ts";
 import { E } from "./kernel/open-file.ts";
 import { TcpSocket } from "./kernel/tcp.ts";
-import { UIDS } from "./mesh.ts";
 import type { Effect } from "./model.ts";
+import { crashWorker } from "./runtime/workers.ts";
 import { anyHost, anyMachine, anyMember, stepKind } from "./step.ts";
 import type { World } from "./world.ts";
 
@@ -106,6 +106,44 @@ export const FAULTS = {
       (machine, kills) => kills && world.mesh.services.get(machine)?.main?.kill("SIGKILL"),
     ),
   ),
+  "thread-crash": stepKind(2, { on: anyHost, thread: fc.nat(1) }, (world, { on, thread }) =>
+    during(world, "breaks", { on, ms: 1_000 }, (machine, crashes) => {
+      const workers = [...(world.mesh.services.get(machine)?.main?.threads ?? [])].slice(1);
+      const worker = workers[thread % workers.length];
+      if (crashes && worker !== undefined) crashWorker(worker);
+    }),
+  ),
+  /** The agent is killed, and restarts with one damaged file of its stored configuration. */
+  "damaged-state": stepKind(
+    1,
+    { on: anyHost, file: fc.nat(9), percent: fc.nat(99) },
+    async (world, { on, file, percent }) => {
+      const host = world.machine(on);
+      const files = [
+        ...(host.disk.find("/var/lib/ironmesh/agent/snapshot")?.entries.values() ?? []),
+      ];
+      const inode = files[file % files.length];
+      if (inode !== undefined)
+        inode.bytes = inode.bytes.subarray(0, (inode.bytes.length * percent) / 100);
+      world.mesh.services.get(host)?.main?.kill("SIGKILL");
+      using _ = world.model.disrupt("breaks", [host]);
+      await world.untilConnected(host);
+    },
+  ),
+  "consul-errors": stepKind(
+    3,
+    { ms, how: fc.constantFrom("lost", "error", "rejected", "late") },
+    (world, { ms, how }) =>
+      during(world, "none", { on: "consul", ms }, (_, fails) =>
+        Object.assign(world.mesh, { consulFault: fails ? how : undefined }),
+      ),
+  ),
+  /** The operator's command is killed. */
+  interrupt: stepKind(1, {}, async ({ mesh, model }) => {
+    using _ = model.disrupt("none", []);
+    for (const process of mesh.outside.processes.values())
+      if (process.options.argv[0]?.endsWith("meshctl")) process.kill("SIGKILL");
+  }),
   /** A firewall resets the connections between agents. */
   "reset-sessions": stepKind(3, { on: anyHost }, async (world, { on }) => {
     const host = world.machine(on);
@@ -119,15 +157,12 @@ export const FAULTS = {
   }),
   "app-crash": stepKind(2, { on: anyHost, ms }, async (world, { on, ms }) => {
     const host = world.machine(on);
-    const findApp = () =>
-      [...host.processes.values()].find(({ options }) => options.uid === UIDS.web);
-    const app = findApp();
+    const app = world.appOn(host);
     if (app === undefined) return;
     using _ = world.model.disrupt("breaks", [host], true);
-    for (const file of app.files) if (file instanceof TcpSocket) file.reset();
-    app.exit("SIGKILL");
+    world.killApp(host);
     await world.sleep(ms);
-    if (host.isOn && findApp() === undefined) host.spawn(app.options, () => world.startApp(host));
+    if (host.isOn && !world.appOn(host)) host.spawn(app.options, () => world.startApp(host));
   }),
   "power-loss": stepKind(3, { on: anyMachine, ms }, (world, args) =>
     during(world, "breaks", args, (machine, isOff) =>

@@ -9,44 +9,55 @@ function fixture(features: VariantName[], protocol: Client["protocol"] = "http")
   const world = new World({ ...scenarioOf(1), hosts: 3, endpoints: 2, features }, () => {});
   const [own, a, b] = [world.machine("vm0"), world.machine("vm1"), world.machine("vm2")];
   const client = { ...(world.setup.clients[0] as Client), protocol, as: "bob" } as const;
-  const flow = { client, machine: own, isClosedByClient: false };
+  const flow = {
+    client,
+    machine: own,
+    transport: protocol === "udp" ? protocol : "http1",
+    name: "web",
+    startMs: 0,
+  } as const;
   const violated: string[] = [];
   world.fail = (invariant) => void violated.push(invariant);
   const { invariants: log, model, mesh } = world;
-  const begin = (): Call => log.begin(flow, "POST", 100);
+  const begin = (): Call =>
+    log.begin({ flow, method: "POST", bytes: 100, behavior: undefined, pauseMs: 0 });
+  const serve = (call: Call, host = a, peer = {}) =>
+    log.served(call, host, { address: own.address, ...peer });
   const pass = (ms: number): void => {
     mesh.scheduler.clock.pass(ms);
     model.update();
   };
-  return { log, model, own, a, b, begin, pass, violated };
+  return { log, model, own, a, b, begin, serve, pass, violated };
 }
 
 test("a denied call may pass only until every host must have the policy", () => {
-  const { log, model, a, begin, pass, violated } = fixture([]);
+  const { model, a, begin, serve, pass, violated } = fixture([]);
   model.propose("AuthorizationPolicy/deny-bob");
   model.resolve("AuthorizationPolicy", ["AuthorizationPolicy/deny-bob"]);
   for (const ms of [1_000, 3_000, 1]) {
     expect(violated).toEqual([]);
     pass(ms);
-    log.served(begin(), a);
+    serve(begin(), a);
   }
   expect(violated).toEqual(["authorization"]);
 });
 
 test("plaintext under STRICT, a POST that runs twice and a removed host's call are violations", () => {
-  const { log, model, own, a, b, begin, pass, violated } = fixture(["PeerAuthentication/strict"]);
+  const { log, model, own, a, b, begin, serve, pass, violated } = fixture([
+    "PeerAuthentication/strict",
+  ]);
   const call = begin();
   log.onPayload(own, a, messageOf(call));
-  for (const host of [a, b]) log.served(call, host);
+  for (const host of [a, b]) serve(call, host);
   model.removed.set(own, call.startMs);
   pass(5_000);
-  log.served(begin(), a);
+  serve(begin(), a);
   expect(violated).toEqual(["plaintext", "at-most-once", "revocation"]);
 });
 
 test("the first request above a quota's bound is a violation", () => {
-  const { log, a, begin, violated } = fixture(["RateLimit/quota"]);
-  for (let i = 0; i < 6; i++) log.served(begin(), a);
+  const { a, begin, serve, violated } = fixture(["RateLimit/quota"]);
+  for (let i = 0; i < 6; i++) serve(begin(), a);
   expect(violated).toEqual(["quota"]);
 });
 
@@ -61,10 +72,10 @@ test("a call may fail when one of two endpoints goes out, but not 5 s later", ()
 });
 
 test("a flow that leaves a healthy endpoint is a violation", () => {
-  const { log, a, b, begin, violated } = fixture([], "udp");
+  const { log, a, b, begin, serve, violated } = fixture([], "udp");
   for (const host of [a, a, b]) {
     const call = begin();
-    log.served(call, host);
+    serve(call, host);
     log.end(call);
   }
   expect(violated).toEqual(["affinity"]);
@@ -77,4 +88,32 @@ test("shrinking keeps only the parts that a failure needs", async () => {
     needed.every((step) => steps.includes(step)),
   );
   expect(smallest).toMatchObject({ steps: needed, clients: [], features: [] });
+});
+
+test("another identity, address or UDP source port at the app is a violation", () => {
+  const { log, a, b, begin, serve, violated } = fixture([], "udp");
+  for (const peer of [
+    { identity: "URI=spiffe://a/sa/root" },
+    { address: b.address },
+    { port: 1 },
+  ]) {
+    const call = begin();
+    serve(call, a, peer);
+    log.end(call);
+  }
+  expect(violated).toEqual(["identity", "identity", "affinity"]);
+});
+
+test("a call may wait through an outage, but not long after it", () => {
+  const { log, model, a, begin, pass, violated } = fixture([]);
+  const outage = model.disrupt("delays", [a], true);
+  begin();
+  pass(10_000);
+  outage[Symbol.dispose]();
+  for (const ms of [0, 60_000]) {
+    expect(violated).toEqual([]);
+    pass(ms);
+    log.checkDelays();
+  }
+  expect(violated).toEqual(["availability"]);
 });

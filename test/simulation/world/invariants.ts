@@ -1,14 +1,15 @@
 // What always holds for calls. It comes from the users' pages, and uses none of the product's code.
-import { type Call, type CallLog, type Flow, MARKER, PORTS } from "./calls.ts";
+import { type Call, type CallLog, type Flow, MARKER, type Peer, PORTS } from "./calls.ts";
 import type { Machine } from "./kernel/machine.ts";
 import type { Mesh } from "./mesh.ts";
 import type { Disruption, Effect, Model } from "./model.ts";
-import { isRequest, VARIANTS } from "./resources.ts";
+import { isLong, isRequest, VARIANTS } from "./resources.ts";
 
 export type Invariant =
   | "authorization"
   | "plaintext"
   | "revocation"
+  | "identity"
   | "integrity"
   | "at-most-once"
   | "availability"
@@ -33,10 +34,15 @@ const RECOVERY_MS = 8_000;
 const BACKOFF_MS_MAX = 30_000;
 const CONNECT_ERROR = /UNREACH|ETIMEDOUT|does not resolve|no reply|STREAM_CANCEL/;
 const DETECTION_MS = 4_000;
+/** Without a fault, no call or close takes longer, besides the pause of its behavior. */
+const LATENCY_MS_MAX = 6_000;
+/** After a crash, only keepalive or the next retransmission may end a wait. */
+const CRASH_LATENCY_MS_MAX = 140_000;
 
-export function describeCall({ id, flow, method, startMs }: Call): string {
+export function describeCall({ id, flow, method, behavior, startMs }: Call): string {
   const { protocol, as } = flow.client;
-  return `${protocol === "http" ? method : protocol} call ${id} of ${as} on ${flow.machine.name}, sent at ${(startMs / 1_000).toFixed(3)},`;
+  const details = [flow.transport, method, behavior, flow.server && `to ${flow.server.name}`];
+  return `${protocol} call ${id} (${details.filter(Boolean).join(" ")}) of ${as} on ${flow.machine.name}, sent at ${(startMs / 1_000).toFixed(3)},`;
 }
 
 export class Invariants implements CallLog {
@@ -46,6 +52,8 @@ export class Invariants implements CallLog {
   /** By the app's port. */
   readonly ejectedUntilMs = new Map<number, number>();
   readonly #deps: InvariantDeps;
+  /** The streams that their client has closed, and the uploads whose response came early. */
+  readonly #unfinished = new Map<Call, { readonly sinceMs: number; isWaiting(): unknown }>();
   #admittedByQuota = 0;
 
   constructor(deps: InvariantDeps) {
@@ -56,15 +64,58 @@ export class Invariants implements CallLog {
     return this.#deps.mesh.scheduler.nowMs;
   }
 
-  begin(flow: Flow, method: Call["method"], bytes: number): Call {
-    const call = { id: this.calls.length, flow, method, bytes, startMs: this.#nowMs, servedBy: [] };
+  begin(plan: Parameters<CallLog["begin"]>[0]): Call {
+    const call = { ...plan, id: this.calls.length, startMs: this.#nowMs, servedBy: [] };
     this.calls.push(call);
     this.open.add(call);
     return call;
   }
 
-  corrupted(what: string): void {
-    this.#deps.fail("integrity", what);
+  corrupted(call: Call | undefined, what: string): void {
+    this.#deps.fail("integrity", `${call ? describeCall(call) : "an unknown call"} ${what}`);
+  }
+
+  closed(flow: Flow): void {
+    flow.closedMs = this.#nowMs;
+    if (flow.last !== undefined && flow.isOpenAtApp !== undefined)
+      this.#unfinished.set(flow.last, { sinceMs: this.#nowMs, isWaiting: flow.isOpenAtApp });
+  }
+
+  /** Call it regularly. */
+  checkDelays(): void {
+    for (const call of this.open)
+      if (this.#isOverdue(call, call.startMs + call.pauseMs))
+        this.#violate("availability", call, "hangs");
+    for (const [call, { sinceMs, isWaiting }] of this.#unfinished)
+      if (
+        !isWaiting() ||
+        this.#disruptionsOf(call, call.startMs, ["breaks", "restarts"], this.#deps.endpoints)
+          .length > 0
+      )
+        this.#unfinished.delete(call);
+      else if (this.#isOverdue(call, sinceMs) && !this.#mayBeDenied(call, call.startMs))
+        this.#violate("integrity", call, "succeeded, but the app never got the end of its stream");
+  }
+
+  #isOverdue(call: Call, sinceMs: number): boolean {
+    const { model, endpoints } = this.#deps;
+    if (this.#nowMs < sinceMs + LATENCY_MS_MAX || model.removed.has(call.flow.machine))
+      return false;
+    const machines = [this.#ownHostOf(call), ...endpoints];
+    return !model.disruptions.some((one) => {
+      const { effect, fromMs, untilMs } = one;
+      const waitMs = effect === "breaks" ? CRASH_LATENCY_MS_MAX : BACKOFF_MS_MAX + untilMs - fromMs;
+      return (
+        ["delays", "restarts", "breaks"].includes(effect) &&
+        one.machines.some((machine) => machines.includes(machine)) &&
+        call.startMs <= recoveredMs(one) &&
+        this.#nowMs < untilMs + waitMs + call.pauseMs
+      );
+    });
+  }
+
+  #ownHostOf({ flow }: Call): Machine | undefined {
+    return flow.client.as === "gateway" ? this.#deps.mesh.hosts[0] : flow.machine;
   }
 
   #violate(invariant: Invariant, call: Call, what: string): void {
@@ -78,7 +129,7 @@ export class Invariants implements CallLog {
       this.#deps.fail("plaintext", `${from.name} sent plaintext to ${to.name} under STRICT`);
   }
 
-  served(call: Call, host: Machine): void {
+  served(call: Call, host: Machine, peer: Peer): void {
     const { model } = this.#deps;
     const { startMs, flow, servedBy } = call;
     if (servedBy.push(host) > 1 && call.method === "POST")
@@ -87,13 +138,41 @@ export class Invariants implements CallLog {
         call,
         `ran on ${servedBy.map(({ name }) => name).join(" and ")}`,
       );
-    const policy = model.mustHold(startMs, ({ denies }) => denies?.(call));
+    if (flow.isExternal) return;
+    this.#checkPeer(call, host, peer);
+    // A gRPC stream is authorized only at its start.
+    const isGrpcStream = flow.transport === "stream" && flow.client.protocol === "grpc";
+    const policy = model.mustHold(isGrpcStream ? flow.startMs : startMs, ({ denies }) =>
+      denies?.(call),
+    );
     if (policy !== undefined)
       this.#violate("authorization", call, `passed ${policy} on ${host.name}`);
-    if (model.excluded.has(flow.machine))
+    if (model.excluded.has(flow.machine) && call.pauseMs === 0 && flow.server === undefined)
       this.#violate("revocation", call, `reached ${host.name} after its host's removal`);
     if (isRequest(call) && servedBy.length === 1) this.#checkQuota(call);
     if (flow.client.protocol === "udp") this.#checkAffinity(call, host);
+  }
+
+  /** docs/reference/socket-behavior.md, and docs/tasks/policies.md#pass-the-clients-identity-to-the-app. */
+  #checkPeer(call: Call, host: Machine, { address, port, identity }: Peer): void {
+    const { client, server = host, last } = call.flow;
+    const own = this.#ownHostOf(call);
+    const account = client.as === "gateway" ? "edge" : client.as;
+    const expected =
+      account === "plaintext" ? "" : `URI=spiffe://mesh.local/ns/default/sa/${account}`;
+    call.sourcePort = port;
+    if (this.#deps.model.removed.has(call.flow.machine)) return;
+    if (identity !== undefined && identity !== expected)
+      this.#violate("identity", call, `reached the app as "${identity}"`);
+    if (own !== host && address !== own?.address)
+      this.#violate("identity", call, `reached ${host.name} from ${address}`);
+    if (server !== host)
+      this.#violate("affinity", call, `went to ${host.name} instead of ${server.name}`);
+    if (last?.servedBy[0] !== host || last.sourcePort === port) return;
+    const effects = ["datagrams", "moves", "restarts", "breaks"] as const;
+    const isNext = !this.failed.some(({ flow, id }) => flow === call.flow && id > last.id);
+    if (isNext && this.#disruptionsOf(call, last.startMs, effects, [host]).length === 0)
+      this.#violate("affinity", call, "reached the app from a new port");
   }
 
   /** The bound counts from the limit's start. */
@@ -125,7 +204,8 @@ export class Invariants implements CallLog {
       ["moves", "delays", "breaks"],
       last.servedBy,
     );
-    if (this.#mayBeDenied(call, last.startMs) || faults.some(mayMove)) return;
+    if (this.#mayBeDenied(call, last.startMs) || this.#mayBeUnready(last) || faults.some(mayMove))
+      return;
     this.#violate("affinity", call, `went to ${host.name}, although ${before?.name} is healthy`);
   }
 
@@ -133,6 +213,11 @@ export class Invariants implements CallLog {
     if (!this.open.delete(call)) return;
     if (failure === undefined) {
       call.flow.last = call;
+      if (call.behavior === "early-response")
+        this.#unfinished.set(call, {
+          sinceMs: this.#nowMs,
+          isWaiting: () => call.servedBy.length === 0 && call.flow.closedMs === undefined,
+        });
       return;
     }
     this.failed.push(call);
@@ -141,6 +226,7 @@ export class Invariants implements CallLog {
     const hasGivenUp =
       failure.endsWith("no healthy upstream") &&
       !this.#isEjected(call, call.startMs) &&
+      !this.#mayBeUnready(call) &&
       this.#deps.model.removed.size === 0 &&
       this.#disruptionsOf(call, call.startMs, ["moves", "breaks"], this.#deps.endpoints).length ===
         0;
@@ -149,9 +235,8 @@ export class Invariants implements CallLog {
   }
 
   #mayBeDenied(call: Call, sinceMs: number): boolean {
-    return this.#deps.model.mayHold(
-      sinceMs,
-      ({ denies, breaks }) => denies?.(call) || breaks?.(call),
+    return this.#deps.model.mayHold(sinceMs, ({ denies, breaks, blocksEgress }) =>
+      call.flow.isExternal ? blocksEgress : denies?.(call) || breaks?.(call),
     );
   }
 
@@ -177,17 +262,18 @@ export class Invariants implements CallLog {
 
   #mayFail(call: Call, failure: string): boolean {
     const { model, endpoints } = this.#deps;
-    const { client, machine, last } = call.flow;
-    const sinceMs = (client.protocol === "tcp" && last?.startMs) || call.startMs;
+    const { client, machine, last, transport, isExternal } = call.flow;
+    const sinceMs = (transport === "stream" && last?.startMs) || call.startMs;
     if (
       call.isAppError ||
       model.removed.has(machine) ||
       this.#mayBeDenied(call, sinceMs) ||
-      this.#mayOutlastDrain(call)
+      this.#mayOutlastDrain(call, sinceMs) ||
+      this.#mayBeUnready(call)
     )
       return true;
     // docs/reference/limits.md#outages: a connection waits, and so does a POST that an app has received.
-    if (client.protocol === "tcp" && last !== undefined)
+    if (transport === "stream" && last !== undefined)
       return this.#disruptionsOf(call, sinceMs, ["breaks"], last.servedBy).length > 0;
     const timesOut = model.mayHold(sinceMs, (variant) => variant.timesOut);
     if (isRequest(call) && call.method === "POST" && call.servedBy.length > 0 && !timesOut)
@@ -198,6 +284,9 @@ export class Invariants implements CallLog {
     // On the bare network, an outage gives no 503 and no reset. A gateway has connect timeouts.
     if (CONNECT_ERROR.test(failure) || timesOut || client.as === "gateway")
       effects.push("delays", "restarts");
+    // Without an agent at the other end, a dial fails as it does on the bare network.
+    if (isExternal)
+      return this.#disruptionsOf(call, sinceMs, [...effects, "delays"], []).length > 0;
     const [first, ...more] = this.#disruptionsOf(call, sinceMs, effects, endpoints);
     return first !== undefined && (more.length > 0 || !this.#mustFailOver(call, first));
   }
@@ -211,7 +300,7 @@ export class Invariants implements CallLog {
     return (
       isOutage &&
       endpoints.length > 1 &&
-      flow.client.as !== "plaintext" &&
+      flow.server === undefined &&
       !machines.includes(flow.machine) &&
       machines.every((one) => endpoints.includes(one)) &&
       startMs > fromMs + DETECTION_MS &&
@@ -221,24 +310,38 @@ export class Invariants implements CallLog {
     );
   }
 
-  /** docs/operations/upgrading.md: a restart resets the requests that a second fault delays. */
-  #mayOutlastDrain(call: Call): boolean {
+  /** docs/operations/upgrading.md: a restart resets the requests that are long, or that a second fault delays. */
+  #mayOutlastDrain(call: Call, sinceMs: number): boolean {
     const of = (effects: readonly Effect[]) =>
-      this.#disruptionsOf(call, call.startMs, effects, this.#deps.endpoints).length;
-    return isRequest(call) && of(["restarts"]) > 0 && of(["restarts", "delays", "datagrams"]) > 1;
+      this.#disruptionsOf(call, sinceMs, effects, this.#deps.endpoints).length;
+    const isDelayed = isRequest(call) && of(["restarts", "delays", "datagrams"]) > 1;
+    return of(["restarts"]) > 0 && (isLong(call) || isDelayed);
+  }
+
+  /** docs/tasks/workloads.md: after a failed probe, an endpoint returns through the servers. */
+  #mayBeUnready({ startMs }: Call): boolean {
+    const { model, endpoints } = this.#deps;
+    return (
+      model.mayHold(startMs, ({ probes }) => probes) &&
+      !model.isHealthySince(startMs) &&
+      model.disruptions.some(
+        ({ effect, machines }) =>
+          effect === "breaks" && machines.some((one) => endpoints.includes(one)),
+      )
+    );
   }
 
   /** Those of the client's or the gateway's host, and of `servers`. */
   #disruptionsOf(
-    { flow }: Call,
+    call: Call,
     sinceMs: number,
     effects: readonly Effect[],
     servers: readonly Machine[],
   ): Disruption[] {
-    const { mesh, model } = this.#deps;
-    const own = flow.client.as === "gateway" ? mesh.hosts[0] : flow.machine;
+    const { model } = this.#deps;
+    const own = this.#ownHostOf(call);
     const hasDeadline =
-      flow.client.protocol === "udp" || model.mayHold(sinceMs, ({ timesOut }) => timesOut);
+      call.flow.transport === "udp" || model.mayHold(sinceMs, ({ timesOut }) => timesOut);
     return model.disruptions.filter(
       (one) =>
         effects.includes(one.effect) &&

@@ -9,6 +9,7 @@ import { Network, type Observer } from "./kernel/network.ts";
 import { current } from "./kernel/process.ts";
 import { Scheduler } from "./kernel/scheduler.ts";
 import { Service } from "./kernel/systemd.ts";
+import { OUTSIDE } from "./resources.ts";
 import { http, net } from "./runtime/net.ts";
 import { runMeshctl } from "./runtime/workers.ts";
 
@@ -45,6 +46,8 @@ export class Mesh {
   /** The operator works here, and its clients have no agent. */
   readonly outside: Machine;
   readonly services = new Map<Machine, Service>();
+  /** Applies to every second request. `lost` and `error` replace the response, after the request has had its effect. */
+  consulFault: "lost" | "error" | "rejected" | "late" | undefined;
   readonly #options: MeshOptions;
   readonly #events: MeshEvents;
   readonly #digest = createHash("sha256");
@@ -65,7 +68,7 @@ export class Mesh {
     const server = (i: number) => this.#addMachine(`server${i}`, `198.18.1.${i + 1}`);
     this.servers = [server(0), server(1), server(2)];
     this.consul = this.#addMachine("consul", "198.18.0.1");
-    this.outside = this.#addMachine("outside", "198.18.0.2");
+    this.outside = this.#addMachine("outside", OUTSIDE);
   }
 
   /** A hash of the trace and of every packet's payload. */
@@ -147,7 +150,9 @@ export class Mesh {
     await this.#startServer(first);
     for (const other of others) this.copyCa(first, other);
     await Promise.all(others.map((other) => this.#startServer(other)));
-    await this.logIn(`${SERVER_STATE}/operator-token`);
+    const token = first.disk.get(`${SERVER_STATE}/operator-token`).bytes;
+    for (const server of this.servers.toReversed())
+      await this.require(this.loginCommand(server, token, server.name));
   }
 
   copyCa(from: Machine, to: Machine): void {
@@ -155,14 +160,11 @@ export class Mesh {
       to.disk.install(`${SERVER_STATE}/ca/${name}`, bytes);
   }
 
-  /** `tokenFile` is on the first server. */
-  async logIn(tokenFile: string): Promise<void> {
-    const [{ disk, address }] = this.servers;
-    const hash = `${disk.get(`${SERVER_STATE}/ca-sha256`).bytes}`.trim();
-    this.outside.disk.install("/root/token", disk.get(tokenFile).bytes);
-    await this.require(
-      `auth login https://${address}:15010 --ca-sha256 ${hash} --token-file /root/token`,
-    );
+  /** Writes the token on the operator's machine, and returns the command that makes it the current context. */
+  loginCommand({ address }: Machine, token: string | Buffer, context: string): string {
+    const hash = `${this.servers[0].disk.get(`${SERVER_STATE}/ca-sha256`).bytes}`.trim();
+    this.outside.disk.install("/root/token", token);
+    return `auth login https://${address}:15010 --ca-sha256 ${hash} --token-file /root/token --context ${context}`;
   }
 
   async #startServer(machine: Machine): Promise<void> {
@@ -228,6 +230,18 @@ export class Mesh {
     return true;
   }
 
+  /** Releases the programs' memory. The runtime keeps open HTTP/2 sessions, and they refer to this mesh. */
+  shutDown(): void {
+    for (const machine of this.network.machines.values()) {
+      for (const process of machine.processes.values()) process.removeAllListeners();
+      machine.powerOff();
+      machine.disk.get("/").entries.clear();
+    }
+    this.services.clear();
+    this.eraseConsul();
+    this.scheduler.clock.clear();
+  }
+
   /** Consul's next boot starts without data. */
   eraseConsul(): void {
     this.#consulData = undefined;
@@ -244,8 +258,14 @@ export class Mesh {
       response.once("close", () => response.writableEnded || closed.abort());
       const body = await readBody(request, Number.POSITIVE_INFINITY).catch(() => undefined);
       if (body === undefined) return;
-      const result = await consul.respond({ method, url, body, signal: closed.signal });
-      response.writeHead(result.status, result.headers).end(result.body);
+      const fault = this.consulFault && this.scheduler.random.unit() < 0.5 && this.consulFault;
+      if (fault === "late") await current().sleep(this.scheduler.between(0, 8_000));
+      const result =
+        fault !== "rejected" &&
+        (await consul.respond({ method, url, body, signal: closed.signal }));
+      if (fault === "lost") request.socket.destroy();
+      else if (fault === "error" || !result) response.writeHead(500).end("leadership lost");
+      else response.writeHead(result.status, result.headers).end(result.body);
     });
     server.keepAliveTimeout = 0;
     net.createServer((socket) => server.emit("connection", socket)).listen(8_500);

@@ -5,7 +5,7 @@ import type { Machine } from "./kernel/machine.ts";
 import type { Scheduler } from "./kernel/scheduler.ts";
 import { kindOf, VARIANTS, type Variant, type VariantName } from "./resources.ts";
 
-export const NEVER = Number.POSITIVE_INFINITY;
+const NEVER = Number.POSITIVE_INFINITY;
 /** After any fault, every host has the stored version within this time. */
 const CONVERGENCE_MS = 45_000;
 
@@ -43,7 +43,11 @@ export class Model {
   /** The removed hosts that every host must reject by now. */
   readonly excluded = new Set<Machine>();
   readonly #scheduler: Scheduler;
+  /** The kinds whose stored variant every agent has acknowledged. */
+  readonly #delivered = new Set<Kind>();
   readonly #changedMs = new Map<Kind, number>();
+
+  #convergedMs = NEVER;
 
   constructor(scheduler: Scheduler, initial: readonly VariantName[]) {
     this.#scheduler = scheduler;
@@ -79,17 +83,24 @@ export class Model {
   }
 
   isHealthySince(ms: number): boolean {
-    return this.healthyFromMs <= ms;
+    return Math.min(this.healthyFromMs, this.#convergedMs) <= ms;
+  }
+
+  /** After the last step, `status` has reported that every host has the latest version. */
+  onConverged(): void {
+    this.#convergedMs = this.#scheduler.nowMs + Model.PUSH_MS;
   }
 
   /** A command begins that may send this variant to hosts. */
   propose(name: VariantName): void {
     this.held.push({ name, fromMs: this.#scheduler.nowMs, untilMs: NEVER });
     this.#changedMs.set(kindOf(name), NEVER);
+    this.#delivered.delete(kindOf(name));
   }
 
   /** The command has ended. */
-  resolve(kind: Kind, stored: Iterable<VariantName>): void {
+  resolve(kind: Kind, stored: Iterable<VariantName>, isDelivered = false): void {
+    if (isDelivered) this.#delivered.add(kind);
     this.stored.set(kind, new Set(stored));
     this.#changedMs.set(kind, this.#scheduler.nowMs);
   }
@@ -100,12 +111,19 @@ export class Model {
   /** Forgets the variants that no host can hold any longer. */
   update(): void {
     const { nowMs } = this.#scheduler;
-    if (!this.isHealthySince(nowMs)) return;
+    const isHealthy = this.isHealthySince(nowMs);
     for (const [host, removedMs] of this.removed)
-      if (removedMs + Model.PUSH_MS < nowMs) this.excluded.add(host);
+      if (isHealthy && removedMs + Model.PUSH_MS < nowMs) this.excluded.add(host);
     for (const one of this.held) {
       const kind = kindOf(one.name);
-      const isPushed = (this.#changedMs.get(kind) ?? 0) + Model.PUSH_MS < nowMs;
+      const changedMs = this.#changedMs.get(kind) ?? 0;
+      // An agent stores a version after it has acknowledged it.
+      const mayForget = ({ machines, effect, untilMs }: Disruption): boolean =>
+        untilMs > changedMs - Model.PUSH_MS &&
+        effect !== "delays" &&
+        machines.some(({ name }) => name.startsWith("vm"));
+      const isOnDisks = this.#delivered.has(kind) && !this.disruptions.some(mayForget);
+      const isPushed = (isHealthy || isOnDisks) && changedMs + Model.PUSH_MS < nowMs;
       if (isPushed && !this.stored.get(kind)?.has(one.name))
         one.untilMs = Math.min(one.untilMs, nowMs);
     }

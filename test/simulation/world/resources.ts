@@ -1,7 +1,15 @@
 // The resources that a seed can choose, and what the users' pages promise for each. Every kind needs
 // a row, so a new kind does not compile until it has variants, or a reason to have none.
 import { type Kind, typeOf } from "#agent/api/kinds.ts";
-import { type Call, GATEWAY_PORT_OFFSET, PORTS, PROTOCOLS, type Protocol } from "./calls.ts";
+import {
+  AUTHORIZER_PORT,
+  type Call,
+  GATEWAY_PORT_OFFSET,
+  PORTS,
+  PROTOCOLS,
+  type Protocol,
+} from "./calls.ts";
+import { ISSUER, JWKS } from "./traffic/fields.ts";
 
 /** Without any of the optional fields, a variant must change no call's outcome. */
 export interface Variant {
@@ -11,6 +19,9 @@ export interface Variant {
   /** These calls may fail. */
   breaks?(call: Call): boolean;
   readonly isStrict?: true;
+  /** Calls to the machine without an agent may fail. No other field applies to them. */
+  readonly blocksEgress?: true;
+  readonly probes?: true;
   /** Open flows follow the hash. */
   readonly hashes?: true;
   /** A request cannot use every endpoint. */
@@ -27,7 +38,43 @@ const web = { selector: { matchLabels: { app: "web" } } };
 const edge = { selector: { matchLabels: { app: "edge" } } };
 const is = (as: string) => (call: Call) => call.flow.client.as === as;
 export const isRequest = ({ flow }: Call): boolean =>
-  ["http", "grpc"].includes(flow.client.protocol);
+  ["http", "grpc"].includes(flow.client.protocol) && !(flow.transport === "stream" && flow.last);
+const isGrpcStream = ({ flow }: Call): boolean =>
+  flow.client.protocol === "grpc" && flow.transport === "stream";
+/** Its request can take several seconds. */
+export const isLong = (call: Call): boolean =>
+  isGrpcStream(call) || (isRequest(call) && call.pauseMs > 2_000);
+const isAdmin = ({ behavior }: Call): boolean => behavior === "admin";
+const isOnHttpPort = ({ flow }: Call): boolean => flow.client.protocol === "http";
+const denyRequests = (operation: object, ports = [PORTS.http, PORTS.grpc]) => ({
+  ...web,
+  action: "DENY",
+  rules: [{ to: [{ operation: { ...operation, ports: ports.map(String) } }] }],
+});
+const extensionProviders = [
+  {
+    name: "app",
+    envoyExtAuthzHttp: {
+      service: "authorizer.default.mesh",
+      port: AUTHORIZER_PORT,
+      includeRequestHeadersInCheck: ["x-call"],
+      includeRequestBodyInCheck: { maxRequestBytes: 1_024, allowPartialMessage: true },
+    },
+  },
+];
+const ports = PROTOCOLS.map((name) => ({ name, port: PORTS[name], protocol: name.toUpperCase() }));
+const app = (version: string, ...services: object[]) => ({
+  serviceAccount: "web",
+  process: { user: "web" },
+  hostSelector: { matchLabels: { web: version } },
+  services: [
+    { name: "web", ports },
+    { name: "authorizer", ports: [{ port: AUTHORIZER_PORT, protocol: "HTTP" }] },
+    ...services,
+  ],
+});
+/** The machine without an agent. */
+export const OUTSIDE = "198.18.0.2";
 const principals = (...users: string[]) => [
   { source: { principals: users.map((user) => `*/ns/default/sa/${user}`) } },
 ];
@@ -44,12 +91,21 @@ const gatewayRoute = (protocol: Protocol, rule = {}): Variant => ({
   },
 });
 const LUA =
-  'function envoy_on_request(handle) handle:body() handle:headers():replace("x-lua", "1") end';
+  'function envoy_on_request(handle) if handle:headers():get("content-length") then handle:body() end handle:headers():replace("x-lua", "1") end';
 const rollout = { from: { host: "web", subset: "v1" }, to: { host: "web", subset: "v2" } };
 
 /** Each kind has one resource, named `web`. A variant named `base` exists from the start, and is never deleted. */
 const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
-  Workload: "every mesh has those of workloads()",
+  Workload: {
+    base: { spec: app("v1") },
+    "more-ports": {
+      spec: app("v1", { name: "unused", ports: [{ port: 6_000, protocol: "TCP" }] }),
+    },
+    probe: {
+      spec: { ...app("v1"), probe: { httpGet: { port: AUTHORIZER_PORT }, periodSeconds: 2 } },
+      probes: true,
+    },
+  },
   PeerAuthentication: {
     strict: { spec: { ...web, mtls: { mode: "STRICT" } }, isStrict: true, denies: is("plaintext") },
     permissive: { spec: { ...web, mtls: { mode: "PERMISSIVE" } } },
@@ -64,12 +120,25 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
       denies: (call) => is("alice")(call) || is("plaintext")(call),
     },
     "deny-post": {
-      spec: {
-        ...web,
-        action: "DENY",
-        rules: [{ to: [{ operation: { methods: ["POST"], ports: [`${PORTS.http}`] } }] }],
-      },
-      denies: (call) => call.flow.client.protocol === "http" && call.method === "POST",
+      spec: denyRequests({ methods: ["POST"] }, [PORTS.http]),
+      denies: (call) =>
+        isOnHttpPort(call) && call.method === "POST" && call.flow.transport !== "stream",
+    },
+    "deny-path": { spec: denyRequests({ paths: ["/admin"] }), denies: isAdmin },
+    "deny-host": {
+      spec: denyRequests({ hosts: ["web.default.mesh", "web.default.svc.cluster.local"] }),
+      denies: ({ flow }) =>
+        /mesh|local/.test(flow.name) && ["http", "grpc"].includes(flow.client.protocol),
+    },
+    "deny-address": {
+      spec: { ...web, action: "DENY", rules: [{ from: [{ source: { ipBlocks: [OUTSIDE] } }] }] },
+      denies: is("plaintext"),
+    },
+    custom: {
+      spec: { ...denyRequests({}, [PORTS.http]), action: "CUSTOM", provider: { name: "app" } },
+      denies: (call) => isAdmin(call) && isOnHttpPort(call),
+      timesOut: true,
+      usesSubsets: true,
     },
     audit: { spec: { ...web, action: "AUDIT", rules: [{}] } },
   },
@@ -112,7 +181,17 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
       },
       { route: [to()] },
     ),
-    timeout: { ...routes({ route: [to()], timeout: "5s" }), timesOut: true },
+    timeout: { ...routes({ route: [to()], timeout: "5s" }), timesOut: true, breaks: isLong },
+    mirror: routes({
+      route: [to()],
+      mirror: { host: "authorizer", port: { number: AUTHORIZER_PORT } },
+      mirrorPercentage: { value: 30 },
+    }),
+    rewrite: routes({
+      route: [to()],
+      headers: { request: { set: { "x-route": "1" } }, response: { remove: ["date"] } },
+      corsPolicy: { allowOrigins: [{ exact: "https://web.example" }] },
+    }),
     delay: routes({
       route: [to()],
       fault: { delay: { fixedDelay: "50ms", percentage: { value: 30 } } },
@@ -145,6 +224,7 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
   Sidecar: {
     "registry-only": {
       spec: { egress: [{ hosts: ["./*"] }], outboundTrafficPolicy: { mode: "REGISTRY_ONLY" } },
+      blocksEgress: true,
     },
   },
   ProxyConfig: { threads: { spec: { ...web, concurrency: 2 } } },
@@ -162,17 +242,27 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
   },
   RequestAuthentication: {
     unreachable: {
-      spec: { ...web, jwtRules: [{ issuer: "id.example", jwksUri: "https://198.18.9.1/keys" }] },
+      spec: { ...web, jwtRules: [{ issuer: ISSUER, jwksUri: "https://198.18.9.1/keys" }] },
+      denies: ({ behavior }) => behavior === "invalid-token",
+      breaks: ({ behavior }) => behavior === "valid-token",
+    },
+    keys: {
+      spec: { ...web, jwtRules: [{ issuer: ISSUER, audiences: ["web"], jwks: JWKS }] },
+      denies: ({ behavior }) => behavior === "invalid-token",
     },
   },
-  MeshConfig: { paths: { spec: { pathNormalization: { normalization: "MERGE_SLASHES" } } } },
+  MeshConfig: {
+    base: { spec: { extensionProviders } },
+    paths: { spec: { extensionProviders, pathNormalization: { normalization: "MERGE_SLASHES" } } },
+  },
   ServiceEntry: {
     other: {
       spec: {
         hosts: ["other.example"],
         resolution: "STATIC",
-        ports: [{ name: "http", number: PORTS.http, protocol: "HTTP" }],
-        endpoints: [{ address: "198.18.9.1" }],
+        addresses: [OUTSIDE],
+        ports: ports.map(({ port, ...rest }) => ({ ...rest, number: port })),
+        endpoints: [{ address: OUTSIDE }],
       },
     },
   },
@@ -191,6 +281,10 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
   },
   HTTPRoute: {
     base: gatewayRoute("http"),
+    "no-match": {
+      ...gatewayRoute("http", { matches: [{ path: { value: "/other" } }] }),
+      breaks: (call) => is("gateway")(call) && isOnHttpPort(call),
+    },
     header: gatewayRoute("http", {
       filters: [
         {
@@ -213,7 +307,7 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
       },
     },
   },
-  BodyLimit: { ample: { spec: { ...edge, maxSize: "1Mi" } } },
+  BodyLimit: { ample: { spec: { ...edge, maxSize: "100Mi" } } },
   ErrorPage: { page: { spec: { ...edge, pages: [{ body: "unavailable" }] } } },
   Compression: { on: { spec: edge } },
   ListenerPolicy: { headers: { spec: { ...edge, maxRequestHeadersSize: "32Ki" } } },
@@ -252,33 +346,26 @@ export const metadataOf = (kind: Kind) =>
     : { name: "web", namespace: "default" };
 
 export function documentOf(name: VariantName): object {
-  const metadata = { ...metadataOf(kindOf(name)), labels: { variant: name.split("/")[1] } };
+  const labels = {
+    variant: name.split("/")[1],
+    ...(kindOf(name) === "Workload" && { app: "web", version: "v1" }),
+  };
+  const metadata = { ...metadataOf(kindOf(name)), labels };
   return { ...typeOf(kindOf(name)), metadata, spec: VARIANTS.get(name)?.spec };
 }
 
-/** The gateway is on the first host. Hosts' labels select the others. */
+/** The other Workloads. The gateway is on the first host. Hosts' labels select the others. */
 export function workloads(): object[] {
   const workload = (name: string, labels: { app: string; version?: string }, spec: object) => ({
     ...typeOf("Workload"),
     metadata: { name, labels },
     spec: { serviceAccount: labels.app, process: { user: labels.app }, ...spec },
   });
-  const ports = PROTOCOLS.map((name) => ({
-    name,
-    port: PORTS[name],
-    protocol: name.toUpperCase(),
-  }));
   return [
     workload("edge", { app: "edge" }, { hosts: ["vm0"], process: { agent: true } }),
     ...["alice", "bob"].map((app) =>
       workload(app, { app }, { hostSelector: { matchLabels: { clients: "yes" } } }),
     ),
-    ...["v1", "v2"].map((version) =>
-      workload(
-        `web-${version}`,
-        { app: "web", version },
-        { hostSelector: { matchLabels: { web: version } }, services: [{ name: "web", ports }] },
-      ),
-    ),
+    workload("web-v2", { app: "web", version: "v2" }, app("v2")),
   ];
 }

@@ -1,5 +1,6 @@
 // Runs one scenario: it starts the mesh, runs the steps, waits for the mesh to heal, and checks it at rest.
 
+import type { ThreadConfig } from "#agent/control/supervisor/thread-messages.ts";
 import { EPOLLRDHUP } from "#agent/os/sys/libc.ts";
 import { ACTIONS } from "./actions.ts";
 import { PORTS } from "./calls.ts";
@@ -8,14 +9,14 @@ import { FAULTS } from "./faults.ts";
 import { describeCall, recoveredMs } from "./invariants.ts";
 import type { Machine } from "./kernel/machine.ts";
 import { TcpSocket } from "./kernel/tcp.ts";
-import { NEVER } from "./model.ts";
-import { kindOf, metadataOf } from "./resources.ts";
+import { documentOf, kindOf, metadataOf, workloads } from "./resources.ts";
+import { workerScopes } from "./runtime/workers.ts";
 import { type Scenario, STEP_KINDS } from "./scenario.ts";
 import { type Violation, World } from "./world.ts";
 
 const WARM_UP_MS = 3_000;
 /** Traffic continues this long in the healed mesh. */
-const HEALED_MS = 6_000;
+const HEALED_MS = 8_000;
 /** No action, call or cleanup takes longer. */
 const PATIENCE_MS = 600_000;
 
@@ -47,9 +48,11 @@ export async function runScenario(
     .filter(({ machines }) => machines.includes(mesh.outside))
     .reduce((sum, { fromMs, untilMs }) => sum + Math.min(untilMs, world.nowMs) - fromMs, 0);
   const { calls, failed } = invariants;
+  const { digest } = mesh;
+  mesh.shutDown();
   return {
     violation,
-    digest: mesh.digest,
+    digest,
     simulatedMs: world.nowMs - offMs,
     calls: calls.length,
     failedCalls: failed.length,
@@ -65,14 +68,14 @@ async function play(world: World, scenario: Scenario): Promise<void> {
     ...invariants.ejectedUntilMs.values(),
     ...model.disruptions.map((one) => recoveredMs(one)),
   ];
-  const hasOldVersions =
-    model.held.filter(({ untilMs }) => untilMs === NEVER).length > model.stored.size;
-  if (hasOldVersions || model.removed.size > 0) healedMs.push(model.healthyFromMs);
-  await world.sleep(Math.max(world.nowMs, ...healedMs) - world.nowMs + HEALED_MS);
-  await eventually(world, "healing", () => findReportedProblem(world));
+  await world.sleep(Math.max(0, ...healedMs) - world.nowMs);
   await eventually(world, "healing", () => findLaggingHost(world));
-  await checkStored(world);
+  model.onConverged();
+  await world.sleep(HEALED_MS);
+  await eventually(world, "healing", () => findReportedProblem(world));
   world.areClientsStopped = true;
+  await checkStored(world);
+  for (const check of world.finalChecks.values()) await check();
   await eventually(
     world,
     "healing",
@@ -83,6 +86,10 @@ async function play(world: World, scenario: Scenario): Promise<void> {
       .filter((host) => !model.removed.has(host))
       .map((host) => eventually(world, "leak", () => findLeak(world, host))),
   );
+  // That closes the pooled connections.
+  const all = [...workloads(), documentOf("Workload/base"), documentOf("ServiceEntry/other")];
+  await mesh.require(`delete -f ${world.write("all", all)} --ignore-not-found --now --yes`);
+  await eventually(world, "leak", async () => findHeldSlot(world));
 }
 
 async function runSteps(world: World, { steps }: Scenario): Promise<void> {
@@ -95,7 +102,8 @@ async function runSteps(world: World, { steps }: Scenario): Promise<void> {
       world.mesh.trace("step", `${is} ${JSON.stringify(args)}`);
       return kind.run(world, args);
     };
-    await world.sleep(afterMs);
+    // The faults after an action can then meet it.
+    await Promise.all([world.sleep(afterMs), is in FAULTS || actions]);
     if (is in FAULTS) world.faults.push(run());
     else if (is in ACTIONS)
       actions = actions.then(() => {
@@ -114,10 +122,10 @@ async function eventually(
   invariant: Violation["invariant"],
   findProblem: () => Promise<string | undefined>,
 ): Promise<void> {
-  for (let waitMs = 1_000; ; waitMs *= 2) {
+  for (let waitMs = 1_000; ; waitMs *= 1.4) {
     const problem = await findProblem();
     if (problem === undefined) return;
-    if (waitMs > PATIENCE_MS / 4) world.fail(invariant, problem);
+    if (waitMs > PATIENCE_MS / 8) world.fail(invariant, problem);
     await world.sleep(waitMs);
   }
 }
@@ -133,7 +141,10 @@ async function checkStored(world: World): Promise<void> {
   const { mesh, model, setup } = world;
   for (const [kind, expected] of model.stored) {
     if (model.held.filter(({ name }) => kindOf(name) === kind).length === 1) continue;
-    const listed = await mesh.require(`get ${kind} -n ${metadataOf(kind).namespace} -o json`);
+    const context = `--context server${Math.floor(mesh.scheduler.between(0, 3))}`;
+    const listed = await mesh.require(
+      `get ${kind} -n ${metadataOf(kind).namespace} -o json ${context}`,
+    );
     const found = /"variant": *"([\w-]+)"/.exec(listed)?.[1] ?? "none";
     if (!expected.has(`${kind}/${found}`))
       world.fail(
@@ -174,4 +185,16 @@ async function findLeak(
       ? [...(host.sockets.get(PORTS.tcp) ?? [])].filter(({ remote }) => remote).length
       : JSON.parse((await mesh.meshctl("status --agent -o json", host)).out).openConnections;
   return connections === 0 ? undefined : `${host.name} has ${connections} open connections at rest`;
+}
+
+/** An idle data thread holds no share of any limit (agent/base/slots.ts). */
+function findHeldSlot({ mesh }: World): string | undefined {
+  for (const host of mesh.hosts)
+    for (const thread of mesh.services.get(host)?.main?.threads ?? []) {
+      const start = workerScopes.get(thread)?.first as { config?: ThreadConfig } | undefined;
+      const held = new Int32Array(start?.config?.slotUsage ?? new ArrayBuffer());
+      const slot = held.findIndex((count) => count !== 0);
+      if (slot >= 0) return `a thread of ${host.name} holds ${held[slot]} in slot ${slot} at rest`;
+    }
+  return undefined;
 }

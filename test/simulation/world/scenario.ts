@@ -5,6 +5,7 @@ import { type Client, PROTOCOLS } from "./calls.ts";
 import { BLACKOUT, FAULTS } from "./faults.ts";
 import { isDefault, kindOf, VARIANTS } from "./resources.ts";
 import { anyHostNumber, type StepKind } from "./step.ts";
+import { BEHAVIORS, FAILING } from "./traffic/behaviors.ts";
 import type { Setup } from "./world.ts";
 
 export const STEP_KINDS: Readonly<Record<string, StepKind>> = {
@@ -36,11 +37,30 @@ const NETWORK = ["packet-loss", "isolate", "partition", "link-down", "dial-error
  */
 const FOCUSES: readonly { kinds: readonly string[]; machines: readonly string[] }[] = [
   {
-    kinds: [...NETWORK, "reset-sessions", "upgrade", "roll-back", "restart", "rotate-root"],
+    kinds: [
+      ...NETWORK,
+      "reset-sessions",
+      "upgrade",
+      "roll-back",
+      "restart",
+      "rotate-root",
+      "renew",
+      "scale-up",
+    ],
     machines: ["vm0", "vm1"],
   },
   {
-    kinds: [...NETWORK, "power-loss", "app-crash", "kill", "pause", "drain", "upgrade"],
+    kinds: [
+      ...NETWORK,
+      "power-loss",
+      "app-crash",
+      "kill",
+      "pause",
+      "drain",
+      "upgrade",
+      "thread-crash",
+      "failed-upgrade",
+    ],
     machines: ["vm1"],
   },
   {
@@ -51,6 +71,11 @@ const FOCUSES: readonly { kinds: readonly string[]; machines: readonly string[] 
       "pause",
       "full-disk",
       "wrong-clock",
+      "consul-errors",
+      "interrupt",
+      "revoke-operator",
+      "checkpoint",
+      "apply-and-revert",
       "apply",
       "stage",
       "undo",
@@ -60,6 +85,7 @@ const FOCUSES: readonly { kinds: readonly string[]; machines: readonly string[] 
     ],
     machines: ["server0", "server1", "consul"],
   },
+  { kinds: [...Object.keys(ACTIONS), "full-disk", "slow-disk"], machines: ["vm0", "vm1"] },
   { kinds: Object.keys(STEP_KINDS), machines: ["vm0", "vm1", "server0"] },
   { kinds: Object.keys(STEP_KINDS), machines: [] },
 ];
@@ -99,13 +125,23 @@ const anyFeatures = fc
     ),
   );
 
+/** An app's own errors excuse ejections and rollbacks, so most seeds have none. */
+const anyBehaviors = mostly(
+  fc.subarray(
+    BEHAVIORS.filter((one) => !FAILING.includes(one)),
+    { minLength: 8 },
+  ),
+  fc.subarray(BEHAVIORS, { minLength: 16 }),
+  2,
+);
+
 const anyClient = fc.record({
   protocol: fc.constantFrom("http", "http", "grpc", "tcp", "udp"),
   as: fc.constantFrom("alice", "alice", "bob", "bob", "gateway", "plaintext"),
   host: anyHostNumber,
   everyMs: fc.constantFrom(300, 700, 1_500),
   connections: fc.constantFrom(1, 4),
-  callsPerConnection: fc.constantFrom(1, 10, 10_000, 10_000),
+  callsPerConnection: fc.constantFrom(1, 10, 40, 10_000),
   whenSlow: fc.constantFrom("wait", "wait", "reconnect", "reconnect", "abort"),
 });
 
@@ -129,6 +165,7 @@ const anyScenario = fc.record({
     4,
   ),
   features: anyFeatures,
+  behaviors: anyBehaviors,
   clients: anyClients,
   steps: anySteps,
 });
@@ -155,11 +192,16 @@ export async function shrink(
     const candidate = { ...smallest, ...change };
     if (!Bun.deepEquals(candidate, smallest) && (await fails(candidate))) smallest = candidate;
   };
+  await attempt({ steps: [] });
   await attempt({ features: [] });
+  await attempt({ behaviors: [] });
   await attempt({ hosts: Math.min(5, failing.hosts) });
   for (const list of ["steps", "clients", "features", "agentOptions", "serverOptions"] as const)
     for (let i = smallest[list].length - 1; i >= 0; i--)
       await attempt({ [list]: smallest[list].toSpliced(i, 1) });
+  for (let size = 8; size >= 1; size /= 2)
+    for (let i = (smallest.behaviors?.length ?? 0) - size; i >= 0; i -= size)
+      await attempt({ behaviors: smallest.behaviors?.toSpliced(i, size) ?? [] });
   for (const change of [{ v2Status: 200 }, { delayMs: 0.2 }, { endpoints: 1 }])
     await attempt(change);
   return smallest;

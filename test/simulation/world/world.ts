@@ -1,10 +1,11 @@
 // The state of one run, which its faults and actions share.
-import { App } from "./app.ts";
+
 import type { Client } from "./calls.ts";
-import { runClient } from "./client.ts";
 import { type Invariant, Invariants } from "./invariants.ts";
 import type { Machine } from "./kernel/machine.ts";
-import { Mesh, type MeshOptions } from "./mesh.ts";
+import type { Process } from "./kernel/process.ts";
+import { TcpSocket } from "./kernel/tcp.ts";
+import { Mesh, type MeshOptions, UIDS } from "./mesh.ts";
 import { Model } from "./model.ts";
 import {
   documentOf,
@@ -15,6 +16,9 @@ import {
   type VariantName,
   workloads,
 } from "./resources.ts";
+import { App } from "./traffic/app.ts";
+import type { Behavior } from "./traffic/behaviors.ts";
+import { runClient } from "./traffic/client.ts";
 
 export interface Setup extends MeshOptions {
   readonly hosts: number;
@@ -25,6 +29,8 @@ export interface Setup extends MeshOptions {
   /** One-way. */
   readonly delayMs: number;
   readonly features: readonly VariantName[];
+  /** Default: none. */
+  readonly behaviors?: readonly Behavior[];
   readonly clients: readonly Client[];
 }
 
@@ -43,7 +49,7 @@ export class World {
   readonly mesh: Mesh;
   readonly model: Model;
   readonly invariants: Invariants;
-  readonly endpoints: readonly Machine[];
+  readonly endpoints: Machine[];
   /** Resolves with the first one. */
   readonly violation = Promise.withResolvers<Violation>();
   /** The HTTP status that the app gives while its host runs that build of the agent. */
@@ -51,6 +57,8 @@ export class World {
   /** The last stored change, and what its undo restores. */
   lastChange: { readonly version: number; readonly before: ReadonlySet<VariantName> } | undefined;
   areClientsStopped = false;
+  /** They run in the healed mesh. */
+  readonly finalChecks = new Map<string, () => Promise<unknown>>();
   /** The faults that have begun. */
   readonly faults: Promise<unknown>[] = [];
 
@@ -90,6 +98,16 @@ export class World {
     for (const fault of this.faults) await fault;
   }
 
+  /** Resolves when the host's agent has a session with a server, or the host is removed. */
+  async untilConnected(host: Machine): Promise<void> {
+    const status = async () => (await this.mesh.meshctl("status --agent -o json", host)).out;
+    for (let seconds = 1; !this.model.removed.has(host); seconds++) {
+      await this.sleep(1_000 * seconds);
+      if (/"isConnected": *true/.test(await status())) return;
+      if (seconds === 30) this.fail("healing", `${host.name} does not reconnect`);
+    }
+  }
+
   fail(invariant: Invariant, message: string): void {
     this.violation.resolve({ invariant, message });
   }
@@ -99,12 +117,12 @@ export class World {
 
   /** A Rollout needs both versions. */
   supports(name: VariantName): boolean {
-    return name !== "Rollout/v2" || this.endpoints.length > 1;
+    return name !== "Rollout/v2" || this.setup.endpoints > 1;
   }
 
   versionOn(host: Machine): string {
     if (!this.endpoints.includes(host)) return "none";
-    return host === this.endpoints[1] ? "v2" : "v1";
+    return host === this.endpoints[1] && this.setup.endpoints > 1 ? "v2" : "v1";
   }
 
   /** Writes the documents on the operator's machine, and returns their file. */
@@ -120,7 +138,8 @@ export class World {
   async start(): Promise<void> {
     const { mesh, model } = this;
     await mesh.startServers();
-    for (const host of this.endpoints) mesh.addProgram(host, "web", () => this.startApp(host));
+    for (const host of [...this.endpoints, mesh.outside])
+      mesh.addProgram(host, "web", () => this.startApp(host));
     await Promise.all(mesh.hosts.map((host) => mesh.join(host, this.versionOn(host))));
     const features = model.held.flatMap(({ name }) => (isAbsent(name) ? [] : documentOf(name)));
     await mesh.require(
@@ -130,6 +149,7 @@ export class World {
     for (const client of this.setup.clients) this.addClient(client);
     const update = (): void => {
       model.update();
+      this.invariants.checkDelays();
       const isAnyOn = mesh.hosts.some(({ isOn }) => isOn);
       mesh.scheduler.after(isAnyOn ? 500 : 20_000, update);
     };
@@ -140,6 +160,16 @@ export class World {
     return new App(this.invariants, () => this.#statusOn(host));
   }
 
+  appOn(host: Machine): Process | undefined {
+    return [...host.processes.values()].find(({ options }) => options.uid === UIDS.web);
+  }
+
+  killApp(host: Machine): void {
+    const app = this.appOn(host);
+    for (const file of app?.files ?? []) if (file instanceof TcpSocket) file.reset();
+    app?.exit("SIGKILL");
+  }
+
   #statusOn(host: Machine): number {
     const build = this.mesh.services.get(host)?.main?.options.argv[0]?.split("/").at(-2);
     const status = this.builds.get(build ?? "") ?? 200;
@@ -147,20 +177,19 @@ export class World {
   }
 
   addClient(client: Client): void {
-    const { mesh, endpoints, invariants: log } = this;
-    const { as, host } = client;
-    const run = (target?: Machine) => () =>
-      Array.from({ length: client.connections }, () =>
-        runClient(client, {
-          log,
-          address: target?.address,
-          isStopped: () => this.areClientsStopped,
-        }),
-      );
-    if (as === "gateway") mesh.addProgram(mesh.outside, "root", run(mesh.hosts[0]));
-    else if (as === "plaintext")
-      mesh.addProgram(mesh.outside, "root", run(endpoints[host % endpoints.length]));
-    else mesh.addProgram(mesh.hosts[host % mesh.hosts.length] as Machine, as, run());
+    const { mesh, setup } = this;
+    const { as, host, connections } = client;
+    const deps = {
+      log: this.invariants,
+      behaviors: setup.behaviors ?? [],
+      gateway: this.machine("vm0"),
+      endpoints: this.endpoints.slice(0, setup.endpoints),
+      outside: mesh.outside,
+      isStopped: () => this.areClientsStopped,
+    };
+    const run = () => Array.from({ length: connections }, () => runClient(client, deps));
+    if (as === "gateway" || as === "plaintext") mesh.addProgram(mesh.outside, "root", run);
+    else mesh.addProgram(this.machine(`vm${host}`), as, run);
   }
 
   powerOff(machine: Machine): void {

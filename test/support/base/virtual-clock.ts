@@ -87,6 +87,11 @@ export class VirtualClock implements Clock, Timers {
     return true;
   }
 
+  /** Drops all tasks. */
+  clear(): void {
+    this.#tasks.length = 0;
+  }
+
   #nextTaskMs(): number {
     while (this.#tasks[0] !== undefined && this.#tasks[0].run === undefined) this.#pop();
     return this.#tasks[0]?.atMs ?? Number.POSITIVE_INFINITY;

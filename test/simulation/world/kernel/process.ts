@@ -77,6 +77,7 @@ export class Process extends EventEmitter {
     const file = this.files[fd];
     if (file === undefined) return -E.EBADF;
     this.files[fd] = undefined;
+    for (const thread of this.threads) thread.descriptors.delete(fd);
     if (file.lockedBy === this.pid) file.lockedBy = undefined;
     file.release();
     return 0;
@@ -105,6 +106,8 @@ export class Thread {
   readonly machine: Machine;
   readonly tid: number;
   readonly timers = new Set<Timer>();
+  /** The runtime's own sockets, which close with their thread. */
+  readonly descriptors = new Set<number>();
   errno = 0;
   isAlive = true;
   readonly #tasks: (() => unknown)[] = [];
@@ -158,6 +161,7 @@ export class Thread {
     this.isAlive = false;
     this.#tasks.length = 0;
     for (const timer of this.timers) timer.cancel();
+    for (const fd of this.descriptors) this.process.close(fd);
     this.process.threads.delete(this);
   }
 

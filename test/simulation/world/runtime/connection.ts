@@ -59,7 +59,8 @@ export function watch(socket: Socket, onReady: () => void): { wake(): void; stop
 
 /** Accepts connections on a descriptor. Returns a function that closes it. */
 export function acceptOn(fd: number, onAccept: (fd: number) => void): () => void {
-  const { process } = current();
+  const { process, descriptors } = current();
+  descriptors.add(fd);
   const listener = process.files[fd] as TcpSocket;
   const { wake, stop } = watch(listener, () => {
     const socket = listener.accept();
@@ -107,6 +108,7 @@ export class Connection {
 
   constructor(fd: number, handlers: Handlers, tls?: TlsOptions) {
     this.fd = fd;
+    this.#thread.descriptors.add(fd);
     this.socket = this.#thread.process.files[fd] as TcpSocket;
     this.#handlers = handlers;
     this.#tls = tls;

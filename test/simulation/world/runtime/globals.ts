@@ -79,7 +79,7 @@ const MODULES: Readonly<Record<string, object>> = {
   },
 };
 export const PURE_MODULES =
-  /^(assert|async_hooks|buffer|events|module|path|querystring|stream|url|util)\b/;
+  /^(assert|async_hooks|buffer|events|module|path|querystring|readline|stream|url|util)\b/;
 
 function getBuiltinModule(id: string): unknown {
   const name = id.replace("node:", "");

@@ -308,8 +308,11 @@ function httpWith(isTls: boolean) {
   return {
     STATUS_CODES: realHttp.STATUS_CODES,
     Agent,
-    request: (options: realHttp.RequestOptions) =>
-      realHttp.request({ defaultPort: isTls ? 443 : 80, ...options, agent: agentFor(options) }),
+    request: (options: realHttp.RequestOptions, onResponse?: () => void) =>
+      realHttp.request(
+        { defaultPort: isTls ? 443 : 80, ...options, agent: agentFor(options) },
+        onResponse,
+      ),
     /** It cannot listen: emit "connection" on it. */
     createServer: (...args: unknown[]) =>
       realHttp.createServer(...(args as [])).prependListener("request", (_, response) => {

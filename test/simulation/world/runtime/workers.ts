@@ -26,6 +26,9 @@ class Port extends EventEmitter {
   onmessage: ((event: { data: unknown }) => void) | undefined;
   readonly thread: Thread;
   peer: Port = this;
+  /** The first message that it received. */
+  first: unknown;
+  onerror: ((event: object) => void) | undefined;
   readonly addEventListener = this.on;
 
   constructor(thread: Thread) {
@@ -36,6 +39,7 @@ class Port extends EventEmitter {
   postMessage(message: unknown): void {
     const { peer } = this;
     const data = clone(message);
+    peer.first ??= data;
     peer.thread.post(() => peer.onmessage?.({ data }));
   }
 }
@@ -56,6 +60,13 @@ export class Worker extends Port {
     this.peer.thread.end();
     this.thread.post(() => this.emit("close"));
   }
+}
+
+/** Ends a worker as an uncaught error does. */
+export function crashWorker(thread: Thread): void {
+  const worker = workerScopes.get(thread)?.peer;
+  thread.end();
+  worker?.thread.post(() => worker.onerror?.({ message: "error: injected", preventDefault() {} }));
 }
 
 /** The time from exec to a program's first line. */
