@@ -313,7 +313,7 @@ function placementOf(
   return placement;
 }
 
-/** A Workload with a probe is ready once its host reports so, and a task once its platform does. */
+/** A Workload with a probe is ready if its host's record says so, and a task if its platform does. */
 const isReady = (
   { metadata: { namespace, name } }: ResourceDocument,
   { probe }: WorkloadSpec,

@@ -4,7 +4,7 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { buildCatalog } from "#registry/catalog/embedded.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 import { type AddressReport, forgetAddress, reportAddresses } from "./address-claims.ts";
-import { type ComputeHosts, setHostAddress, setReadyWorkloads } from "./host-changes.ts";
+import { type ComputeHosts, reportReadiness, setHostAddress } from "./host-changes.ts";
 
 const FLOATING = "10.0.0.100";
 const PRIMARY = { b: "10.0.0.2", c: "10.0.0.3", x: "10.0.0.9" } as const;
@@ -109,7 +109,8 @@ test.each([false, true])(
 test("a host keeps its addresses while no host of its Workload is ready", () => {
   const { change, report, owner } = world();
   report("b", [FLOATING]);
-  for (const name of ["b", "c"]) change(setReadyWorkloads(name, []));
+  for (const name of ["b", "c"])
+    change(reportReadiness(name, { ready: [], unready: ["default/db"] }));
   expect([owner(), owner(PRIMARY.b)]).toEqual(["b", "b"]);
 });
 

@@ -3,6 +3,7 @@
 // change.
 
 import { WHOLE_HOST } from "#agent/api/session/drain.ts";
+import { READY_MAX } from "#agent/api/session/session.ts";
 import { generationOf } from "#registry/ca/membership-serial.ts";
 import { withNextGeneration } from "#registry/revocation/ended-identities.ts";
 import { AUDIT_INFIX, AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
@@ -98,10 +99,17 @@ export const setDrained = ({ name, entry, isDrained, isForced }: DrainRequest): 
     };
   });
 
-/** Sets which of the host's workloads with a probe are ready. */
-export const setReadyWorkloads = (name: string, ready: readonly string[]): ComputeHosts =>
+/** Applies the results of a host's probes. Unlisted workloads keep their state. */
+export const reportReadiness = (
+  name: string,
+  report: Readonly<Record<"ready" | "unready", readonly string[]>>,
+): ComputeHosts =>
   changing(name, (host) => {
     const before = host.ready ?? [];
+    const ready = [...new Set([...before, ...report.ready])]
+      .filter((one) => !report.unready.includes(one))
+      .sort()
+      .slice(0, READY_MAX);
     const actions = [
       ...ready
         .filter((one) => !before.includes(one))

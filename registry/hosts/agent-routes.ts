@@ -18,7 +18,6 @@ import {
   type JoinResponse,
   type MembershipResponse,
   PROCESS_HEADER,
-  READY_MAX,
   type SelfResponse,
 } from "#agent/api/session/session.ts";
 import { ROOTS_PATH, type RootsResponse } from "#agent/api/session/trust.ts";
@@ -29,7 +28,7 @@ import type { Issued, IssueRefusal } from "#registry/ca/issuer.ts";
 import { membershipIdOf } from "#registry/ca/membership-serial.ts";
 import { hashOfSecret } from "#registry/ca/secrets.ts";
 import { reportAddresses } from "#registry/changes/address-claims.ts";
-import { setReadyWorkloads } from "#registry/changes/host-changes.ts";
+import { reportReadiness } from "#registry/changes/host-changes.ts";
 import type { Refusal } from "#registry/changes/plan/change.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { refuse, tooSoon } from "#registry/http/errors.ts";
@@ -123,16 +122,13 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       const { host, body } = report.value;
       const { name, ready: before = [] } = host;
       const { remoteAddress } = c.env;
-      const left = new Set(body.unready);
-      const ready = [...new Set([...before, ...body.ready])]
-        .filter((one) => !left.has(one))
-        .sort()
-        .slice(0, READY_MAX);
-      if (ready.join() === before.join()) return c.json({ ready });
+      const compute = reportReadiness(name, body);
+      const ready = compute([host])?.putHosts[0]?.ready;
+      if (ready === undefined) return c.json({ ready: before });
       const waitMs = deps.limits.readiness(name, remoteAddress);
       if (waitMs > 0)
         return tooSoon(c, waitMs, `the readiness of apps on ${name} changes too often`);
-      return unlessLost(c, await mesh.report(name, setReadyWorkloads(name, ready)), { ready });
+      return unlessLost(c, await mesh.report(name, compute), { ready });
     });
 }
 

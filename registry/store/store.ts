@@ -118,7 +118,7 @@ export interface HostRecord extends HostSettings {
    * (agent/base/net/listen-address.ts). Absent: none. They can only remove endpoints from the host.
    */
   readonly portConflicts?: readonly string[];
-  /** Workloads with a probe (`NAMESPACE/NAME`) that the agent reports as ready. Absent: none. */
+  /** Workloads with a probe (`NAMESPACE/NAME`) that last passed it, or served before it. Absent: none. */
   readonly ready?: readonly string[];
   /** Set only by operators; see agent/api/session/drain.ts. Absent: none. */
   readonly drained?: readonly string[];

@@ -204,7 +204,7 @@ export const workloadSpec = fields({
   probe: readinessProbe
     .optional()
     .describe(
-      "Readiness probe that each host's agent runs against the app. A host receives no traffic for the services until the app is ready. Default: always ready.",
+      "Readiness probe that each host's agent runs against the app. A new endpoint receives no traffic until the app is ready. Default: always ready.",
     ),
   numTrustedProxies: z
     .int()

@@ -107,3 +107,22 @@ test("a report that fails across a failed upgrade is repeated", async () => {
   await pass(30);
   expect(reports).toEqual([READY]);
 });
+
+test("a workload that only loses its probe is not reported as unready", async () => {
+  const { reports, pass, update } = appWith({ tcpSocket });
+  await pass(1);
+  update({ namespace: "default", name: "web" });
+  await pass(1);
+  expect(reports).toEqual([READY]);
+});
+
+test("an unsent removal is dropped when the workload returns without a probe", async () => {
+  const { server, reports, pass, update } = appWith({ tcpSocket });
+  server.isReachable = false;
+  update();
+  await pass(1);
+  update({ namespace: "default", name: "web" });
+  server.isReachable = true;
+  await pass(RETRY_MS / 1_000);
+  expect(reports).toEqual([{ ready: [], unready: [] }]);
+});

@@ -69,18 +69,20 @@ export class Readiness implements Subsystem {
         probe === undefined ? [] : [[`${namespace}/${name}`, probe]],
       ),
     );
+    const present = new Set(workloads.map(({ namespace, name }) => `${namespace}/${name}`));
+    for (const name of present) this.#gone.delete(name);
     for (const [name, prober] of this.#probers) {
       const probe = wanted.get(name);
       if (probe !== undefined && prober.isOf(probe)) continue;
       prober.stop();
       this.#probers.delete(name);
-      if (probe !== undefined) continue;
+      // Without its probe the app still serves, and other hosts may have a version with the probe.
+      if (present.has(name)) continue;
       this.#gone.add(name);
       this.#onChange();
     }
     for (const [name, probe] of wanted) {
       if (this.#probers.has(name)) continue;
-      this.#gone.delete(name);
       this.#probers.set(name, new AppProber(name, probe, this.#deps, () => this.#onChange()));
     }
   }

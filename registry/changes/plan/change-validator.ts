@@ -31,6 +31,7 @@ import { auditClassOf } from "#registry/store/audit-classes.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import { applyRows, changedRows, commitChanges } from "#registry/store/tables.ts";
 import type { Author, Change, Computed, Refusal, Stage } from "./change.ts";
+import { hostsAfterProbeChanges } from "./probe-changes.ts";
 
 export interface ValidatorDeps {
   readonly clock: Clock;
@@ -98,17 +99,19 @@ export class ChangeValidator {
     };
     const start = stage(state, computed.change, versions);
     if (!start.ok) return start;
-    const candidate = this.#candidates.make(stateAfter(state, start.value));
+    const change = this.#withReadiness(state, start.value);
+    const candidate = this.#candidates.make(stateAfter(state, change));
     if (!candidate.ok) return err<Refusal>({ code: "invalid_resource", problems: candidate.error });
-    return ok({ ...whole.value, change: start.value, candidate: candidate.value });
+    return ok({ ...whole.value, change, candidate: candidate.value });
   }
 
   /** Runs all checks of a change: its plan and the review. */
   async #validateOne(state: MeshState, given: Computed, by: Author) {
-    const computed = this.#withRevocations(state, given, by);
+    const revoking = this.#withRevocations(state, given, by);
+    const computed = { ...revoking, change: this.#withReadiness(state, revoking.change) };
     const planned = await this.#plan(state, computed);
     if (!planned.ok) return planned;
-    const pending = pendingBeside(state, computed.change);
+    const pending = pendingBeside(state, revoking.change);
     const reviewed = await reviewChange(state, computed.review, this.#settings, pending);
     if (!reviewed.ok) return reviewed;
     const warnings = [...planned.value.warnings, ...reviewed.value.warnings];
@@ -123,6 +126,19 @@ export class ChangeValidator {
     const isRoutine = auditClassOf({ user, actions: computed.change.actions }) === "scaling";
     const context = { atMs: clock.wallMs(), returnGraceMs, isRoutine };
     return { ...computed, change: withRevocations(state, computed.change, context) };
+  }
+
+  #withReadiness(state: MeshState, change: Change): Change {
+    const hosts = hostsAfterProbeChanges(state, stateAfter(state, change), () => {
+      const undo = undoIn(state, change);
+      const base = undo && this.#candidates.make(stateAfter(state, undo));
+      return [this.#candidates.ofStored(state), base].flatMap((one) =>
+        one?.ok ? one.value.catalog : [],
+      );
+    });
+    if (hosts.length === 0) return change;
+    const byName = new Map([...change.putHosts, ...hosts].map((host) => [host.name, host]));
+    return { ...change, putHosts: [...byName.values()] };
   }
 
   /** The record for `meshctl resource undo`. Undefined: the change cannot be undone. */

@@ -1,7 +1,7 @@
 // Tests how many bytes a change sends to agents, and when a host counts as current.
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import { setReadyWorkloads, setServiceAccounts } from "#registry/changes/host-changes.ts";
+import { reportReadiness, setServiceAccounts } from "#registry/changes/host-changes.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
 import { keyOf } from "#registry/store/store.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
@@ -122,7 +122,8 @@ test("after a restart, current agents get nothing, and one that is behind gets o
 
 test("reports of several hosts share one version, and an unknown host fails alone", async () => {
   const before = world.hub.latest?.position.version ?? 0;
-  const report = (host: string) => world.mesh.report(host, setReadyWorkloads(host, ["shop/web"]));
+  const report = (host: string) =>
+    world.mesh.report(host, reportReadiness(host, { ready: ["shop/web"], unready: [] }));
   const outcomes = await Promise.all([...HOSTS, "stranger"].map(report));
   expect(outcomes.map(({ ok }) => ok)).toEqual([true, true, true, true, false]);
   expect(world.hub.latest?.position.version).toBe(before + 1);

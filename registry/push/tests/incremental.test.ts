@@ -11,8 +11,8 @@ import { Candidates } from "#registry/changes/candidates.ts";
 import { dryCompile, problemKey } from "#registry/changes/compile-hosts.ts";
 import {
   configureHost,
+  reportReadiness,
   setHostAddress,
-  setReadyWorkloads,
   setServiceAccounts,
 } from "#registry/changes/host-changes.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
@@ -237,8 +237,12 @@ async function change(world: PushedMesh, oracle: PushedMesh, dice: Dice): Promis
       ),
     );
   } else {
-    const ready = some(SPACES.flatMap((space) => APPS.map((app) => `${space}/${app}`)));
-    await Promise.all(some(HOSTS).map((one) => mesh.report(one, setReadyWorkloads(one, ready))));
+    const all = SPACES.flatMap((space) => APPS.map((app) => `${space}/${app}`));
+    const ready = some(all);
+    const unready = all.filter((one) => !ready.includes(one));
+    await Promise.all(
+      some(HOSTS).map((one) => mesh.report(one, reportReadiness(one, { ready, unready }))),
+    );
   }
   return false;
 }

@@ -238,11 +238,10 @@ describe.skipIf(!can)("a floating address", () => {
     });
 
     test("and is served while no host is ready, as is a primary address", async () => {
-      await mesh.apply(
-        WORKLOADS.replaceAll("  services:", "  probe: { tcpSocket: { port: 1 } }\n  services:"),
-      );
-      const { vip4 } = await mesh.vipOf("pair");
-      expect((await mesh.curl(`http://${vip4}:${PORT.http}`)).code).toBe("503");
+      const probe = "probe: { tcpSocket: { port: 1 }, failureThreshold: 1 }";
+      await mesh.apply(WORKLOADS.replaceAll("  services:", `  ${probe}\n  services:`));
+      const url = `http://${(await mesh.vipOf("pair")).vip4}:${PORT.http}`;
+      await eventually("all probes fail", async () => (await mesh.curl(url)).code === "503");
       for (const port of ALL)
         expect((await mesh.curl(`http://${ADDRESS.b}:${port}`)).code).toBe("200");
       startKeepalived("b");
