@@ -2,7 +2,7 @@
 // port, or at the first datagram to an undeclared port. Until then only the listeners exist.
 
 import type { Log } from "#agent/base/log.ts";
-import type { CapturedDatagram, SessionRekey } from "#agent/base/net/datagrams.ts";
+import type { CapturedDatagram, SessionName, SessionRekey } from "#agent/base/net/datagrams.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { LazySubsystem } from "#agent/control/state/subsystem.ts";
 import type { ThreadConfig } from "#agent/control/supervisor/thread-messages.ts";
@@ -24,6 +24,8 @@ interface UdpDeps {
   readonly log: Log;
   /** Passes keys to UdpPlane.rekey() of the other threads. */
   rekeyElsewhere(rekey: SessionRekey): void;
+  /** As in UdpPlaneConfig. */
+  requestPorts(name: SessionName): void;
   /** Passes an addressed reply to the main thread. */
   routeReply(reply: CapturedDatagram): void;
   fail(error: unknown): void;
@@ -60,11 +62,15 @@ export class ThreadUdp {
     const { OsDatagrams } = await import("#agent/os/udp/datagram-network.ts");
     const { flowFileAt } = await import("#agent/os/udp/flow-file.ts");
     const { UdpGateways } = await import("./gateway/udp-gateways.ts");
-    const { loop, plane, rekeyElsewhere, routeReply } = this.#deps;
+    const { loop, plane, rekeyElsewhere, requestPorts, routeReply } = this.#deps;
     const { meshPort, isRedirected, listensIpv6 } = this.#config;
     const network = new OsDatagrams(loop, new AppDials(loop, isRedirected));
     const flowFile = flowFileAt(this.#config.flowFileFd, this.#deps.log);
-    const udp = new UdpPlane({ meshPort, flowFile, rekeyElsewhere, routeReply }, plane, network);
+    const udp = new UdpPlane(
+      { meshPort, flowFile, rekeyElsewhere, requestPorts, routeReply },
+      plane,
+      network,
+    );
     this.#gateways = new UdpGateways({
       ...this.#deps,
       listensIpv6,

@@ -72,6 +72,8 @@ export interface AppCall {
    * the app is reachable only over loopback.
    */
   readonly fromPort: number | undefined;
+  /** The source port that a mesh client's flow had before. It is used only if no socket has it. */
+  readonly formerPort?: number | undefined;
   /** As in PlainTarget. */
   readonly isPublished?: true | undefined;
   readonly isNeighbour?: true | undefined;
@@ -148,6 +150,21 @@ export interface SessionRekey {
   readonly keyMaterial: Uint8Array;
   /** The end of the dialler's certificate chain in that handshake, in wall time. */
   readonly notAfterMs: number | undefined;
+}
+
+/** Names an accepted session across threads. */
+export interface SessionName {
+  /** The dialler's address and UDP port. */
+  readonly peerAddress: string;
+  readonly port: number;
+  /** The session id with the verified peer and its target. A resumed session has the same key. */
+  readonly key: string;
+}
+
+/** The flow ids of a session, and at the same index the source port that the app saw. */
+export interface SourcePorts {
+  readonly flows: Uint32Array;
+  readonly ports: Uint16Array;
 }
 
 export const TAG_BYTES = 16;

@@ -5,7 +5,12 @@ import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { HttpOptions } from "#agent/api/options/agent-options.ts";
 import type { SessionRevocation } from "#agent/api/session/oidc.ts";
 import type { LogFields } from "#agent/base/log.ts";
-import type { CapturedDatagram, SessionRekey } from "#agent/base/net/datagrams.ts";
+import type {
+  CapturedDatagram,
+  SessionName,
+  SessionRekey,
+  SourcePorts,
+} from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import type { Query, Reply } from "#agent/base/pending-queries.ts";
 import type { FileContent } from "#agent/io/state-files.ts";
@@ -147,6 +152,12 @@ interface UdpRekey {
   readonly rekey: SessionRekey;
 }
 
+/** The main thread queries all threads for a UDP session's source ports, and returns them. */
+interface UdpResume {
+  readonly type: "udp_resume";
+  readonly name: SessionName;
+}
+
 /** The main thread selects its peer (udp-replies.ts), and returns it to all threads. */
 interface UdpReply {
   readonly type: "udp_reply";
@@ -210,6 +221,7 @@ export type ToThread =
    */
   | { readonly type: "shed" }
   | UdpRekey
+  | (UdpResume & { readonly ports: SourcePorts | undefined })
   | (UdpReply & { readonly peer: string })
   | { readonly type: "udp_reply_dropped"; readonly reason: "ambiguous_reply" | "no_flow" }
   /**
@@ -275,6 +287,7 @@ export type FromThread =
    */
   | { readonly type: "shed" }
   | UdpRekey
+  | UdpResume
   | UdpReply
   /** Another program may have changed the host's configuration. */
   | { readonly type: "host_changed" }

@@ -24,7 +24,7 @@ export function callApp(
   const socket = openFlow(loop, batch, apps, call, events);
   // A local socket on all addresses can have the client's port, as the app itself does in NTP and SIP.
   return socket === "EADDRINUSE"
-    ? openFlow(loop, batch, apps, { ...call, fromPort: undefined }, events)
+    ? openFlow(loop, batch, apps, { ...call, fromPort: undefined, formerPort: undefined }, events)
     : socket;
 }
 
@@ -32,7 +32,7 @@ function openFlow(
   loop: Loop,
   batch: DatagramBatch,
   apps: AppDials,
-  { address, port, from, fromPort, isPublished, isNeighbour }: AppCall,
+  { address, port, from, fromPort, formerPort, isPublished, isNeighbour }: AppCall,
   events: DatagramEvents,
 ): AppSocket | string {
   const published = isNeighbour ? NEIGHBOUR_MARK : PUBLISHED_MARK;
@@ -47,7 +47,7 @@ function openFlow(
   const to = { address, port };
   const path = {
     to,
-    from: { address: seen.address, port: seen.port ?? 0 },
+    from: { address: seen.address, port: formerPort ?? seen.port ?? 0 },
     isForeign: isNonLocal,
     mark: repliesDirectly ? undefined : mark,
   };
@@ -56,7 +56,10 @@ function openFlow(
   const replySource = repliesDirectly || isPublished ? to : replySourceOf(loop, seen.address, to);
   // An app could not reply to another host from a loopback address.
   const isOneSocket = replySource === to || isLoopback(address);
-  const sender = open(isOneSocket ? { to: replySource } : {});
+  const sender = open({
+    to: isOneSocket ? replySource : to,
+    isExclusive: formerPort !== undefined,
+  });
   if (typeof sender === "string") return sender;
   const { localPort } = sender;
   const sharedEnd = (): OriginalDestination => {

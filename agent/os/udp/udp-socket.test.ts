@@ -5,7 +5,9 @@ import { writeSockaddr } from "#agent/os/loop/address.ts";
 import { ARGUMENTS_AT, Loop, RECEIVE_AT, RECEIVE_BYTES } from "#agent/os/loop/loop.ts";
 import { localEnd, setOption } from "#agent/os/loop/socket.ts";
 import { AF_INET, SOCK_DGRAM, SOCK_FLAGS } from "#agent/os/sys/libc.ts";
+import { AppDials } from "#agent/os/tcp/transparent-dial.ts";
 import { DatagramBatch } from "./datagram-batch.ts";
+import { callApp } from "./udp-apps.ts";
 import { UdpSocket } from "./udp-socket.ts";
 
 const EINVAL = 22;
@@ -212,3 +214,15 @@ function withSendmsg(result: () => number): { readonly count: number; restore():
   Object.assign(loop, { errno: () => -result() });
   return state;
 }
+
+test("a flow to an app gets its former port only if no other flow has it", () => {
+  const events = { onDatagram() {}, onRefused() {}, onNotSent() {} };
+  const call = { address: "127.0.0.1", port: 9, from: "127.0.0.1", fromPort: undefined };
+  const formerPort = freePort();
+  const apps = new AppDials(loop, false);
+  const flows = [1, 2].map(
+    () => callApp(loop, batch, apps, { ...call, formerPort }, events) as DatagramSocket,
+  );
+  expect(flows.map(({ localPort }) => localPort === formerPort)).toEqual([true, false]);
+  for (const flow of flows) flow.close();
+});

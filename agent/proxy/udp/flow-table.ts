@@ -34,6 +34,9 @@ export class FlowTable<Key, F extends Flow> {
   all(): readonly F[] {
     return [...this.#flows.values()];
   }
+  entries(): Iterable<readonly [Key, F]> {
+    return this.#flows;
+  }
 
   add(key: Key, flow: F): void {
     if (this.#flows.size >= this.#max) this.endOne();

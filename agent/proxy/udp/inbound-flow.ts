@@ -32,6 +32,8 @@ export interface InboundEnds {
   readonly arrival: Arrival;
   /** The source port of the client's agent, or of a client without an agent. */
   readonly peerPort: number;
+  /** As in AppCall. */
+  readonly formerPort?: number | undefined;
   /** Tells a mesh client that the app's port is closed. */
   refuse?(): void;
   reply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): boolean;
@@ -81,6 +83,11 @@ export class InboundFlow implements Flow {
     return this.#ends.caller;
   }
 
+  /** The port that the app sees. */
+  get sourcePort(): number | undefined {
+    return this.#app?.localPort;
+  }
+
   get extraIdleMs(): number {
     return this.sipPorts === undefined ? 0 : SIP_IDLE_MS;
   }
@@ -90,14 +97,14 @@ export class InboundFlow implements Flow {
   }
 
   #openApp(): void {
-    const { arrival, caller, peerPort } = this.#ends;
+    const { arrival, caller, peerPort, formerPort } = this.#ends;
     const { address, port, from, isPublished, isNeighbour } = appTarget(
       this.#inbound,
       arrival,
       caller,
     );
     const fromPort = arrival.is === "plain" ? peerPort : undefined;
-    const call = { address, port, from, fromPort, isPublished, isNeighbour };
+    const call = { address, port, from, fromPort, formerPort, isPublished, isNeighbour };
     const events: DatagramEvents = {
       onDatagram: (bytes, start, end, ipFields) =>
         this.#runProtected(() => this.#onReply(bytes, start, end, ipFields)),

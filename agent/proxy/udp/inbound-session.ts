@@ -2,6 +2,7 @@
 // peer and names one port of one local workload.
 //
 //   fresh --HELLO, READY--> ready --connection closed, protocol error, certificate expired--> over
+//     \--RESUME--> resuming --source ports or RESUME_WAIT_MS, READY--> ready
 //     \--REKEY, whose keys go to another session--> over
 import {
   type CapturedDatagram,
@@ -9,7 +10,9 @@ import {
   type IpFields,
   type ReplyCandidate,
   type ReplyEnds,
+  type SessionName,
   type SessionRekey,
+  type SourcePorts,
   TAG_BYTES,
 } from "#agent/base/net/datagrams.ts";
 import type { Stream } from "#agent/base/net/net.ts";
@@ -23,7 +26,7 @@ import type { Arrival, Inbound } from "#agent/proxy/context/arrival.ts";
 import { arrivalOf } from "./destination.ts";
 import { FlowTable } from "./flow-table.ts";
 import { InboundFlow } from "./inbound-flow.ts";
-import { type Handshake, handshakeOf, KeyPhases } from "./key-phases.ts";
+import { handshakeOf, KeyPhases, sessionIdOf } from "./key-phases.ts";
 import {
   ADDRESSED_FLOW,
   CONTROL_FLOW,
@@ -36,32 +39,43 @@ import {
   REKEY,
   REKEYED,
   RENEW,
+  RESUME,
   RETIRE,
   SECRET_BYTES,
+  SESSION_ID_BYTES,
 } from "./session-messages.ts";
+import { portOfFlow, sourcePortsOf } from "./source-ports.ts";
 import { claimFlow, type UdpContext } from "./udp-context.ts";
+
+/** After this time, flows get new source ports, so that a stalled thread does not stop them. */
+const RESUME_WAIT_MS = 1_000;
 
 export interface InboundSessionFacts {
   readonly meshPort: number;
   /** Called if the connection brings the next keys of an existing session. */
   onRekey(rekey: SessionRekey): void;
+  /** Requests a later call of resume(). */
+  onResume(name: SessionName): void;
   /** Called when the session has ended. */
-  onOver(session: InboundSession): void;
+  onOver(session: InboundSession, ports: SourcePorts): void;
 }
 
 export class InboundSession extends ErrorBoundary {
   readonly flows: FlowTable<number, InboundFlow>;
+  /** Set by HELLO or RESUME. */
+  name: SessionName | undefined;
   readonly #udp: UdpContext;
   readonly #stream: Stream;
   readonly #facts: InboundSessionFacts;
   readonly #limit: Deadline;
   readonly #greeting = new MessageBuffer(GREETING_BYTES);
+  readonly #resumedId = new MessageBuffer(SESSION_ID_BYTES);
   readonly #secret: Uint8Array;
   #inbound: Inbound;
   #socket: DatagramSocket | undefined;
   #keys: KeyPhases | undefined;
-  /** The dialler's UDP port. */
-  #peerPort = 0;
+  #formerPorts: SourcePorts | undefined;
+  #isResuming = false;
   #hasRequestedRenewal = false;
   #isOver = false;
 
@@ -72,7 +86,9 @@ export class InboundSession extends ErrorBoundary {
     this.#stream = stream;
     this.#facts = facts;
     this.flows = new FlowTable(udp.bounds.sessionFlowsMax);
-    this.#limit = this.context.deadline(() => this.end());
+    this.#limit = this.context.deadline(() =>
+      this.#isResuming ? this.resume(undefined) : this.end(),
+    );
     this.#limit.set(this.context.nowMs() + udp.bounds.dialTimeoutMs);
     this.#secret = udp.datagrams.crypto.randomBytes(SECRET_BYTES);
     stream.handler = this;
@@ -106,8 +122,10 @@ export class InboundSession extends ErrorBoundary {
 
   protected override opened(): void {}
   protected received(stream: Stream, bytes: Uint8Array, start: number, end: number): void {
-    if (this.#greeting.read(bytes, start, end) < end) this.end();
-    else if (this.#greeting.isComplete) this.#onGreeting(stream);
+    const next = this.#greeting.read(bytes, start, end);
+    const last = this.#greeting.bytes[0] === RESUME ? this.#resumedId : this.#greeting;
+    if (last.read(bytes, next, end) < end) this.end();
+    else if (last.isComplete) this.#onGreeting(stream);
   }
 
   #onGreeting(stream: Stream): void {
@@ -117,8 +135,16 @@ export class InboundSession extends ErrorBoundary {
     const handshake = handshakeOf(this.#udp, stream, { dialler, acceptor: this.#secret });
     // The first keys must not be recoverable after a rekey.
     for (const secret of [dialler, this.#secret]) secret.fill(0);
-    if (type === HELLO && port !== 0) {
-      this.#begin(stream, port, handshake);
+    if ((type === HELLO || type === RESUME) && port !== 0) {
+      this.#isResuming = type === RESUME;
+      const id = this.#isResuming ? this.#resumedId.bytes : sessionIdOf(this.#udp, handshake);
+      const key = `${id.join()} ${this.peer} ${stream.mesh?.serverName}`;
+      this.name = { peerAddress: stream.peerAddress, port, key };
+      this.#keys = new KeyPhases(this.#udp, "acceptor", handshake);
+      if (this.#isResuming) {
+        this.#limit.set(this.context.nowMs() + RESUME_WAIT_MS);
+        this.#facts.onResume(this.name);
+      } else this.#begin(stream, port);
       return;
     }
     if (type === REKEY && stream.mesh !== undefined) {
@@ -130,10 +156,16 @@ export class InboundSession extends ErrorBoundary {
     this.end();
   }
 
-  #begin(stream: Stream, port: number, handshake: Handshake): void {
+  /** Takes the source ports of the resumed session, whose sockets must be closed by now. */
+  resume(ports: SourcePorts | undefined): void {
+    this.#formerPorts = ports;
+    if (!this.#isResuming || this.name === undefined) return;
+    this.#isResuming = false;
+    this.#begin(this.#stream, this.name.port);
+  }
+
+  #begin(stream: Stream, port: number): void {
     const { datagrams, drops } = this.#udp;
-    this.#keys = new KeyPhases(this.#udp, "acceptor", handshake);
-    this.#peerPort = port;
     const ports = { from: this.#facts.meshPort, to: port };
     const socket = datagrams.connectAlongside(stream, ports, {
       onDatagram: (bytes, start, end, ipFields) =>
@@ -185,6 +217,7 @@ export class InboundSession extends ErrorBoundary {
       share,
       arrival: this.arrival,
       peerPort,
+      formerPort: portOfFlow(this.#formerPorts, id),
       refuse: () => this.#refuse(id),
       reply: (bytes, start, end, ipFields) => this.#reply(id, bytes, start, end, ipFields),
     });
@@ -258,8 +291,8 @@ export class InboundSession extends ErrorBoundary {
   rekey({ port, identity, serverName, keyMaterial, notAfterMs }: SessionRekey): boolean {
     const { mesh } = this.#stream;
     const isOwn =
-      port === this.#peerPort && identity === mesh?.identity && serverName === mesh.serverName;
-    if (!isOwn || this.#keys === undefined) return false;
+      port === this.name?.port && identity === mesh?.identity && serverName === mesh.serverName;
+    if (!isOwn || this.#keys === undefined || this.#isResuming) return false;
     const { clock } = this.#udp.proxy.deps;
     const peerExpiry = notAfterMs === undefined ? undefined : new PeerExpiry(notAfterMs, clock);
     this.#keys.prepare({ keyMaterial, peerExpiry });
@@ -308,9 +341,11 @@ export class InboundSession extends ErrorBoundary {
     if (this.#isOver) return;
     this.#isOver = true;
     this.#limit.cancel();
+    const { sessionFlowsMax } = this.#udp.bounds;
+    const ports = sourcePortsOf(this.flows.entries(), this.#formerPorts, sessionFlowsMax);
     this.flows.endAll();
     this.#socket?.close();
     this.#stream.close();
-    this.#facts.onOver(this);
+    this.#facts.onOver(this, ports);
   }
 }

@@ -12,10 +12,12 @@ import {
   SealedDatagrams,
   sessionKeys,
 } from "#agent/protocol/mesh/datagram-cipher.ts";
+import { SESSION_ID_BYTES } from "./session-messages.ts";
 import type { UdpContext } from "./udp-context.ts";
 
 /** HKDF's `info` (RFC 5869 3.2). */
 const KEY_LABEL = "ironmesh-datagrams-1";
+const ID_LABEL = "ironmesh-datagrams-1 session id";
 
 /** The result of one TLS handshake, and of the exchange of secrets inside its connection. */
 export interface Handshake {
@@ -33,6 +35,10 @@ export function handshakeOf(
   const input = Uint8Array.of(...secrets.dialler, ...secrets.acceptor);
   return { keyMaterial: datagrams.crypto.hkdf(input, KEY_LABEL, SESSION_KEY_BYTES), peerExpiry };
 }
+
+/** Both ends derive a session's id from its first handshake. It reveals no key. */
+export const sessionIdOf = ({ datagrams }: UdpContext, { keyMaterial }: Handshake): Uint8Array =>
+  datagrams.crypto.hkdf(keyMaterial, ID_LABEL, SESSION_ID_BYTES);
 
 interface Keys {
   readonly cipher: SealedDatagrams;

@@ -13,7 +13,7 @@ import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "#agent/protocol/mesh/datagram-cipher.ts";
 import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
 import { flowForPort, type ProgramFlow } from "./addressed-replies.ts";
-import { handshakeOf, KeyPhases } from "./key-phases.ts";
+import { handshakeOf, KeyPhases, sessionIdOf } from "./key-phases.ts";
 import { PathMonitor } from "./path-monitor.ts";
 import { RekeyConnection } from "./rekey-connection.ts";
 import {
@@ -27,6 +27,7 @@ import {
   REFUSAL_BYTES,
   REKEYED,
   RENEW,
+  RESUME,
   RETIRE,
   SECRET_BYTES,
 } from "./session-messages.ts";
@@ -53,6 +54,8 @@ export class OutboundSession extends ErrorBoundary {
   queuedBytes = 0;
   state: "dialling" | "ready" | "retired" | "over" = "dialling";
   quietSinceMs: number;
+  /** Once the session is over, it is set only if the next one should resume it. */
+  id: Uint8Array | undefined;
   readonly #udp: UdpContext;
   readonly #target: MeshTarget;
   readonly #limit: Deadline;
@@ -68,11 +71,18 @@ export class OutboundSession extends ErrorBoundary {
   #isRenewalDue = false;
   #retiredMs = 0;
 
-  constructor(udp: UdpContext, target: MeshTarget, onOver: (code: string) => void) {
+  /** `id` names the session to resume. */
+  constructor(
+    udp: UdpContext,
+    target: MeshTarget,
+    id: Uint8Array | undefined,
+    onOver: (code: string) => void,
+  ) {
     super(udp.proxy.context);
     this.#udp = udp;
     this.#target = target;
     this.as = target.as;
+    this.id = id;
     this.#onOver = onOver;
     this.#secret = udp.datagrams.crypto.randomBytes(SECRET_BYTES);
     this.quietSinceMs = this.context.nowMs();
@@ -228,7 +238,10 @@ export class OutboundSession extends ErrorBoundary {
       return;
     }
     this.#socket = socket;
-    const hello = greeting(HELLO, socket.localPort, this.#secret);
+    const hello = Uint8Array.of(
+      ...greeting(this.id === undefined ? HELLO : RESUME, socket.localPort, this.#secret),
+      ...(this.id ?? []),
+    );
     if (stream.write(hello, 0, hello.length) !== hello.length) this.#end("EPIPE");
   }
 
@@ -249,7 +262,9 @@ export class OutboundSession extends ErrorBoundary {
 
   #becomeReady(): void {
     const secrets = { dialler: this.#secret, acceptor: this.#peerSecret.bytes };
-    this.#keys = new KeyPhases(this.#udp, "dialler", handshakeOf(this.#udp, this.#stream, secrets));
+    const handshake = handshakeOf(this.#udp, this.#stream, secrets);
+    this.id ??= sessionIdOf(this.#udp, handshake);
+    this.#keys = new KeyPhases(this.#udp, "dialler", handshake);
     // The first keys must not be recoverable after a rekey.
     for (const secret of Object.values(secrets)) secret.fill(0);
     this.state = "ready";
@@ -312,6 +327,9 @@ export class OutboundSession extends ErrorBoundary {
     // The end of an established session says nothing about the endpoint. The next dial does.
     const isReplaceable = this.state === "ready" && code !== "protocol" && code !== "bug";
     const how = this.state === "retired" || isReplaceable ? "retired" : code;
+    // A retired session may have a successor already, and a peer declines RESUME by closing.
+    const isResumable = isReplaceable || (this.state === "dialling" && code !== "ended");
+    if (!isResumable || code === "closed") this.id = undefined;
     this.state = "over";
     this.#path.stop();
     this.#limit.cancel();

@@ -13,7 +13,7 @@ export interface MonitoredPath {
   isSilent(): boolean;
   ping(): void;
   onSuspect(): void;
-  /** Nothing has arrived for flowIdleMs, after which the app sees a new source port anyway. */
+  /** Nothing has arrived for flowIdleMs, so the acceptor may have ended the flows anyway. */
   onDead(): void;
 }
 

@@ -6,11 +6,13 @@
 // The dialler sends one greeting per connection: a type, its UDP port (2 bytes, big endian), and
 // its own secret. The connection's keys derive from both secrets.
 //   HELLO    opens a session. It does not wait for the acceptor's secret.
+//   RESUME   is a HELLO that is followed by the id of a session whose connection was lost. The new
+//            session takes over that id, and the source ports of the flows.
 //   REKEY    gives the keys to the existing session with that port. It waits for the acceptor's
 //            secret, because the acceptor sends with the new keys at once.
 //
 // The acceptor then sends single bytes, only on the session's own connection.
-//   READY    confirms HELLO
+//   READY    confirms HELLO or RESUME
 //   REKEYED  confirms REKEY
 //   RENEW    requests a REKEY
 //   RETIRE   requests a new session, because another process has taken over
@@ -19,6 +21,8 @@
 
 export const HELLO = 1;
 export const REKEY = 2;
+export const RESUME = 3;
+export const SESSION_ID_BYTES = 16;
 export const SECRET_BYTES = 32;
 export const GREETING_BYTES = 3 + SECRET_BYTES;
 
@@ -28,7 +32,7 @@ export const RENEW = 3;
 export const REKEYED = 4;
 
 export const greeting = (
-  type: typeof HELLO | typeof REKEY,
+  type: typeof HELLO | typeof RESUME | typeof REKEY,
   port: number,
   secret: Uint8Array,
 ): Uint8Array => Uint8Array.of(type, port >> 8, port & 255, ...secret);

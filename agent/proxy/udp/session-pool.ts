@@ -12,6 +12,8 @@ export class SessionPool {
   readonly #sessions = new Map<string, OutboundSession>();
   /** For each failed target, the time before which it is not dialled again. */
   readonly #failedUntilMs = new Map<string, number>();
+  /** For each target, the ended session that the next dial resumes. */
+  readonly #resumable = new Map<string, { readonly id: Uint8Array; readonly untilMs: number }>();
 
   #nextFlow = 1;
 
@@ -40,8 +42,12 @@ export class SessionPool {
     const failedUntilMs = this.#failedUntilMs.get(key);
     if (failedUntilMs !== undefined && nowMs < failedUntilMs) return undefined;
     this.#failedUntilMs.delete(key);
-    const made = new OutboundSession(this.#udp, { ...dial, alpn: ALPN_DATAGRAMS }, (code) => {
+    const id = this.#resumable.get(key)?.id;
+    this.#resumable.delete(key);
+    const made = new OutboundSession(this.#udp, { ...dial, alpn: ALPN_DATAGRAMS }, id, (code) => {
       if (this.#sessions.get(key) === made) this.#sessions.delete(key);
+      const untilMs = this.#udp.proxy.context.nowMs() + this.#udp.bounds.outageMs;
+      if (made.id !== undefined) this.#resumable.set(key, { id: made.id, untilMs });
       if (NORMAL_CLOSE_CODES.includes(code)) return;
       this.#udp.proxy.context.countConnectFailure(code);
       this.#failedUntilMs.set(key, this.#udp.proxy.context.nowMs() + this.#udp.bounds.redialMs);
@@ -70,6 +76,12 @@ export class SessionPool {
       if (session.users.size > 0) session.quietSinceMs = nowMs;
       else if (nowMs - session.quietSinceMs >= this.#udp.bounds.flowIdleMs) session.close();
     }
+    this.#forgetExpired(nowMs);
+  }
+
+  #forgetExpired(nowMs: number): void {
+    for (const [key, { untilMs }] of this.#resumable)
+      if (untilMs <= nowMs) this.#resumable.delete(key);
     for (const [key, untilMs] of this.#failedUntilMs)
       if (untilMs <= nowMs) this.#failedUntilMs.delete(key);
   }

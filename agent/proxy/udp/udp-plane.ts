@@ -9,7 +9,9 @@ import {
   type DirectDatagram,
   type ReplyCandidate,
   type ReplyEnds,
+  type SessionName,
   type SessionRekey,
+  type SourcePorts,
 } from "#agent/base/net/datagrams.ts";
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import type { Stream } from "#agent/base/net/net.ts";
@@ -31,6 +33,7 @@ import { InboundSession } from "./inbound-session.ts";
 import { OutboundFlow } from "./outbound-flow.ts";
 import { PlaintextFlows } from "./plaintext-flows.ts";
 import { SessionPool } from "./session-pool.ts";
+import { RetainedPorts } from "./source-ports.ts";
 import {
   claimFlow,
   type DropReason,
@@ -60,6 +63,8 @@ export interface UdpPlaneConfig {
   readonly flowFile?: SharedFile;
   /** Passes keys to rekey() of the other threads. Absent: there are none. */
   readonly rekeyElsewhere?: (rekey: SessionRekey) => void;
+  /** Calls releasePorts() on all threads, then resume() on this one. Absent: there are no others. */
+  readonly requestPorts?: (name: SessionName) => void;
   /** Passes an addressed reply to the main thread, which selects its peer. */
   readonly routeReply?: (reply: CapturedDatagram) => void;
 }
@@ -71,6 +76,7 @@ export class UdpPlane {
   readonly #sessions: SessionPool;
   /** Accepted sessions, grouped by the peer's host. */
   readonly #accepted: FairSet<InboundSession>;
+  readonly #retained: RetainedPorts;
   /** One table per listener port, so that a workload's flows evict only its own. */
   readonly #flows = new Map<number, FlowTable<string, OutboundFlow>>();
   readonly #plaintextFlows: PlaintextFlows;
@@ -84,6 +90,7 @@ export class UdpPlane {
     this.#config = config;
     this.#udp = { proxy, datagrams, drops: new Drops(proxy), bounds, flowFile: config.flowFile };
     this.#accepted = new FairSet(bounds.acceptedMax);
+    this.#retained = new RetainedPorts(this.#udp);
     this.#sessions = new SessionPool(this.#udp);
     this.#plaintextFlows = new PlaintextFlows(this.#udp);
     this.#gateways = new GatewayFlows(this.#udp, this.#sessions, (reason, what) =>
@@ -101,6 +108,7 @@ export class UdpPlane {
       const nowMs = this.#proxy.context.nowMs();
       sweep.set(nowMs + flowIdleMs / SWEEPS);
       this.#sessions.sweep(nowMs);
+      this.#retained.sweep(nowMs);
       for (const table of this.#flows.values()) table.endIdle(nowMs - flowIdleMs);
       for (const session of this.#accepted.all()) session.sweep(nowMs);
       this.#plaintextFlows.endIdle(nowMs - flowIdleMs);
@@ -326,7 +334,11 @@ export class UdpPlane {
       onRekey: (rekey) => {
         if (!this.rekey(rekey)) this.#config.rekeyElsewhere?.(rekey);
       },
-      onOver: (over) => this.#accepted.delete(peerAddress, over),
+      onResume: this.#config.requestPorts ?? ((name) => this.resume(name, this.releasePorts(name))),
+      onOver: (over, ports) => {
+        this.#accepted.delete(peerAddress, over);
+        if (over.name !== undefined) this.#retained.add(over.name, ports);
+      },
     });
     this.#accepted.add(peerAddress, session);
     if (this.#isHandedOver)
@@ -339,6 +351,24 @@ export class UdpPlane {
     for (const session of this.#accepted.of(rekey.peerAddress))
       if (session.rekey(rekey)) return true;
     return false;
+  }
+
+  /**
+   * Returns the source ports of the session that `next` resumes, if this thread had it. Ends that
+   * session first, because a reset may have reached only the dialler.
+   */
+  releasePorts(next: SessionName): SourcePorts | undefined {
+    for (const session of [...this.#accepted.of(next.peerAddress)])
+      if (session.name?.key === next.key && session.name.port !== next.port) session.end();
+    return this.#retained.take(next);
+  }
+
+  resume(next: SessionName, ports: SourcePorts | undefined): void {
+    const session = [...this.#accepted.of(next.peerAddress)].find(
+      ({ name }) => name?.key === next.key && name.port === next.port,
+    );
+    if (session !== undefined) session.resume(ports);
+    else if (ports !== undefined) this.#retained.add(next, ports);
   }
 
   /** Number of sessions accepted from peers. */

@@ -53,6 +53,29 @@ describe.each(can ? (["nft", "iptables"] as const) : [])(
       expect(await server.run((kit) => kit.texts)).toEqual([]);
     });
 
+    test("keeps a member's session after a TCP reset that reaches only the client's agent", async () => {
+      const sh = async (script: string) =>
+        (await on.mesh.hosts.run("a", ["sh", "-c", script], { uid: 0 })).stdout;
+      const list = () => sh(`ss -Htn state established dst ${ADDRESS.b}:15008`);
+      const send = () =>
+        on.send(on.client, { host: ADDRESS.b, port: PORT, socket: "reset", sizes: [9] });
+      expect(await send()).toEqual([9]);
+      await server.run((kit) => kit.counts.clear());
+      const ports = (await list()).split("\n").flatMap((line) => /:(\d+) /.exec(line)?.[1] ?? []);
+      expect(ports).not.toEqual([]);
+      await sh(`nft 'table ip firewall { chain flows { type filter hook output priority 0
+        tcp sport { ${ports.join()} } tcp dport 15008 reject with tcp reset
+      }; }'`);
+      await eventually("the connection is reset", async () => {
+        const open = await list();
+        return ports.every((port) => !open.includes(`:${port} `));
+      });
+      await on.untilEchoed(on.client, { host: ADDRESS.b, port: PORT });
+      expect(await send()).toEqual([9]);
+      expect(await server.run((kit) => kit.counts.get("session"))).toBe(1);
+      await sh("nft delete table ip firewall");
+    });
+
     test("can be OpenSSL's DTLS server, which connects its socket during the handshake", async () => {
       const key = "-dtls1_2 -psk 1a2b3c4d -quiet";
       const { hosts } = on.mesh;

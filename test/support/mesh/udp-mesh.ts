@@ -1,7 +1,8 @@
 // The client and server of MeshFixture with UDP data planes on one in-memory link, and an app that
 // replies.
 import { expect } from "bun:test";
-import type { SessionRekey } from "#agent/base/net/datagrams.ts";
+import type { SessionName, SessionRekey } from "#agent/base/net/datagrams.ts";
+import type { Stream } from "#agent/base/net/net.ts";
 import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
 import { UDP_BOUNDS, type UdpBounds } from "#agent/proxy/udp/udp-context.ts";
 import { UdpPlane } from "#agent/proxy/udp/udp-plane.ts";
@@ -37,6 +38,9 @@ export class UdpMesh extends MeshFixture {
   readonly callers = new Set<string>();
   /** Mesh connections that the server accepted, for sessions and for rekeys. */
   sessions = 0;
+  lastAccepted: Stream | undefined;
+  /** The time that the main thread takes to query the server's threads. */
+  queryMs = 10;
   /** Further data threads of the server. The last one accepts all new connections. */
   readonly otherThreads: UdpPlane[] = [];
   /** The main thread's forwarding of keys from those threads. */
@@ -61,6 +65,7 @@ export class UdpMesh extends MeshFixture {
       accept: (stream) => {
         expect(stream.mesh?.alpn).toBe(ALPN_DATAGRAMS);
         this.sessions++;
+        this.lastAccepted = stream;
         if (this.nextPeer !== undefined) {
           const { identity, peerSerial } = this.nextPeer;
           Object.assign(stream, { peerSerial, mesh: { ...stream.mesh, identity } });
@@ -83,12 +88,25 @@ export class UdpMesh extends MeshFixture {
   }
 
   planeOf(host: Host, datagrams: MemoryDatagrams): UdpPlane {
-    return new UdpPlane({ meshPort: 15_008, bounds: this.#bounds }, host.plane, datagrams);
+    const config = { meshPort: 15_008, bounds: this.#bounds, requestPorts: this.#requestPorts };
+    return new UdpPlane(config, host.plane, datagrams);
   }
+
+  readonly #requestPorts = (name: SessionName): void =>
+    void this.clock.after(this.queryMs, () => {
+      const threads = [this.called, ...this.otherThreads];
+      const [ports] = threads.flatMap((thread) => thread.releasePorts(name) ?? []);
+      threads.at(-1)?.resume(name, ports);
+    });
 
   addServerThread(): void {
     const rekeyElsewhere = (rekey: SessionRekey): void => this.relay(rekey);
-    const config = { meshPort: 15_008, bounds: this.#bounds, rekeyElsewhere };
+    const config = {
+      meshPort: 15_008,
+      bounds: this.#bounds,
+      rekeyElsewhere,
+      requestPorts: this.#requestPorts,
+    };
     const datagrams = new MemoryDatagrams(this.cable, "10.0.0.2");
     this.otherThreads.push(new UdpPlane(config, this.server.plane, datagrams));
   }

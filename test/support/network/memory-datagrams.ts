@@ -71,8 +71,12 @@ export class MemoryDatagrams implements DatagramNetwork {
     return this.#open(0, `${address}:${port}`, events);
   }
 
-  callApp({ address, port, from, fromPort = 0 }: AppCall, events: DatagramEvents): DatagramSocket {
-    return this.#open(fromPort, `${address}:${port}`, events, from);
+  callApp(
+    { address, port, from, fromPort = 0, formerPort }: AppCall,
+    events: DatagramEvents,
+  ): DatagramSocket {
+    const isTaken = this.#cable.sockets.has(`${address}:${port}>${from}:${formerPort}`);
+    return this.#open(isTaken ? 0 : (formerPort ?? fromPort), `${address}:${port}`, events, from);
   }
 
   connectAlongside(

@@ -1,0 +1,62 @@
+// Retains the source ports of ended sessions, so that the app sees no new port if the peer resumes
+// one (docs/design/mesh-protocol.md). The kernel chose each port, so a peer cannot ask for another.
+import { FairSet } from "#agent/base/fair-set.ts";
+import type { SessionName, SourcePorts } from "#agent/base/net/datagrams.ts";
+import type { UdpContext } from "./udp-context.ts";
+
+interface Retained {
+  readonly name: SessionName;
+  readonly ports: SourcePorts;
+  readonly untilMs: number;
+}
+
+export class RetainedPorts {
+  readonly #udp: UdpContext;
+  readonly #sessions: FairSet<Retained>;
+
+  constructor(udp: UdpContext) {
+    this.#udp = udp;
+    this.#sessions = new FairSet(udp.bounds.acceptedMax);
+  }
+
+  add(name: SessionName, ports: SourcePorts): void {
+    if (ports.flows.length === 0) return;
+    const capacity = this.#sessions.admit(name.peerAddress, () => true);
+    if (typeof capacity === "object") this.#delete(capacity.evict);
+    const untilMs = this.#udp.proxy.context.nowMs() + this.#udp.bounds.outageMs;
+    this.#sessions.add(name.peerAddress, { name, ports, untilMs });
+  }
+
+  /** Removes and returns the ports of the session that `next` resumes. */
+  take(next: SessionName): SourcePorts | undefined {
+    const found = [...this.#sessions.of(next.peerAddress)].find(
+      ({ name }) => name.key === next.key,
+    );
+    if (found !== undefined) this.#delete(found);
+    return found?.ports;
+  }
+
+  sweep(nowMs: number): void {
+    for (const one of this.#sessions.all()) if (one.untilMs <= nowMs) this.#delete(one);
+  }
+
+  #delete(one: Retained): void {
+    this.#sessions.delete(one.name.peerAddress, one);
+  }
+}
+
+export const portOfFlow = (known: SourcePorts | undefined, id: number): number | undefined =>
+  known?.ports[known.flows.indexOf(id)];
+
+/** The ports of the open flows, then of those that have not sent since the last resumption. */
+export function sourcePortsOf(
+  open: Iterable<readonly [id: number, flow: { readonly sourcePort: number | undefined }]>,
+  earlier: SourcePorts | undefined,
+  flowsMax: number,
+): SourcePorts {
+  const all = new Map<number, number>();
+  for (const [id, { sourcePort }] of open) if (sourcePort !== undefined) all.set(id, sourcePort);
+  for (const [i, id] of earlier?.flows.entries() ?? [])
+    if (all.size < flowsMax && !all.has(id)) all.set(id, earlier?.ports[i] ?? 0);
+  return { flows: Uint32Array.from(all.keys()), ports: Uint16Array.from(all.values()) };
+}
