@@ -291,6 +291,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     const session = this.#session;
     if (session === undefined) return;
     this.#wasDialClosed = false;
+    this.#reportSuccess();
     for (const { bytes, ipFields } of this.#queue.splice(0)) {
       session.queuedBytes -= memoryOf(bytes);
       if (session.send(this.id, bytes, 0, bytes.length, ipFields))
@@ -298,9 +299,15 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     }
   }
 
+  /** A success overrides gossip, so it needs a handshake or a reply. A dead host can be sent datagrams too. */
+  #reportSuccess(): void {
+    if (this.#target !== undefined) this.#cluster.report(this.#target, "success");
+  }
+
   onReply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields, port?: number): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
     this.#replyMs = this.lastMs;
+    if (this.#counters.sent === 0) this.#reportSuccess();
     this.#first = undefined;
     this.#tried = undefined;
     const { from, original } = this.#ends;
@@ -446,7 +453,6 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     if (this.#family === undefined) {
       this.#family = familyOf(this.#udp, this.#client, this.#cluster, this.#target);
       this.#family.opened();
-      this.#cluster.report(this.#target, "success");
     }
     this.#counters.received++;
     this.#counters.receivedBytes += bytes;
