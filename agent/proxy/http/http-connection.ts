@@ -419,9 +419,10 @@ export class HttpConnection
   get closesAfterThis(): boolean {
     const settings = this.#connectionSettings;
     if (settings && hasReachedLimit(this, settings, this.#requests, this.#activeMs)) return true;
-    const dropsBody = this.#state === "body" && this.#exchange?.isFullDuplex !== true;
-    const isLast = this.#hasEnded || this.context.isDraining || dropsBody;
-    return isLast || this.#isObsolete;
+    // Clients stop their upload at a close (RFC 9112 9.5), so a drain waits for the next response.
+    const isLast =
+      this.#state === "body" ? this.#exchange?.isFullDuplex !== true : this.context.isDraining;
+    return isLast || this.#hasEnded || this.#isObsolete;
   }
 
   /** True if the client should reconnect, because a new connection would be served differently. */

@@ -440,6 +440,21 @@ describe("draining and updates", () => {
     expect(busy.text).toEndWith("hello");
   });
 
+  test("a drain announces no close in an early 2xx, because the client would stop its upload", () => {
+    const mesh = new MeshFixture();
+    const apps = app(mesh, () => undefined);
+    const client = dial(mesh);
+    client.send(`${GET.replace("GET", "POST").slice(0, -2)}content-length: 4\r\n\r\nbo`);
+    settle(mesh);
+    mesh.client.plane.drain();
+    apps[0]?.send(ok());
+    settle(mesh, 50);
+    expect([client.text, client.hasEnded]).toEqual([ok(), false]);
+    client.send("dy");
+    settle(mesh, 2_000);
+    expect([apps[0]?.text.slice(-2), client.hasEnded]).toEqual(["dy", true]);
+  });
+
   test("a connection opened just before a drain gets its first request served, because clients do not retry it", () => {
     const mesh = new MeshFixture();
     app(
