@@ -346,10 +346,10 @@ export class DataThreads {
       case "parked":
       case "claim":
       case "only_movable":
+      case "peer_probed":
         this.#deps.onMoving?.(thread, message);
         return;
       case "link_released":
-      case "peer_probed":
         this.#deps.onMoving?.(thread, { ...message, holder: this.#recall(thread, message.holder) });
         return;
       case "bug":
