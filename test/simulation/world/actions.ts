@@ -106,7 +106,7 @@ function installBuild(world: World, status: number): void {
   world.mesh.installPackage(build);
 }
 
-const INSPECTIONS = ["host list", "server list", "edges", "stat", "describe web", "policy quota"];
+const INSPECTIONS = ["host list", "server list", "stat", "describe workload web", "policy quota"];
 
 const status = fc.constantFrom(200, 200, 404, 503);
 

@@ -1,19 +1,39 @@
 // The faults that a seed can choose. They overlap with each other, and with the operator's actions.
 import fc from "fast-check";
 import { MESH_PORT } from "#agent/api/schema/constants.ts";
+import { GATEWAY_PORT_OFFSET, PORTS } from "./calls.ts";
 import type { Machine } from "./kernel/machine.ts";
 import type { PacketLoss } from "./kernel/network.ts";
 import { E } from "./kernel/open-file.ts";
+import { ANY } from "./kernel/socket.ts";
 import { TcpSocket } from "./kernel/tcp.ts";
 import type { Effect } from "./model.ts";
+import { crypto } from "./runtime/crypto.ts";
+import { openUdp } from "./runtime/globals.ts";
+import { net } from "./runtime/net.ts";
 import { crashWorker } from "./runtime/workers.ts";
 import { anyHost, anyMachine, anyMember, stepKind } from "./step.ts";
+import { ignore } from "./traffic/channel.ts";
 import type { World } from "./world.ts";
 
 const ms = fc.oneof(
   { arbitrary: fc.constantFrom(300, 1_500, 5_000, 12_000, 25_000), weight: 30 },
   fc.constant(70_000),
 );
+const [SERVER_PORT, CONSUL_PORT] = [15_010, 8_500];
+/** docs/operations/ports.md, and the HTTP ports of the app and the gateway. */
+const SCANNED_PORTS = [
+  15_006,
+  MESH_PORT,
+  SERVER_PORT,
+  15_020,
+  15_946,
+  15_947,
+  PORTS.http,
+  PORTS.http + GATEWAY_PORT_OFFSET,
+];
+/** An agent notices a silent connection within this time. */
+const SILENCE_MS = 5_000;
 const DAY_MS = 86_400_000;
 /** systemd's watchdog can kill an agent that pauses for longer. */
 const PAUSE_MS_MAX = 2_000;
@@ -45,6 +65,22 @@ async function during(
   await world.sleep(ms);
   set(machine, false);
 }
+
+const losePower = (world: World, args: { on: string; ms: number }): Promise<void> =>
+  during(world, "breaks", args, (machine, isOff) =>
+    isOff ? world.powerOff(machine) : machine.powerOn(),
+  );
+
+/** Its open connections with other machines, that have one of these ports at either end. */
+const connectionsOf = (machine: Machine, ports: readonly number[]): TcpSocket[] =>
+  [...machine.sockets.values()]
+    .flatMap((sockets) => [...sockets].filter((one) => one instanceof TcpSocket))
+    .filter(
+      ({ state, local, remote = local }) =>
+        state === "open" &&
+        remote.address !== machine.address &&
+        (ports.includes(local.port) || ports.includes(remote.port)),
+    );
 
 export const FAULTS = {
   "packet-loss": stepKind(
@@ -150,10 +186,43 @@ export const FAULTS = {
     // After a reset, a client that responds but cannot dial looks like one that has rebooted.
     const canDial = world.mesh.hosts.every(({ dialError }) => dialError === 0);
     using _ = world.model.disrupt(canDial ? "delays" : "breaks", [host]);
-    for (const socket of [...host.sockets.values()].flatMap((sockets) => [...sockets])) {
-      const isOpen = socket instanceof TcpSocket && socket.state === "open";
-      if (isOpen && [socket.local.port, socket.remote?.port].includes(MESH_PORT)) socket.reset();
-    }
+    for (const socket of connectionsOf(host, [MESH_PORT])) socket.reset();
+  }),
+  /** A firewall loses its state, and drops the packets of the mesh's open connections. */
+  "forget-sessions": stepKind(3, { on: anyMember }, async (world, { on }) => {
+    const machine = world.machine(on);
+    using _ = world.model.disrupt("delays", [machine]);
+    for (const socket of connectionsOf(machine, [MESH_PORT, SERVER_PORT, CONSUL_PORT]))
+      socket.isForgotten = true;
+    await world.sleep(SILENCE_MS);
+  }),
+  "servers-down": stepKind(3, { ms }, (world, { ms }) =>
+    Promise.all(world.mesh.servers.map(({ name }) => losePower(world, { on: name, ms }))),
+  ),
+  /** `systemctl stop`, and later `systemctl start`. */
+  stop: stepKind(2, { on: anyMember, ms }, async (world, { on, ms }) => {
+    const machine = world.machine(on);
+    const service = world.mesh.services.get(machine);
+    using _ = world.model.disrupt("breaks", [machine]);
+    service?.disable();
+    await world.sleep(ms);
+    service?.enable();
+    await world.mesh.untilReady(machine);
+  }),
+  /** Random bytes, and connections that stay silent. They must harm no call and no command. */
+  "port-scan": stepKind(2, { on: anyMember, ms }, async (world, { on, ms }) => {
+    const host = world.machine(on).address;
+    const scanner = world.mesh.outside.spawn({ argv: ["scan"], uid: 0, output: ignore }, () => {
+      const udp = openUdp(ANY, 0, ignore);
+      for (const port of SCANNED_PORTS)
+        for (const length of [0, 0, 0, 1, 40, 1_000]) {
+          const bytes = crypto.randomBytes(length);
+          net.connect({ host, port }).on("error", ignore).write(bytes);
+          udp.send(bytes, port, host);
+        }
+    });
+    await world.sleep(ms);
+    scanner.exit(0);
   }),
   "app-crash": stepKind(2, { on: anyHost, ms }, async (world, { on, ms }) => {
     const host = world.machine(on);
@@ -164,11 +233,7 @@ export const FAULTS = {
     await world.sleep(ms);
     if (host.isOn && !world.appOn(host)) host.spawn(app.options, () => world.startApp(host));
   }),
-  "power-loss": stepKind(3, { on: anyMachine, ms }, (world, args) =>
-    during(world, "breaks", args, (machine, isOff) =>
-      isOff ? world.powerOff(machine) : machine.powerOn(),
-    ),
-  ),
+  "power-loss": stepKind(3, { on: anyMachine, ms }, losePower),
   "full-disk": stepKind(2, { on: anyMember, ms }, (world, args) =>
     during(world, "none", args, ({ disk }, isFull) => Object.assign(disk, { isFull })),
   ),

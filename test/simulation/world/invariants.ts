@@ -32,11 +32,14 @@ export interface InvariantDeps {
 /** Calls succeed again within this time after a fault, plus TCP's backoff. */
 const RECOVERY_MS = 8_000;
 const BACKOFF_MS_MAX = 30_000;
-const CONNECT_ERROR = /UNREACH|ETIMEDOUT|does not resolve|no reply|STREAM_CANCEL/;
+const CONNECT_ERROR =
+  /UNREACH|EADDRNOTAVAIL|EPERM|ENOBUFS|ETIMEDOUT|does not resolve|no reply|STREAM_CANCEL/;
 const DETECTION_MS = 4_000;
 /** Without a fault, no call or close takes longer, besides the pause of its behavior. */
 const LATENCY_MS_MAX = 6_000;
-/** After a crash, only keepalive or the next retransmission may end a wait. */
+/** docs/tasks/rate-limits.md */
+const QUOTA_WAIT_MS = 10_000;
+/** After a crash or a lost reset, only keepalive or the next retransmission ends a wait. */
 const CRASH_LATENCY_MS_MAX = 140_000;
 
 export function describeCall({ id, flow, method, behavior, startMs }: Call): string {
@@ -101,10 +104,13 @@ export class Invariants implements CallLog {
     const { model, endpoints } = this.#deps;
     if (this.#nowMs < sinceMs + LATENCY_MS_MAX || model.removed.has(call.flow.machine))
       return false;
+    const mayLackTokens = isRequest(call) && model.mayHold(call.startMs, ({ quota }) => quota);
+    if (mayLackTokens && this.#nowMs < sinceMs + QUOTA_WAIT_MS + LATENCY_MS_MAX) return false;
     const machines = [this.#ownHostOf(call), ...endpoints];
     return !model.disruptions.some((one) => {
       const { effect, fromMs, untilMs } = one;
-      const waitMs = effect === "breaks" ? CRASH_LATENCY_MS_MAX : BACKOFF_MS_MAX + untilMs - fromMs;
+      const mayLoseReset = effect === "breaks" || call.flow.client.as === "gateway";
+      const waitMs = mayLoseReset ? CRASH_LATENCY_MS_MAX : BACKOFF_MS_MAX + untilMs - fromMs;
       return (
         ["delays", "restarts", "breaks"].includes(effect) &&
         one.machines.some((machine) => machines.includes(machine)) &&
@@ -261,8 +267,8 @@ export class Invariants implements CallLog {
   }
 
   #mayFail(call: Call, failure: string): boolean {
-    const { model, endpoints } = this.#deps;
-    const { client, machine, last, transport, isExternal } = call.flow;
+    const { model } = this.#deps;
+    const { machine, last, transport } = call.flow;
     const sinceMs = (transport === "stream" && last?.startMs) || call.startMs;
     if (
       call.isAppError ||
@@ -279,6 +285,13 @@ export class Invariants implements CallLog {
     if (isRequest(call) && call.method === "POST" && call.servedBy.length > 0 && !timesOut)
       return this.#disruptionsOf(call, sinceMs, ["breaks"], call.servedBy).length > 0;
     if (this.#isEjected(call, sinceMs) && !failure.includes("does not resolve")) return true;
+    return this.#mayFailBeforeApp(call, failure, timesOut);
+  }
+
+  #mayFailBeforeApp(call: Call, failure: string, timesOut: boolean): boolean {
+    const { endpoints } = this.#deps;
+    const { client, isExternal } = call.flow;
+    const sinceMs = call.startMs;
     const effects: Effect[] =
       client.protocol === "udp" ? ["breaks", "datagrams", "moves"] : ["breaks"];
     // On the bare network, an outage gives no 503 and no reset. A gateway has connect timeouts.

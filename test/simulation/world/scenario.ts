@@ -29,7 +29,14 @@ export interface Scenario extends Setup {
 const mostly = <T>(usual: fc.Arbitrary<T>, rare: fc.Arbitrary<T>, weight: number) =>
   fc.oneof({ arbitrary: usual, weight }, rare);
 
-const NETWORK = ["packet-loss", "isolate", "partition", "link-down", "dial-errors"];
+const NETWORK = [
+  "packet-loss",
+  "isolate",
+  "partition",
+  "link-down",
+  "dial-errors",
+  "forget-sessions",
+];
 
 /**
  * A seed concentrates on some kinds of steps and on some machines, so that they meet (swarm
@@ -59,6 +66,8 @@ const FOCUSES: readonly { kinds: readonly string[]; machines: readonly string[] 
       "drain",
       "upgrade",
       "thread-crash",
+      "stop",
+      "servers-down",
       "failed-upgrade",
     ],
     machines: ["vm1"],

@@ -48,7 +48,7 @@ export class ConnectQueue {
 
   constructor(_loop: unknown, onCall: (call: PendingConnect, decide: Decide) => void) {
     this.#onCall = onCall;
-    this.#thread.process.once("exit", () => this.#unbind());
+    this.#thread.onEnd = () => this.#unbind();
     this.#bind();
   }
 

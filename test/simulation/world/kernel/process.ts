@@ -108,6 +108,7 @@ export class Thread {
   readonly timers = new Set<Timer>();
   /** The runtime's own sockets, which close with their thread. */
   readonly descriptors = new Set<number>();
+  onEnd = (): void => {};
   errno = 0;
   isAlive = true;
   readonly #tasks: (() => unknown)[] = [];
@@ -162,6 +163,7 @@ export class Thread {
     this.#tasks.length = 0;
     for (const timer of this.timers) timer.cancel();
     for (const fd of this.descriptors) this.process.close(fd);
+    this.onEnd();
     this.process.threads.delete(this);
   }
 

@@ -45,6 +45,8 @@ export class TcpSocket extends Socket {
     hasSentFin: false,
     hasReceivedFin: false,
   };
+  /** A stateful firewall drops this connection's packets. */
+  isForgotten = false;
   #peer: TcpSocket | undefined;
   #listener: TcpSocket | undefined;
   /** The SYN after NAT, once the firewall has passed it. */
@@ -258,6 +260,7 @@ export class TcpSocket extends Socket {
   /** A probe is any packet without data that the peer must acknowledge, such as a SYN-ACK. */
   #transmit(packet: Segment | "ack" | "probe" | "reset"): void {
     const peer = this.#peer as TcpSocket;
+    if (this.isForgotten || peer.isForgotten) return;
     const { received, unread } = this.info;
     const windowEnd = received - unread + BUFFER_BYTES;
     this.#advertisedEnd = windowEnd;

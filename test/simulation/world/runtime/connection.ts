@@ -82,6 +82,9 @@ function protocolsOf(list: TlsOptions["ALPNProtocols"] = []): readonly string[] 
     : [list.toString("utf8", 1, end), ...protocolsOf(list.subarray(end))];
 }
 
+const parseHello = (text: string): Hello =>
+  text.startsWith('{"') ? JSON.parse(text) : { isAlert: true };
+
 function invert(from: Uint8Array, to: Uint8Array, at = 0): void {
   for (let i = 0; i < from.length; i++) to[at + i] = ~(from[i] as number);
 }
@@ -160,7 +163,7 @@ export class Connection {
       invert(this.#input.subarray(2, end), record);
       this.#input = this.#input.subarray(end);
       if (this.#state === "open") this.#handlers.data(this, record);
-      else this.#onHello(JSON.parse(Buffer.from(record).toString()));
+      else this.#onHello(parseHello(Buffer.from(record).toString()));
       return true;
     }
     const message = this.socket.receive(65_536);

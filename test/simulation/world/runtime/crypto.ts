@@ -5,7 +5,7 @@ import { current } from "#test/simulation/world/kernel/process.ts";
 
 /** The order of P-256's group. */
 const ORDER = 0xffffffff00000000ffffffffffffffffbce6faada7179e84f3b9cac2fc632551n;
-const ED25519_PKCS8_PREFIX = Buffer.from("302e020100300506032b657004220420", "hex");
+export const ED25519_PKCS8_PREFIX = Buffer.from("302e020100300506032b657004220420", "hex");
 
 function randomFill<View extends ArrayBufferView>(view: View): View {
   const { random } = current().process;

@@ -5,7 +5,7 @@ import { Readable } from "node:stream";
 import type { Inode } from "#test/simulation/world/kernel/disk.ts";
 import { Epoll, OpenFile, systemError } from "#test/simulation/world/kernel/open-file.ts";
 import { current } from "#test/simulation/world/kernel/process.ts";
-import { Socket } from "#test/simulation/world/kernel/socket.ts";
+import { ANY, Socket } from "#test/simulation/world/kernel/socket.ts";
 
 const { O_APPEND, O_CREAT, O_EXCL, O_TRUNC } = constants;
 const FLAGS: Readonly<Record<string, number>> = {
@@ -65,6 +65,17 @@ const stat = (followsLink: boolean) => (path: string, options?: Options) =>
     ? undefined
     : statsOf(disk().get(path, followsLink));
 
+/** Only the unconnected sockets on all addresses. */
+const udpTable = (): string =>
+  [...current().machine.sockets.values()]
+    .flatMap((sockets) => [...sockets])
+    .filter((one) => one.protocol === "udp" && one.isListening && one.local.address === ANY)
+    .map(({ local, uid, inode }, i) => {
+      const port = local.port.toString(16).toUpperCase().padStart(4, "0");
+      return `${i}: 00000000:${port} 00000000:0000 07 0:0 0:0 0 ${uid} 0 ${inode}\n`;
+    })
+    .join("");
+
 /** The content or target of a file in /proc. */
 function readProc(path: string): string | undefined {
   if (!path.startsWith("/proc/")) return undefined;
@@ -72,6 +83,7 @@ function readProc(path: string): string | undefined {
   const [, , pid, directory, fd] = path.split("/");
   const file = process.files[Number(fd)];
   if (path === "/proc/thread-self") return `${process.pid}/task/${tid}`;
+  if (path === "/proc/net/udp") return udpTable();
   if (directory === "status" && machine.processes.has(Number(pid))) return "State:\tS\n";
   if (directory === "fd" && file instanceof Socket) return `socket:[${file.inode}]`;
   if (directory !== "fdinfo" || !(file instanceof Epoll)) return undefined;

@@ -1,13 +1,19 @@
 // The paths, headers and trailers of calls, in both versions of HTTP.
-import { createHmac } from "node:crypto";
+import { createPrivateKey, sign } from "node:crypto";
 import type { IncomingHttpHeaders } from "node:http";
 import type { Call } from "#test/simulation/world/calls.ts";
+import { ED25519_PKCS8_PREFIX } from "#test/simulation/world/runtime/crypto.ts";
 
 export const ISSUER = "id.example";
-const KEY = Buffer.alloc(32, "simulation");
-export const JWKS = JSON.stringify({
-  keys: [{ kty: "oct", alg: "HS256", k: KEY.toString("base64url") }],
-});
+/** Ed25519's signatures are deterministic. */
+const keyOf = (seed: string) =>
+  createPrivateKey({
+    format: "der",
+    type: "pkcs8",
+    key: Buffer.concat([ED25519_PKCS8_PREFIX, Buffer.alloc(32, seed)]),
+  });
+const [KEY, OTHER_KEY] = [keyOf("issuer"), keyOf("other")];
+export const JWKS = JSON.stringify({ keys: [{ ...KEY.export({ format: "jwk" }), d: undefined }] });
 
 /** docs/tasks/policies.md#paths-hosts-and-headers */
 const ADMIN_PATHS = ["/admin", "/admin?a=1", "/admin/", "/Admin", "/a/../admin", "/%61dmin"];
@@ -18,11 +24,11 @@ export const pathOf = ({ id, behavior }: Call): string =>
 function tokenOf({ id, behavior }: Call): string {
   const flaws = [{ exp: 1 }, { aud: "other" }, { iss: "other.example" }, undefined];
   const flaw = behavior === "invalid-token" ? flaws[id % flaws.length] : {};
-  const signed = [{ alg: "HS256" }, { iss: ISSUER, aud: "web", sub: "ann", exp: 4e9, ...flaw }]
+  const signed = [{ alg: "EdDSA" }, { iss: ISSUER, aud: "web", sub: "ann", exp: 4e9, ...flaw }]
     .map((part) => Buffer.from(JSON.stringify(part)).toString("base64url"))
     .join(".");
-  const hmac = createHmac("sha256", flaw === undefined ? "another key" : KEY);
-  return `${signed}.${hmac.update(signed).digest("base64url")}`;
+  const signature = sign(null, Buffer.from(signed), flaw === undefined ? OTHER_KEY : KEY);
+  return `${signed}.${signature.toString("base64url")}`;
 }
 
 /** Both the request and the response have them. */

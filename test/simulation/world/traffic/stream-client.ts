@@ -69,7 +69,7 @@ export class StreamChannel implements Channel {
       host: this.#target.authority,
       connection: "upgrade",
       upgrade: "websocket",
-      "sec-websocket-version": 13,
+      "sec-websocket-version": "13",
       "sec-websocket-key": WEBSOCKET.key,
       "x-call": call.id,
     };
