@@ -7,6 +7,8 @@ export interface ExecResult {
   readonly stderr: string;
   /** Set if the program did not start. */
   readonly error?: Error;
+  /** SIGKILL ended it, at the timeout or for lack of memory. Its failure says nothing about its input. */
+  readonly isKilled?: true;
 }
 
 interface ProgramOptions {
@@ -51,7 +53,11 @@ export function runProgram(
     );
     child.on("close", (code, signal) => {
       if (signal !== null) output.stderr += ` (ended by ${signal})`;
-      resolve({ code: code ?? TIMED_OUT, ...output });
+      resolve({
+        code: code ?? TIMED_OUT,
+        ...output,
+        ...(signal === "SIGKILL" && { isKilled: true }),
+      });
     });
     child.stdin.on("error", () => {}); // it exited before reading all input; its exit code gives the reason
     child.stdin.end(input);

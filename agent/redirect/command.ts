@@ -145,7 +145,9 @@ async function planOf(
   if (!backend.ok) return backend;
   await owners.prefetchUsers?.(usersOf(snapshot));
   const { input, missing, conflicts } = redirectInputOf(snapshot, settings, backend.value, owners);
-  const plan = planRedirect((await restrictToSupported(input, runner)).input);
+  const able = await restrictToSupported(input, runner);
+  if (!able.ok) return able;
+  const plan = planRedirect(able.value.input);
   return plan.ok
     ? ok({ snapshot, plan: plan.value, exceptions: [...missing, ...conflicts] })
     : err(plan.error.map((p) => `${p.path}: ${p.reason}`).join("; "));

@@ -54,7 +54,9 @@ async function tryIn(runner: Runner, settings: DryRunSettings): Promise<Result<s
   await runner.run(["ip", "link", "set", "lo", "up"]);
   const backend = wanted === "auto" ? await chooseBackend(runner) : ok(wanted);
   if (!backend.ok) return backend;
-  const { input } = await restrictToSupported(sampleInput(backend.value, settings), runner);
+  const able = await restrictToSupported(sampleInput(backend.value, settings), runner);
+  if (!able.ok) return able;
+  const { input } = able.value;
   const plan = planRedirect(input);
   if (!plan.ok) return { ok: false, error: plan.error.map((p) => p.reason).join("; ") };
   const applied = await applyRedirect(plan.value, runner);

@@ -393,7 +393,8 @@ export class RedirectReconciler {
     this.conflicts = resolved.conflicts;
     if (before === undefined) this.#probed = undefined;
     const able = await this.#restrictToSupported(resolved.input);
-    const plan = PlannedRedirect.of(able.input, snapshot, resolved.input.workloads);
+    if (!able.ok) return able;
+    const plan = PlannedRedirect.of(able.value.input, snapshot, resolved.input.workloads);
     if (!plan.ok) return plan;
     const done = await withRedirectLock(
       this.#guardOwner,
@@ -402,20 +403,25 @@ export class RedirectReconciler {
     );
     if (!done.ok) return done;
     if (this.#applied === plan.value) storeOptions(this.#deps.files, settings);
-    const weaknesses = [able.weakness, this.#weakness].filter((one) => one !== undefined);
+    const weaknesses = [able.value.weakness, this.#weakness].filter((one) => one !== undefined);
     return ok(weaknesses.length === 0 ? undefined : weaknesses.join("; "));
   }
 
   /** The probes start two programs, so a version that changes only endpoints reuses them. */
-  async #restrictToSupported({ endpoints, ...rest }: RedirectInput): Promise<SupportedInput> {
+  async #restrictToSupported({
+    endpoints,
+    ...rest
+  }: RedirectInput): Promise<Result<SupportedInput, string>> {
     const key = `${this.#owners} ${JSON.stringify(rest)}`;
     const known = this.#probed?.key === key ? this.#probed.able : undefined;
-    if (known !== undefined) return { input: { ...known.input, endpoints } };
-    const able = await restrictToSupported({ ...rest, endpoints }, this.#runner);
+    if (known !== undefined) return ok({ input: { ...known.input, endpoints } });
+    const probed = await restrictToSupported({ ...rest, endpoints }, this.#runner);
+    if (!probed.ok) return probed;
+    const able = probed.value;
     // A probe may have failed by chance, so results with limitations are not cached.
     const isFull = able.weakness === undefined && able.input.guardsByIptables === undefined;
     this.#probed = isFull ? { key, able } : undefined;
-    return able;
+    return probed;
   }
 
   async #change(

@@ -2,7 +2,6 @@
 // not the agent's.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { applyGuarded, guardedStatus } from "#agent/redirect/guard/apply.ts";
-import { restrictToSupported } from "#agent/redirect/guard/guard.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   APP_PORT,
@@ -11,6 +10,7 @@ import {
   inputFor,
   planned,
   REVIEWS_UID,
+  supportedInput,
   UNMANAGED_UID,
 } from "./support/redirect-plan.ts";
 
@@ -149,7 +149,7 @@ function suite(backend: Backend): void {
     const [reviews] = inputFor(backend).workloads;
     const workloads = reviews ? [{ ...reviews, appPorts: [APP_PORT, OPEN_PORT] }] : [];
     const taken = [[SECOND_IP, OPEN_PORT] as const];
-    const { input } = await restrictToSupported(
+    const { input } = await supportedInput(
       inputFor(backend, { workloads, portConflicts: taken }),
       lab.runner,
     );

@@ -2,10 +2,9 @@
 // hosts that cannot identify all of them.
 import { expect } from "bun:test";
 import { hostRunner } from "#agent/os/process/exec.ts";
-import { restrictToSupported } from "#agent/redirect/guard/guard.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { canRun } from "./support/lab.ts";
-import { BACKENDS, inputFor } from "./support/redirect-plan.ts";
+import { BACKENDS, inputFor, supportedInput } from "./support/redirect-plan.ts";
 
 const test = fullTierTest(canRun("places of tasks"));
 /** Runs each program in new namespaces, after `setUp`. */
@@ -17,13 +16,10 @@ test("a cgroup that nft cannot match costs only its workload's identity, not the
   const { workloads: declared } = inputFor(BACKENDS[2]);
   const task = { name: "shop/jobs", outboundPort: 15_110, owner, appPorts: [8_000] };
   const input = inputFor(BACKENDS[2], { workloads: [...declared, task] });
-  const unified = await restrictToSupported(
-    input,
-    hostAfter("mount -t cgroup2 none /sys/fs/cgroup"),
-  );
+  const unified = await supportedInput(input, hostAfter("mount -t cgroup2 none /sys/fs/cgroup"));
   expect([unified.input.workloads, unified.weakness]).toEqual([input.workloads, undefined]);
   // A hybrid host has a tmpfs at /sys/fs/cgroup, and cgroups v2 below it.
-  const hybrid = await restrictToSupported(input, hostAfter("mount -t tmpfs none /sys/fs/cgroup"));
+  const hybrid = await supportedInput(input, hostAfter("mount -t tmpfs none /sys/fs/cgroup"));
   expect(hybrid.input.workloads).toMatchObject([...declared, { ...task, owner: undefined }]);
   expect(hybrid.weakness).toContain("shop/jobs");
 });

@@ -1,6 +1,7 @@
 // Applies, compares and removes the guard on this host. Its rules are defined in ruleset.ts.
 import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import type { ExecResult } from "#agent/io/program.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { describeFailure } from "#agent/os/process/exec-error.ts";
 import { hookDifferences } from "#agent/redirect/backends/nft-hooks.ts";
@@ -97,7 +98,8 @@ async function reconcileAll(
     const weakness = `the guard does not survive \`nft flush ruleset\`: ${reason}`;
     return plain.ok ? ok({ hasChanged: plain.value, weakness }) : plain;
   };
-  const { code } = await probeOwners(runner);
+  const { code, isKilled } = await probeOwners(runner);
+  if (isKilled) return err(NFT_KILLED);
   if (code === 127) return ok({ hasChanged: false, weakness: NO_NFT + plaintextReplies(plan) });
   if (isByIptables(plan))
     return ok({ hasChanged: false, weakness: OLD_NFT + plaintextReplies(plan) });
@@ -110,9 +112,9 @@ async function reconcileAll(
   const plain = await applyPlain(owned.error);
   if (plain.ok) return plain;
   // A slow owner process may have created its table meanwhile, and no other process may change that
-  // table.
+  // table. The error of `plain` would blame missing privileges for that.
   const late = await reconcileForm("owned");
-  return late.ok ? ok({ hasChanged: true, weakness: undefined }) : plain;
+  return late.ok ? ok({ hasChanged: true, weakness: undefined }) : late;
 }
 
 /** Changes set elements without reading the tables. DriftDetector notices missing tables. */
@@ -124,6 +126,7 @@ async function changeElements(
   const isOwned = isGuardOwnerAlive(guardOwner);
   const text = `${commandsFor(isOwned ? "copy" : "plain").join("\n")}\n`;
   const result = await runner.run(["nft", "-f", "-"], text);
+  if (result.isKilled) return err(NFT_KILLED);
   if (result.code !== 0 || !isOwned) return ok({ isSentToOwner: false });
   const sent = await sendToGuardOwner(guardOwner, commandsFor("owned"), runner);
   return sent.ok ? ok({ isSentToOwner: true }) : sent;
@@ -173,6 +176,8 @@ async function untilGone(endpoints: readonly AddressPort[], runner: Runner): Pro
     await new Promise((resolve) => setTimeout(resolve, POLL_MS));
 }
 
+const NFT_KILLED = "nft timed out or was killed: check this host's load and memory";
+
 const NO_NFT =
   "without nft the guard is made of iptables rules, which `iptables -F` removes, and leaves out containers: install nftables";
 
@@ -185,16 +190,26 @@ const plaintextReplies = ({ guard: { strictUdpPorts } }: RedirectPlan): string =
     ? ""
     : `; STRICT UDP ports (${strictUdpPorts.join(", ")}) send replies from or to another port in plaintext, as in SIP and TFTP`;
 
-/** Reduces `input` to the features that this host supports, and describes the omitted parts. */
+/**
+ * Reduces `input` to the features that this host supports, and describes the omitted parts. Fails if
+ * a probe was killed, because a busy host must not get weaker rules.
+ */
 export async function restrictToSupported(
   input: RedirectInput,
   runner: Runner,
-): Promise<SupportedInput> {
-  const matched = await withMatchableOwners(input, runner);
-  const able = await withLoadableGuard(matched.input, runner);
-  if (matched.weakness === undefined) return able;
+): Promise<Result<SupportedInput, string>> {
+  const probes: ExecResult[] = [];
+  const run: Runner["run"] = async (argv, text) => {
+    const result = await runner.run(argv, text);
+    probes.push(result);
+    return result;
+  };
+  const matched = await withMatchableOwners(input, { ...runner, run });
+  const able = await withLoadableGuard(matched.input, { ...runner, run });
+  if (probes.some(({ isKilled }) => isKilled)) return err(NFT_KILLED);
+  if (matched.weakness === undefined) return ok(able);
   const others = able.weakness === undefined ? "" : `; ${able.weakness}`;
-  return { input: able.input, weakness: `${matched.weakness}${others}` };
+  return ok({ input: able.input, weakness: `${matched.weakness}${others}` });
 }
 
 async function withLoadableGuard(input: RedirectInput, runner: Runner): Promise<SupportedInput> {
@@ -275,7 +290,8 @@ export async function guardDifferences(
   runner: Runner,
 ): Promise<Result<string[], string>> {
   const found: string[] = [];
-  const { code } = await probeOwners(runner);
+  const { code, isKilled } = await probeOwners(runner);
+  if (isKilled) return err(NFT_KILLED);
   if (code === 127 || isByIptables(plan)) return ok([]);
   const forms: readonly GuardForm[] = code === 0 ? ["copy", "owned"] : ["plain"];
   for (const form of forms) {

@@ -1,4 +1,6 @@
 // The default redirect input of the namespace tests, and helpers to vary it.
+import type { Runner } from "#agent/os/process/exec.ts";
+import { restrictToSupported } from "#agent/redirect/guard/guard.ts";
 import type { RedirectInput } from "#agent/redirect/plan/input.ts";
 import { planRedirect, type RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { AGENT_UID, HOST } from "./lab.ts";
@@ -24,6 +26,12 @@ export function planned(backend: Backend, changes: Partial<RedirectInput> = {}):
   const plan = planRedirect(inputFor(backend, changes));
   if (!plan.ok) throw new Error(JSON.stringify(plan.error));
   return plan.value;
+}
+
+export async function supportedInput(input: RedirectInput, runner: Runner) {
+  const supported = await restrictToSupported(input, runner);
+  if (!supported.ok) throw new Error(supported.error);
+  return supported.value;
 }
 
 export function inputFor(backend: Backend, changes: Partial<RedirectInput> = {}): RedirectInput {
