@@ -63,9 +63,9 @@ export class Mesh {
     this.#addresses = addresses;
     this.#agentArgs = agentArgs;
     this.#serverArgs = serverArgs;
-    // Copies the executable, because other users may be unable to read its directory.
+    // Other users may be unable to read the executable's own directory.
     this.#meshctl = existsSync(EXECUTABLE)
-      ? [hosts.publicDir.copy(EXECUTABLE, "meshctl")]
+      ? [hosts.publicDir.link(EXECUTABLE, "meshctl")]
       : [hosts.publicDir.runtime, resolve("cli/main.ts")];
   }
 

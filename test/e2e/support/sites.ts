@@ -47,7 +47,7 @@ export class Sites {
   readonly #files = new PublicDir(this.#name);
   readonly #children: ChildProcess[] = [];
   readonly #meshctl: readonly string[] = existsSync(EXECUTABLE)
-    ? [this.#files.copy(EXECUTABLE, "meshctl")]
+    ? [this.#files.link(EXECUTABLE, "meshctl")]
     : [this.#files.runtime, resolve("cli/main.ts")];
 
   /** `accounts` is the service account granted to each host. */

@@ -38,6 +38,9 @@ export interface As {
   readonly input?: string;
 }
 
+/** The hosts reach no other network, and Node would parse these certificates at each start. */
+const NO_EXTRA_CAS = { NODE_EXTRA_CA_CERTS: "" };
+
 let labs = 0;
 
 export class Hosts {
@@ -88,7 +91,7 @@ export class Hosts {
   run(host: HostName, command: readonly string[], as: As, timeoutMs = 20_000): Promise<ExecResult> {
     return run([...this.#enter(host, as), ...command], {
       // A top-level bash whose input is a socket would read root's .bashrc.
-      env: { SHLVL: "1", ...as.env },
+      env: { SHLVL: "1", ...NO_EXTRA_CAS, ...as.env },
       input: as.input ?? "",
       timeoutMs,
     });
@@ -141,7 +144,8 @@ export class Hosts {
     stdio: ["ignore" | "pipe", number | "pipe", number | "inherit"],
   ): ChildProcess {
     const [file = "", ...args] = command;
-    const child = spawn(file, args, { env: { ...process.env, ...as.env }, cwd: "/", stdio });
+    const env = { ...process.env, ...NO_EXTRA_CAS, ...as.env };
+    const child = spawn(file, args, { env, cwd: "/", stdio });
     this.#children.push(child);
     return child;
   }
