@@ -28,7 +28,7 @@ import {
 const AF_UNIX = 1;
 /** Size of sun_path, including the terminating zero (unix(7)). */
 const PATH_BYTES_MAX = 108;
-const BACKLOG = 128;
+export const BACKLOG = 128;
 const VALUE_AT = 256;
 
 /** One page, for sockaddrs. */

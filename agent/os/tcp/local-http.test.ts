@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
 import { freePort } from "#test/support/base/free-port.ts";
-import { listenLocally, listenOn } from "./listening-socket.ts";
+import { BACKLOG, listenLocally, listenOn } from "./listening-socket.ts";
 import { type LocalServer, serveLocally } from "./local-http.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-local-"));
@@ -76,6 +76,25 @@ test("a closing server ends idle connections, serves pending and first requests,
   second.close();
 });
 
+test("a whole backlog of requests is served, as after a stall of the thread", async () => {
+  const port = await freePort();
+  const fd = listenOn("127.0.0.1", port);
+  const sockets = Array.from({ length: BACKLOG }, () => connect(port, "127.0.0.1"));
+  await Promise.all(sockets.map((socket) => new Promise((resolve) => socket.write(GET, resolve))));
+  const server = serveLocally(fd, respondWith("ready"));
+  const responses = await Promise.all(
+    sockets.map(
+      (socket) =>
+        new Promise((resolve) =>
+          socket.on("data", resolve).on("error", resolve).on("close", resolve),
+        ),
+    ),
+  );
+  for (const socket of sockets) socket.destroy();
+  server.close();
+  expect(responses.map(String).filter((text) => !text.startsWith("HTTP/1.1 200"))).toEqual([]);
+});
+
 test("clients that send no request or read no response do not block others", async () => {
   const path = unix("crowded.sock");
   const server = serveLocally(listenLocally(path), respondWith("x".repeat(4_000_000)));
@@ -86,7 +105,7 @@ test("clients that send no request or read no response do not block others", asy
       socket.once("connect", () => socket.write(text, () => resolve(socket)));
     });
   const slowClients = [];
-  for (let i = 0; i < 100; i++) slowClients.push(await open(i % 2 === 0 ? "GET /" : GET));
+  for (let i = 0; i < 200; i++) slowClients.push(await open(i % 2 === 0 ? "GET /" : GET));
   const reader = (
     await open("GET / HTTP/1.1\r\nhost: agent\r\nconnection: close\r\n\r\n")
   ).resume();

@@ -7,6 +7,7 @@ import { pipeline } from "node:stream/promises";
 import { FairSet } from "#agent/base/fair-set.ts";
 import { networkOf } from "#agent/base/net/ip-text.ts";
 import { acceptInBatches } from "./accept-in-batches.ts";
+import { BACKLOG } from "./listening-socket.ts";
 
 export interface LocalResponse {
   readonly status: number;
@@ -40,9 +41,9 @@ const REQUEST_MS = 5_000;
 const FINAL_READ_MS = 100;
 /**
  * A further connection evicts the oldest one of the address that has the most, unless its response
- * is still being prepared.
+ * is still being prepared. A whole backlog must fit, because Deno accepts it before it reads a request.
  */
-const CONNECTIONS_MAX = 64;
+const CONNECTIONS_MAX = BACKLOG + 32;
 /**
  * Maximum streamed responses, each of which holds a whole scrape in memory. A further one aborts
  * the oldest of the address that has the most.
