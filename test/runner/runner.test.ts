@@ -1,6 +1,6 @@
 import { afterAll, expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { scripts } from "../../package.json";
@@ -15,14 +15,18 @@ function testJob(source: string): Job {
   return { name: "sample", tests: [file] };
 }
 
-async function run(jobs: readonly Job[], config: Partial<RunnerConfig> = {}) {
+async function run(jobs: readonly Job[], config: Partial<RunnerConfig> = {}, idleCores = 0) {
   const lines: string[] = [];
   const limits = { testTimeoutMs: 60_000, jobTimeoutMs: 60_000, progressIntervalMs: 20 };
   const runner = new Runner(
     { ...limits, failsOnSkip: false, logDirectory: join(directory, "logs"), ...config },
     (line) => lines.push(line),
+    () => Bun.sleep(5).then(() => idleCores),
   );
-  return { ...(await runner.run([[{ jobs, concurrency: 2 }]])), output: lines.join("\n") };
+  return {
+    ...(await runner.run([[{ jobs, concurrency: 2, concurrencyMax: 3 }]])),
+    output: lines.join("\n"),
+  };
 }
 
 test("a skip is listed with its remedy, and fails only on request", async () => {
@@ -49,6 +53,17 @@ test.each([
 test("each command runs once, and counts as one test", async () => {
   const jobs = ["true", "false", "true"].map((file, i) => ({ name: `job ${i}`, command: [file] }));
   expect(await run(jobs)).toMatchObject({ passed: 2, failed: 1 });
+});
+
+test.each([
+  [0, 2],
+  [1, 3],
+])("with %d idle cores, a queue runs %d jobs at a time", async (idleCores, count) => {
+  const file = join(directory, `events-${count}`);
+  const script = `echo start >>$0; until [ $(wc -l <$0) -ge ${count} ]; do sleep 0.05; done; sleep 0.1; echo end >>$0`;
+  const jobs = [..."abcd"].map((name) => ({ name, command: ["sh", "-c", script, file] }));
+  expect(await run(jobs, {}, idleCores)).toMatchObject({ passed: 4 });
+  expect(readFileSync(file, "utf8").split("\n").indexOf("end")).toBe(count);
 });
 
 test("a job that hangs appears in the progress, and fails at its timeout", async () => {

@@ -2,7 +2,9 @@
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { closeSync, mkdirSync, openSync, readFileSync, rmSync } from "node:fs";
+import { cpus } from "node:os";
 import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 import { readReport, type TestResult } from "./junit.ts";
 
 export type Job = { readonly name: string; readonly env?: Readonly<Record<string, string>> } & (
@@ -10,10 +12,12 @@ export type Job = { readonly name: string; readonly env?: Readonly<Record<string
   | { /** Arguments of `bun test`. */ readonly tests: readonly string[] }
 );
 
-/** Jobs that start in this order, with at most `concurrency` at a time. */
+/** Jobs that start in this order, `concurrency` at a time. */
 export interface Queue {
   readonly jobs: readonly Job[];
   readonly concurrency: number;
+  /** For jobs that mostly wait: while CPUs are idle, more jobs start, up to this number. */
+  readonly concurrencyMax?: number;
 }
 
 /** Queues that run at the same time. A stage starts when the previous one has ended. */
@@ -30,6 +34,17 @@ export interface RunnerConfig {
 
 const LOG_LINES_MAX = 200;
 const FAILURE_NAMES_MAX = 40;
+/** Long enough to include the start of the previous job. */
+const IDLE_SAMPLE_MS = 2_000;
+/** The rest is for the bursts of the running jobs. */
+const IDLE_CORES_MIN = 0.5;
+
+async function sampleIdleCores(): Promise<number> {
+  const idleMs = () => cpus().reduce((sum, { times }) => sum + times.idle, 0);
+  const beforeMs = idleMs();
+  await sleep(IDLE_SAMPLE_MS);
+  return (idleMs() - beforeMs) / IDLE_SAMPLE_MS;
+}
 
 /** The end of a log, without the tests that passed and the files that have only those. */
 const excerpt = (log: string): string =>
@@ -43,14 +58,16 @@ const excerpt = (log: string): string =>
 export class Runner {
   readonly #config: RunnerConfig;
   readonly #print: (line: string) => void;
+  readonly #idleCores: () => Promise<number>;
   readonly #results: TestResult[] = [];
   readonly #skips: { readonly suite: string; readonly reason: string }[] = [];
   readonly #running = new Set<Job>();
   #finishedJobs = 0;
 
-  constructor(config: RunnerConfig, print: (line: string) => void) {
+  constructor(config: RunnerConfig, print: (line: string) => void, idleCores = sampleIdleCores) {
     this.#config = config;
     this.#print = print;
+    this.#idleCores = idleCores;
   }
 
   /** Runs every job, also after a failure. Resolves to the numbers of tests. */
@@ -69,12 +86,15 @@ export class Runner {
     return { passed: this.#names("passed").length, failed: failures.length + skipped };
   }
 
-  async #runQueue({ jobs, concurrency }: Queue): Promise<void> {
-    const pending = jobs.values();
-    const runWorker = async (): Promise<void> => {
-      for (const job of pending) await this.#runJob(job);
-    };
-    await Promise.all(Array.from({ length: concurrency }, runWorker));
+  async #runQueue({ jobs, concurrency, concurrencyMax = concurrency }: Queue): Promise<void> {
+    const running = new Set<Promise<unknown>>();
+    for (const job of jobs) {
+      if (running.size >= concurrencyMax) await Promise.race(running);
+      while (running.size >= concurrency) if ((await this.#idleCores()) >= IDLE_CORES_MIN) break;
+      const ended: Promise<unknown> = this.#runJob(job).then(() => running.delete(ended));
+      running.add(ended);
+    }
+    await Promise.all(running);
   }
 
   async #runJob(job: Job): Promise<void> {

@@ -70,6 +70,7 @@ const SHORT_PROCESS_ENV = {
   ...SHORT_RUN_ENV,
   BUN_JSC_thresholdForJITAfterWarmUp: "3000",
 };
+const shortProcesses = (job: Job): Job => ({ ...job, env: SHORT_PROCESS_ENV });
 
 /** These mostly wait for Consul or for a server in its own process. */
 const WITH_CONSUL = files(
@@ -115,7 +116,7 @@ const UNIT_TESTS = [
 const LOST_SERVERS = files("test/e2e/lifecycle/lost-servers");
 /** A deleted pod serves for only 2 s, in which the API server, config server and agent must all run. */
 const ISTIO_DISRUPTIONS = files("test/e2e/istio/disruptions");
-/** Its clients wait 5 s for a stalled thread, which an agent detects later on a busy machine. */
+/** It keeps both cores busy, and its certificates last only 15 s. */
 const DEMO_CHECK = files("test/e2e/demo/demo");
 /** All its programs run at once, while HAProxy allows two agents only 200 ms for a connect(). */
 const ALL_PROBES = files("test/vm/probes/probes");
@@ -158,57 +159,48 @@ function fast(): Stage[] {
       queue(2, [
         shortRun(CONSUL_TESTS),
         RUNTIME_TESTS,
-        ...onHosts.map((job) => ({ ...job, env: SHORT_PROCESS_ENV })),
+        ...onHosts.map(shortProcesses),
         ...eachFile([...WORLD, ...withProductionOptions]),
       ]),
     ],
   ];
 }
 
+/** These test the executable as it ships, or depend on its memory use or its compilers. */
+const WITH_PRODUCTION_OPTIONS = files(
+  "test/e2e/faults/stalled-*",
+  "test/e2e/hosts/{abi,old-glibc,without-systemd}",
+  "test/e2e/lifecycle/{executable,failed-start,mass-close,old-processes,start-and-stop,thread-growth,upgrade}",
+  "test/e2e/programs/rust-plugins",
+  "test/e2e/security/{coraza,plugins,signals,token-in-arguments}",
+  "test/e2e/traffic/{bytes,peers,peers-http}",
+);
+
 function full(): Stage[] {
-  // The longest come first.
-  const onHosts = files(
-    "test/vm/ansible",
-    "test/vm/packages",
-    "test/vm/canary",
+  const short = without(files("test/e2e/*/*", "test/netns/*"), WITH_PRODUCTION_OPTIONS);
+  const jobsOf = (paths: readonly string[]): Job[] =>
+    eachFile(paths).map((job) => (short.includes(job.name) ? shortProcesses(job) : job));
+  const elsewhere = [...RUN_ALONE, ...DEMOS, ...FRESH_MACHINES, ...MORE_HOSTS];
+  const long = files(
+    "test/vm/{ansible,packages,canary}",
     "test/vm/**/*",
-    "test/ansible/collection",
     "test/soak/soak",
-    "test/browser/*",
-    "test/e2e/*/*",
+    "test/deno/**/*",
+    "test/e2e/{faults,istio,platforms,vault}/*",
   );
-  // These run in the other queue, so that both end together.
-  const platforms = files("test/e2e/platforms/*");
-  const inSequence = [
+  const others = files("test/ansible/collection", "test/browser/*", "test/e2e/*/*", "test/netns/*");
+  // The longest come first, so that none runs alone at the end.
+  const jobs = [
+    shortProcesses(suite("the demo", without(DEMOS, RUN_ALONE))),
+    ...jobsOf(without(long, elsewhere)),
+    suite("the same calls through Envoy", files("test/differential/**/*")),
+    ...[...UNIT_TESTS, CONSUL_TESTS].map(shortRun),
+    ...eachFile(WORLD),
     LINT,
     RUNTIME_TESTS,
-    ...UNIT_TESTS,
-    CONSUL_TESTS,
-    ...eachFile([...WORLD, ...platforms]),
-    suite("tests in network namespaces", files("test/netns/**/*")),
-    suite("the same calls through Envoy", files("test/differential/**/*")),
-    // These come last, because their many threads would slow down Ansible.
-    suite("the demo", without(DEMOS, RUN_ALONE)),
-    ...eachFile(files("test/deno/**/*")),
+    ...jobsOf(without(others, [...long, ...elsewhere])),
   ];
-  return [
-    [queue(1, eachFile(RUN_ALONE))],
-    [
-      queue(1, inSequence),
-      queue(
-        2,
-        eachFile(
-          without(onHosts, [
-            ...platforms,
-            ...RUN_ALONE,
-            ...DEMOS,
-            ...FRESH_MACHINES,
-            ...MORE_HOSTS,
-          ]),
-        ),
-      ),
-    ],
-  ];
+  return [[queue(1, jobsOf(RUN_ALONE))], [{ ...queue(2, jobs), concurrencyMax: 7 }]];
 }
 
 function large(): Stage[] {
