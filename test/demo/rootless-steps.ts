@@ -1,6 +1,5 @@
 // Steps 2 and 5 for the rootless mode, which can neither capture packets nor run programs as different users.
 import { agentMembers, agentMetrics } from "#cli/demo/lab/agents.ts";
-import { until } from "#cli/demo/lab/until.ts";
 import { type DemoHost, ECHO_PORT, HOSTS, HTTP_PORT, hostOf, UID } from "#cli/demo/parts/layout.ts";
 import { productpageMayOnlyGet, refusalIsExplained } from "./checks/authorization.ts";
 import { applyEverywhere } from "./checks/canary.ts";
@@ -14,6 +13,7 @@ import {
   type Step,
 } from "./checks/step.ts";
 import { parseMetrics } from "./metrics.ts";
+import { until } from "./until.ts";
 
 const TIMES = 20;
 const POLICY = "reviews-only-productpage";

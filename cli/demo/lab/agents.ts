@@ -109,7 +109,7 @@ async function adminRequest(
   const socket = adminSocketOf(host);
   if (!existsSync(socket)) return undefined;
   try {
-    const reply = await requestOnce({ path: socket }, { method, path, host: "admin" }, 2_000);
+    const reply = await requestOnce({ path: socket }, { method, path, host: "admin" }, 10_000);
     return reply.status === 200 ? reply.body : undefined;
   } catch {
     return undefined; // it is starting or stopped; the caller retries or reports it

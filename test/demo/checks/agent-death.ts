@@ -12,7 +12,6 @@ import {
 } from "#cli/demo/lab/agents.ts";
 import { startLoad } from "#cli/demo/lab/programs.ts";
 import { logPath } from "#cli/demo/lab/run-directory.ts";
-import { until } from "#cli/demo/lab/until.ts";
 import {
   addressOf,
   ECHO_PORT,
@@ -25,6 +24,7 @@ import {
 } from "#cli/demo/parts/layout.ts";
 import { Capture, type Flow } from "#test/demo/capture.ts";
 import { helperCommand } from "#test/demo/helpers.ts";
+import { until } from "#test/demo/until.ts";
 import { squatOnPorts } from "./squatters.ts";
 import { assertThat, type CheckContext, formatOutcomes, isOnly, type Step } from "./step.ts";
 import { Watch } from "./watch.ts";

@@ -2,8 +2,8 @@
 // Once it is back, its decisions apply again.
 import type { ChildProcess } from "node:child_process";
 import { startGatekeeper } from "#cli/demo/lab/programs.ts";
-import { until } from "#cli/demo/lab/until.ts";
 import { HTTP_PORT, hostOf, UID } from "#cli/demo/parts/layout.ts";
+import { until } from "#test/demo/until.ts";
 import { applyEverywhere } from "./canary.ts";
 import {
   assertThat,

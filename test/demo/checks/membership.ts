@@ -10,10 +10,10 @@ import {
   tryToJoin,
 } from "#cli/demo/lab/agents.ts";
 import { grantOf } from "#cli/demo/lab/demo.ts";
-import { until } from "#cli/demo/lab/until.ts";
 import { type DemoHost, HOSTS, hostNamed, namespaceOf, UID } from "#cli/demo/parts/layout.ts";
 import { helperCommand } from "#test/demo/helpers.ts";
 import type { ClaimResult } from "#test/demo/parts/claim.ts";
+import { until } from "#test/demo/until.ts";
 import { assertThat, type CheckContext, type Step } from "./step.ts";
 
 export const membership: Step = {

@@ -4,7 +4,6 @@
 
 import type { MembersResponse } from "#agent/api/session/gossip.ts";
 import { agentMembers } from "#cli/demo/lab/agents.ts";
-import { until } from "#cli/demo/lab/until.ts";
 import {
   addressOf,
   HOSTS,
@@ -14,6 +13,7 @@ import {
   ROUTER,
   UID,
 } from "#cli/demo/parts/layout.ts";
+import { until } from "#test/demo/until.ts";
 import {
   assertThat,
   type CheckContext,

@@ -4,7 +4,6 @@
 import { existsSync, statSync } from "node:fs";
 import { adminSocketOf, isAgentReady, stateOf } from "#cli/demo/lab/agents.ts";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
-import { until } from "#cli/demo/lab/until.ts";
 import {
   addressOf,
   type DemoHost,
@@ -17,6 +16,7 @@ import {
 import { pathOf } from "#cli/demo/parts/system-programs.ts";
 import { isPackaged } from "#cli/service/packaged.ts";
 import { AGENT_FILES } from "#cli/service/unit-files.ts";
+import { until } from "#test/demo/until.ts";
 import {
   assertThat,
   type CheckContext,

@@ -3,8 +3,8 @@
 // fail.
 import { connect } from "node:tls";
 import { adminSocketOf, agentCertificates } from "#cli/demo/lab/agents.ts";
-import { until } from "#cli/demo/lab/until.ts";
 import { HOSTS, namespaceOf, UID } from "#cli/demo/parts/layout.ts";
+import { until } from "#test/demo/until.ts";
 import { assertThat, type CheckContext, type Step } from "./step.ts";
 import { underLoad } from "./under-load.ts";
 import { untilConnected } from "./without-server.ts";

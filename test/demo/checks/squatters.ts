@@ -3,7 +3,6 @@
 // squatter.
 
 import { agentSnapshot, isAgentReady } from "#cli/demo/lab/agents.ts";
-import { until } from "#cli/demo/lab/until.ts";
 import {
   addressOf,
   HTTP_PORT,
@@ -15,6 +14,7 @@ import {
 } from "#cli/demo/parts/layout.ts";
 import { helperCommand } from "#test/demo/helpers.ts";
 import type { SquatConfig, SquatResult } from "#test/demo/parts/squat.ts";
+import { until } from "#test/demo/until.ts";
 import { assertThat, type CheckContext, formatOutcomes, measure, requests } from "./step.ts";
 
 const TIMES = 20;

@@ -1,8 +1,8 @@
 // Runs a step under the visitor's load, and asserts that no request fails.
 import { createInterface } from "node:readline";
 import { startLoad } from "#cli/demo/lab/programs.ts";
-import { until } from "#cli/demo/lab/until.ts";
 import type { LoadCounts } from "#cli/demo/parts/load.ts";
+import { until } from "#test/demo/until.ts";
 import { assertThat, type CheckContext, formatOutcomes } from "./step.ts";
 
 const RATE = 40;

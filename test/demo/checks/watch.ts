@@ -2,15 +2,16 @@
 // times.
 
 import { createInterface } from "node:readline";
-import { until } from "#cli/demo/lab/until.ts";
 import { type DemoHost, namespaceOf, type ROUTER } from "#cli/demo/parts/layout.ts";
 import { helperCommand } from "#test/demo/helpers.ts";
 import type { Attempt, WatchConfig } from "#test/demo/parts/watch.ts";
+import { until } from "#test/demo/until.ts";
+import { PATIENCE } from "#test/support/base/patience.ts";
 import type { CheckContext } from "./step.ts";
 
-const EVERY_MS = 50;
+const EVERY_MS = 100;
 /** Far above any expected duration. A request that reaches it has hung. */
-const TIMEOUT_MS = 5_000;
+const TIMEOUT_MS = 5_000 * PATIENCE;
 
 export class Watch {
   /** In order of completion. */

@@ -2,11 +2,11 @@
 // continue, and a restarted agent serves from disk. Once it is back, changes propagate as fast as
 // before.
 
-import { agentSnapshot, agentStatus } from "#cli/demo/lab/agents.ts";
+import { agentSnapshot, agentStatus, isAgentReady } from "#cli/demo/lab/agents.ts";
 import { inboundTarget, outboundTarget } from "#cli/demo/lab/rootless.ts";
-import { until } from "#cli/demo/lab/until.ts";
 import { HOSTS, HTTP_PORT, hostOf, ROUTER, UID } from "#cli/demo/parts/layout.ts";
 import { IS_ROOTLESS } from "#cli/demo/parts/privileges.ts";
+import { until } from "#test/demo/until.ts";
 import { applyEverywhere } from "./canary.ts";
 import {
   assertThat,
@@ -95,6 +95,8 @@ async function restartFromDisk(context: CheckContext): Promise<string> {
   } finally {
     await watch.stop();
   }
+  // Data threads serve before the main thread has finished its start.
+  await until("the restarted agent", 10_000, () => isAgentReady(web));
   const from = (await agentStatus(web))?.snapshotFrom;
   assertThat(
     from === "disk",

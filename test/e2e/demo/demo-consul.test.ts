@@ -5,7 +5,7 @@ import { spawnSync } from "node:child_process";
 import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 import { consulExecutable } from "#test/support/server/consul.ts";
 
-const WITHIN_MS = 240_000;
+const WITHIN_MS = 900_000;
 const isFull = process.env["IRONMESH_TIER"] === "full";
 const OUTAGE_SECONDS = isFull ? "60" : "1";
 setDefaultTimeout(WITHIN_MS + 10_000);

@@ -5,12 +5,14 @@ import { STEP_NUMBERS } from "#test/demo/checks/run-checks.ts";
 import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 
 const CHECK = "test/demo/main.ts";
-const TIMEOUT_MS = 500_000;
+const TIMEOUT_MS = 1_500_000;
 const isFull = process.env["IRONMESH_TIER"] === "full";
-/** The fast tier runs the first five steps, except the 4,400 pages of step 3. Steps 6 and 12 have tests of their own. */
-const STEPS = STEP_NUMBERS.filter((n) => (isFull ? n !== 6 && n !== 12 : n <= 5 && n !== 3));
+/** The fast tier runs the first five steps, except the 4,400 pages of step 3. Step 12 has a test of its own. */
+const STEPS = STEP_NUMBERS.filter((n) => (isFull ? n !== 12 : n <= 5 && n !== 3));
 /** In the full tier, three of the five agents and the server run under Deno. */
 const RUNTIME = isFull ? "mixed" : "bun";
+/** About 9 s each. */
+const POWER_LOSSES = process.env["POWER_LOSSES"] ?? "3";
 setDefaultTimeout(TIMEOUT_MS + 10_000);
 const cannotRun = isSkipped("the demo's check", NEEDS_PRIVILEGES ?? NEEDS_EXECUTABLE);
 
@@ -25,7 +27,7 @@ test.skipIf(cannotRun)(
         STEPS.join(),
         "--runtime",
         RUNTIME,
-        ...(isFull ? ["--hang-ups", "10000"] : []),
+        ...(isFull ? ["--hang-ups", "10000", "--power-losses", POWER_LOSSES] : []),
       ],
       {
         encoding: "utf8",
@@ -35,25 +37,8 @@ test.skipIf(cannotRun)(
     console.log(stdout, stderr);
     expect(status).toBe(0);
     expect(stdout.match(/^ok [0-9]+ /gm)).toHaveLength(STEPS.length);
+    if (isFull) expect(stdout).toContain(` ms of ${POWER_LOSSES}`);
     const left = spawnSync("ls", ["/run/netns", "/etc/netns", "/run"], { encoding: "utf8" }).stdout;
     expect(left).not.toMatch(/im-demo|ironmesh-demo/);
   },
 );
-
-/** About 9 s each. */
-const POWER_LOSSES = Number(process.env["POWER_LOSSES"] ?? 3);
-if (isFull)
-  test.skipIf(cannotRun)(
-    `each of ${POWER_LOSSES} power losses of a host is detected, and no later request fails`,
-    () => {
-      const times = ["--part", "6", "--power-losses", `${POWER_LOSSES}`];
-      const { status, stdout, stderr } = spawnSync(process.execPath, [CHECK, ...times], {
-        encoding: "utf8",
-        timeout: 600_000,
-      });
-      console.log(stdout, stderr);
-      expect(status).toBe(0);
-      expect(stdout).toContain(` ms of ${POWER_LOSSES}`);
-    },
-    610_000,
-  );

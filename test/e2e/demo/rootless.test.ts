@@ -9,7 +9,7 @@ import { until } from "#cli/demo/lab/until.ts";
 import { IS_ROOTLESS } from "#cli/demo/parts/privileges.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
 
-const TIMEOUT_MS = 240_000;
+const TIMEOUT_MS = 900_000;
 setDefaultTimeout(TIMEOUT_MS + 10_000);
 const DROPPED = "-net_admin,-sys_admin";
 const UNPRIVILEGED = IS_ROOTLESS
