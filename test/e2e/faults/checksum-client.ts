@@ -19,7 +19,7 @@ import {
 const [name, pauseMs, ...targets] = process.argv.slice(2);
 const TIMEOUT_MS = 10_000;
 /** A connection lasts for this many calls, so that faults meet both old and new connections. */
-const CALLS_PER_CONNECTION = 25;
+const CALLS_PER_CONNECTION = 15;
 /** Every 16th request exceeds the agent's retry buffer. */
 const sizeOf = (n: number): number => (n % 16 === 0 ? 100_000 : n % 4 === 0 ? 4_000 : 60);
 

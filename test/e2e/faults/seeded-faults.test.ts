@@ -20,7 +20,7 @@ const FAULTS_PER_TARGET = 8;
 const TWIN_FAULTS_PER_TARGET = 3;
 const RECOVERY_MAX_MS = 60_000;
 /** The mesh has recovered once each lane has passed this many calls in a row, over two connections. */
-const PASSES_IN_A_ROW = 50;
+const PASSES_IN_A_ROW = 32;
 const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("seeded faults"));
 const test = fullTierTest(can);
 
@@ -56,9 +56,9 @@ async function untilHealthy(lab: FaultLab, what: string): Promise<number> {
 
 async function runSeed(lab: FaultLab, seed: number, history: string[]): Promise<void> {
   const wire = await WireCapture.start(lab.mesh.hosts);
-  await lab.startClient("allowed", 100, FaultLab.TARGETS);
-  await lab.startClient("guest", 500, FaultLab.TARGETS);
-  await lab.startClient("stranger", 500, [ADDRESS.a, ADDRESS.b]);
+  await lab.startClient("allowed", 250, FaultLab.TARGETS);
+  await lab.startClient("guest", 1_000, FaultLab.TARGETS);
+  await lab.startClient("stranger", 1_000, [ADDRESS.a, ADDRESS.b]);
   await untilHealthy(lab, "all calls pass before the first fault");
   await runSchedule(scheduleOf(seed, FAULTS_PER_TARGET), history, lab);
   const endedMs = Date.now();

@@ -17,6 +17,8 @@ import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = (await canRun("staged changes")) && process.env["IRONMESH_TIER"] === "full";
 const WITHIN_MS = 90_000;
+/** On a busy host a request counts as slow only after seconds, and a verdict needs five samples. */
+const STAGE = "5s";
 const HANGS = "fault: { delay: { fixedDelay: 60s, percentage: { value: 100 } } }";
 const FAILS = "rewrite: { uri: /status/500 }";
 /** Makes a change count as a tightening. */
@@ -34,9 +36,10 @@ const markNow = async () => /^x-mark: (\w+)/m.exec((await mesh.curl("-i", url)).
 const untilMark = (text: string) =>
   eventually(`responses have the mark ${text}`, async () => (await markNow()) === text, WITHIN_MS);
 
+/** The load is light, because a server must restart beside it before the deadline of a change. */
 async function startLoad(): Promise<void> {
   url = `http://${(await mesh.vipOf("web.default.mesh")).vip4}/`;
-  const load = `setInterval(() => http.get("${url}", (r) => r.resume()).on("error", () => {}), 25)`;
+  const load = `setInterval(() => http.get("${url}", (r) => r.resume()).on("error", () => {}), 100)`;
   mesh.hosts.spawn("a", ["node", "-e", load], { uid: UID.client, log: "load" });
 }
 
@@ -49,7 +52,7 @@ kind: VirtualService
 metadata: { name: web }
 spec: { hosts: [web], http: [{ route: [{ destination: { host: web } }], ${field} }] }${otherDocument}`,
   );
-  return ["apply", "-f", file, "--stage-duration", "2s", "-o", "json"];
+  return ["apply", "-f", file, "--stage-duration", STAGE, "-o", "json"];
 }
 
 /** Starts the change, and kills the CLI and the first server once the client's host runs it. */
@@ -135,7 +138,10 @@ describe.skipIf(!can)("with two servers on Consul", () => {
   test("the second server finishes the change of a dead one", async () => {
     await eventually(
       "the first server lists the second",
-      async () => (await mesh.meshctl("server", "list")).includes(`${ADDRESS.c}:${SECOND_PORT}`),
+      async () => {
+        const { code, stdout } = await mesh.operate("server", "list");
+        return code === 0 && stdout.includes(`${ADDRESS.c}:${SECOND_PORT}`);
+      },
       WITHIN_MS,
     );
     await killDuring("first");

@@ -88,7 +88,12 @@ export class Hosts {
     return child;
   }
 
-  run(host: HostName, command: readonly string[], as: As, timeoutMs = 20_000): Promise<ExecResult> {
+  run(
+    host: HostName,
+    command: readonly string[],
+    as: As,
+    timeoutMs = 20_000 * PATIENCE,
+  ): Promise<ExecResult> {
     return run([...this.#enter(host, as), ...command], {
       // A top-level bash whose input is a socket would read root's .bashrc.
       env: { SHLVL: "1", ...NO_EXTRA_CAS, ...as.env },
