@@ -19,7 +19,7 @@ import {
 } from "./twin-protocol.ts";
 
 const host = process.argv[2] ?? "";
-const PAUSE_MS = 200;
+const PAUSE_MS = 400;
 
 interface Events {
   onResponse(response: Buffer): void;

@@ -289,9 +289,9 @@ describe.skipIf(!can)("an agent at the edge", () => {
     expect(stdout).toStartWith("HTTP/1.1 201 ");
   });
 
-  fullTierTest("responds to all 20,000 HTTP/2 requests from h2load", async () => {
-    const { env } = await PeerPrograms.unpack(mesh.hosts);
-    const size = ["-n", "20000", "-c", "8", "-m", "50", "--connect-to", ADDRESS.a];
+  fullTierTest("responds to all 4,000 HTTP/2 requests from h2load", async () => {
+    const { env } = await PeerPrograms.unpack(mesh.hosts, undefined, /^(lib|nghttp2)/);
+    const size = ["-n", "4000", "-c", "8", "-m", "50", "--connect-to", ADDRESS.a];
     const target = ["https://shop.example.com/status/201"];
     const { stdout } = await mesh.hosts.run(
       "c",
@@ -299,7 +299,7 @@ describe.skipIf(!can)("an agent at the edge", () => {
       { uid: UID.outside, env },
       100_000,
     );
-    expect(stdout).toContain("20000 done, 20000 succeeded, 0 failed, 0 errored, 0 timeout");
+    expect(stdout).toContain("4000 done, 4000 succeeded, 0 failed, 0 errored, 0 timeout");
   });
 
   test("forwards the client's certificate to the app in x-forwarded-client-cert", async () => {

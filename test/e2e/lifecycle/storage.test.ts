@@ -85,7 +85,10 @@ spec:
 test("a host with a full disk serves beyond its stored certificates, and returns after a crash", async () => {
   await untilServed();
   const free = fill("agent-b");
-  while (Date.now() < storedUntilMs("b") + 2_000) expect(await codeOf("/")).toBe("200");
+  while (Date.now() < storedUntilMs("b") + 2_000) {
+    expect(await codeOf("/")).toBe("200");
+    await Bun.sleep(200);
+  }
   expect(await mesh.metric("b", "ironmesh_state_write_failed")).toBe(1);
   expect((await mesh.check("b")).stdout).toContain("the disk is full (ENOSPC)");
   expect(await mesh.meshctl("status")).toContain("NOT STORED");

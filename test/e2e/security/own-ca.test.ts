@@ -87,7 +87,7 @@ const untilCallsSucceed = () =>
 async function underLoad(change: () => Promise<unknown>): Promise<void> {
   let untilMs = Infinity;
   const load = async () => {
-    while (Date.now() < untilMs) await call();
+    while (Date.now() < untilMs) await Promise.all([call(), Bun.sleep(200)]);
   };
   const changed = change().finally(() => {
     untilMs = Date.now() + (LIFETIME_SECONDS + 3) * 1_000;

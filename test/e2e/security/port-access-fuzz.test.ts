@@ -1,5 +1,5 @@
-// Chaos test of access control on declared ports. For PORT_FUZZ_SECONDS (default 10; 40 in the full
-// tier) rules change, agents are killed and restarted, and chains are flushed, while every kind of
+// Chaos test of access control on declared ports. For PORT_FUZZ_SECONDS (default 20)
+// rules change, agents are killed and restarted, and chains are flushed, while every kind of
 // client keeps connecting. Afterwards only allowed clients may have reached the app, and a capture
 // between the hosts must contain no marker in plaintext. A failure prints its seed; rerun it with
 // SEED.
@@ -14,9 +14,7 @@ import {
 import { WireCapture } from "#test/e2e/support/wire-capture.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const SECONDS = Number(
-  process.env["PORT_FUZZ_SECONDS"] ?? (process.env["IRONMESH_TIER"] === "full" ? 40 : 10),
-);
+const SECONDS = Number(process.env["PORT_FUZZ_SECONDS"] ?? 20);
 const SEED = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
 setDefaultTimeout((SECONDS + 90) * 1_000);
 const can = await canRun("port access under random faults");

@@ -101,7 +101,7 @@ async function underLoad(change: () => Promise<unknown>): Promise<void> {
   let isOver = false;
   const load = Object.entries(calls).map(async ([name, call]) => {
     let count = 0;
-    for (; !isOver; count++) await Promise.all([call(), Bun.sleep(10)]);
+    for (; !isOver; count++) await Promise.all([call(), Bun.sleep(100)]);
     return `${count} ${name}`;
   });
   const changed = change()

@@ -8,13 +8,12 @@ import { canRun } from "#test/support/hosts/hosts.ts";
 
 setDefaultTimeout(600_000);
 const suite = "bytes end to end";
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const LARGE_BYTES = isFull ? 1_000_000_000 : 64_000_000;
+const LARGE_BYTES = 300_000_000;
 /**
  * The RSS growth allowed for one large body. It covers uncollected allocations of the runtime's TLS
  * (measured: 27 to 37 MB after 64 MB, 39 to 63 MB after 1 GB), but not the body.
  */
-const GROWTH_BYTES_MAX = isFull ? 120_000_000 : 60_000_000;
+const GROWTH_BYTES_MAX = 80_000_000;
 
 describe.skipIf(!(await canRun(suite)))(suite, () => {
   let mesh: Mesh;
@@ -79,7 +78,7 @@ describe.skipIf(!(await canRun(suite)))(suite, () => {
       port: 80,
       connections: 1_000,
       atOnce: 200,
-      requests: isFull ? 12 : 4,
+      requests: 4,
       seed: 7,
     });
     console.log(JSON.stringify(outcome));

@@ -16,10 +16,12 @@ const DENO_HOST = { nft: "a", iptables: "b" } as const;
 for (const backend of can ? (["nft", "iptables"] as const) : [])
   describe(`UDP flows with the ${backend} redirect`, () => {
     let on: DatagramMesh;
+    let flowsOfFirstApp: () => Promise<number[]>;
     /** Pids of upgraded agents, which are not children of this process. */
     const pids: number[] = [];
     beforeAll(async () => {
       on = await DatagramMesh.up(backend, undefined, DENO_HOST[backend]);
+      flowsOfFirstApp = await startPool(on);
       await on.untilEchoed(on.client);
     });
     afterAll(async () => {
@@ -50,8 +52,9 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
     });
 
     describe("an agent crash", () => {
-      for (const host of ["b", "a"] as const)
+      for (const host of ["a", "b"] as const)
         test(`on ${host === "b" ? "the called" : "the calling"} host drops datagrams until the agent is back, then the same socket works again`, async () => {
+          const flows = await flowsOfFirstApp();
           expect(await on.sendToLogs(on.client, { socket: "survivor" })).toEqual([64]);
           await on.mesh.kill(host);
           await on.forgetSeen();
@@ -68,44 +71,14 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
             },
             20_000,
           );
+          if (host === "a") expect(await flowsOfFirstApp()).toEqual(flows);
         });
-    });
-
-    test("flows keep their endpoints through a crash of the calling agent, and an upgrade of either", async () => {
-      const apps = [
-        await on.mesh.remote("b", UID.versionOne),
-        await on.mesh.remote("b", UID.versionTwo),
-      ] as const;
-      await apps[0].run((kit, port) => kit.echoDatagrams(port), VERSIONS.one);
-      await apps[1].run((kit, port) => kit.echoDatagrams(port), VERSIONS.two);
-      await on.mesh.apply(
-        `${poolMember(UID.versionOne, VERSIONS.one)}---${poolMember(UID.versionTwo, VERSIONS.two)}`,
-      );
-      const { vip4: host } = await on.mesh.vipOf("pool.default.mesh");
-      const flowsOfFirstApp = async (): Promise<number[]> => {
-        const flows: number[] = [];
-        for (let i = 0; i < 24; i++) {
-          await on.untilEchoed(on.client, { host, socket: `pool ${i}`, withinMs: 5_000 });
-          if (await apps[0].run((kit) => kit.texts.splice(0).length > 0)) flows.push(i);
-        }
-        return flows;
-      };
-      const before = await flowsOfFirstApp();
-      expect(before.length % 24).toBeGreaterThan(0);
-      await on.mesh.kill("a");
-      on.mesh.startAgent("a");
-      await on.mesh.untilServing("a");
-      expect(await flowsOfFirstApp()).toEqual(before);
-      for (const upgraded of ["a", "b"] as const) {
-        expect((await on.mesh.upgrade(upgraded)).code).toBe(0);
-        pids.push((await on.mesh.untilServing(upgraded)).pid);
-        expect(await flowsOfFirstApp()).toEqual(before);
-      }
     });
 
     describe("an upgrade in place", () => {
       for (const host of ["a", "b"] as const)
-        test(`of the ${host === "b" ? "called" : "calling"} host's agent loses no datagram of an active socket, and changes its source port once`, async () => {
+        test(`of the ${host === "b" ? "called" : "calling"} host's agent loses no datagram of an active socket, changes its source port once, and keeps flows on their endpoints`, async () => {
+          const flows = await flowsOfFirstApp();
           const socket = `upgraded ${host}`;
           expect(await on.sendToLogs(on.client, { socket })).toEqual([64]);
           await on.forgetSeen();
@@ -117,6 +90,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           const replies = await pending;
           expect(replies.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
           expect(await on.sourceChanges()).toBeLessThanOrEqual(1);
+          expect(await flowsOfFirstApp()).toEqual(flows);
         });
     });
 
@@ -159,6 +133,29 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       });
     });
   });
+
+/** Starts a service with two apps. The result sends on 24 flows, and lists those of the first app. */
+async function startPool(on: DatagramMesh): Promise<() => Promise<number[]>> {
+  const apps = [
+    await on.mesh.remote("b", UID.versionOne),
+    await on.mesh.remote("b", UID.versionTwo),
+  ] as const;
+  await apps[0].run((kit, port) => kit.echoDatagrams(port), VERSIONS.one);
+  await apps[1].run((kit, port) => kit.echoDatagrams(port), VERSIONS.two);
+  await on.mesh.apply(
+    `${poolMember(UID.versionOne, VERSIONS.one)}---${poolMember(UID.versionTwo, VERSIONS.two)}`,
+  );
+  const { vip4: host } = await on.mesh.vipOf("pool.default.mesh");
+  return async () => {
+    const flows: number[] = [];
+    for (let i = 0; i < 24; i++) {
+      await on.untilEchoed(on.client, { host, socket: `pool ${i}`, withinMs: 5_000 });
+      if (await apps[0].run((kit) => kit.texts.splice(0).length > 0)) flows.push(i);
+    }
+    expect(flows.length % 24).toBeGreaterThan(0);
+    return flows;
+  };
+}
 
 const poolMember = (uid: number, port: number): string => `
 apiVersion: ironmesh.dev/v1

@@ -5,8 +5,6 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { fileURLToPath } from "node:url";
 
-const isFull = process.env["IRONMESH_TIER"] === "full";
-
 const PAIR = fileURLToPath(new URL("../../support/mesh/proxy-pair.ts", import.meta.url));
 const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
 const children: ChildProcess[] = [];
@@ -152,7 +150,7 @@ afterAll(() => {
 });
 
 test("every kind of gRPC call passes two agents, with metadata, status, deadline and cancellation", async () => {
-  const messages = isFull ? 100_000 : 2_000;
+  const messages = 2_000; // peers-http.test.ts has streams of 100 MB
   const results = JSON.parse(await start("node", ["-e", CLIENT, port, `${messages}`]));
   expect(results).toEqual({
     unary: { answer: "of 5", head: ["me"], trailer: [[0, 255]] },

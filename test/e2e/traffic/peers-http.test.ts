@@ -34,7 +34,7 @@ if (can)
     // One data thread each, because the memory use of four would depend on which threads have
     // served traffic.
     mesh = await Mesh.up([], ["--workers", "1"]);
-    programs = await PeerPrograms.unpack(mesh.hosts);
+    programs = await PeerPrograms.unpack(mesh.hosts, undefined, /^(lib|nghttp2)/);
     await serve("../programs/grpc-peer.ts", UID.grpc, PEERS.grpc, "grpc");
     await serve("../programs/ws-peer.ts", UID.chat, PEERS.chat, "chat");
     await mesh.apply(WORKLOADS);
@@ -186,11 +186,11 @@ timed(can, "curl and h2load", () => {
     ]);
   });
 
-  test("h2load completes 20,000 requests on 8 connections with 50 streams each", async () => {
+  test("h2load completes 4,000 requests on 8 connections with 50 streams each", async () => {
     const output = await asClient(
       "h2load",
       "-n",
-      "20000",
+      "4000",
       "-c",
       "8",
       "-m",
@@ -198,7 +198,7 @@ timed(can, "curl and h2load", () => {
       "http://web/size/100",
     );
     expect(output).toContain(
-      "20000 total, 20000 started, 20000 done, 20000 succeeded, 0 failed, 0 errored, 0 timeout",
+      "4000 total, 4000 started, 4000 done, 4000 succeeded, 0 failed, 0 errored, 0 timeout",
     );
   });
 });

@@ -62,7 +62,7 @@ const intermediate = (): string => mesh.clientKey().certificates[1] ?? "";
 async function underLoad(change: () => Promise<void>): Promise<void> {
   let isDone = false;
   const load = async () => {
-    while (!isDone) await call().then(() => Bun.sleep(50));
+    while (!isDone) await call().then(() => Bun.sleep(250));
   };
   await Promise.all([
     load(),

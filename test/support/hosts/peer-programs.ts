@@ -8,6 +8,13 @@ import { HOST_NAMES, type Hosts } from "./hosts.ts";
 /** Where `test/peers/debian` put the packages. */
 const PACKAGES = process.env["IRONMESH_PEERS"] ?? ".cache/peers";
 const POSTGRES_BIN = "usr/lib/postgresql/15/bin";
+/** Decompressing takes seconds, so the files stay beside the packages. Another test may rename its copy first. */
+const COPY_FILES = `cd "$0"
+  if [ ! -d "files/$1" ]; then
+    mkdir -p files; new=$(mktemp -d -p files); dpkg -x "$1" "$new"
+    mv -T "$new" "files/$1" || rm -r "$new"
+  fi
+  cp -a "files/$1/." "$2"`;
 
 export class PeerPrograms {
   readonly root: string;
@@ -46,7 +53,7 @@ export class PeerPrograms {
       );
     const root = `${hosts.directory}/peers`;
     mkdirSync(root);
-    for (const name of packages) await runOrThrow(["dpkg", "-x", `${from}/${name}`, root]);
+    for (const name of packages) await runOrThrow(["sh", "-ec", COPY_FILES, from, name, root]);
     return new PeerPrograms(root);
   }
 }
