@@ -97,7 +97,8 @@ export const CHECK_PUBLISHED = {
 
 /** Drops both kinds of replies from the container behind a STRICT published port. */
 export function publishedRepliesChain({ families }: RedirectPlan, rule: MakeRule): GuardChain {
-  const dialled = "meta l4proto udp ct status dnat ct original proto-dst";
+  // nft 1.0.6 would omit `meta l4proto udp` from its listing, and then fail to load that listing.
+  const dialled = "udp dport != 0 ct status dnat ct original proto-dst";
   const toStrict = `meta mark ${hex(PUBLISHED_MARK)} ${dialled} @strict_udp_ports`;
   const rules = families.flatMap((ip) => {
     const [hosts, ports] = [`@published_hosts_${ip}`, `@published_ports_${ip}`];
