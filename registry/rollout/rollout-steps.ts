@@ -114,7 +114,7 @@ export function advance(
 
 const ROLLBACK_REASONS = {
   failures: "it failed more than the old version",
-  refusals: "it refused more than the old version (4xx)",
+  refusals: "it refused more than the old version (4xx, or abandoned)",
   latency: "it was slower than the old version",
 };
 

@@ -45,8 +45,8 @@ export class CountedRequest {
 }
 
 /**
- * A client that disconnected counts only for latency, not against the version. A failed attempt
- * counts even if a retry succeeded.
+ * A client that left without a response counts like a 4xx (nginx's 499): it is no failure, and
+ * verifies nothing. A failed attempt counts even if a retry succeeded.
  */
 function outcomeOf({
   status,
@@ -55,7 +55,8 @@ function outcomeOf({
   grpc,
   attempts,
 }: Ended): "good" | "refused" | "failed" {
-  if (flags === FAILURES.downstream_gone.flag) return "good";
+  if (flags === FAILURES.downstream_gone.flag && status < 400)
+    return status === 0 ? "refused" : "good";
   const isCut = details === FAILURES.upstream_cut.details;
   if (status >= 500 || isCut || attempts.wasRetried || GRPC_FAULTS.includes(grpc.status))
     return "failed";
