@@ -2,7 +2,7 @@
 // a fault, but must work in a healthy mesh.
 import fc from "fast-check";
 import type { Machine } from "./kernel/machine.ts";
-import { type CommandResult, SERVER_STATE } from "./mesh.ts";
+import { BUILDS, type CommandResult, SERVER_STATE } from "./mesh.ts";
 import {
   documentOf,
   isAbsent,
@@ -20,6 +20,10 @@ export const anyVariant = fc.oneof(
   fc.constantFrom(
     ...[...VARIANTS].flatMap(([name, one]) => (Object.keys(one).length > 1 ? name : [])),
   ),
+);
+
+const anyHarmfulVariant = fc.constantFrom(
+  ...[...VARIANTS].flatMap(([name, { breaks }]) => (breaks ? name : [])),
 );
 
 /** docs/tasks/safe-changes.md#exit-codes */
@@ -66,9 +70,7 @@ async function change(
   const kind = kindOf(names[0] as VariantName);
   const before = model.stored.get(kind) ?? new Set();
   for (const name of names) model.propose(name);
-  const result = await attempt(world, `${line} --yes`);
-  const version = Number(/resource undo (\d+)/.exec(result.out + result.err)?.[1]);
-  world.lastChange = STORED.includes(result.status) && version ? { version, before } : undefined;
+  const result = await attempt(world, line);
   const isDelivered = result.err.includes(`${world.mesh.hosts.length} connected agents run`);
   if (STORED.includes(result.status)) model.resolve(kind, names, isDelivered);
   else if (result.status === ROLLED_BACK || result.err.includes("nothing was stored"))
@@ -100,10 +102,11 @@ async function join(world: World, host: Machine): Promise<void> {
   await insist(world, "host wait", host);
 }
 
-function installBuild(world: World, status: number): void {
+function installBuild(world: World, status: number): string {
   const build = `0.1.${world.builds.size + 1}`;
   world.builds.set(build, status);
   world.mesh.installPackage(build);
+  return build;
 }
 
 const INSPECTIONS = ["host list", "server list", "stat", "describe workload web", "policy quota"];
@@ -112,7 +115,7 @@ const status = fc.constantFrom(200, 200, 404, 503);
 
 export const ACTIONS = {
   apply: stepKind(8, { variant: anyVariant, via: anyServer }, (world, { variant, via }) =>
-    apply(world, variant, `--now --wait 3s --context ${via}`),
+    apply(world, variant, `--now --yes --wait 3s --context ${via}`),
   ),
 
   /** Several operators change different kinds at once, and then revert them through other servers. */
@@ -123,11 +126,10 @@ export const ACTIONS = {
       await Promise.all(
         variants.map(async (variant, i) => {
           const [before = variant] = world.model.stored.get(kindOf(variant)) ?? [];
-          await apply(world, variant, `--now --context server${i}`);
-          await apply(world, before, `--now --context server${(i + 1) % 3}`);
+          await apply(world, variant, `--now --yes --context server${i}`);
+          await apply(world, before, `--now --yes --context server${(i + 1) % 3}`);
         }),
       );
-      world.lastChange = undefined;
     },
   ),
 
@@ -175,24 +177,39 @@ export const ACTIONS = {
     });
   }),
 
-  stage: stepKind(4, { variant: anyVariant }, async (world, { variant }) => {
-    const { model, invariants } = world;
-    const failedBefore = invariants.failed.length;
-    const result = await apply(world, variant, "--staged");
-    const failures = invariants.failed.filter((call) =>
-      VARIANTS.get(variant)?.breaks?.(call),
-    ).length;
-    const isHealthy = failedBefore === 0 && model.disruptions.length === 0;
-    if (isHealthy && result?.status === 0 && failures >= FAILURES_MIN)
-      world.fail(
-        "false-success",
-        `${variant} counts as verified, although ${failures} calls failed`,
+  stage: stepKind(
+    4,
+    { variant: fc.oneof(anyVariant, anyHarmfulVariant) },
+    async (world, { variant }) => {
+      const { model, invariants, nowMs } = world;
+      const failedBefore = invariants.failed.length;
+      // A confirmation of broken calls would prevent the rollback.
+      const result = await apply(
+        world,
+        variant,
+        "--staged --no-prediction --confirm unpredicted,weaker-security,prune",
       );
-  }),
+      const failures = invariants.failed.filter((call) =>
+        VARIANTS.get(variant)?.breaks?.(call),
+      ).length;
+      const isHealthy = failedBefore === 0 && model.isHealthySince(nowMs);
+      if (isHealthy && result?.status === 0 && failures >= FAILURES_MIN)
+        world.fail(
+          "false-success",
+          `${variant} counts as verified, although ${failures} calls failed`,
+        );
+    },
+  ),
 
-  undo: stepKind(2, {}, async (world) => {
-    const last = world.lastChange;
-    if (last !== undefined) await change(world, [...last.before], `resource undo ${last.version}`);
+  undo: stepKind(3, { variant: anyVariant, via: anyServer }, async (world, { variant, via }) => {
+    const [before = variant, ...others] = world.model.stored.get(kindOf(variant)) ?? [];
+    const result = await apply(world, variant, "--now --yes -o json");
+    if (result?.status !== 0 || before === variant || others.length > 0) return;
+    await change(
+      world,
+      [before],
+      `resource undo ${JSON.parse(result.out).version} --yes --context ${via}`,
+    );
   }),
 
   drain: stepKind(2, { on: fc.constantFrom("vm1", "vm2", "vm3") }, async (world, { on }) => {
@@ -223,8 +240,12 @@ export const ACTIONS = {
   }),
 
   "roll-back": stepKind(1, { on: anyHost }, async (world, { on }) => {
-    using _ = world.model.disrupt("datagrams", [world.machine(on)]);
-    await world.mesh.meshctl("upgrade --rollback", world.machine(on));
+    const host = world.machine(on);
+    // A build otherwise qualifies only after 10 healthy minutes.
+    const previous = `${BUILDS}/builds/${installBuild(world, 200)}`;
+    host.disk.install("/var/lib/ironmesh/agent/build-previous", previous, "link");
+    using _ = world.model.disrupt("datagrams", [host]);
+    await attempt(world, "upgrade --rollback", host);
   }),
 
   "canary-upgrade": stepKind(2, { status }, async (world, { status }) => {
@@ -331,6 +352,5 @@ export const RESTORE = stepKind(1, {}, async (world) => {
     mesh.copyCa(first, other);
     mesh.services.get(other)?.enable();
   }
-  world.lastChange = undefined;
   world.finalChecks.delete("audit");
 });

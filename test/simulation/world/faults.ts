@@ -192,8 +192,12 @@ export const FAULTS = {
   "forget-sessions": stepKind(3, { on: anyMember }, async (world, { on }) => {
     const machine = world.machine(on);
     using _ = world.model.disrupt("delays", [machine]);
-    for (const socket of connectionsOf(machine, [MESH_PORT, SERVER_PORT, CONSUL_PORT]))
-      socket.isForgotten = true;
+    const sockets = connectionsOf(machine, [MESH_PORT, SERVER_PORT, CONSUL_PORT]);
+    for (const socket of sockets) socket.isForgotten = true;
+    // An abandoned end would otherwise stay until its keepalive fails, after up to 15 minutes.
+    world.finalChecks.set(`forget ${on} ${world.nowMs}`, async () => {
+      for (const socket of sockets) socket.isForgotten = false;
+    });
     await world.sleep(SILENCE_MS);
   }),
   "servers-down": stepKind(3, { ms }, (world, { ms }) =>

@@ -16,7 +16,7 @@ import { runMeshctl } from "./runtime/workers.ts";
 export const UIDS = { root: 0, ironmesh: 900, web: 1_000, alice: 1_001, bob: 1_002 };
 export const RESOLVER = "198.18.0.53";
 export const SERVER_STATE = "/var/lib/ironmesh/server";
-const BUILDS = "/usr/libexec/ironmesh";
+export const BUILDS = "/usr/libexec/ironmesh";
 const ACCOUNTS = ["web", "alice", "bob", "edge"];
 
 export interface MeshOptions {

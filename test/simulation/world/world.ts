@@ -54,8 +54,6 @@ export class World {
   readonly violation = Promise.withResolvers<Violation>();
   /** The HTTP status that the app gives while its host runs that build of the agent. */
   readonly builds = new Map<string, number>();
-  /** The last stored change, and what its undo restores. */
-  lastChange: { readonly version: number; readonly before: ReadonlySet<VariantName> } | undefined;
   areClientsStopped = false;
   /** They run in the healed mesh. */
   readonly finalChecks = new Map<string, () => Promise<unknown>>();

@@ -47,7 +47,11 @@ export class App {
     const http1 = http
       .createServer()
       .on("request", (request, response) => this.#serveHttp1(request, response))
-      .on("upgrade", (_, socket) => {
+      .on("upgrade", ({ headers }, socket) => {
+        if (this.#fails(this.#callOf(headers) as Call))
+          return void socket.end(
+            `HTTP/1.1 ${status()} Error\r\ncontent-length: 0\r\nconnection: close\r\n\r\n`,
+          );
         const fields = `connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-accept: ${WEBSOCKET.accept}`;
         socket.write(`HTTP/1.1 101 Switching Protocols\r\n${fields}\r\n\r\n`);
         this.#serveStream(socket, (socket as Socket).remoteAddress);
@@ -80,6 +84,12 @@ export class App {
 
   #callOf(headers: IncomingHttpHeaders): Call | undefined {
     return this.#log.calls[Number(headers["x-call"])];
+  }
+
+  #fails(call: Call): boolean {
+    const fails = this.#status() !== 200;
+    call.isAppError ||= fails;
+    return fails;
   }
 
   #accept(call: Call | undefined, bytes: Buffer, peer: Peer): void {
@@ -128,8 +138,9 @@ export class App {
     if (stream.closed || stream.destroyed) return;
     if (call.behavior === "early-hints") stream.additionalHeaders({ ":status": 103, ...HINT });
     if (call.flow.transport === "stream") {
-      begin(200);
-      this.#serveStream(stream, address);
+      begin(this.#status());
+      if (this.#fails(call)) stream.resume().end();
+      else this.#serveStream(stream, address);
     } else
       this.#serveRequest(call, {
         ...{ request: stream, stream, address, begin },
