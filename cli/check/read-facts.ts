@@ -7,7 +7,6 @@ import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinToken } from "#agent/api/session/session.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import type { RedirectOutcome } from "#agent/redirect/command.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { VERSION } from "#cli/base/version.ts";
 import { AdminClient, StaleAdminSocket } from "#cli/client/admin-client.ts";
@@ -30,6 +29,7 @@ import {
   readResolvConf,
 } from "./reading/names.ts";
 import { openFilesMaxOf, type Process, readProcesses } from "./reading/processes.ts";
+import { readSettledRedirect } from "./reading/redirect.ts";
 import { findSavedRules } from "./reading/saved-firewall.ts";
 import { readSelinux } from "./reading/selinux.ts";
 import { readServer, type ServerFacts } from "./reading/server.ts";
@@ -43,7 +43,6 @@ import { readUnits } from "./reading/units.ts";
 const LOCAL_TIMEOUT_MS = 10_000;
 /** Timeout for a server, a gateway port or a resolver. It outlasts a dead agent's DNS capture. */
 const NETWORK_TIMEOUT_MS = 4_000;
-const SETTLE_MS = 800;
 const AGENT_LOG = "journalctl -u ironmesh-agent -n 50";
 
 export interface CheckGiven {
@@ -72,6 +71,7 @@ export async function readFacts(
   const isProbed = isRoot() && options.redirect !== "none";
   const gaps = isProbed ? asRoot(() => programs.kernelGaps(options)) : undefined;
   const selinux = readSelinux(status?.pid, LOCAL_TIMEOUT_MS);
+  const compare = () => programs.redirect("status", options);
   const [servers, names, firewall, units, callers, gateways, redirect, dryRun] = await Promise.all([
     readServers(known, token, nowMs),
     readNames(options, agent, programs.refuseHost),
@@ -79,7 +79,7 @@ export async function readFacts(
     readUnits(LOCAL_TIMEOUT_MS),
     readCallers(processes, LOCAL_TIMEOUT_MS),
     readGateways(agent?.ok === true ? agent.value.snapshot : undefined, NETWORK_TIMEOUT_MS),
-    isPlanned ? asRoot(() => settled(() => programs.redirect("status", options))) : undefined,
+    isPlanned ? asRoot(() => readSettledRedirect(compare, status?.redirect, terminal)) : undefined,
     isPlanned || options.redirect === "none"
       ? undefined
       : asRoot(() => programs.tryRedirect(options)),
@@ -116,17 +116,6 @@ const late = (): Result<never, NotChecked> =>
     why: `no response within ${LOCAL_TIMEOUT_MS} ms`,
     hint: "run `meshctl check` again; if this persists, check this host's load",
   });
-
-/**
- * Retries once on a problem. The plan comes from the version on disk, which is written a moment
- * after its rules are applied. Right after a join, the disk has no version yet.
- */
-async function settled(probe: () => Promise<RedirectOutcome>): Promise<RedirectOutcome> {
-  const first = await probe();
-  if (first.is === "done") return first;
-  await new Promise((resolve) => setTimeout(resolve, SETTLE_MS));
-  return probe();
-}
 
 const asRoot = <T>(probe: () => Promise<T>): Promise<Probed<T>> | Probed<T> =>
   isRoot() ? probed(async () => ok(await probe())) : err(AS_ROOT);
