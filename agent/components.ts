@@ -288,6 +288,7 @@ function addHost(options: AgentOptions, core: Traffic, agent: Later) {
     reportTasks: (report) => control()?.session.report(report),
     isReplaced: () => upgrade.isReplaced,
     isServingAgent: () => !upgrade.isReplaced && !upgrade.isSuccessor,
+    isRestarting: () => core.subsystems.isRestarting,
     snapshot: () => threads.snapshot,
   });
   const workloadApi: WorkloadApi = new WorkloadApi(options, {

@@ -6,7 +6,7 @@ import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { GATEWAY_SHUTDOWN_DELAY_MS } from "#agent/api/session/admin.ts";
 import { sleep, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
-import { OPEN_CONNECTIONS_SLOT, type Slots, STOPPING_SLOT } from "#agent/base/slots.ts";
+import { type Slots, STOPPING_SLOT } from "#agent/base/slots.ts";
 import type { Notifier } from "#agent/os/process/sd-notify.ts";
 import { isUnitStopping } from "#agent/os/process/unit-job.ts";
 import { hasExportedPort } from "#agent/policy/local-workload.ts";
@@ -34,6 +34,7 @@ export async function shutDown(options: AgentOptions, deps: ShutdownDeps): Promi
   await delayShutdown(options, deps);
   generations.older.detach("stop");
   const store = await storeForRestart(deps);
+  subsystems.isRestarting = store !== undefined;
   const stopped = subsystems.stop();
   const drainMaxMs = drainTimeoutMs + (store ? MOVE_LIMIT_MS : 0) + DRAIN_GRACE_MS;
   systemd.stopping(drainMaxMs + STOP_GRACE_MS);
@@ -68,16 +69,8 @@ async function delayShutdown(
   await sleep(timers, delayMs);
 }
 
-/**
- * Returns the notifier for storing relays, or undefined if no process follows this one. An idle
- * agent skips the query to systemd.
- */
-async function storeForRestart({
-  notifier,
-  upgrade,
-  slots,
-}: ShutdownDeps): Promise<Notifier | undefined> {
+/** Returns the notifier for storing relays, or undefined if no process follows this one. */
+async function storeForRestart({ notifier, upgrade }: ShutdownDeps): Promise<Notifier | undefined> {
   if (notifier === undefined || upgrade.isReplaced) return undefined;
-  const isIdle = slots.read(OPEN_CONNECTIONS_SLOT) === 0 && upgrade.moves.isEmpty;
-  return isIdle || !(await isUnitStopping()) ? notifier : undefined;
+  return (await isUnitStopping()) ? undefined : notifier;
 }

@@ -103,7 +103,7 @@ export class DnsLease {
     this.start();
   }
 
-  /** Returns to the short lifetime, because no restart may follow a requested stop. */
+  /** Returns to the short lifetime, for a stop that no restart follows. */
   shorten(): void {
     this.#configure({ isSupervised: false });
     this.#begin();

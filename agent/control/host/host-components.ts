@@ -50,6 +50,7 @@ export interface HostDeps extends RuntimeDeps {
   isReplaced(): boolean;
   /** False before this process has taken over, and after it has handed over. */
   isServingAgent(): boolean;
+  isRestarting(): boolean;
 }
 
 export interface HostComponents {

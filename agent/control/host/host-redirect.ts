@@ -52,7 +52,12 @@ export class HostRedirect implements Subsystem {
   readonly #options: AgentOptions;
   readonly #isSupervised: boolean;
   #resolvers: readonly string[];
-  readonly #deps: { readonly timers: Timers; readonly log: Log; isServingAgent(): boolean };
+  readonly #deps: {
+    readonly timers: Timers;
+    readonly log: Log;
+    isServingAgent(): boolean;
+    isRestarting(): boolean;
+  };
   readonly #reconciler: RedirectReconciler;
   readonly #kernel = new KernelRules();
   readonly #resolved = new ResolvedCache(hostRunner());
@@ -70,7 +75,7 @@ export class HostRedirect implements Subsystem {
     deps: Pick<
       RedirectReconcilerDeps,
       "timers" | "log" | "files" | "redirectedCalls" | "owners" | "onApplied"
-    > & { isServingAgent(): boolean },
+    > & { isServingAgent(): boolean; isRestarting(): boolean },
   ) {
     const { redirect, mode, excludeUids, excludeCidrs, excludePorts } = options;
     this.#options = options;
@@ -251,16 +256,17 @@ export class HostRedirect implements Subsystem {
 
   /**
    * Leaves the rules in place, because they prevent plaintext traffic while the agent is down. DNS
-   * capture ends, unless our sockets are retained for the next agent. In that case it lasts until a
-   * second after this process exits.
+   * capture ends, unless our sockets are retained for the next agent. In that case it expires, and
+   * sooner after a stop than during a restart.
    */
   stop(): void {
     this.pause();
     this.#conntrackRefresh.stop();
     if (!this.#deps.isServingAgent())
       this.#lease?.release(); // another process renews it
-    else if (this.#isSupervised) this.#lease?.shorten();
-    else this.#lease?.stop();
+    else if (!this.#isSupervised) this.#lease?.stop();
+    else if (this.#deps.isRestarting()) this.#lease?.renewNow();
+    else this.#lease?.shorten();
   }
 
   /** Stops reconciling during an upgrade, because the successor may have different rules. */

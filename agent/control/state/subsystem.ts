@@ -53,6 +53,8 @@ export function loadNeeded(
 export class Subsystems {
   /** True from the signal on. `stop` may run some seconds later. */
   isStopping = false;
+  /** True during `stop` if systemd starts another process afterwards. */
+  isRestarting = false;
   readonly #entries: (Subsystem | Lazy<Subsystem>)[] = [];
 
   /** A lazy subsystem takes part in the phases once it is loaded. */
