@@ -41,6 +41,9 @@ const KEYS_WAIT_MS = 3_000;
 const QUOTA_WAIT_MS = 2_000;
 const SUCCESSOR_QUOTA_WAIT_MS = 5_000;
 const THREADS_WAIT_MS = 5_000;
+/** The predecessor kills a successor that takes longer. */
+const READY_WAIT_MS = 30_000;
+const READY_POLL_MS = 50;
 
 export class SnapshotActivator {
   readonly #deps: ActivatorDeps;
@@ -134,9 +137,18 @@ export class SnapshotActivator {
     systemd.status(
       `version ${epoch}.${version}, ${workloads.length} workloads; ${redirect.summary}`,
     );
-    if (!upgrade.isSuccessor) return;
+    if (upgrade.isSuccessor) await this.#takeOver();
+  }
+
+  /** On a busy host, a thread may still be loading. No later version need come for another attempt. */
+  async #takeOver(): Promise<void> {
+    const { gateways, host, upgrade } = this.#deps;
     // The takeover includes the health check of load balancers.
-    await this.#deps.gateways.value?.checked();
+    await gateways.value?.checked();
+    const isDecided = () =>
+      this.isReady || this.#isAborted || host.redirect.status.hasFailed === true;
+    for (let waitedMs = 0; waitedMs < READY_WAIT_MS && !isDecided(); waitedMs += READY_POLL_MS)
+      await this.#waiters.until(READY_POLL_MS, isDecided);
     if (this.isReady && !this.#isAborted) await upgrade.takeOver();
   }
 
