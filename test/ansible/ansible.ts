@@ -36,6 +36,8 @@ export class Ansible {
       // SSH finds persistent connections by address, and the machines of other runs have the same addresses.
       ANSIBLE_SSH_CONTROL_PATH_DIR: join(home, "ssh"),
       ANSIBLE_NOCOLOR: "1",
+      PYTHONPATH: join(home, "python"),
+      PYTHONDONTWRITEBYTECODE: "",
       XDG_CACHE_HOME: join(home, "cache"),
       LC_ALL: "C.UTF-8",
     };
@@ -57,6 +59,7 @@ export class Ansible {
     mkdirSync(output, { recursive: true });
     // By default Ansible polls its workers every millisecond, which takes a third of a core.
     writeFileSync(join(home, "ansible.cfg"), "[defaults]\ninternal_poll_interval = 0.02\n");
+    cpSync("test/ansible/python", join(home, "python"), { recursive: true });
     cpSync("ansible", ansible.source, { recursive: true, verbatimSymlinks: true });
     const options = { env: ansible.#env, timeoutMs: COMMAND_MAX_MS };
     const galaxy = ["ansible-galaxy", "collection"];

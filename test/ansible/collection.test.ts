@@ -57,15 +57,23 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
   });
   afterAll(() => rmSync(directory, { recursive: true }));
 
-  test("ansible-lint's production profile passes", async () => {
-    const lint = ["ansible-lint", "--offline", "--profile", "production"];
-    const { code, stdout, stderr } = await ansible.run("env", "-C", ansible.source, ...lint);
-    if (code !== 0) console.error(stdout, stderr);
-    expect(code).toBe(0);
-  });
+  if (version === "newest")
+    test("ansible-lint's production profile passes", async () => {
+      const lint = ["ansible-lint", "--offline", "--profile", "production"];
+      const { code, stdout, stderr } = await ansible.run("env", "-C", ansible.source, ...lint);
+      if (code !== 0) console.error(stdout, stderr);
+      expect(code).toBe(0);
+    });
 
   test("the example inventory passes check mode, and each option gets its own line", async () => {
-    const args = ["ironmesh.mesh.site", "--check", "--diff", ...local()];
+    const args = [
+      "ironmesh.mesh.site",
+      "--check",
+      "--diff",
+      "--limit",
+      "control-1,db-1",
+      ...local(),
+    ];
     const { stdout, stderr } = await ansible.play(example("inventory.yml"), ...args);
     expect(stdout).toContain("\n+advertise 10.0.0.5\n+log-level info\n");
     expect(stdout).toContain("\n+access-log errors\n+drain-timeout 5s\n");

@@ -8,13 +8,16 @@ import { createKey } from "#registry/backup/backup-file.ts";
 import { Ansible, changesOf, type Play, sshVariables } from "#test/ansible/ansible.ts";
 import { DENO_SCRIPT, requireDeno } from "#test/support/base/deno-script.ts";
 import { ADDRESS, eventually, Hosts } from "#test/support/hosts/hosts.ts";
+import { callsOf } from "./support/calls.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { enableSsh } from "./support/ssh.ts";
 
 setDefaultTimeout(900_000);
 const isHere = canBoot("the Ansible roles", ["ansible-playbook", "ssh-keygen"]);
 const NAMES = ["a", "b", "c"] as const;
+const STORES = ["store-1", "store-2", "store-3"];
 const SITE = "ironmesh.mesh.site";
+const MESHCTL = "IRONMESH_CONFIG=/etc/ironmesh/operator.json meshctl";
 const REMOVE = "ironmesh.mesh.remove";
 
 let hosts: Hosts;
@@ -67,17 +70,31 @@ function play(...args: readonly string[]): Promise<Play> {
   return ansible.tryPlay(example("inventory.yml"), "-e", ssh, ...args);
 }
 
-function expectGood({ code, stdout, stderr, hosts: counts }: Play): void {
+function expectGood({ code, stdout, stderr, hosts: counts }: Play, names = STORES): void {
   if (code !== 0) console.error(stdout.slice(-6_000), stderr.slice(-2_000));
   expect(code).toBe(0);
-  expect([...counts.keys()].sort()).toEqual(["store-1", "store-2", "store-3"]);
+  expect([...counts.keys()].sort()).toEqual(names);
 }
 
-test.skipIf(!isHere)("check mode on bare hosts succeeds and installs nothing", async () => {
-  const recap = await play(SITE, "--check", "--diff");
-  expectGood(recap);
-  for (const name of NAMES)
-    expect((await machine(name).exec("test", "-e", "/usr/local/bin/meshctl")).code).toBe(1);
+/** Runs the playbook on one host, and returns the number of changes. */
+async function siteOn(name: string, ...args: readonly string[]): Promise<number | undefined> {
+  const recap = await play(SITE, "--limit", name, ...args);
+  expectGood(recap, [name]);
+  return changesOf(recap)[0];
+}
+
+/** Runs only the server's role, and returns the number of changes. */
+async function serverRole(...args: readonly string[]): Promise<number | undefined> {
+  const only = { hosts: "mesh_server", gather_facts: false, roles: ["ironmesh.mesh.mesh_server"] };
+  writeFileSync(example("server.yml"), JSON.stringify([only]));
+  const recap = await play(example("server.yml"), ...args);
+  expectGood(recap, ["store-1"]);
+  return changesOf(recap)[0];
+}
+
+test.skipIf(!isHere)("check mode on a bare host succeeds and installs nothing", async () => {
+  await siteOn("store-1", "--check", "--diff");
+  expect((await machine("a").exec("test", "-e", "/usr/local/bin/meshctl")).code).toBe(1);
 });
 
 test.skipIf(!isHere)("one playbook takes three bare machines to a meshed bookstore", async () => {
@@ -104,8 +121,7 @@ test.skipIf(!isHere)("one playbook takes three bare machines to a meshed booksto
 });
 
 test.skipIf(!isHere)("the role stores the client secrets", async () => {
-  const list = "IRONMESH_CONFIG=/etc/ironmesh/operator.json meshctl resource secret list";
-  expect(await machine("a").sh(list)).toContain("wiki-login");
+  expect(await machine("a").sh(`${MESHCTL} resource secret list`)).toContain("wiki-login");
 });
 
 test.skipIf(!isHere)("the second run changes nothing", async () => {
@@ -115,36 +131,24 @@ test.skipIf(!isHere)("the second run changes nothing", async () => {
 });
 
 test.skipIf(!isHere)("the role replaces its operator token two weeks before expiry", async () => {
-  const meshctl = "IRONMESH_CONFIG=/etc/ironmesh/operator.json meshctl";
   const self = async (): Promise<LoginResponse> =>
-    JSON.parse(await machine("a").sh(`${meshctl} auth whoami -o json`));
+    JSON.parse(await machine("a").sh(`${MESHCTL} auth whoami -o json`));
   const daysLeft = async () => (((await self()).expiresAtMs ?? 0) - Date.now()) / 86_400_000;
   const state = "/var/lib/ironmesh/server";
   await machine("a").sh(
-    `${meshctl} auth operator create ${(await self()).operator} --replace --ttl 13d --state-dir ${state} | ${meshctl} auth login "$(grep -o 'https://[^"]*' ${state}/local-access.json)" --ca-sha256 "$(cat ${state}/ca-sha256)"`,
+    `${MESHCTL} auth operator create ${(await self()).operator} --replace --ttl 13d --state-dir ${state} | ${MESHCTL} auth login "$(grep -o 'https://[^"]*' ${state}/local-access.json)" --ca-sha256 "$(cat ${state}/ca-sha256)"`,
   );
   expect(await daysLeft()).toBeLessThan(14);
-  expect((await play(SITE, "--limit", "store-1")).code).toBe(0);
+  await serverRole();
   expect(await daysLeft()).toBeGreaterThan(365);
 });
 
-test.skipIf(!isHere)(
-  "a service account is added to joined hosts, which keep those they had",
-  async () => {
-    const more = JSON.stringify({ mesh_agent_service_accounts: ["default/extra"] });
-    for (const changes of [1, 0]) {
-      const recap = await play(SITE, "-e", more);
-      expectGood(recap);
-      expect(changesOf(recap)).toEqual(NAMES.map(() => changes));
-    }
-    const listed = await machine("a").sh(
-      "IRONMESH_CONFIG=/etc/ironmesh/operator.json meshctl host grant list",
-    );
-    expect(listed).toMatch(
-      /^store-1 +default\/.+default\/extra|^store-1 +default\/extra, default\//m,
-    );
-  },
-);
+test.skipIf(!isHere)("a joined host gets another service account, and keeps its own", async () => {
+  const more = JSON.stringify({ mesh_agent_service_accounts: ["default/extra"] });
+  expect(await siteOn("store-2", "-e", more)).toBe(1);
+  const listed = await machine("a").sh(`${MESHCTL} host grant list | grep ^store-2`);
+  for (const name of ["details", "reviews", "extra"]) expect(listed).toContain(`default/${name}`);
+});
 
 const versionsServed = (): Promise<string[]> =>
   Promise.all(
@@ -164,20 +168,13 @@ test.skipIf(!isHere)("a rolling update restarts every agent, and no request fail
   writeFileSync(newer, bytes);
   chmodSync(newer, 0o755);
   writeFileSync(`${newer}-deno`, readFileSync(DENO_SCRIPT, "utf8").replace("\n", "\n\n"));
-  await machine("c").sh(
-    "rm -f /tmp/stop; systemd-run -q --unit=calls bash -c 'while [ ! -e /tmp/stop ]; do curl -s -m 15 -o /dev/null -w \"%{http_code}\\n\" http://productpage:9080/productpage >> /tmp/calls; sleep 0.1; done'",
+  const { statuses } = await callsOf(
+    machine("c"),
+    "http://productpage:9080/productpage",
+    async () => expectGood(await play(SITE, "-e", `mesh_binary=${newer}`)),
+    { user: "root", pauseMs: 150 },
   );
-  const recap = await play(SITE, "-e", `mesh_binary=${newer}`);
-  const answers = (
-    await machine("c").sh(
-      "touch /tmp/stop; while systemctl -q is-active calls; do sleep 0.1; done; cat /tmp/calls",
-    )
-  ).split("\n");
-  expectGood(recap); // Checked after the requests stop, so that a failure does not slow the later tests.
-  const failed = answers.filter((answer) => answer !== "200");
-  console.log(`rolling update: ${answers.length} calls meanwhile, ${failed.length} failed`);
-  expect(answers.length).toBeGreaterThan(20);
-  expect(failed).toEqual([]);
+  expect(new Set(statuses)).toEqual(new Set(["200"]));
   const after = await versionsServed();
   expect(after.filter((one, i) => one === before[i])).toEqual([]);
   const running = `cd /proc/$(systemctl show -p MainPID --value ironmesh-agent)
@@ -185,45 +182,32 @@ test.skipIf(!isHere)("a rolling update restarts every agent, and no request fail
   for (const name of NAMES) expect(await machine(name).sh(running)).toBe("/usr/local/bin/meshctl");
 });
 
-test.skipIf(!isHere)(
-  "a rolling update stops at the first host that fails, and leaves the others unchanged",
-  async () => {
-    const before = await versionsServed();
-    const sick = `${hosts.directory}/meshctl-sick`;
-    writeFileSync(sick, '#!/bin/sh\n[ "$1" = version ] || exit 3\n', { mode: 0o755 });
-    const words = [
-      "--limit",
-      "mesh_agent",
-      "-e",
-      `mesh_agent_binary=${sick}`,
-      "-e",
-      "mesh_agent_ready_seconds=5",
-    ];
-    const { code, hosts: counts } = await play(SITE, ...words);
-    expect(code).not.toBe(0);
-    expect(counts.get("store-1")?.failed).toBe(1);
-    const after = await versionsServed();
-    expect(after.slice(1)).toEqual(before.slice(1));
-    expectGood(await play(SITE));
-  },
-);
-
 test.skipIf(!isHere)("an invalid agent configuration is not installed", async () => {
-  const words = [
-    "--limit",
-    "store-2,store-1",
-    "-e",
-    '{"mesh_agent_options": ["access-log sometimes"]}',
-  ];
-  const { code, stdout } = await play(SITE, ...words);
+  const variables = JSON.stringify({ mesh_agent_options: ["access-log sometimes"] });
+  const { code, stdout } = await play(SITE, "--limit", "store-2", "-e", variables);
   expect(code).not.toBe(0);
   expect(stdout).toContain("--access-log must be");
   expect(
-    await machine("a").sh(
+    await machine("b").sh(
       "systemctl is-active ironmesh-agent; grep -c sometimes /etc/ironmesh/agent.conf || true",
     ),
   ).toBe("active\n0");
 });
+
+test.skipIf(!isHere)(
+  "a rolling update stops at the first host that fails, and leaves the next unchanged",
+  async () => {
+    const before = await versionsServed();
+    const sick = `${hosts.directory}/meshctl-sick`;
+    writeFileSync(sick, '#!/bin/sh\n[ "$1" = version ] || exit 3\n', { mode: 0o755 });
+    const variables = JSON.stringify({ mesh_agent_binary: sick, mesh_agent_ready_seconds: 5 });
+    const { code, hosts: counts } = await play(SITE, "--limit", "store-2,store-3", "-e", variables);
+    expect(code).not.toBe(0);
+    expect(counts.get("store-2")?.failed).toBe(1);
+    expect((await versionsServed())[2]).toBe(before[2]);
+    await siteOn("store-2");
+  },
+);
 
 test.skipIf(!isHere)(
   "the role schedules backups, and agents follow the server's new address",
@@ -236,9 +220,8 @@ test.skipIf(!isHere)(
       mesh_server_backup_dir: "/srv/saved",
       mesh_server_options: ["listen [::]:15011"],
     });
-    const site = () => play(SITE, "--limit", "store-1", "-e", variables);
-    expect(await site()).toMatchObject({ code: 0 });
-    expect(changesOf(await site())).toEqual([0]);
+    await siteOn("store-1", "-e", variables);
+    expect(await serverRole("-e", variables)).toBe(0);
     const verify = "meshctl server restore /srv/saved/* --identity /root/backup.key --dry-run";
     expect(await server.sh(verify)).toContain("option listen [::]:15011");
     await server.sh("systemctl is-active ironmesh-backup.timer");

@@ -13,6 +13,7 @@ import { callsOf } from "./support/calls.ts";
 import { filesOf } from "./support/files.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import { joinToken, operator, REVIEWS_AND_CALLER, RUNTIME, shareRuntime } from "./support/mesh.ts";
+import { testPackages } from "./support/test-packages.ts";
 
 setDefaultTimeout(900_000); // builds packages, and perhaps the base image
 const isHere = canBoot("packages", ["dpkg-deb", "rpmbuild"]);
@@ -21,9 +22,12 @@ const APP = `Bun.serve({ port: 9080, fetch: (r) => new Response(/URI=([^;]*)/.ex
 const APP_UNIT = `[Service]\nExecStart=${RUNTIME} /srv/app.js\nUser=reviews\n[Install]\nWantedBy=multi-user.target\n`;
 const WITH_RPM: ImageRecipe = { name: "rpm", suite: "bookworm", packages: ["rpm"], disabled: [] };
 const REVIEWS = "http://reviews:9080/";
+const LIMIT = { timeoutMs: 600_000 };
 const COPIES = "ls /etc/systemd/system/ironmesh* /etc/*.d/ironmesh* 2>/dev/null || true";
 
 const directory = mkdtempSync(join(tmpdir(), "im-packages-"));
+/** The unpacked .deb. */
+const tree = join(directory, "tree");
 let hosts: Hosts;
 let a: Machine;
 let b: Machine;
@@ -32,24 +36,12 @@ const before = new Map<Machine, readonly string[]>();
 /** Names of the packages in `directory`. */
 let deb = "";
 let rpm = "";
+let [first, second] = ["", ""];
 
-const build = (to: string, setup = ""): Promise<string> =>
-  runOrThrow(
-    [
-      "sh",
-      "-c",
-      `${setup} ${process.execPath} build.ts --packages --target linux-x64 --outfile ${to}`,
-    ],
-    { timeoutMs: 600_000 },
-  );
-
-/**
- * Repacks the .deb quickly with another version. `change` is a script that runs in the unpacked
- * tree.
- */
-async function repack(version: string, change = "true"): Promise<string> {
-  const script = `cd "$1"; dpkg-deb -R ${deb} tree; sed -i 's/^Version:.*/Version: ${version}/' tree/DEBIAN/control; cd tree; ${change}; cd ..; dpkg-deb --root-owner-group -Znone -b tree ${version}.deb; rm -r tree`;
-  await runOrThrow(["sh", "-ec", script, "sh", directory], { timeoutMs: 120_000 });
+/** Repacks the .deb with another version, and without the compression that makes dpkg slow. */
+async function repack(version: string): Promise<string> {
+  const script = `cd "$1"; sed -i 's/^Version:.*/Version: ${version}/' tree/DEBIAN/control; dpkg-deb --root-owner-group -Znone -b tree ${version}.deb`;
+  await runOrThrow(["sh", "-ec", script, "sh", directory], LIMIT);
   return `${version}.deb`;
 }
 
@@ -71,21 +63,24 @@ const isCalled = (): Promise<boolean> =>
   eventually("b calls a", async () => (await callOnce()).endsWith("/sa/productpage"), 30_000);
 
 async function losesNothing(act: () => Promise<void>): Promise<void> {
-  const { statuses, complaints, longestMs } = await callsOf(b, REVIEWS, act);
+  const { statuses, errors, longestMs } = await callsOf(b, REVIEWS, act);
   console.log(`${statuses.length} calls, the longest took ${longestMs.toFixed(0)} ms`);
-  expect({ failed: statuses.filter((status) => status !== "200"), complaints }).toMatchObject({
+  expect({ failed: statuses.filter((status) => status !== "200"), errors }).toMatchObject({
     failed: [],
   });
 }
 
 beforeAll(async () => {
   if (!isHere) return;
-  await build(directory);
+  const build = ["build.ts", "--packages", "--target", "linux-x64", "--outfile", directory];
+  await runOrThrow([process.execPath, ...build], LIMIT);
   const made = readdirSync(directory);
   [deb, rpm] = [".deb", ".rpm"].map((end) => made.find((name) => name.endsWith(end)) ?? "") as [
     string,
     string,
   ];
+  await runOrThrow(["dpkg-deb", "-R", join(directory, deb), tree], LIMIT);
+  [first, second] = [await repack("9.0.1"), await repack("9.0.2")];
   hosts = await Hosts.up();
   [a, b, c] = (await Promise.all(
     (["a", "b", "c"] as const).map((name) => Machine.boot(name, hosts.namespaceOf(name), WITH_RPM)),
@@ -115,7 +110,7 @@ test.skipIf(!isHere)("a package starts nothing on a host that has not joined", a
 });
 
 test.skipIf(!isHere)("server install and join use the package's files", async () => {
-  await install(c, deb);
+  await install(c, first);
   const { code, stderr } = await c.exec("meshctl", "server", "install");
   expect({ code, stderr }).toMatchObject({ code: 0 });
   await c.sh(/^ +(meshctl auth login .*)$/m.exec(stderr)?.[1] ?? "false");
@@ -146,7 +141,7 @@ test.skipIf(!isHere)("a package takes over an installation made by join, under l
   expect(await fragmentOf(a, "ironmesh-agent")).toStartWith("/etc/");
   await isCalled();
   const pid = await pidOf(a);
-  await losesNothing(async () => void (await install(a, deb)));
+  await losesNothing(async () => void (await install(a, first)));
   expect(await pidOf(a)).not.toBe(pid);
   expect(await a.sh("readlink /proc/$(systemctl show -P MainPID ironmesh-agent)/exe")).toBe(
     "/usr/bin/meshctl",
@@ -160,11 +155,10 @@ test.skipIf(!isHere)("a package takes over an installation made by join, under l
 });
 
 test.skipIf(!isHere)("package upgrades and downgrades in a row lose no request", async () => {
-  const [second, third] = [await repack("9.0.2"), await repack("9.0.3")];
   for (const machine of [a, b]) {
     const pid = await pidOf(machine);
     await losesNothing(async () => {
-      for (const next of [second, third, second]) await install(machine, next);
+      for (const next of [second, first, second]) await install(machine, next);
     });
     expect(await pidOf(machine)).not.toBe(pid);
   }
@@ -172,10 +166,8 @@ test.skipIf(!isHere)("package upgrades and downgrades in a row lose no request",
 });
 
 test.skipIf(!isHere)("the old agent keeps serving if the new executable fails", async () => {
-  const broken = await repack(
-    "9.0.4",
-    "printf '#!/bin/sh\\necho broken >&2; exit 1\\n' > usr/bin/meshctl",
-  );
+  testPackages(directory, "9.0.4", "/bin/false");
+  const broken = "9.0.4/ironmesh_9.0.4_amd64.deb";
   const pid = await pidOf(a);
   await losesNothing(async () => {
     expect(await install(a, broken)).toContain("The old agent keeps serving.");
@@ -184,7 +176,7 @@ test.skipIf(!isHere)("the old agent keeps serving if the new executable fails", 
   expect(await pidOf(a)).toBe(pid);
   // Debian's way to forbid restarts.
   a.write("usr/sbin/policy-rc.d", "#!/bin/sh\nexit 101\n", 0o755);
-  expect(await install(a, deb)).toContain("policy-rc.d forbids");
+  expect(await install(a, first)).toContain("policy-rc.d forbids");
   expect(await pidOf(a)).toBe(pid);
   await a.sh("rm /usr/sbin/policy-rc.d; meshctl upgrade");
   expect(await pidOf(a)).not.toBe(pid);
@@ -195,7 +187,7 @@ test.skipIf(!isHere)(
   async () => {
     const pid = await pidOf(a);
     const rules = await a.sh("nft list tables");
-    copyFileSync(join(directory, deb), a.path(`root/${deb}`));
+    copyFileSync(join(directory, first), a.path(`root/${deb}`));
     await a.sh(`set -e; mkdir /tmp/image; mount -t tmpfs image /tmp/image; cd /tmp/image; mkdir upper work root
     mount -t overlay overlay -o lowerdir=/,upperdir=upper,workdir=work root
     mount --bind /proc root/proc; mount --bind /run root/run
@@ -215,12 +207,12 @@ test.skipIf(!isHere)(
     expect(await a.sh("systemctl list-units --no-legend 'ironmesh*'")).toBe("");
     expect(await a.sh("ls /proc/*/exe -l 2>/dev/null | grep meshctl || true")).toBe("");
     expect(await a.sh("curl -sS http://127.0.0.1:9080/")).toBe("nobody");
-    await install(a, deb);
+    await install(a, first);
     await isCalled();
     expect(await a.sh("tail -1 /etc/ironmesh/agent.conf")).toBe("drain-timeout 9s");
     // An agent that an admin has stopped stays stopped.
     await a.sh("systemctl stop ironmesh-agent");
-    await install(a, await repack("9.0.5"));
+    await install(a, second);
     expect(await a.sh("systemctl is-active ironmesh-agent || true")).toBe("inactive");
     await a.sh("systemctl start ironmesh-agent");
   },
@@ -282,7 +274,7 @@ test.skipIf(!isHere)("the .rpm has the same files and scripts as the .deb", asyn
     .split("\n")
     .filter((line) => !line.startsWith("d") && line !== "")
     .map((line) => line.replace(/.* /, ""));
-  const listed = await runOrThrow(["sh", "-c", `dpkg-deb -c ${join(directory, deb)}`]);
+  const listed = await runOrThrow(["sh", "-c", `dpkg-deb -c ${join(directory, first)}`]);
   const inDeb = listed.split("\n").filter((line) => line.startsWith("-"));
   expect(inDeb.map((line) => line.replace(/.* \./, "")).sort()).toEqual(inRpm.sort());
   const scripts = await inspect("rpm", "-qp", "--scripts");
@@ -296,8 +288,6 @@ test.skipIf(!isHere)("the .rpm has the same files and scripts as the .deb", asyn
 test.skipIf(!isHere)(
   "the SBOM lists the executable's components and no development tools",
   async () => {
-    const tree = join(directory, "unpacked");
-    await runOrThrow(["dpkg-deb", "-x", join(directory, deb), tree], { timeoutMs: 120_000 });
     const { metadata, components } = await Bun.file(
       join(tree, "usr/share/ironmesh/sbom.cdx.json"),
     ).json();
@@ -313,10 +303,20 @@ test.skipIf(!isHere)(
   },
 );
 
-// checkout.test.ts builds the executable in another directory, as another user.
-test.skipIf(!isHere)("two builds of one commit give the same bytes", async () => {
-  const again = join(directory, "again");
-  const sums = readFileSync(join(directory, "SHA256SUMS"), "utf8");
-  await build(again, "umask 077; export TZ=Asia/Tokyo LC_ALL=C.UTF-8;");
-  expect(readFileSync(join(again, "SHA256SUMS"), "utf8")).toBe(sums);
+// checkout.test.ts shows this for the executable, so a small one stands in for it.
+test.skipIf(!isHere)("two builds of the packages give the same bytes", async () => {
+  const script = `import { ARCHITECTURES, makePackages, writeChecksums } from "#systemd/packages/packages.ts";
+    const input = { executable: "/bin/true", version: "1", epoch: 17e8, bundled: [], directory: process.argv[1] };
+    writeChecksums(input.directory, makePackages({ ...input, architecture: ARCHITECTURES[0] }));`;
+  const sumsAfter = async (setup: string): Promise<string> => {
+    const to = mkdtempSync(join(directory, "build-"));
+    await runOrThrow(
+      ["sh", "-c", `${setup}; "$0" "$@"`, process.execPath, "-e", script, to],
+      LIMIT,
+    );
+    return readFileSync(join(to, "SHA256SUMS"), "utf8");
+  };
+  const sums = await sumsAfter("umask 022");
+  expect(sums).toMatch(/\.rpm\n.*\.deb\n/);
+  expect(await sumsAfter("umask 077; export TZ=Asia/Tokyo LC_ALL=C.UTF-8")).toBe(sums);
 });

@@ -7,7 +7,7 @@ import { DENO_SCRIPT } from "#test/support/base/deno-script.ts";
 import { eventually, Hosts } from "#test/support/hosts/hosts.ts";
 import { type Calls, callsOf } from "./support/calls.ts";
 import { filesOf } from "./support/files.ts";
-import { canBoot, Machine } from "./support/machine.ts";
+import { canBoot, Machine, prioritizeMachines } from "./support/machine.ts";
 import {
   installServer,
   joinToken,
@@ -76,6 +76,7 @@ beforeAll(async () => {
     await slowNetwork(machine);
   }
   for (const machine of [a, b]) before.set(machine, await filesOf(machine));
+  prioritizeMachines(); // an agent must restart within the 4 s of DNS capture
 });
 afterAll(async () => {
   if (hosts === undefined) return;
@@ -98,7 +99,7 @@ async function untilServing(machine: Machine): Promise<void> {
   );
 }
 
-test.skipIf(!isHere)("join turns a clean machine into a serving member within 10 s", async () => {
+test.skipIf(!isHere)("join turns a clean machine into a serving member", async () => {
   await operator(
     c,
     `cat > /root/resources.yaml <<'EOF'\n${RESOURCES}\nEOF\nmeshctl apply -f /root/resources.yaml`,
@@ -247,8 +248,8 @@ test.skipIf(!isHere)(
 );
 
 /** The resolver does not retry, so a lost DNS query fails its request. */
-const callsDuring = (act: () => Promise<void>, more = ""): Promise<Calls> =>
-  callsOf(b, "http://reviews:9080/", act, more, "attempts:1 timeout:20");
+const callsDuring = (act: () => Promise<void>, method = "GET"): Promise<Calls> =>
+  callsOf(b, "http://reviews:9080/", act, { method, resolverOptions: "attempts:1 timeout:20" });
 /** A past bug lost a request in one of ten restarts. */
 const RESTARTS = 10;
 const restartsOf = (machine: Machine): Promise<string> =>
@@ -284,7 +285,7 @@ test.skipIf(!isHere)(
   async () => {
     for (const machine of [a, b]) {
       const count = await restartsOf(machine);
-      const { statuses, complaints, longestMs } = await callsDuring(async () => {
+      const { statuses, errors, longestMs } = await callsDuring(async () => {
         await machine.sh("systemctl kill -s KILL ironmesh-agent");
         await untilRestarted(machine, count);
       });
@@ -294,7 +295,7 @@ test.skipIf(!isHere)(
       );
       const log = await machine.sh("journalctl -u ironmesh-agent -o short-precise -n 30");
       expect(failed.length, log).toBeLessThanOrEqual(1); // the request that was in flight
-      expect(complaints, log).not.toMatch(/refused|resolv/i);
+      expect(errors, log).not.toMatch(/refused|gaierror/);
     }
   },
 );
@@ -304,6 +305,17 @@ test.skipIf(!isHere)("DNS capture outlasts an agent that is frozen for two secon
   const lookup = `${signal("STOP")}; sleep 2; (sleep 0.5; ${signal("CONT")}) & getent hosts reviews; wait`;
   expect(await b.sh(lookup)).toContain("reviews");
   await untilServing(b);
+});
+
+test.skipIf(!isHere)("DNS capture outlasts a restart that takes over two seconds", async () => {
+  const dropIn = "/etc/systemd/system/ironmesh-agent.service.d";
+  a.write(`${dropIn}/slow.conf`, "[Service]\nExecStartPre=sleep 2.5\n");
+  const found = await a.sh(`systemctl daemon-reload; systemctl restart ironmesh-agent &
+    until [ $(systemctl show -P SubState ironmesh-agent) = start-pre ]; do sleep 0.05; done
+    sleep 2; RES_OPTIONS='attempts:1 timeout:20' getent hosts reviews
+    wait; rm -r ${dropIn}; systemctl daemon-reload`);
+  expect(found).toContain("reviews");
+  await untilServing(a);
 });
 
 test.skipIf(!isHere)(
@@ -316,7 +328,7 @@ test.skipIf(!isHere)(
           await untilServing(machine);
           await Bun.sleep(200);
         }
-      }, "-d told");
+      }, "POST");
       console.log(
         `${RESTARTS} restarts of the agent on ${machine.name}: ${statuses.length} calls, the longest took ${longestMs.toFixed(0)} ms`,
       );
@@ -330,6 +342,7 @@ test.skipIf(!isHere)(
   async () => {
     const pidOf = (machine: Machine): Promise<string> =>
       machine.sh("systemctl show -P MainPID ironmesh-agent");
+    const upgraded = [];
     for (const machine of [a, b]) {
       const [pid, count] = [await pidOf(machine), await restartsOf(machine)];
       await machine.sh(
@@ -348,8 +361,11 @@ test.skipIf(!isHere)(
       expect(await machine.sh(file)).toBe("/usr/local/bin/meshctl");
       expect(statuses.filter((status) => status !== "200")).toEqual([]);
       expect(await machine.sh("systemctl is-active ironmesh-agent")).toBe("active");
-      // Waits past the watchdog timeout, to show that the new process sends the keep-alives.
-      await Bun.sleep(10_000);
+      upgraded.push({ machine, now, count });
+    }
+    // Waits past the watchdog timeout, to show that the new processes send the keep-alives.
+    await Bun.sleep(10_000);
+    for (const { machine, now, count } of upgraded) {
       expect([await pidOf(machine), await restartsOf(machine)]).toEqual([now, count]);
       await machine.sh("systemctl kill -s KILL ironmesh-agent");
       await untilRestarted(machine, count);

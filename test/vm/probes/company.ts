@@ -4,7 +4,7 @@ import { cpSync, existsSync, readFileSync } from "node:fs";
 import { EXIT_NOT_VERIFIED } from "#agent/api/operator/change-phases.ts";
 import { ADDRESS, ADDRESS6, eventually, Hosts } from "#test/support/hosts/hosts.ts";
 import type { ImageRecipe } from "#test/vm/support/base-image.ts";
-import { Machine } from "#test/vm/support/machine.ts";
+import { Machine, prioritizeMachines } from "#test/vm/support/machine.ts";
 import { installServer, joinToken, shareRuntime } from "#test/vm/support/mesh.ts";
 import {
   type Caller,
@@ -83,6 +83,7 @@ export class Company {
       if (beside?.nonMember !== undefined)
         await c.sh(`set -e; APPS=${ADDRESS.b}; ${beside.nonMember}`);
     }
+    prioritizeMachines(); // the clients run outside their cgroup, all at once
     return company;
   }
 

@@ -1,49 +1,43 @@
-// A client, run as the user productpage, that sends requests continuously while a test disrupts an
-// agent.
+// A client that sends requests continuously while a test disrupts an agent. See calls.py.
+import { readFileSync } from "node:fs";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import type { Machine } from "./machine.ts";
 
 export interface Calls {
   /** HTTP status codes. 000 means no response. */
   readonly statuses: readonly string[];
-  /** All of curl's output. */
-  readonly complaints: string;
+  /** Python's exceptions, one per line. A failed lookup is a `gaierror`. */
+  readonly errors: string;
   readonly longestMs: number;
 }
 
-/**
- * A shell loop that sends requests in sequence, one connection each, until /tmp/stop exists. `more`
- * holds extra curl options.
- */
-const callsWith = (url: string, more: string): string =>
-  `: > /tmp/calls; while [ ! -e /tmp/stop ]; do curl -sS -m 15 ${more} -o /dev/null -w '%{http_code} %{time_total}\\n' ${url} >> /tmp/calls 2>> /tmp/calls || true; sleep 0.02; done`;
 export async function callsOf(
   machine: Machine,
   url: string,
   act: () => Promise<void>,
-  more = "",
-  resolverOptions = "",
+  { method = "GET", user = "productpage", resolverOptions = "", pauseMs = 40 } = {},
 ): Promise<Calls> {
+  machine.write("var/tmp/calls.py", readFileSync(new URL("./calls.py", import.meta.url), "utf8"));
+  machine.write("var/tmp/calls", "");
+  const lines = () => readFileSync(machine.path("var/tmp/calls"), "utf8").split("\n").slice(0, -1);
+  const untilMore = (known = lines().length) =>
+    eventually("the client sends requests", () => lines().length > known + 20, 30_000);
   await machine.sh(
-    `rm -f /tmp/stop; systemd-run -q --uid=productpage --unit=calls -E 'RES_OPTIONS=${resolverOptions}' bash -c "${callsWith(url, more).replaceAll("$", "\\$").replaceAll('"', '\\"')}"`,
+    `rm -f /tmp/stop; systemd-run -q --uid=${user} --unit=calls -E 'RES_OPTIONS=${resolverOptions}' -p StandardOutput=append:/var/tmp/calls python3 /var/tmp/calls.py ${method} ${url} ${pauseMs}`,
   );
-  const count = async (): Promise<number> =>
-    Number(await machine.sh("grep -c . /tmp/calls || true"));
-  await eventually("requests succeed", async () => (await count()) > 20);
-  await act();
-  const there = await count();
-  await eventually("requests continue", async () => (await count()) > there + 20, 30_000);
-  const lines = (
-    await machine.sh(
-      "touch /tmp/stop; while systemctl -q is-active calls; do sleep 0.1; done; cat /tmp/calls",
-    )
-  ).split("\n");
-  const calls = lines.filter((line) => /^\d{3} /.test(line)); // the other lines are curl's error messages
-  for (const complaint of lines.filter((line) => !/^\d{3} /.test(line))) console.log(complaint);
-  const longestMs = Math.max(...calls.map((line) => 1_000 * Number(line.split(" ")[1])));
+  try {
+    await untilMore();
+    await act();
+    await untilMore();
+  } finally {
+    await machine.sh("touch /tmp/stop; while systemctl -q is-active calls; do sleep 0.1; done");
+  }
+  const calls = lines();
+  const errors = calls.filter((line) => line.startsWith("000")).join("\n");
+  if (errors !== "") console.log(errors);
   return {
     statuses: calls.map((line) => line.slice(0, 3)),
-    complaints: lines.join("\n"),
-    longestMs,
+    errors,
+    longestMs: Math.max(...calls.map((line) => 1_000 * Number(line.split(" ")[1]))),
   };
 }

@@ -45,6 +45,17 @@ export function canBoot(suite: string, alsoNeeded: readonly string[] = []): bool
   return false;
 }
 
+/**
+ * Call after the boot. All services of a test's machines share one cgroup, which by default gets
+ * only as much CPU as one other process. That is too little where a real program has a deadline.
+ */
+export function prioritizeMachines(): void {
+  const group = `${PREFIX}${process.pid}`;
+  const weights = { [`cpu/${group}/cpu.shares`]: "16384", [`${group}/cpu.weight`]: "1600" };
+  for (const [file, weight] of Object.entries(weights))
+    if (existsSync(join(CGROUPS, file))) writeFileSync(join(CGROUPS, file), weight);
+}
+
 export class Machine {
   readonly name: string;
   readonly #namespace: string;
