@@ -141,14 +141,23 @@ function pick(point: number): (typeof KINDS)[number] {
   throw new Error("the shares do not come to 100");
 }
 
+const BATCH_MS = 50;
+const CONCURRENT_MAX = 32;
+
 async function soak(job: SoakJob): Promise<SoakOutcome> {
   const agent = new Agent({ keepAlive: true, maxSockets: 24 });
   const done: Record<string, number> = {};
   const wrong: string[] = [];
   let wrongs = 0;
   const under = new Set<Promise<void>>();
-  const endMs = performance.now() + job.seconds * 1_000;
-  while (performance.now() < endMs) {
+  const startMs = performance.now();
+  // A busy machine takes longer, and sends no less.
+  for (let started = 0; started < job.seconds * job.rate; started++) {
+    while (
+      under.size >= CONCURRENT_MAX ||
+      performance.now() - startMs < (1_000 * started) / job.rate
+    )
+      await new Promise((resolve) => setTimeout(resolve, BATCH_MS));
     const [, name, kind] = pick(Math.random());
     const one = kind(job, agent).then((how) => {
       under.delete(one);
@@ -158,7 +167,6 @@ async function soak(job: SoakJob): Promise<SoakOutcome> {
       if (wrong.length < 10) wrong.push(`${name}: ${how}`);
     });
     under.add(one);
-    await new Promise((resolve) => setTimeout(resolve, 1_000 / job.rate));
   }
   await Promise.all(under);
   agent.destroy();

@@ -5,12 +5,13 @@
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
+import { PATIENCE } from "#test/support/base/patience.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { SoakOutcome } from "./soak-load.ts";
 
 const secondsFromEnv = process.env["IRONMESH_SOAK_SECONDS"];
-const SECONDS = Number(secondsFromEnv ?? 240);
-const RATE = Number(process.env["IRONMESH_SOAK_RATE"] ?? 150);
+const SECONDS = Number(secondsFromEnv ?? 120);
+const RATE = Number(process.env["IRONMESH_SOAK_RATE"] ?? 300);
 /**
  * The share of the run that is ignored as warm-up, because first-time loading, compiling and
  * pooling are not leaks.
@@ -51,7 +52,7 @@ function window(samples: readonly Sample[], from: number, to: number): Sample {
 }
 
 if (process.env["IRONMESH_TIER"] === "full" || secondsFromEnv !== undefined) {
-  setDefaultTimeout((SECONDS + 300) * 1_000);
+  setDefaultTimeout((SECONDS * PATIENCE + 600) * 1_000);
   const can = await canRun("the soak");
   let mesh: Mesh;
 
@@ -86,7 +87,12 @@ if (process.env["IRONMESH_TIER"] === "full" || secondsFromEnv !== undefined) {
       );
       const source = new URL("./soak-load.ts", import.meta.url).pathname;
       const command = ["node", await mesh.hosts.nodeProgram(source), JSON.stringify(job)];
-      const ran = await mesh.hosts.run("a", command, { uid: UID.client }, (SECONDS + 120) * 1_000);
+      const ran = await mesh.hosts.run(
+        "a",
+        command,
+        { uid: UID.client },
+        (SECONDS * PATIENCE + 120) * 1_000,
+      );
       clearInterval(sampling);
       if (ran.code !== 0) throw new Error(`the load: ${ran.stderr}`);
       const outcome = JSON.parse(ran.stdout) as SoakOutcome;
@@ -114,9 +120,8 @@ if (process.env["IRONMESH_TIER"] === "full" || secondsFromEnv !== undefined) {
       }
       expect(outcome.wrong).toEqual([]);
       expect(outcome.wrongs).toBe(0);
-      // Checks that the machine kept up with most of the requested load.
       const done = Object.values(outcome.done).reduce((sum, count) => sum + count, 0);
-      expect(done).toBeGreaterThan((SECONDS * RATE) / 2);
+      expect(done).toBe(SECONDS * RATE);
     });
   });
 }
