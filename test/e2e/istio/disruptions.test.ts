@@ -34,7 +34,11 @@ suite("beside Istio", () => {
   async function replacePod(app: string): Promise<void> {
     const old = lab.cluster.pod(app);
     await lab.cluster.addPod(old);
-    await lab.cluster.deletePod(old);
+    const isListed = async () =>
+      (await lab.mesh.endpointsAt("a")).includes(`${old.sandbox.address}:`);
+    await lab.cluster.deletePod(old, 2_000, () =>
+      eventually(`the agent removes ${old.name}`, async () => !(await isListed()), 20_000),
+    );
   }
 
   async function whileDrained(target: readonly string[], restart: () => Promise<unknown>) {
@@ -110,7 +114,7 @@ suite("beside Istio", () => {
       );
       await untilReplies(lab, "sidecar", "reports.vms.mesh", /^reports-b/);
     };
-    await expectNoFailure(lab, { ...TO_PODS, ...TO_VMS }, outage, Math.max(300, OUTAGE_MS / 300));
+    await expectNoFailure(lab, { ...TO_PODS, ...TO_VMS }, outage, Math.max(1_000, OUTAGE_MS / 300));
   });
 
   // registry/clusters/export/cluster-export.test.ts checks the deadline of 10 s, in virtual time.

@@ -33,7 +33,8 @@ data_dir = "${directory}/nomad"
 disable_update_check = true
 advertise { http = "${ADDRESS.b}" rpc = "${ADDRESS.b}" serf = "${ADDRESS.b}" }
 acl { enabled = true }
-server { enabled = true bootstrap_expect = 1 num_schedulers = 1 }
+# A missed heartbeat on a busy machine would replace the tasks.
+server { enabled = true bootstrap_expect = 1 num_schedulers = 1 heartbeat_grace = "1h" }
 client {
   enabled = true network_interface = "eth0" cgroup_parent = "${ROOT}" cpu_total_compute = 4000
   min_dynamic_port = 10000 max_dynamic_port = 12000 cni_path = "${CONTAINERS}/usr/lib/cni" cni_config_dir = "${directory}"

@@ -228,10 +228,15 @@ export class Mesh {
 
   async meshctl(...args: readonly string[]): Promise<string> {
     const env = { IRONMESH_CONFIG: `${this.hosts.directory}/contexts`, IRONMESH_CONTEXT: "e2e" };
-    const { code, stdout, stderr } = await this.hosts.run("c", [...this.#meshctl, ...args], {
-      uid: 0,
-      env,
-    });
+    const { code, stdout, stderr } = await this.hosts.run(
+      "c",
+      [...this.#meshctl, ...args],
+      {
+        uid: 0,
+        env,
+      },
+      60_000,
+    ); // `apply --wait` itself waits for 30 s
     // Tests cause outages, during which `status` prints its result and exits with 1.
     const hasStatus = args[0] === "status" && stdout !== "";
     if (code !== 0 && !hasStatus) throw new Error(`meshctl ${args.join(" ")}: ${stderr || stdout}`);

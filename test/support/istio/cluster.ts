@@ -159,12 +159,18 @@ spec:
     await this.slices.reconcile();
   }
 
-  /** Terminates a pod gracefully. It serves for `preStopMs` after its deletion, as with a preStop hook. */
-  async deletePod(pod: Pod, preStopMs = 2_000): Promise<void> {
+  /** Terminates a pod gracefully. As with a preStop hook, it serves for `preStopMs` after `untilRemoved`. */
+  async deletePod(
+    pod: Pod,
+    preStopMs = 2_000,
+    untilRemoved?: () => Promise<unknown>,
+  ): Promise<void> {
     await this.api.delete(podObject(pod), 30);
     // The injector gives each sidecar this preStop hook.
     const drain = hasSidecar(pod) && pod.sandbox.run(["curl", "-fsXPOST", "127.0.0.1:15020/drain"]);
-    await Promise.all([this.slices.reconcile(), drain, Bun.sleep(preStopMs)]);
+    await Promise.all([this.slices.reconcile(), drain]);
+    await untilRemoved?.();
+    await Bun.sleep(preStopMs);
     for (const container of pod.containers.toReversed()) await stopProcess(container, "SIGTERM");
     await pod.sandbox.disconnect();
     await this.api.setStatus(podObject(pod), podStatus(pod, "Succeeded", false));
