@@ -110,6 +110,8 @@ export class HostRedirect implements Subsystem {
         runner: loggedRunner(hostRunner(), deps.log),
         onRepaired: () => {
           this.#lease?.renewNow();
+          // The first update() may have failed, and no further version need come.
+          if (this.#lease !== undefined && !this.#reconciler.hasFailed) this.#startLease();
           this.#resolved.flush();
         },
       },

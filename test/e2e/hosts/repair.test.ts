@@ -1,7 +1,7 @@
 // Tests rule repair when other programs change a host's network state under a running agent.
 // Meanwhile no request bypasses a policy, and allowed clients are served again afterwards.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { writeFileSync } from "node:fs";
+import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { talk as talkTo } from "#test/e2e/support/echo-client.ts";
 import { APP_PORTS, PortAccessLab } from "#test/e2e/support/port-access.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
@@ -165,6 +165,18 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
         "the client's socket is reset",
         async () => (await on("a", `ss -Htn state established sport = :${from}`)).stdout === "",
       );
+    });
+
+    test("an agent whose first rules failed becomes ready without a new version", async () => {
+      const { mesh } = lab;
+      const bin = `${mesh.hosts.directory}/killed-nft`;
+      mkdirSync(bin);
+      writeFileSync(`${bin}/nft`, "#!/bin/sh\nkill -9 $$\n", { mode: 0o755 });
+      await mesh.kill("a");
+      mesh.startAgent("a", { PATH: `${bin}:${process.env["PATH"]}` });
+      await eventually("the rules fail", () => mesh.log("agent-a").includes("nft timed out"));
+      rmSync(bin, { recursive: true });
+      await eventually("it is ready", async () => (await mesh.metric("a", "ironmesh_agent_ready")) === 1, 20_000);
     });
 
     test("the agents reopen their destroyed listeners", async () => {
