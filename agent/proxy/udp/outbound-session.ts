@@ -128,7 +128,7 @@ export class OutboundSession extends ErrorBoundary {
     if (this.isSpent || this.users.size === 0) this.retire();
     else if (this.#rekey === undefined && !this.isSilent) {
       this.#isRenewalDue = false;
-      this.#startRekey(() => this.retire());
+      this.#startRekey(() => this.#end("retired")); // the next session resumes this one
     }
   }
 

@@ -130,7 +130,7 @@ test.each([
   ["identity", SERVER_ID],
   ["serverName", "other"],
 ] as const)(
-  "a rekey with another %s is ignored, and the flow moves to a new session",
+  "a rekey with another %s is ignored, and the flow keeps its port in a new session",
   (field, value) => {
     const mesh = withFlow();
     mesh.addServerThread();
@@ -141,7 +141,7 @@ test.each([
       mesh.settle(100);
     }
     expect(phases(mesh)).not.toContain(1);
-    expect([mesh.atApp.length, mesh.callers.size]).toEqual([101, 2]);
+    expect([mesh.atApp.length, mesh.callers.size, mesh.sessions]).toEqual([101, 1, 3]);
   },
 );
 
