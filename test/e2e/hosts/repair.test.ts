@@ -176,7 +176,11 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       mesh.startAgent("a", { PATH: `${bin}:${process.env["PATH"]}` });
       await eventually("the rules fail", () => mesh.log("agent-a").includes("nft timed out"));
       rmSync(bin, { recursive: true });
-      await eventually("it is ready", async () => (await mesh.metric("a", "ironmesh_agent_ready")) === 1, 20_000);
+      await eventually(
+        "it is ready",
+        async () => (await mesh.metric("a", "ironmesh_agent_ready")) === 1,
+        20_000,
+      );
     });
 
     test("the agents reopen their destroyed listeners", async () => {

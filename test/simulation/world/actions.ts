@@ -38,6 +38,7 @@ async function attempt(world: World, line: string, machine?: Machine): Promise<C
   const result = await mesh.meshctl(line, machine);
   if (
     result.status === 1 &&
+    !result.err.includes("--confirm broken-calls") &&
     model.isHealthySince(nowMs) &&
     !model.removed.has(machine ?? mesh.outside)
   )
@@ -73,7 +74,7 @@ async function change(
   const result = await attempt(world, line);
   const isDelivered = result.err.includes(`${world.mesh.hosts.length} connected agents run`);
   if (STORED.includes(result.status)) model.resolve(kind, names, isDelivered);
-  else if (result.status === ROLLED_BACK || result.err.includes("nothing was stored"))
+  else if (result.status === ROLLED_BACK || /nothing was (stored|changed)/.test(result.err))
     model.resolve(kind, before);
   else model.resolve(kind, [...before, ...names]);
   return result;
@@ -187,7 +188,7 @@ export const ACTIONS = {
       const result = await apply(
         world,
         variant,
-        "--staged --no-prediction --confirm unpredicted,weaker-security,prune",
+        "--staged --confirm unpredicted,weaker-security,prune",
       );
       const failures = invariants.failed.filter((call) =>
         VARIANTS.get(variant)?.breaks?.(call),

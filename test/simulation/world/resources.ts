@@ -182,6 +182,11 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
       { route: [to()] },
     ),
     timeout: { ...routes({ route: [to()], timeout: "5s" }), timesOut: true, breaks: isLong },
+    // No prediction can know that the app rejects this header.
+    "bad-header": {
+      ...routes({ route: [to()], headers: { request: { add: { "x-fail": "1" } } } }),
+      breaks: isRequest,
+    },
     mirror: routes({
       route: [to()],
       mirror: { host: "authorizer", port: { number: AUTHORIZER_PORT } },

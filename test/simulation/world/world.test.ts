@@ -2,7 +2,7 @@
 // in a process of their own, because the simulation handles uncaught errors itself.
 import { expect, test } from "bun:test";
 import { globSync } from "node:fs";
-import { isFullTier } from "#test/support/base/full-tier.ts";
+import { fullTierTest, isFullTier } from "#test/support/base/full-tier.ts";
 
 async function simulate(scenarios: readonly string[]): Promise<string[]> {
   const { stdout, stderr, exitCode } =
@@ -19,4 +19,17 @@ test("the invariants hold, and a seed gives the same trace after other seeds", a
   const traces = lines.map((line) => line.split("trace ")[1]);
   expect(traces.at(-1)).toBe(traces[0]);
   expect(traces[1]).not.toBe(traces[0]);
-}, 600_000);
+}, 900_000);
+
+// A refused command breaks no invariant, so an action could stop testing anything.
+fullTierTest()("drains, rollbacks, undos and harmful stages take effect", async () => {
+  const trace =
+    await Bun.$`npm run --silent simulate -- --trace ${import.meta.dir}/actions.json`.text();
+  for (const line of [
+    /vm1 is drained/,
+    /upgrade succeeded/,
+    /AuthorizationPolicy +default +web +deleted/,
+    /staged change \w+: rolled back/,
+  ])
+    expect(trace).toMatch(line);
+});

@@ -154,7 +154,7 @@ export class App {
     const { request, stream, address } = exchange;
     const { behavior } = call;
     const respond = (): void => {
-      const status = this.#status();
+      const status = exchange.fields()["x-fail"] ? 503 : this.#status();
       call.isAppError ||= status !== 200 || behavior === "no-response";
       if (behavior === "no-response") exchange.abort();
       else writeResponse(call, exchange, () => exchange.begin(status));
