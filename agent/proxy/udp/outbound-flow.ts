@@ -307,6 +307,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   onReply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields, port?: number): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
     this.#replyMs = this.lastMs;
+    this.#isEstablished = true;
     if (this.#counters.sent === 0) this.#reportSuccess();
     this.#first = undefined;
     this.#tried = undefined;

@@ -9,6 +9,7 @@
 import type { DatagramSocket, IpFields } from "#agent/base/net/datagrams.ts";
 import { TAG_BYTES } from "#agent/base/net/datagrams.ts";
 import { handshakeGraceMs, type MeshTarget, type Stream } from "#agent/base/net/net.ts";
+import { probeHost } from "#agent/base/net/peer-waits.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "#agent/protocol/mesh/datagram-cipher.ts";
 import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
@@ -47,6 +48,9 @@ export interface SessionUser extends ProgramFlow {
   lost(code: string): void;
 }
 
+/** After an outage, keepalive and its watch end a connection's silence within this time. */
+const RECOVERY_MS = 3_000;
+
 export class OutboundSession extends ErrorBoundary {
   readonly as: string;
   readonly users = new Map<number, SessionUser>();
@@ -70,6 +74,7 @@ export class OutboundSession extends ErrorBoundary {
   #rekey: RekeyConnection | undefined;
   #isRenewalDue = false;
   #retiredMs = 0;
+  #isProbing = false;
 
   /** `id` names the session to resume. */
   constructor(
@@ -111,6 +116,22 @@ export class OutboundSession extends ErrorBoundary {
   /** True while the peer's host does not respond. */
   get isSilent(): boolean {
     return this.#stream.isSilent === true;
+  }
+
+  /** If the peer's host responds but this connection does not, a firewall has lost its state. */
+  onSilence(): void {
+    if (this.#isProbing || this.state !== "ready") return;
+    const { network, wheel } = this.context.deps;
+    const { address, port } = this.#target;
+    this.#isProbing = true;
+    probeHost({ address, port }, { network, timers: wheel }, (result) =>
+      wheel.after(RECOVERY_MS, () => {
+        this.#isProbing = false;
+        if (!this.isSilent || this.state !== "ready") return;
+        if (result === "listening") this.#runProtected(() => this.#end("retired"));
+        else this.onSilence();
+      }),
+    );
   }
 
   /** Requests new keys. A handshake in progress may use the old certificate, so another follows. */

@@ -31,7 +31,7 @@ function withFlow() {
     for (const stream of streams) Object.assign(stream, { isSilent });
   };
   send();
-  return { mesh, dialled, send, setSilent };
+  return { mesh, dialled, send, setSilent, streams };
 }
 
 test("a flow keeps its source port through an outage of five minutes, and its rekey waits", () => {
@@ -44,6 +44,19 @@ test("a flow keeps its source port through an outage of five minutes, and its re
   setSilent(false);
   send();
   expect([mesh.atApp.length, mesh.callers.size, dialled.length]).toEqual([2, 1, 2]);
+});
+
+test("a connection that stays silent while its host responds is replaced, and flows keep their ports", () => {
+  const { mesh, dialled, send, streams } = withFlow();
+  for (const stream of streams) Object.assign(stream, { isSilent: true });
+  mesh.fabric.silent.add("10.0.0.2:15008");
+  streams[0]?.handler.onSilence?.(streams[0]);
+  for (const dials of [1, 2]) {
+    mesh.settle(10_000);
+    mesh.fabric.silent.clear();
+    send();
+    expect([dialled.length, mesh.atApp.length, mesh.callers.size]).toEqual([dials, 1 + dials, 1]);
+  }
 });
 
 test("a flow leaves a silent session only once another endpoint responds", () => {
