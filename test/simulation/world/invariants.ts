@@ -306,10 +306,17 @@ export class Invariants implements CallLog {
 
   /** New work avoids a host that is out, if another endpoint can take it. */
   #mustFailOver(
-    { flow, startMs }: Call,
-    { isOutage, machines, fromMs, untilMs }: Disruption,
+    { id, bytes, flow, startMs }: Call,
+    { isOutage, effect, machines, fromMs, untilMs }: Disruption,
   ): boolean {
     const { model, endpoints } = this.#deps;
+    // docs/reference/limits.md#udp: one refused datagram moves a flow, and only a short first one is resent.
+    const isRefusable =
+      flow.transport === "udp" && effect === "breaks" && machines.every(({ isOn }) => isOn);
+    const hasLostOne = this.failed.some(
+      (one) => one.flow === flow && one.id < id && one.startMs > fromMs,
+    );
+    if (isRefusable && !hasLostOne && (flow.last !== undefined || bytes > 1_500)) return false;
     return (
       isOutage &&
       endpoints.length > 1 &&
