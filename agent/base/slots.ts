@@ -39,6 +39,8 @@ export const FIRST_RULES_SLOT = 3;
 export const NEVER_EJECTED_SLOT = 4;
 /** 1 from the start of the shutdown delay. Exported ports then close after each response. */
 export const STOPPING_SLOT = 5;
+/** 1 until the rules of a new UDP port exist. Its app's replies would leave in plaintext, so new sessions wait. */
+export const UDP_RULES_SLOT = 6;
 
 /** Marks for ports with a server-first protocol (agent/proxy/connection/server-first.ts). */
 export const SERVER_FIRST_SLOT = 32;

@@ -3,7 +3,7 @@
 
 import type { Lazy } from "#agent/base/lazy.ts";
 import type { Log } from "#agent/base/log.ts";
-import { FIRST_RULES_SLOT, type Slots } from "#agent/base/slots.ts";
+import { FIRST_RULES_SLOT, type Slots, UDP_RULES_SLOT } from "#agent/base/slots.ts";
 import type { MemoryTrimmer } from "#agent/os/sys/memory.ts";
 import { Waiters } from "#agent/os/sys/waiters.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
@@ -44,6 +44,7 @@ const THREADS_WAIT_MS = 5_000;
 /** The predecessor kills a successor that takes longer. */
 const READY_WAIT_MS = 30_000;
 const READY_POLL_MS = 50;
+const REPAIR_POLL_MS = 500;
 
 export class SnapshotActivator {
   readonly #deps: ActivatorDeps;
@@ -53,6 +54,8 @@ export class SnapshotActivator {
   #serving: Pick<Snapshot, "epoch" | "version"> | undefined;
   #hasServerVersion = false;
   #isAborted = false;
+  /** Those of the latest version. */
+  #udpPorts: readonly number[] = [];
 
   constructor(deps: ActivatorDeps) {
     this.#deps = deps;
@@ -116,6 +119,7 @@ export class SnapshotActivator {
     threadCount.write(snapshot.dataThreads);
     subsystems.prepare(snapshot);
     if (this.#serving === undefined && redirect.isAbsent) slots.write(FIRST_RULES_SLOT, 1);
+    const udpPorts = this.#holdUdpSessions(snapshot);
     this.#publish(snapshot);
     await this.#waiters.until(
       THREADS_WAIT_MS,
@@ -133,11 +137,32 @@ export class SnapshotActivator {
     await portConflicts.apply();
     if (this.#isAborted) return;
     slots.write(FIRST_RULES_SLOT, 0);
+    void this.#releaseUdpSessions(udpPorts);
     if (!upgrade.isReplaced) subsystems.activated(snapshot);
     systemd.status(
       `version ${epoch}.${version}, ${workloads.length} workloads; ${redirect.summary}`,
     );
     if (upgrade.isSuccessor) await this.#takeOver();
+  }
+
+  /** A version from the disk has its rules already. */
+  #holdUdpSessions({ workloads }: Snapshot): readonly number[] {
+    const before = this.#udpPorts;
+    this.#udpPorts = workloads
+      .flatMap(({ ports }) => ports)
+      .flatMap(({ protocol, appPort }) => (protocol === "udp" ? appPort : []));
+    if (this.#deps.control() !== undefined && this.#udpPorts.some((port) => !before.includes(port)))
+      this.#deps.slots.write(UDP_RULES_SLOT, 1);
+    return this.#udpPorts;
+  }
+
+  /** If the rules have failed, it waits for their repair, or leaves that to the next version. */
+  async #releaseUdpSessions(ports: readonly number[]): Promise<void> {
+    const { slots, host } = this.#deps;
+    const isApplied = () => host.redirect.status.hasFailed !== true;
+    while (ports === this.#udpPorts && slots.read(UDP_RULES_SLOT) === 1 && !this.#isAborted)
+      if (isApplied()) slots.write(UDP_RULES_SLOT, 0);
+      else await this.#waiters.until(REPAIR_POLL_MS, isApplied);
   }
 
   /** On a busy host, a thread may still be loading. No later version need come for another attempt. */

@@ -18,6 +18,7 @@ import {
 import type { Stream } from "#agent/base/net/net.ts";
 import { PeerExpiry } from "#agent/base/net/peer-expiry.ts";
 import { MEMBERSHIP_ID_CHARS } from "#agent/base/net/revoked-serials.ts";
+import { UDP_RULES_SLOT } from "#agent/base/slots.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "#agent/protocol/mesh/datagram-cipher.ts";
 import { callerOfPeer } from "#agent/proxy/connection/callers.ts";
@@ -49,6 +50,7 @@ import { claimFlow, type UdpContext } from "./udp-context.ts";
 
 /** After this time, flows get new source ports, so that a stalled thread does not stop them. */
 const RESUME_WAIT_MS = 1_000;
+const RULES_POLL_MS = 20;
 
 export interface InboundSessionFacts {
   readonly meshPort: number;
@@ -165,6 +167,12 @@ export class InboundSession extends ErrorBoundary {
   }
 
   #begin(stream: Stream, port: number): void {
+    if (this.#isOver) return;
+    const { slots, wheel } = this.context.deps;
+    if (slots.read(UDP_RULES_SLOT) === 1) {
+      wheel.after(RULES_POLL_MS, () => this.#runProtected(() => this.#begin(stream, port)));
+      return;
+    }
     const { datagrams, drops } = this.#udp;
     const ports = { from: this.#facts.meshPort, to: port };
     const socket = datagrams.connectAlongside(stream, ports, {
@@ -310,7 +318,8 @@ export class InboundSession extends ErrorBoundary {
 
   /** Applies a new snapshot. `inbound` is undefined if the port is no longer declared. */
   refresh(inbound: Inbound | undefined): void {
-    if (inbound === undefined) {
+    // For another port of the app, the next session waits for the rules.
+    if (inbound?.at.port.appPort !== this.#inbound.at.port.appPort) {
       this.end();
       return;
     }

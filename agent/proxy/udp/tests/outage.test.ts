@@ -1,6 +1,7 @@
 // Tests UDP flows whose session has fallen silent.
 import { expect, test } from "bun:test";
 import type { Stream } from "#agent/base/net/net.ts";
+import { UDP_RULES_SLOT } from "#agent/base/slots.ts";
 import { CLIENT_ID, cluster, endpoint, service } from "#test/support/mesh/mesh-fixture.ts";
 import { DENIED, UdpMesh } from "#test/support/mesh/udp-mesh.ts";
 
@@ -147,4 +148,14 @@ test("a flow that gets no replies causes no further connection", () => {
   mesh.declare(DENIED);
   for (let i = 0; i < 400; i++) send();
   expect([dialled.length, mesh.dropped("denied"), mesh.dropped("no_flow")]).toEqual([1, 400, 0]);
+});
+
+test("datagrams wait for the rules of a new port, because replies would leave in plaintext", () => {
+  const mesh = new UdpMesh();
+  mesh.send("early");
+  for (const isPending of [1, 0]) {
+    mesh.server.plane.context.deps.slots.write(UDP_RULES_SLOT, isPending);
+    mesh.settle(500);
+    expect(mesh.texts()).toEqual(isPending ? [] : ["early"]);
+  }
 });
