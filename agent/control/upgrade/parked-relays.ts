@@ -151,7 +151,7 @@ export class ParkedRelays {
       // Unless its session is lost, the relay may be about to read the peer's `pause` or FIN.
       if (holder === "other_thread" || (holder === "none" && claim.lostSession !== undefined))
         fail(holder);
-      else if (claim.lostSession !== undefined && claim.id !== undefined)
+      else if (claim.lostSession !== undefined)
         waits.push(this.#deps.timers.after(REDIAL_MS, () => fail(holder), 0));
     });
     waits.push(search);

@@ -150,16 +150,6 @@ test.each([1, 2])("leaving a silent endpoint uses one of a route's %d attempts",
   expect([elsewhere, client.text.includes(" 500 ")]).toEqual([attempts - 1, attempts === 2]);
 });
 
-test("a silent session stays if its requests are in a process that accepts no more sessions", () => {
-  const { mesh, client, send } = httpMesh();
-  send(POST, client);
-  const endOutage = beginOutage(mesh);
-  mesh.called.upgrade();
-  endOutage();
-  mesh.pass(30_000);
-  expect([mesh.caller.sessions[0]?.isOpen, client.text]).toEqual([true, ""]);
-});
-
 test("a request survives an upgrade that begins while its silent session is being replaced", () => {
   const { mesh, client, send, respond } = httpMesh();
   send(POST, client);

@@ -196,9 +196,6 @@ export class RelayMover implements RelayMoves {
 
 function replyTo({ id, lostSession }: Resume, holder: LinkHolder): FrameKind {
   if (holder === "other_thread") return FRAME.misdirected;
-  if (id !== undefined)
-    return holder === "unreachable" && lostSession !== undefined
-      ? FRAME.misdirected
-      : FRAME.unknown;
-  return holder === "unreachable" ? FRAME.decline : FRAME.accept;
+  if (id === undefined) return FRAME.accept;
+  return holder === "unreachable" && lostSession !== undefined ? FRAME.misdirected : FRAME.unknown;
 }

@@ -193,6 +193,7 @@ export class MuxPool implements Network {
         this.#onStream(stream);
       },
       onSecret: () => this.#lost.add(session),
+      onSilence: () => this.#onSilence(session),
       onOver: () => {
         this.#accepted.delete(peerAddress, accepted);
         this.#lost.onOver(session);
@@ -205,6 +206,11 @@ export class MuxPool implements Network {
     return true;
   }
 
+  /** No `replace` reaches a thread without a listener, and the peer's reset may not either. */
+  #onSilence(session: MuxSession): void {
+    if (this.#isSuperseded) session.abandon();
+  }
+
   #onStream(stream: MuxStream): void {
     if (stream.resumeRequest === undefined) this.#deps.onStream(stream);
     else this.#onResumeRequest(stream, stream.resumeRequest);
@@ -213,7 +219,8 @@ export class MuxPool implements Network {
   #onResumeRequest(request: MuxStream, resume: Resume): void {
     const isExpired = request.peerExpiry?.isExpired === true;
     if (!isExpired && this.#lost.resume(request, resume)) return;
-    if (isExpired || this.#isDraining) request.closeWith(FRAME.decline);
+    if (isExpired) request.closeWith(FRAME.decline);
+    else if (this.#isDraining) request.closeWith(FRAME.misdirected);
     else this.#deps.onResumeRequest(request, resume);
   }
 
@@ -241,6 +248,8 @@ export class MuxPool implements Network {
     this.#wakeup?.cancel();
     this.#wakeup = this.#deps.timers.after(waitMs, () => {});
     this.spread(1);
+    for (const { session, connection } of [...this.#accepted.all()])
+      if (connection.isSilent) this.#onSilence(session);
   }
 
   /** Undoes drain(). */

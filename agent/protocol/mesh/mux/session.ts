@@ -80,6 +80,8 @@ export interface MuxSessionEvents {
   onStream?(stream: MuxStream): void;
   /** Called when the secret of an accepted session has arrived. */
   onSecret?(session: MuxSession): void;
+  /** The peer of an accepted session has stopped responding. */
+  onSilence?(): void;
   /** Called when the dialled connection is open, after its streams were notified. */
   onOpen?(session: MuxSession): void;
   /** No more streams may be opened on this dialled session. */
@@ -333,6 +335,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   /** Streams that have not opened go elsewhere. The owners of the others decide for themselves. */
   onSilence(): void {
     const { target, secret } = this;
+    this.#events.onSilence?.();
     if (target === undefined || secret === undefined || this.#stopReplacing !== undefined) return;
     this.retire();
     for (const stream of this.#streams.values()) {

@@ -3,7 +3,7 @@
 // never end if a firewall has forgotten the flow.
 //
 // The peer's thread that has the streams must agree first, and they all resume in the session that
-// has reached it. After an upgrade no new session does, so the old one stays.
+// has reached it. After an upgrade the successor agrees, and the old process listens again (pool.ts).
 import type { Timer } from "#agent/base/clock.ts";
 import { type CloseReason, IGNORE, type MeshTarget } from "#agent/base/net/net.ts";
 import type { Resume } from "./frame.ts";
