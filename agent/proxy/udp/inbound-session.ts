@@ -45,7 +45,7 @@ import {
   SECRET_BYTES,
   SESSION_ID_BYTES,
 } from "./session-messages.ts";
-import { portOfFlow, sourcePortsOf } from "./source-ports.ts";
+import { sourcePortsOf } from "./source-ports.ts";
 import { claimFlow, type UdpContext } from "./udp-context.ts";
 
 /** After this time, flows get new source ports, so that a stalled thread does not stop them. */
@@ -161,6 +161,7 @@ export class InboundSession extends ErrorBoundary {
   /** Takes the source ports of the resumed session, whose sockets must be closed by now. */
   resume(ports: SourcePorts | undefined): void {
     this.#formerPorts = ports;
+    this.#reopenFlows();
     if (!this.#isResuming || this.name === undefined) return;
     this.#isResuming = false;
     this.#begin(this.#stream, this.name.port);
@@ -192,7 +193,17 @@ export class InboundSession extends ErrorBoundary {
     this.#limit.cancel();
     stream.setUserTimeout?.(this.#udp.bounds.outageMs);
     stream.watchSilence?.();
+    this.#reopenFlows();
     this.#sendMessage(READY);
+  }
+
+  /** The app may send before its client does. */
+  #reopenFlows(): void {
+    const former = this.#formerPorts;
+    if (former === undefined || this.#socket === undefined || this.#isOver) return;
+    this.#formerPorts = undefined;
+    for (const [i, id] of former.flows.entries())
+      if (this.flows.get(id) === undefined) this.#newFlow(id, former.ports[i]);
   }
 
   #sendMessage(message: number): void {
@@ -216,7 +227,7 @@ export class InboundSession extends ErrorBoundary {
     else flow.take(bytes, start + PAYLOAD_AT, end - TAG_BYTES, ipFields);
   }
 
-  #newFlow(id: number): InboundFlow | undefined {
+  #newFlow(id: number, formerPort?: number): InboundFlow | undefined {
     const { peerAddress: address, peerPort, mesh } = this.#stream;
     const share = mesh && callerOfPeer(this.context.shares, mesh, this.#stream);
     if (share === undefined || !claimFlow(this.#udp, share, this.flows)) return undefined;
@@ -225,7 +236,7 @@ export class InboundSession extends ErrorBoundary {
       share,
       arrival: this.arrival,
       peerPort,
-      formerPort: portOfFlow(this.#formerPorts, id),
+      formerPort,
       refuse: () => this.#refuse(id),
       reply: (bytes, start, end, ipFields) => this.#reply(id, bytes, start, end, ipFields),
     });
@@ -350,8 +361,7 @@ export class InboundSession extends ErrorBoundary {
     if (this.#isOver) return;
     this.#isOver = true;
     this.#limit.cancel();
-    const { sessionFlowsMax } = this.#udp.bounds;
-    const ports = sourcePortsOf(this.flows.entries(), this.#formerPorts, sessionFlowsMax);
+    const ports = this.#formerPorts ?? sourcePortsOf(this.flows.entries());
     this.flows.endAll();
     this.#socket?.close();
     this.#stream.close();

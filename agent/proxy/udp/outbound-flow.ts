@@ -329,13 +329,15 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   lost(code: string): void {
     if (this.#before?.state === "over") this.#before = undefined;
     if (this.#session?.state !== "over") return;
+    const isResumable = this.#session.id !== undefined;
     this.#session = undefined;
     // The dial may have reached the peer's old process, whose replies still arrive.
     if (this.#stillGood !== undefined) return;
     const unsent = this.#queue.splice(0);
-    if (code === "retired") {
-      if (unsent.length > 0) this.#drop("unreachable", unsent.length);
-    } else if (NORMAL_CLOSE_CODES.includes(code) && !this.#wasDialClosed) {
+    if (isResumable && unsent.length === 0) {
+      if (code !== "ECONNREFUSED") this.#resumeLater();
+    } else if (code === "retired") this.#drop("unreachable", unsent.length);
+    else if (NORMAL_CLOSE_CODES.includes(code) && !this.#wasDialClosed) {
       // An old process closes the dials that it has accepted. Its successor gets the next one.
       this.#wasDialClosed = true;
       for (const { bytes, ipFields } of unsent) this.take(bytes, 0, bytes.length, ipFields);
@@ -343,10 +345,22 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     else this.#onDialFailed(unsent);
   }
 
+  /** The program may only be receiving, so no datagram need come to open the next session. */
+  #resumeLater(): void {
+    const { proxy, bounds } = this.#udp;
+    const target = this.#target;
+    const resume = (): void => {
+      const dial = this.#target?.key === target?.key ? this.#target?.dialOpaque : undefined;
+      if (dial?.is !== "mesh" || this.#session !== undefined) return;
+      if (this.#join(this.#fromProgram(dial)) === undefined) this.#resumeLater();
+    };
+    proxy.deps.wheel.after(bounds.redialMs, () => this.#runProtected(resume));
+  }
+
   #onDialFailed(unsent: readonly QueuedDatagram[]): void {
     this.#hasDialFailed = true;
     if (!this.#startCheck()) this.#failOver(unsent);
-    else if (unsent.length > 0) this.#drop("unreachable", unsent.length);
+    else this.#drop("unreachable", unsent.length);
   }
 
   /** Reports a failure, and sends the datagrams that waited for the endpoint to another one. */
@@ -355,7 +369,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     if (this.#move(unsent)) return;
     this.affinity.clear();
     this.#leave();
-    if (unsent.length > 0) this.#drop("unreachable", unsent.length);
+    this.#drop("unreachable", unsent.length);
   }
 
   /** Continues at an untried endpoint. Returns false if there is none. */
@@ -462,7 +476,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   }
 
   #drop(reason: DropReason, datagrams = 1): void {
-    this.#udp.drops.add(reason, datagrams);
+    if (datagrams > 0) this.#udp.drops.add(reason, datagrams);
   }
 
   /**

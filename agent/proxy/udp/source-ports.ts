@@ -45,18 +45,10 @@ export class RetainedPorts {
   }
 }
 
-export const portOfFlow = (known: SourcePorts | undefined, id: number): number | undefined =>
-  known?.ports[known.flows.indexOf(id)];
-
-/** The ports of the open flows, then of those that have not sent since the last resumption. */
 export function sourcePortsOf(
   open: Iterable<readonly [id: number, flow: { readonly sourcePort: number | undefined }]>,
-  earlier: SourcePorts | undefined,
-  flowsMax: number,
 ): SourcePorts {
   const all = new Map<number, number>();
   for (const [id, { sourcePort }] of open) if (sourcePort !== undefined) all.set(id, sourcePort);
-  for (const [i, id] of earlier?.flows.entries() ?? [])
-    if (all.size < flowsMax && !all.has(id)) all.set(id, earlier?.ports[i] ?? 0);
   return { flows: Uint32Array.from(all.keys()), ports: Uint16Array.from(all.values()) };
 }

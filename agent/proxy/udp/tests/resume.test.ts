@@ -61,3 +61,19 @@ test("a stalled main thread delays a resumed session by a second, and its late q
   send(1, 2);
   expect([mesh.sessions, mesh.callers.size]).toEqual([2, 3]);
 });
+
+test.each([0, 20_000])(
+  "a flow that only receives survives a reset and an outage of %d ms",
+  (ms) => {
+    const { mesh, reset } = withFlows();
+    mesh.fabric.silent.add("10.0.0.2:15008");
+    reset();
+    mesh.settle(ms);
+    mesh.fabric.silent.clear();
+    mesh.settle(6_000);
+    for (const client of mesh.callers)
+      mesh.cable.deliver({ path: `10.0.0.2:8080>${client}`, bytes: Uint8Array.of(1) });
+    mesh.settle();
+    expect([mesh.sessions, mesh.atClient.replies.length]).toEqual([2, 4]);
+  },
+);
