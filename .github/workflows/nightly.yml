@@ -46,7 +46,8 @@ jobs:
         with:
           persist-credentials: false
       - run: npm ci
-      - run: npm run simulate -- --count 1000
+      # A process grows by about 40 MB with each seed.
+      - run: seq 50 | xargs -P 3 -I {} npm run simulate -- --count 40
 
   lua-interpreter:
     name: The committed Lua interpreter matches its sources
