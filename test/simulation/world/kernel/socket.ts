@@ -103,8 +103,9 @@ export abstract class Socket extends OpenFile {
   protected sourceFor(to: End): End {
     if (this.local.port === 0) this.bind(this.local);
     if (this.local.address !== ANY) return this.local;
-    const address = to.address.startsWith("127.") ? "127.0.0.1" : this.machine.address;
-    return { address, port: this.local.port };
+    const { address, firewall } = this.machine;
+    const isLoopback = to.address.startsWith("127.") || firewall.routesLocally(to.address, 0);
+    return { address: isLoopback ? "127.0.0.1" : address, port: this.local.port };
   }
 
   protected hasRoute({ address }: End): boolean {

@@ -1,11 +1,12 @@
 // A systemd service of Type=notify with Restart=always, a watchdog and a file descriptor store, as
 // in systemd/. See systemd.service(5) and sd_notify(3).
+//   inactive -> starting -> running -> stopping (the main process) -> terminating (all) -> inactive
 import type { Timer } from "#agent/base/clock.ts";
 import { EPOLLERR, EPOLLHUP } from "#agent/os/sys/libc.ts";
 import { UnixSocket } from "./datagrams.ts";
 import type { Machine } from "./machine.ts";
 import type { OpenFile } from "./open-file.ts";
-import type { Process, ProcessOptions } from "./process.ts";
+import { current, type Process, type ProcessOptions } from "./process.ts";
 import type { Message } from "./socket.ts";
 
 const START_TIMEOUT_MS = 30_000;
@@ -22,15 +23,21 @@ export interface Unit extends Pick<ProcessOptions, "uid" | "output"> {
 
 export class Service {
   main: Process | undefined;
-  isReady = false;
   readonly #machine: Machine;
   readonly #unit: Unit;
   readonly #stored = new Map<OpenFile, string>();
+  #state: "inactive" | "starting" | "running" | "stopping" | "terminating" = "inactive";
+  #exitStatus: unknown;
   #timer: Timer | undefined;
+  #watchdog: Timer | undefined;
 
   constructor(machine: Machine, unit: Unit) {
     this.#machine = machine;
     this.#unit = unit;
+  }
+
+  get isReady(): boolean {
+    return this.#state === "running" && this.main !== undefined;
   }
 
   get processes(): Process[] {
@@ -49,20 +56,20 @@ export class Service {
   /** `systemctl disable --now`. */
   disable(): void {
     this.#machine.units.delete(this.#start);
-    if (this.main === undefined) this.#deactivate();
+    if (this.#state === "inactive") this.#deactivate();
     else this.restart();
   }
 
   restart(): void {
-    this.isReady = false;
-    if (this.main === undefined) return;
-    this.#killAfter(STOP_TIMEOUT_MS);
-    this.main.kill("SIGTERM");
+    if (this.isReady) {
+      this.#beginStop(this.#terminate);
+      this.main?.kill("SIGTERM");
+    } else if (this.#state !== "stopping") this.#terminate();
   }
 
   readonly #start = (): void => {
     const machine = this.#machine;
-    if (this.main !== undefined || !machine.isOn || !machine.units.has(this.#start)) return;
+    if (this.#state !== "inactive" || !machine.isOn || !machine.units.has(this.#start)) return;
     const { name, uid, output, watchdogMs, argv, main } = this.#unit;
     const env = {
       NOTIFY_SOCKET: this.#listen(`/run/${name}.notify`),
@@ -74,7 +81,8 @@ export class Service {
     const process = machine.spawn({ argv: argv(), uid, output, env, files, cgroup: name }, main);
     process.env["LISTEN_PID"] = `${process.pid}`;
     this.#supervise(process);
-    this.#killAfter(START_TIMEOUT_MS);
+    this.#state = "starting";
+    this.#after(START_TIMEOUT_MS, this.#terminate);
   };
 
   /** An inactive unit has no pending restart and no stored descriptors. */
@@ -91,33 +99,73 @@ export class Service {
   }
 
   #supervise(process: Process | undefined): void {
-    this.main = process ?? this.main;
+    const parent = this.main;
+    this.main = process ?? parent;
     process?.once("exit", (status) => {
       if (this.main !== process) return;
       this.main = undefined;
-      this.isReady = false;
-      this.#timer?.cancel();
+      this.#exitStatus = status;
       this.#unit.output(`systemd: ${this.#unit.name} ended: ${status}\n`, 2);
-      for (const other of this.processes) other.exit("SIGKILL");
-      const isWanted = this.#machine.units.has(this.#start);
-      if (isWanted && status !== RESTART_PREVENT_EXIT_STATUS)
-        this.#timer = this.#machine.scheduler.after(this.#unit.restartMs, this.#start);
-      else this.#deactivate();
+      // A living parent gets the SIGCHLD. During a stop, the unit's ExecStop= notices the exit.
+      if (parent?.isAlive && this.#state === "running") this.#restartWhenEmpty();
+      else this.#terminate();
     });
   }
 
-  #killAfter(ms: number): void {
-    this.#timer?.cancel();
-    this.#timer = this.#machine.scheduler.after(ms, () => this.main?.exit("timeout"));
+  #beginStop(onTimeout: () => void): void {
+    this.#state = "stopping";
+    this.#watchdog?.cancel();
+    this.#after(STOP_TIMEOUT_MS, onTimeout);
   }
 
+  readonly #terminate = (): void => {
+    if (this.#state === "inactive" || this.#state === "terminating") return;
+    this.#beginStop(this.#killAll);
+    this.#state = "terminating";
+    for (const process of this.processes) process.kill("SIGTERM");
+    this.#restartWhenEmpty();
+  };
+
+  readonly #killAll = (): void => {
+    for (const process of this.processes) process.exit("timeout");
+  };
+
+  readonly #restartWhenEmpty = (): void => {
+    const [remaining] = this.processes;
+    remaining?.once("exit", this.#restartWhenEmpty);
+    if (remaining !== undefined) return;
+    this.#state = "inactive";
+    this.#watchdog?.cancel();
+    if (this.#machine.units.has(this.#start) && this.#exitStatus !== RESTART_PREVENT_EXIT_STATUS)
+      this.#after(this.#unit.restartMs, this.#start);
+    else this.#deactivate();
+  };
+
+  #after(ms: number, action: () => void): void {
+    this.#timer?.cancel();
+    this.#timer = this.#machine.scheduler.after(ms, action);
+  }
+
+  /** Runs within the sender's call. NotifyAccess=main ignores all other processes. */
   #onNotify({ bytes, files = [] }: Message): void {
+    if (current().process === this.main) this.#apply(bytes, files);
+    else for (const file of files) file.release();
+  }
+
+  #apply(bytes: Buffer, files: readonly OpenFile[]): void {
     const fields = Object.fromEntries(`${bytes}`.split("\n").map((line) => line.split("=")));
     if (fields.MAINPID) this.#supervise(this.#machine.processes.get(Number(fields.MAINPID)));
-    if (fields.READY) this.isReady = true;
-    if (this.isReady && (fields.READY || fields.WATCHDOG)) this.#killAfter(this.#unit.watchdogMs);
+    if (fields.READY && this.#state === "starting") {
+      this.#state = "running";
+      this.#timer?.cancel();
+    }
+    if (fields.STOPPING && this.isReady) this.#beginStop(this.#killAll);
+    if (fields.WATCHDOG || (fields.READY && this.isReady)) {
+      this.#watchdog?.cancel();
+      this.#watchdog = this.#machine.scheduler.after(this.#unit.watchdogMs, this.#killAll);
+    }
     if (fields.EXTEND_TIMEOUT_USEC)
-      this.#killAfter(Math.max(STOP_TIMEOUT_MS, fields.EXTEND_TIMEOUT_USEC / 1_000));
+      this.#after(Math.max(STOP_TIMEOUT_MS, fields.EXTEND_TIMEOUT_USEC / 1_000), this.#killAll);
     for (const [file, name] of this.#stored)
       if (fields.FDSTOREREMOVE && name === fields.FDNAME) this.#forget(file);
     for (const file of files) this.#store(file, fields.FDNAME);
