@@ -11,8 +11,9 @@ import { serveLocally } from "#agent/os/tcp/local-http.ts";
 
 /** Longer than the timeout for a request. */
 const STALL_MS = 5_500;
+const stall = (ms: number) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 
-test("a request that arrived during a stall of the server is served", async () => {
+test("a request that arrived during two stalls of the server is served", async () => {
   const directory = mkdtempSync(join(tmpdir(), "ironmesh-stalled-"));
   const path = join(directory, "admin");
   const server = serveLocally(
@@ -21,7 +22,9 @@ test("a request that arrived during a stall of the server is served", async () =
     (accept) =>
       createServer((socket) => {
         accept(socket);
-        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, STALL_MS);
+        // Deno runs timers twice before it reads the new connection.
+        setTimeout(() => setImmediate(() => stall(600)), STALL_MS - 100);
+        stall(STALL_MS);
       }),
   );
   try {

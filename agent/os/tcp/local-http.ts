@@ -37,8 +37,11 @@ export interface LocalServer {
 
 /** Timeout for a complete request, from the connect or the previous response. */
 const REQUEST_MS = 5_000;
-/** One extra wait. After a stall of this thread, timers run before it reads a punctual request. */
-const FINAL_READ_MS = 100;
+/**
+ * That timeout passes in steps, so a stall of this thread uses only one of them. After a stall,
+ * timers run before a punctual request is read, under Deno even twice.
+ */
+const STEP_MS = 500;
 /**
  * A further connection evicts the oldest one of the address that has the most, unless its response
  * is still being prepared. A whole backlog must fit, because Deno accepts it before it reads a request.
@@ -69,10 +72,17 @@ export function serveLocally(
   const busy = new WeakSet<Socket>();
   const send = sender();
   let isClosed = false;
+  const wait = (socket: Socket, leftMs: number): void => {
+    if (leftMs <= 0) socket.destroy();
+    else
+      deadlines.set(
+        socket,
+        setTimeout(() => wait(socket, leftMs - STEP_MS), STEP_MS),
+      );
+  };
   const limit = (socket: Socket): void => {
-    const after = (ms: number, run: () => void) => deadlines.set(socket, setTimeout(run, ms));
     if (isClosed && served.has(socket)) socket.end();
-    else after(REQUEST_MS, () => after(FINAL_READ_MS, () => socket.destroy()));
+    else wait(socket, REQUEST_MS);
   };
   const unlimit = (socket: Socket): void => {
     clearTimeout(deadlines.get(socket));
