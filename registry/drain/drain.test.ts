@@ -10,6 +10,8 @@ const CLOSED = { closedPorts: [{ port: 8080, isUdp: false }] };
 let repo: Awaited<ReturnType<typeof openRepository>>;
 let faults: Record<string, Partial<AppHealth>>;
 let remaining: RemainingTraffic[];
+/** The number of queries that b's agent cannot answer. */
+let stalls = 0;
 let onPoll: (() => unknown) | undefined;
 
 /** Each host has a Workload of its own name, and both back the service `hello`. */
@@ -26,7 +28,13 @@ const drainsOf = async (host: string) =>
 async function join(host: string): Promise<void> {
   await repo.mesh.join(host, `10.0.0.${HOSTS.indexOf(host) + 1}`, host);
   const healthy = { workload: `default/${host}`, isTask: false, closedPorts: [] };
-  repo.mesh.agent(host).serve("apps", () => ({ result: [{ ...healthy, ...faults[host] }] }));
+  repo.mesh
+    .agent(host)
+    .serve("apps", () =>
+      host === "b" && stalls-- > 0
+        ? { error: "a data thread did not reply" }
+        : { result: [{ ...healthy, ...faults[host] }] },
+    );
   repo.mesh.agent(host).serve("drain", () => {
     onPoll?.();
     return { result: { workloads: remaining, oldConnections: 0 } };
@@ -40,6 +48,7 @@ beforeAll(async () => {
 afterAll(() => repo.close());
 beforeEach(async () => {
   faults = {};
+  stalls = 0;
   remaining = [];
   onPoll = undefined;
   await repo.reset();
@@ -70,6 +79,17 @@ test.each([
   expect([refused.status, await drainsOf("b")]).toEqual([409, ["*"]]);
   faults = {};
   expect((await undrain("b")).out).toContain("ended the drain of b");
+});
+
+test("a short stall of the other agent neither refuses a drain nor rolls it back", async () => {
+  stalls = 1;
+  onPoll = () => (stalls = 1);
+  expect((await repo.admin("host drain a --delay 0s")).err).toContain("no traffic remains");
+});
+
+test("an agent that stays stalled replaces no endpoint", async () => {
+  stalls = Number.POSITIVE_INFINITY;
+  expect((await drain("a")).err).toContain("last healthy endpoint");
 });
 
 test("a subset's last endpoint is protected only if a route uses the subset", async () => {

@@ -5,6 +5,7 @@ import type { AppHealth } from "#agent/api/messages/drain-reports.ts";
 import { qualifiedNameOf, readVirtualService } from "#agent/api/resource.ts";
 import type { MemberReport } from "#agent/api/session/gossip.ts";
 import type { CatalogService } from "#agent/api/session/session.ts";
+import { sleep, type Timers } from "#agent/base/clock.ts";
 import {
   CONFIDENCE,
   compareSamples,
@@ -36,6 +37,9 @@ import { compareListeners } from "./listener-health.ts";
 /** The endpoints of one cluster whose agents are queried. */
 const QUERIED_MAX = 32;
 const COMPILE_MAX_MS = 8_000;
+/** How long the check waits for the stalled agent of a cluster's only replacement. */
+const STALL_MAX_MS = 5_000;
+const RETRY_MS = 500;
 const TRAFFIC_WINDOW_SECONDS = 15;
 
 /** A gateway has no port here, because the agent itself listens. */
@@ -44,6 +48,9 @@ type Member = EndpointOwner & {
   readonly port?: number;
   readonly isUdp?: boolean | undefined;
 };
+
+type CheckDeps = HostQueryDeps &
+  HostTrafficDeps & { readonly timers: Timers; members(): readonly MemberReport[] };
 
 /** Ready endpoints that can replace each other. */
 export interface Cluster {
@@ -58,7 +65,8 @@ export interface Cluster {
 export async function findAffectedClusters(
   current: Candidate,
   hosts: readonly HostRecord[],
-  core: HostQueryDeps & HostTrafficDeps & { members(): readonly MemberReport[] },
+  core: CheckDeps,
+  phase: "before_drain" | "during_drain",
 ): Promise<Cluster[] | undefined> {
   const drains = new Drains(withAllGateways(current, hosts));
   const isAffected = ({ members }: Cluster): boolean =>
@@ -72,8 +80,32 @@ export async function findAffectedClusters(
     affected.push(...serviceClusters(current, client, services).filter(isAffected));
     await new Promise((resolve) => setImmediate(resolve));
   }
-  for (const listener of await listenersOf(gateways, (member) => drains.has(member), core))
-    if (listener.mayServe) affected.push({ title: listener.title, members: listener.replacements });
+  const isDrained = (member: Member) => drains.has(member);
+  for (
+    const retriesEndMs = core.clock.nowMs() + STALL_MAX_MS;
+    ;
+    await sleep(core.timers, RETRY_MS)
+  ) {
+    const listeners = (await listenersOf(gateways, isDrained, core))
+      .filter(({ mayServe }) => mayServe)
+      .map(({ title, replacements }) => ({ title, members: replacements }));
+    const checked = await checkOthers([...affected, ...listeners], drains, hosts, core);
+    // During a drain, a host that is down means an outage, so the rollback must not wait.
+    const mayRecover = checked.some(
+      ({ members, hasSilent, hasDown }) =>
+        members.length === 0 && (hasSilent || (hasDown && phase === "before_drain")),
+    );
+    if (!mayRecover || core.clock.nowMs() >= retriesEndMs) return checked;
+  }
+}
+
+/** Reduces each cluster to its healthy, undrained members. `hasSilent`: a host that is up sent no report. */
+async function checkOthers(
+  affected: readonly Cluster[],
+  drains: Drains,
+  hosts: readonly HostRecord[],
+  core: CheckDeps,
+) {
   const down = new Set(core.members().flatMap(({ name, isDown }) => (isDown ? name : [])));
   const downAddresses = new Set(
     hosts.flatMap(({ name, addresses }) => (down.has(name) ? addresses : [])),
@@ -83,6 +115,7 @@ export async function findAffectedClusters(
   const others = affected.map(({ title, members }) => ({
     title,
     members: members.filter((member) => !drains.has(member) && isUp(member)).slice(0, QUERIED_MAX),
+    hasDown: members.some((member) => !drains.has(member) && !isUp(member)),
   }));
   const peers = new Set(others.flatMap(({ members }) => members.flatMap(({ host }) => host || [])));
   const { replies } = await queryHosts(
@@ -98,7 +131,11 @@ export async function findAffectedClusters(
       member.host === "" || (reply?.ok === true && reply.value.some((app) => serves(app, member)))
     );
   };
-  return others.map(({ title, members }) => ({ title, members: members.filter(isHealthy) }));
+  return others.map(({ members, ...rest }) => ({
+    ...rest,
+    members: members.filter(isHealthy),
+    hasSilent: members.some(({ host }) => host !== "" && replies.get(host)?.ok !== true),
+  }));
 }
 
 /** `HOST SERVICE` of the apps that fail most calls, or more than the drained one. The kernel accepts connections for a frozen app too. */

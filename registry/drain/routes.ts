@@ -89,7 +89,7 @@ async function drain(
   const clusters =
     isForced || isStored
       ? []
-      : await findAffectedClusters(current.value, hostsAfter(request, hosts), core);
+      : await findAffectedClusters(current.value, hostsAfter(request, hosts), core, "before_drain");
   if (clusters === undefined) return checkTimedOut(c, name);
   return commit(c, request, core, (latest) =>
     findEmptied(current.value, clusters, hostsAfter(request, latest)),
@@ -117,7 +117,7 @@ async function listLastEndpoints(
     catalog: new Drains(hosts).applyTo(catalog, publication.resources),
   };
   const drained = hostsAfter(request, hosts);
-  const affected = await findAffectedClusters(undrained, drained, core);
+  const affected = await findAffectedClusters(undrained, drained, core, "during_drain");
   if (affected === undefined) return checkTimedOut(c, name);
   return reply<LastEndpointsResponse>(c, { clusters: findEmptied(undrained, affected, drained) });
 }
