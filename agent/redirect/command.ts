@@ -139,8 +139,9 @@ async function planOf(
       "this host has no configuration yet, so nothing is planned: start the agent once while its server is reachable",
     );
   // The agent detects port conflicts. This command only reads the result from the kernel.
-  const portConflicts = await listPortConflicts(runner);
-  const snapshot = { ...compiled, host: { ...compiled.host, portConflicts } };
+  const exempted = await listPortConflicts(runner);
+  if (!exempted.ok) return exempted;
+  const snapshot = { ...compiled, host: { ...compiled.host, portConflicts: exempted.value } };
   const backend = settings.backend === "auto" ? await chooseBackend(runner) : ok(settings.backend);
   if (!backend.ok) return backend;
   await owners.prefetchUsers?.(usersOf(snapshot));

@@ -6,6 +6,7 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import { hasOnlyCgroupV1 } from "#agent/os/host/slice.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { applyRedirect, chooseBackend, redirectStatus } from "./backends/apply.ts";
+import { failIfKilled } from "./backends/killed-programs.ts";
 import type { EmptyNetwork } from "./empty-network.ts";
 import { findGaps, type Gap } from "./guard/capabilities.ts";
 import { restrictToSupported } from "./guard/guard.ts";
@@ -72,14 +73,18 @@ async function tryIn(runner: Runner, settings: DryRunSettings): Promise<Result<s
   };
 }
 
-/** The features that this host lacks, for `meshctl check`. Needs root. */
+/** The features that this host lacks, for `meshctl check`. Needs root. Throws if a probe was killed. */
 export async function kernelGaps(
   settings: DryRunSettings,
   runner: Runner,
 ): Promise<readonly Gap[]> {
   const plan = planRedirect(sampleInput("nft", settings));
   if (!plan.ok) throw new Error("the sample plan is invalid: this is a bug");
-  return findGaps(plan.value, { runner, hasOnlyCgroupV1: hasOnlyCgroupV1() });
+  const gaps = await failIfKilled(runner, async (watched) =>
+    ok(await findGaps(plan.value, { runner: watched, hasOnlyCgroupV1: hasOnlyCgroupV1() })),
+  );
+  if (!gaps.ok) throw new Error(gaps.error);
+  return gaps.value;
 }
 
 function sampleInput(

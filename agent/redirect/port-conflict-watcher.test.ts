@@ -1,6 +1,7 @@
 // Tests watching for other programs that listen on a workload's port.
 import { expect, test } from "bun:test";
 import { SILENT_LOG } from "#agent/base/log.ts";
+import { err, ok } from "#agent/base/result.ts";
 import type { Listening } from "#agent/os/host/listening.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
@@ -26,7 +27,7 @@ const at = (address: string, uid: number): Listening => ({
 
 function world(known: readonly string[] | "old kernel" = []) {
   const clock = new VirtualClock();
-  const host = { sockets: [] as readonly Listening[], lists: 0 };
+  const host = { sockets: [] as readonly Listening[], lists: 0, killed: "" };
   const done: string[] = [];
   const note = (target: string, { host: { portConflicts: taken = [] } }: Snapshot): void =>
     void done.push(`${target} ${taken.join()}`);
@@ -40,9 +41,10 @@ function world(known: readonly string[] | "old kernel" = []) {
       listeningText: () => host.sockets.map(({ address, uid }) => `${address} ${uid}`).join(),
       list: async () => {
         host.lists++;
-        return { ok: true, value: host.sockets };
+        return host.killed === "ss" ? err("killed") : ok(host.sockets);
       },
-      listPortConflicts: async () => (known === "old kernel" ? undefined : known),
+      listPortConflicts: async () =>
+        host.killed === "nft" ? err("killed") : ok(known === "old kernel" ? undefined : known),
     },
     setSnapshot: (seen) => note("threads", seen),
     redirect: async (seen) => note("redirect", seen),
@@ -106,4 +108,14 @@ test("wildcard listeners need no owner lookup, and an old kernel gets no exclusi
   old.host.sockets = [at("10.0.0.10", SHOP), at("10.0.0.20", OTHER)];
   await old.apply();
   expect(old.done).toEqual(["redirect "]);
+});
+
+test.each(["nft", "ss"])("a check whose %s was killed is repeated", async (program) => {
+  const { watch, host, after, apply } = world();
+  host.sockets = [at("10.0.0.10", SHOP), at("10.0.0.20", OTHER)];
+  host.killed = program;
+  await apply();
+  host.killed = "";
+  await after(host.sockets);
+  expect(watch.portConflicts).toEqual(["10.0.0.20 8090"]);
 });

@@ -36,7 +36,7 @@ export interface HostView {
    * The listen addresses that the kernel's rules currently exclude. Undefined if this host's rules
    * cannot exclude any.
    */
-  listPortConflicts(): Promise<readonly string[] | undefined>;
+  listPortConflicts(): Promise<Result<readonly string[] | undefined, string>>;
 }
 
 export function thisHost(): HostView {
@@ -183,18 +183,26 @@ export class PortConflictWatcher {
     this.#text = text;
     // Nearly all apps listen on all addresses, which leaves no address for another program.
     if (this.#canExclude === undefined && !isAnyBound(listening)) return false;
-    if (this.#canExclude === undefined) {
-      const portConflicts = await host.listPortConflicts();
-      this.#canExclude = portConflicts !== undefined;
-      this.#portConflicts = new Set(portConflicts);
-    }
-    const listed = await host.list();
+    const listed = await this.#listSockets();
     const problem = listed.ok ? "" : listed.error;
     if (problem !== "" && problem !== this.#problem)
       log.warn("cannot see which programs listen on this host", { reason: problem });
     this.#problem = problem;
     if (listed.ok) this.#sockets = listed.value;
+    else this.#text = ""; // the next check tries again
     return true;
+  }
+
+  /** The first call also reads the conflicts that an earlier agent left in the kernel. */
+  async #listSockets(): ReturnType<HostView["list"]> {
+    const { host } = this.#deps;
+    if (this.#canExclude === undefined) {
+      const exempted = await host.listPortConflicts();
+      if (!exempted.ok) return exempted;
+      this.#canExclude = exempted.value !== undefined;
+      this.#portConflicts = new Set(exempted.value);
+    }
+    return await host.list();
   }
 
   #recordConflicts(snapshot: Snapshot): Snapshot {

@@ -15,6 +15,7 @@ import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { chooseBackend } from "./backends/apply.ts";
 import { routeDevices } from "./backends/device-routes.ts";
 import { dormantTables } from "./backends/iptables-kernel.ts";
+import { failIfKilled } from "./backends/killed-programs.ts";
 import { DriftDetector, type KernelRules } from "./drift-detector.ts";
 import { applyGuarded, type Growth, type GuardConntrack } from "./guard/apply.ts";
 import { resetBypasses } from "./guard/bypasses.ts";
@@ -142,7 +143,7 @@ export class RedirectReconciler {
   get #guardOwner(): GuardOwnerConfig {
     return guardOwnerConfigOf(this.#settings);
   }
-  get backend(): string {
+  get backend(): RedirectSettings["backend"] {
     return this.#backend ?? this.#settings.backend;
   }
   /** False while another program's change is being repaired. */
@@ -220,7 +221,11 @@ export class RedirectReconciler {
       withRedirectLock(
         this.#guardOwner,
         async () => {
-          if (!this.isRemoved) await routeDevices(families, this.#runner);
+          if (this.isRemoved) return;
+          const routed = await failIfKilled(this.#runner, async (watched) =>
+            ok(await routeDevices(families, watched)),
+          );
+          if (!routed.ok) void this.#repair();
         },
         () => {
           this.#addresses = ""; // the next change of the host tries again

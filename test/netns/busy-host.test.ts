@@ -1,7 +1,10 @@
-// On a busy host, nft can time out, and the guard's process can be late.
+// On a busy host, firewall programs can time out, and the guard's process can be late.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { runProgram } from "#agent/io/program.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
+import { chooseBackend } from "#agent/redirect/backends/apply.ts";
+import { applyGuarded, guardedStatus, removeGuarded } from "#agent/redirect/guard/apply.ts";
+import { listPortConflicts } from "#agent/redirect/guard/exemptions.ts";
 import {
   applyGuard,
   guardDifferences,
@@ -39,6 +42,9 @@ describe.skipIf(!canRun("busy-host"))("on a busy host", () => {
     ["the plan", "firewalld", (runner) => restrictToSupported(inputFor(NFT), runner)],
     ["the plan", "ironmesh_probe", (runner) => restrictToSupported(inputFor(NFT), runner)],
     ["a change", "ironmesh_probe", (runner) => applyGuard(changed, NO_OLDER, lab.guard, runner)],
+    ["the choice of a backend", "list,tables", chooseBackend],
+    ["the list of port conflicts", "wildcard", listPortConflicts],
+    ["the list of port conflicts", "ironmesh_guard", listPortConflicts],
     ["a comparison", "ironmesh_probe", (runner) => guardDifferences(planned(NFT), runner)],
     [
       "a new endpoint",
@@ -57,5 +63,38 @@ describe.skipIf(!canRun("busy-host"))("on a busy host", () => {
     for (const pid of pids) process.kill(pid, "SIGCONT");
     expect(late).toMatchObject(failure("the process that holds the guard"));
     expect(await change()).toMatchObject({ ok: true, value: { weakness: undefined } });
+  });
+
+  test("a killed iptables-save does not select nft", async () => {
+    expect(await chooseBackend(timingOut("iptables-save"))).toMatchObject(failure("timed out"));
+  });
+
+  const plan = planned(BACKENDS[0], { endpoints: ENDPOINTS });
+  const apply = (runner: Runner, wanted = plan) =>
+    applyGuarded(wanted, undefined, lab.guard, runner);
+
+  test.each(["-6,route,show", "ipset,save", "tcp_syncookies", "address,show", "fwmark_accept"])(
+    "a repair fails, and removes nothing, if %s times out",
+    async (word) => {
+      expect(await apply(lab.runner)).toMatchObject({ ok: true });
+      const repaired = await apply(timingOut(word));
+      expect(await guardedStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
+      expect(repaired).toMatchObject(failure("timed out"));
+    },
+  );
+
+  test("a killed ipset does not make a repair accept the open connections as older ones", async () => {
+    const ran: unknown[] = [];
+    const run: Runner["run"] = (argv, input) => {
+      ran.push(argv[0]);
+      return timingOut("list,-n,ironmesh").run(argv, input);
+    };
+    const byIptables = planned(BACKENDS[0], { endpoints: ENDPOINTS, guardsByIptables: true });
+    expect(await apply({ ...lab.runner, run }, byIptables)).toMatchObject(failure("timed out"));
+    expect(ran).toEqual(["ipset"]);
+  });
+
+  test.each(["ipset,list", "ip6tables"])("a removal fails if %s times out", async (word) => {
+    expect(await removeGuarded(lab.guard, timingOut(word))).toMatchObject(failure("timed out"));
   });
 });

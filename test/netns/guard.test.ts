@@ -197,7 +197,8 @@ function suite(backend: Backend): void {
     const applied = await applyGuarded(shared, plan, lab.guard, lab.runner);
     expect(applied).toEqual({ ok: true, value: { hasChanged: true } });
     expect(await guardedStatus(shared, lab.runner)).toEqual({ ok: true, value: [] });
-    expect((await listPortConflicts(lab.runner))?.toSorted()).toEqual(
+    const exempted = await listPortConflicts(lab.runner);
+    expect(exempted.ok && exempted.value?.toSorted()).toEqual(
       [`${HOST.ip} ${APP_PORT}`, `${HOST.ip} ${SHARED_PORT}`, `${HOST.ip6} ${APP_PORT}`].sort(),
     );
     for (const actor of [peer, unmanaged]) {

@@ -111,7 +111,7 @@ export class HostRedirect implements Subsystem {
         onRepaired: () => {
           this.#lease?.renewNow();
           // The first update() may have failed, and no further version need come.
-          if (this.#lease !== undefined && !this.#reconciler.hasFailed) this.#startLease();
+          if (this.#closed === undefined && !this.#reconciler.hasFailed) this.#startLease();
           this.#resolved.flush();
         },
       },
@@ -206,7 +206,8 @@ export class HostRedirect implements Subsystem {
   async update(snapshot: Snapshot): Promise<void> {
     if (!this.#isWanted) return;
     this.#closed = undefined;
-    if (this.#lease === undefined) await this.#takeOverLease();
+    if (this.#lease === undefined) await this.#reconciler.chooseBackend(); // apply() logs a failure
+    this.#takeOverLease();
     const applied = await this.#reconciler.apply(snapshot);
     this.#conntrackRefresh.start();
     if (applied.ok) {
@@ -240,11 +241,11 @@ export class HostRedirect implements Subsystem {
     }
   }
 
-  async #takeOverLease(): Promise<void> {
-    const backend = await this.#reconciler.chooseBackend();
-    if (!backend.ok) return; // logged when the rules are applied
+  #takeOverLease(): void {
+    const { backend } = this.#reconciler;
+    if (this.#lease !== undefined || backend === "auto") return;
     this.#lease = new DnsLease(
-      { backend: backend.value, resolvers: this.#resolvers, isSupervised: this.#isSupervised },
+      { backend, resolvers: this.#resolvers, isSupervised: this.#isSupervised },
       { ...this.#deps, kernel: this.#kernel, standby: new NetfilterStandby() },
     );
     this.#lease.takeOver();
@@ -252,6 +253,7 @@ export class HostRedirect implements Subsystem {
 
   #startLease(): void {
     if (this.#isCapturing) return;
+    this.#takeOverLease(); // the first choice of a backend may have failed
     this.#lease?.start();
     this.#isCapturing = true;
   }

@@ -27,8 +27,12 @@ export const execError = (argv: readonly string[], result: ExecResult): ExecErro
   stderr: result.stderr,
 });
 
+export const describeKill = (program: string): string =>
+  `${program} timed out or was killed: check this host's load and memory`;
+
 export function describeFailure(argv: readonly string[], result: ExecResult): string {
   const program = argv[0] ?? "";
+  if (result.isKilled) return describeKill(program);
   if (result.code === NOT_FOUND_EXIT_CODE) {
     return `the redirect needs the program ${program}, which is not here: ${installCommand([PACKAGE[program] ?? "iptables"])}`;
   }

@@ -4,12 +4,18 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import { installCommand } from "#agent/io/distribution.ts";
 import { enableSourcePreservation } from "#agent/os/host/fwmark-accept.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
-import { type ExecError, execError, withMessage } from "#agent/os/process/exec-error.ts";
+import {
+  describeKill,
+  type ExecError,
+  execError,
+  withMessage,
+} from "#agent/os/process/exec-error.ts";
 import { withoutHolds } from "#agent/redirect/plan/nfqueue.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { removeDeviceRoutes, routeDevices } from "./device-routes.ts";
 import type { EndpointChanges, FirewallBackend } from "./firewall-backend.ts";
 import { dormantTables, iptablesBackend } from "./iptables-kernel.ts";
+import { failIfKilled } from "./killed-programs.ts";
 import { NFT_TABLE } from "./nft.ts";
 import { nftBackend } from "./nft-kernel.ts";
 import { kernelRoutes, plannedRoutes, reconcileRoutes } from "./routes.ts";
@@ -24,9 +30,10 @@ export const FIREWALL_BACKENDS: Readonly<Record<RedirectPlan["backend"], Firewal
  * different programs. Otherwise it picks iptables with ipset if this user can use them, because
  * operators expect it. The fallback is nft.
  */
-export async function chooseBackend(
-  runner: Runner,
-): Promise<Result<RedirectPlan["backend"], string>> {
+export const chooseBackend = (runner: Runner): Promise<Result<RedirectPlan["backend"], string>> =>
+  failIfKilled(runner, probeBackends);
+
+async function probeBackends(runner: Runner): Promise<Result<RedirectPlan["backend"], string>> {
   // Lists only table names. Listing the rules can take many seconds (nft-outline.ts).
   const tables = await runner.run(["nft", "list", "tables"]);
   if (tables.stdout.split("\n").includes(`table ${NFT_TABLE}`)) return ok("nft");
@@ -65,6 +72,7 @@ export async function applyRedirect(
   runner: Runner,
 ): Promise<Result<Applied, string>> {
   const cookies = await runner.run(["cat", "/proc/sys/net/ipv4/tcp_syncookies"]);
+  if (cookies.isKilled) return err(describeKill("cat"));
   // A SYN cookie belongs to no socket, so the guard could not distinguish our listeners' SYN-ACKs
   // from another program's.
   if (cookies.stdout.trim() === "2") {

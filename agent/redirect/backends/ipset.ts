@@ -31,17 +31,22 @@ export async function setChanges(
   for (const family of plan.families) {
     const name = setName("endpoints", family);
     const creates = createSets(plan, family);
-    const members = sets.value.includes(name) ? await membersOf(name, runner) : new Set<string>();
+    const members = sets.value.includes(name)
+      ? await membersOf(name, runner)
+      : ok(new Set<string>());
+    if (!members.ok) return members;
     changes.push(...creates.filter((create) => !sets.value.includes(create.split(" ")[1] ?? "")));
-    changes.push(...memberChanges(name, plannedMembers(plan, family), members));
+    changes.push(...memberChanges(name, plannedMembers(plan, family), members.value));
   }
   return ok(changes);
 }
 
-async function membersOf(name: string, runner: Runner): Promise<Set<string>> {
-  const saved = await runner.run(["ipset", "save", name]);
+async function membersOf(name: string, runner: Runner): Promise<Result<Set<string>, ExecError>> {
+  const argv = ["ipset", "save", name];
+  const saved = await runner.run(argv);
+  if (saved.isKilled) return err(execError(argv, saved));
   const added = saved.stdout.split("\n").filter((line) => line.startsWith("add "));
-  return new Set(added.map((line) => byName(line.split(" ")[2] ?? "")));
+  return ok(new Set(added.map((line) => byName(line.split(" ")[2] ?? ""))));
 }
 
 function memberChanges(

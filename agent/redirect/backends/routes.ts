@@ -149,7 +149,9 @@ async function list<T>(
   const result = await runner.run(argv);
   // A host without IPv6 has no IPv6 tables to list.
   if (result.code !== 0)
-    return family === "ip6" && result.code !== 127 ? ok([]) : err(describeFailure(argv, result));
+    return family === "ip6" && result.code !== 127 && !result.isKilled
+      ? ok([])
+      : err(describeFailure(argv, result));
   return ok(result.stdout.trim() === "" ? [] : (JSON.parse(result.stdout) as T[]));
 }
 

@@ -7,6 +7,7 @@ import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { ConntrackSocket, End } from "#agent/os/netlink/conntrack-socket.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
+import { describeKill } from "#agent/os/process/exec-error.ts";
 import type { Family } from "#agent/os/sys/marks.ts";
 import {
   applyRedirect,
@@ -16,6 +17,7 @@ import {
 } from "#agent/redirect/backends/apply.ts";
 import type { EndpointChanges } from "#agent/redirect/backends/firewall-backend.ts";
 import { setName } from "#agent/redirect/backends/iptables.ts";
+import { failIfKilled } from "#agent/redirect/backends/killed-programs.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import {
@@ -51,7 +53,7 @@ export type Growth = Readonly<Record<Family, number>>;
  * `before` is the plan that this process last applied, if any. `growth` is set if only endpoints
  * differed; the kernel's rules were then not read.
  */
-export async function applyGuarded(
+export function applyGuarded(
   plan: RedirectPlan,
   before: RedirectPlan | undefined,
   guardOwner: GuardOwnerConfig,
@@ -59,7 +61,18 @@ export async function applyGuarded(
   { isRepair = false, conntrack }: ApplyGuardedOptions = {},
 ): Promise<Result<GuardResult & { readonly growth?: Growth }, string>> {
   clearRemovedMark(guardOwner);
-  const host = { guardOwner, runner, conntrack };
+  return failIfKilled(runner, (watched) =>
+    applyInOrder(plan, before, isRepair, { guardOwner, runner: watched, conntrack }),
+  );
+}
+
+async function applyInOrder(
+  plan: RedirectPlan,
+  before: RedirectPlan | undefined,
+  isRepair: boolean,
+  host: Host,
+): ReturnType<typeof applyGuarded> {
+  const { guardOwner, runner } = host;
   const tracked = isByIptables(plan) ? await trackOlder(plan, before, host) : ok(undefined);
   if (!tracked.ok) return tracked;
   if (before !== undefined && isSameButEndpoints(before, plan))
@@ -121,9 +134,11 @@ async function trackOlder(
   host: Host,
 ): Promise<Result<void, string>> {
   // The sets outlast a flush. If they exist, this is a repair or a restart, and declares nothing.
-  const hasSets = async (): Promise<boolean> =>
-    (await host.runner.run(["ipset", "list", "-n", setName("endpoints", "ip")])).code === 0;
-  if (before === undefined && (await hasSets())) return ok(undefined);
+  if (before === undefined) {
+    const sets = await host.runner.run(["ipset", "list", "-n", setName("endpoints", "ip")]);
+    if (sets.isKilled) return err(describeKill("ipset"));
+    if (sets.code === 0) return ok(undefined);
+  }
   const endpoints = before === undefined ? plan.endpoints : endpointChanges(before, plan).add;
   const older = await findOlder({ endpoints, ports: [], forContainers: [] }, plan.guard, host);
   if (!older.ok) return older;
@@ -169,7 +184,7 @@ export async function removeGuarded(
 ): Promise<Result<void, string>> {
   markRemoved(guardOwner);
   const guard = await removeGuard(guardOwner, runner);
-  const redirect = await removeRedirect(runner);
+  const redirect = await failIfKilled(runner, removeRedirect);
   if (guard.ok || !redirect.ok) return redirect;
   return guard;
 }
@@ -178,7 +193,7 @@ export async function guardedStatus(
   plan: RedirectPlan,
   runner: Runner,
 ): Promise<Result<string[], string>> {
-  const redirect = await redirectStatus(plan, runner);
+  const redirect = await failIfKilled(runner, (watched) => redirectStatus(plan, watched));
   if (!redirect.ok) return redirect;
   const guard = await guardDifferences(plan, runner);
   return guard.ok ? ok([...redirect.value, ...guard.value]) : guard;

@@ -1,9 +1,9 @@
 // Applies, compares and removes the guard on this host. Its rules are defined in ruleset.ts.
 import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import type { ExecResult } from "#agent/io/program.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
-import { describeFailure } from "#agent/os/process/exec-error.ts";
+import { describeFailure, describeKill } from "#agent/os/process/exec-error.ts";
+import { failIfKilled } from "#agent/redirect/backends/killed-programs.ts";
 import { hookDifferences } from "#agent/redirect/backends/nft-hooks.ts";
 import { readTable, type TableView } from "#agent/redirect/backends/nft-kernel.ts";
 import type { AddressPort, RedirectInput } from "#agent/redirect/plan/input.ts";
@@ -176,7 +176,7 @@ async function untilGone(endpoints: readonly AddressPort[], runner: Runner): Pro
     await new Promise((resolve) => setTimeout(resolve, POLL_MS));
 }
 
-const NFT_KILLED = "nft timed out or was killed: check this host's load and memory";
+const NFT_KILLED = describeKill("nft");
 
 const NO_NFT =
   "without nft the guard is made of iptables rules, which `iptables -F` removes, and leaves out containers: install nftables";
@@ -194,22 +194,17 @@ const plaintextReplies = ({ guard: { strictUdpPorts } }: RedirectPlan): string =
  * Reduces `input` to the features that this host supports, and describes the omitted parts. Fails if
  * a probe was killed, because a busy host must not get weaker rules.
  */
-export async function restrictToSupported(
+export function restrictToSupported(
   input: RedirectInput,
   runner: Runner,
 ): Promise<Result<SupportedInput, string>> {
-  const probes: ExecResult[] = [];
-  const run: Runner["run"] = async (argv, text) => {
-    const result = await runner.run(argv, text);
-    probes.push(result);
-    return result;
-  };
-  const matched = await withMatchableOwners(input, { ...runner, run });
-  const able = await withLoadableGuard(matched.input, { ...runner, run });
-  if (probes.some(({ isKilled }) => isKilled)) return err(NFT_KILLED);
-  if (matched.weakness === undefined) return ok(able);
-  const others = able.weakness === undefined ? "" : `; ${able.weakness}`;
-  return ok({ input: able.input, weakness: `${matched.weakness}${others}` });
+  return failIfKilled(runner, async (watched) => {
+    const matched = await withMatchableOwners(input, watched);
+    const able = await withLoadableGuard(matched.input, watched);
+    if (matched.weakness === undefined) return ok(able);
+    const others = able.weakness === undefined ? "" : `; ${able.weakness}`;
+    return ok({ input: able.input, weakness: `${matched.weakness}${others}` });
+  });
 }
 
 async function withLoadableGuard(input: RedirectInput, runner: Runner): Promise<SupportedInput> {
