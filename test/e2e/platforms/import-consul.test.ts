@@ -26,7 +26,7 @@ const CALLERS = ["web", "api", "later"];
 const WAIT_MS = 60_000;
 
 const program = (script: string): string =>
-  execFileSync("bash", [join(import.meta.dir, "../../../.ci", script)], {
+  execFileSync("bash", [join(import.meta.dir, "../../peers", script)], {
     encoding: "utf8",
   }).trim();
 
