@@ -241,3 +241,14 @@ test("an app that has just begun to fail replaces no healthy endpoint", async ()
   await repo.mesh.steady({ a: served("a", 100), b: served("b", 100) });
   expect((await drain("a")).exitCode).toBe(0);
 });
+
+test("an endpoint that a client cannot reach replaces none that it can reach", async () => {
+  let reachable = ["10.0.0.1"];
+  repo.mesh.agent("a").serve("route", (targets) => ({
+    result: targets.some(({ address }) => reachable.includes(address)) ? "connected" : "ETIMEDOUT",
+  }));
+  await repo.mesh.steady({ a: [sample("a", "a", { service: "hello.default.mesh" })] });
+  expect((await drain("a")).err).toContain("hello.default.mesh:80 that a can reach");
+  reachable = [];
+  expect((await drain("a")).exitCode).toBe(0);
+});

@@ -32,6 +32,7 @@ import {
   hostTraffic,
   meshHostTraffic,
 } from "#registry/traffic/host-traffic.ts";
+import { type DrainedCluster, findIsolatedClients } from "./client-routes.ts";
 import { compareListeners } from "./listener-health.ts";
 
 /** The endpoints of one cluster whose agents are queried. */
@@ -95,8 +96,29 @@ export async function findAffectedClusters(
       ({ members, hasSilent, hasDown }) =>
         members.length === 0 && (hasSilent || (hasDown && phase === "before_drain")),
     );
-    if (!mayRecover || core.clock.nowMs() >= retriesEndMs) return checked;
+    if (!mayRecover || core.clock.nowMs() >= retriesEndMs)
+      return checkClients(current, checked, core);
   }
+}
+
+/** Empties the clusters whose members one of their clients cannot reach. */
+async function checkClients(
+  { state, publication: { networks } }: Candidate,
+  clusters: readonly (Cluster & DrainedCluster)[],
+  core: CheckDeps,
+): Promise<Cluster[]> {
+  const hosts = state.hosts.map(({ name }) => name);
+  const clients = await findIsolatedClients(
+    clusters,
+    hosts,
+    (host) => networks.networkOf(host),
+    core,
+  );
+  return clusters.map((cluster, i) =>
+    clients[i] === undefined
+      ? cluster
+      : { title: `${cluster.title} that ${clients[i]} can reach`, members: [] },
+  );
 }
 
 /** Reduces each cluster to its healthy, undrained members. `hasSilent`: a host that is up sent no report. */
@@ -114,6 +136,8 @@ async function checkOthers(
     host === "" ? !downAddresses.has(address) : !down.has(host);
   const others = affected.map(({ title, members }) => ({
     title,
+    service: members[0]?.service,
+    drained: members.filter((member) => drains.has(member)),
     members: members.filter((member) => !drains.has(member) && isUp(member)).slice(0, QUERIED_MAX),
     hasDown: members.some((member) => !drains.has(member) && !isUp(member)),
   }));
