@@ -170,6 +170,21 @@ test("a connection ends as soon as its rebooted peer is reachable", () => {
   expect(client.closed).toEqual(RESET);
 });
 
+test.each([
+  [5_000, undefined],
+  [11_000, RESET],
+])("after a firewall has rejected all packets for %d ms, a connection has %j", (ms, closed) => {
+  const mesh = new MovingMesh();
+  const { client } = mesh.connect("mesh");
+  mesh.fabric.unreachable.set("10.0.0.2", "ECONNREFUSED");
+  for (const session of mesh.caller.sessions) session.handler.onClose(session, RESET);
+  mesh.pass(ms);
+  expect(client.closed).toEqual(closed);
+  mesh.fabric.unreachable.clear();
+  mesh.pass(30_000);
+  expect(client.closed).toEqual(closed);
+});
+
 test("a connection whose reset only its client's agent sees outlasts a following outage", () => {
   const mesh = new MovingMesh();
   const { client, app } = mesh.connect("mesh");

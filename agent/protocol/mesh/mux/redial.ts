@@ -100,7 +100,9 @@ export class Redial<Request extends Stream> {
   }
 
   #onFailed(code: string): void {
-    if (FINAL.includes(code)) this.#fail("peer_gone");
+    // The firewall that has reset the session may reject new ones for a while too.
+    const mayBeFirewall = code === "ECONNREFUSED" && this.#resume.lostSession !== undefined;
+    if (FINAL.includes(code) && !mayBeFirewall) this.#fail("peer_gone");
     // After a pause, the peer's old process may still have the stream.
     else if (code === "refused" || (code === "unknown" && !this.#isAnnounced))
       this.#fail("peer_refused");
