@@ -11,6 +11,8 @@ import { type Kind, MovingMesh } from "#test/support/mesh/moving-mesh.ts";
 const SEEDS = Number(process.env["IRONMESH_SEEDS"] ?? sampleSize(20));
 const FIRST = Number(process.env["IRONMESH_FIRST_SEED"] ?? 1);
 const STEPS = 60;
+/** A peer that agreed to resume gets two minutes, and an idle session keeps a buffer for one. */
+const SETTLE_MS = 130_000;
 
 const below = (random: Random, limit: number): number => Math.floor(random.unit() * limit);
 
@@ -128,7 +130,7 @@ function run(
     mesh.pass(random.unit() * 4);
     replaceSome(0.1);
   }
-  mesh.pass(60_000);
+  mesh.pass(SETTLE_MS);
   return { outcomes: directions.map(({ outcome }) => outcome), mesh };
 }
 
@@ -206,7 +208,7 @@ function runWithLosses(seed: number): ReturnType<typeof setUp> {
     mesh.pass(random.unit() * 8);
     if (random.unit() < 0.3) breakSession(mesh);
   }
-  mesh.pass(60_000);
+  mesh.pass(SETTLE_MS);
   return { mesh, directions };
 }
 

@@ -219,6 +219,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     const { lingering } = this.#deps;
     if (lingering.count >= LINGERING_MAX || this.#state === "over") return;
     lingering.count++;
+    if (this.target !== undefined) this.ping.requireConfirmation(); // close() must wait for them
     this.#lingering.push({ stream, id: stream.id, endOffset: this.writer.output.endOffset });
   }
 

@@ -538,6 +538,7 @@ export class MuxStream implements Stream {
     const link = this.resumption.describe(resumeIdOf(secret, id));
     const rest = new MuxStream(this.type, this.deps, IGNORE, true);
     rest.isClosing = true;
+    rest.lingerOnClose(); // the next session may be lost too
     rest.resumption.restore({ ...link, ownEnd: "due", lostSession: secret }, { unacked });
     rest.resumption.activate();
     if (this.#isReset) rest.closeWith(undefined); // its redial goes on, and brings the reset
