@@ -116,6 +116,18 @@ describe("the first failing clause and the suggested edit", () => {
     ]);
   });
 
+  test.each([{ principals: ["lab/ns/shop/sa/curl"] }, { serviceAccounts: ["shop/curl"] }])(
+    "for a DENY of only %j, its removal is suggested, because an exception would be invalid",
+    (source) => {
+      const rules = [{ from: [{ source: source as object }] }];
+      const workload = workloadWith({ "default/no-curl": { action: "DENY", rules } });
+      expect(explain(workload, PORT, explainQuery(CURL))).toMatchObject({
+        admit: [],
+        notes: [expect.stringContaining("from[0] denies only this client: remove")],
+      });
+    },
+  );
+
   test("for plaintext under STRICT, the resource is named and a port exception is suggested", () => {
     const found = explain(workloadWith({}), STRICT, explainQuery(PLAINTEXT_CLIENT));
     expect(found.reason).toBe(

@@ -149,17 +149,21 @@ function exclusions({ policy, rules }: AuthorizationRules, input: ExplainInput):
       return [{ changes: [{ ...base, edit: "add", path, value: source, widens } as const] }];
     }
     const account = listed === "principals" ? accountOf(input.caller.identity) : undefined;
-    const changes = rule.from.flatMap((source, j) => {
-      if (alternativesTruth([source], input) === false) return [];
+    return rule.from.map((source, j): Part => {
+      if (alternativesTruth([source], input) === false) return NOTHING;
       // A source with service accounts cannot also have principals.
-      const isByAccount =
-        account !== undefined && (source.serviceAccounts ?? source.notServiceAccounts);
-      const at = `${path}[${j}].source.${isByAccount ? "notServiceAccounts" : clause}`;
-      return [
-        { ...base, edit: "add", path: at, value: isByAccount ? account : value, widens } as const,
-      ];
+      const [field, negated, own] =
+        account !== undefined && (source.serviceAccounts ?? source.notServiceAccounts)
+          ? (["serviceAccounts", "notServiceAccounts", account] as const)
+          : ([listed, clause, value] as const);
+      // A source that excludes all of its own values is invalid.
+      if (source[field]?.every((one) => one === own || source[negated]?.includes(one)))
+        return impossible(
+          `${policy} ${path}[${j}] denies only this client: remove that source, or the rule if it has no other`,
+        );
+      const at = `${path}[${j}].source.${negated}`;
+      return { changes: [{ ...base, edit: "add", path: at, value: own, widens }] };
     });
-    return [{ changes }];
   });
 }
 
