@@ -25,6 +25,8 @@ const LOCAL_FAILURES = "consecutiveLocalOriginFailures";
 const REJECTIONS = "gRPC status in a 4xx response";
 const RETRY_BUDGET = "Concurrent retries";
 const CLIENT_DEADLINE = "Client's deadline";
+/** These need an outage or two agents, so only the simulated mesh shows them, without Envoy. */
+const NOT_COMPARED = ["All endpoints are unreachable", "Default retry of gRPC's UNAVAILABLE"];
 
 const destinationRule = (policy: string): string => `
 apiVersion: networking.istio.io/v1
@@ -218,6 +220,7 @@ test("the page lists exactly the differences that the tests know", () => {
   expect(LISTED.toSorted()).toEqual(
     [
       ...Object.keys(PREDICATES),
+      ...NOT_COMPARED,
       CLIENT_FAILURES,
       CLIENT_DEADLINE,
       LOCAL_FAILURES,
