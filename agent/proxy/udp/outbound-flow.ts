@@ -36,6 +36,8 @@ import { type DropReason, releaseFlow, type UdpContext } from "./udp-context.ts"
 
 /** A longer first datagram is not retained for another endpoint. */
 const RETAINED_BYTES_MAX = 1_500;
+/** Old processes share the mesh port while requests resume there, and close the dials that they get. */
+const CLOSED_DIALS_MAX = 32;
 
 /** An empty datagram needs memory too. */
 const memoryOf = (queued: Uint8Array): number => queued.length + 256;
@@ -85,8 +87,8 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   #first: QueuedDatagram | undefined;
   #replyMs = Number.NEGATIVE_INFINITY;
   #hasDialFailed = false;
-  /** True if the peer closed the last dial without an error. */
-  #wasDialClosed = false;
+  /** The dials in a row that the peer has closed without an error. */
+  #closedDials = 0;
   #family: FlowFamily | undefined;
   #session: OutboundSession | undefined;
   /** The previous session, usable while the next one is dialled. */
@@ -290,7 +292,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   ready(): void {
     const session = this.#session;
     if (session === undefined) return;
-    this.#wasDialClosed = false;
+    this.#closedDials = 0;
     this.#reportSuccess();
     for (const { bytes, ipFields } of this.#queue.splice(0)) {
       session.queuedBytes -= memoryOf(bytes);
@@ -337,9 +339,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     if (isResumable && unsent.length === 0) {
       if (code !== "ECONNREFUSED") this.#resumeLater();
     } else if (code === "retired") this.#drop("unreachable", unsent.length);
-    else if (NORMAL_CLOSE_CODES.includes(code) && !this.#wasDialClosed) {
-      // An old process closes the dials that it has accepted. Its successor gets the next one.
-      this.#wasDialClosed = true;
+    else if (NORMAL_CLOSE_CODES.includes(code) && this.#closedDials++ < CLOSED_DIALS_MAX) {
       for (const { bytes, ipFields } of unsent) this.take(bytes, 0, bytes.length, ipFields);
     } else if (code === "ECONNREFUSED") this.#failOver(unsent);
     else this.#onDialFailed(unsent);

@@ -348,8 +348,8 @@ export class OutboundSession extends ErrorBoundary {
     // The end of an established session says nothing about the endpoint. The next dial does.
     const isReplaceable = this.state === "ready" && code !== "protocol" && code !== "bug";
     const how = this.state === "retired" || isReplaceable ? "retired" : code;
-    // A retired session may have a successor already, and a peer declines RESUME by closing.
-    const isResumable = isReplaceable || (this.state === "dialling" && code !== "ended");
+    // A retired session may have a successor already.
+    const isResumable = isReplaceable || this.state === "dialling";
     if (!isResumable || code === "closed") this.id = undefined;
     this.state = "over";
     this.#path.stop();

@@ -32,13 +32,15 @@ const ROLLED_BACK = 3;
 /** A checked change must notice this many failed calls. */
 const FAILURES_MIN = 15;
 const ATTEMPTS_MAX = 20;
+/** A harmful change, or one whose review a concurrent change has outdated. */
+const RIGHT_REFUSAL = /--confirm broken-calls|differ from the dry run/;
 
 async function attempt(world: World, line: string, machine?: Machine): Promise<CommandResult> {
   const { mesh, model, nowMs } = world;
   const result = await mesh.meshctl(line, machine);
   if (
     result.status === 1 &&
-    !result.err.includes("--confirm broken-calls") &&
+    !RIGHT_REFUSAL.test(result.err) &&
     model.isHealthySince(nowMs) &&
     !model.removed.has(machine ?? mesh.outside)
   )
