@@ -37,8 +37,8 @@ const CONNECT_ERROR =
 const DETECTION_MS = 4_000;
 /** Without a fault, no call or close takes longer, besides the pause of its behavior. */
 const LATENCY_MS_MAX = 6_000;
-/** docs/tasks/rate-limits.md */
-const QUOTA_WAIT_MS = 10_000;
+/** For a quota's server (docs/tasks/rate-limits.md), or for two attempts to fetch an issuer's keys. */
+const POLICY_WAIT_MS = 10_000;
 /** After a crash or a lost reset, only keepalive or the next retransmission ends a wait. */
 const CRASH_LATENCY_MS_MAX = 140_000;
 
@@ -104,8 +104,8 @@ export class Invariants implements CallLog {
     const { model, endpoints } = this.#deps;
     if (this.#nowMs < sinceMs + LATENCY_MS_MAX || model.removed.has(call.flow.machine))
       return false;
-    const mayLackTokens = isRequest(call) && model.mayHold(call.startMs, ({ quota }) => quota);
-    if (mayLackTokens && this.#nowMs < sinceMs + QUOTA_WAIT_MS + LATENCY_MS_MAX) return false;
+    const mayWait = model.mayHold(call.startMs, ({ waits }) => waits?.(call));
+    if (mayWait && this.#nowMs < sinceMs + POLICY_WAIT_MS + LATENCY_MS_MAX) return false;
     const machines = [this.#ownHostOf(call), ...endpoints];
     return !model.disruptions.some((one) => {
       const { effect, fromMs, untilMs } = one;

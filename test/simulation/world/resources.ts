@@ -18,6 +18,8 @@ export interface Variant {
   denies?(call: Call): boolean;
   /** These calls may fail. */
   breaks?(call: Call): boolean;
+  /** These calls may wait for a server that the policy needs. */
+  waits?(call: Call): boolean;
   readonly isStrict?: true;
   /** Calls to the machine without an agent may fail. No other field applies to them. */
   readonly blocksEgress?: true;
@@ -222,6 +224,7 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
     quota: {
       spec: { ...web, limits: [{ name: "all", scope: "MESH", requests: 2, burst: 5 }] },
       breaks: isRequest,
+      waits: isRequest,
       quota: { perSecond: 2, burst: 5 },
     },
   },
@@ -250,6 +253,7 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
       spec: { ...web, jwtRules: [{ issuer: ISSUER, jwksUri: "https://198.18.9.1/keys" }] },
       denies: ({ behavior }) => behavior === "invalid-token",
       breaks: ({ behavior }) => behavior === "valid-token",
+      waits: ({ behavior }) => behavior === "valid-token" || behavior === "invalid-token",
     },
     keys: {
       spec: { ...web, jwtRules: [{ issuer: ISSUER, audiences: ["web"], jwks: JWKS }] },
