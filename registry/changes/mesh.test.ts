@@ -103,6 +103,21 @@ test("apply does not report a policy as unchanged because of a stale replica", a
   expect(await apply(documents)).toMatchObject({ value: { results: [{ change: "created" }] } });
 });
 
+test("a deletion does not ignore a policy that a stale replica lacks", async () => {
+  const stale = await store.state();
+  await apply([denyAll("none", "default")]);
+  const keys = (await store.state()).resources.map(({ document }) => keyOf(document));
+  spyOn(store, "state").mockResolvedValueOnce(stale);
+  await mesh.apply({
+    documents: [],
+    delete: keys,
+    ignoresNotFound: true,
+    user: "ann",
+    isDryRun: false,
+  });
+  expect((await store.state()).resources).toEqual([]);
+});
+
 test("apply fails on a store that was rolled back, even if it changes nothing", async () => {
   const documents = [denyAll("none", "default")];
   await apply(documents);

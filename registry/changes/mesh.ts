@@ -151,11 +151,23 @@ export class Mesh {
     const agents = { hub, remote: await meshSessions?.remoteCapabilities() };
     const { documents, warnings } = admitted.value;
     const input = { documents, problems: [...problems, ...warnings], agents, onPlanned };
-    return this.#serial.run(() =>
+    const change = () =>
       this.#change(request, (state) =>
         planApply(state, request, { ...input, nowMs: clock.wallMs() }),
-      ),
-    );
+      );
+    return this.#serial.run(async () => {
+      const first = await change();
+      if (!first.ok || request.isDryRun || !isAllUnchanged(first.value)) return first;
+      return isBefore(first.value, await this.catchUp()) ? change() : first;
+    });
+  }
+
+  /**
+   * Updates this server's replica. An operator's command needs that if it may find nothing to change,
+   * because only a commit notices a stale replica. Rejects if the store is unavailable.
+   */
+  catchUp(): ReturnType<Store["confirmedPosition"]> {
+    return this.#deps.store.confirmedPosition();
   }
 
   /**
@@ -321,21 +333,9 @@ export class Mesh {
     by: Author,
     compute: (state: MeshState) => Result<Computed, Refusal>,
   ): Promise<Result<ApplyResponse, Refusal>> {
-    const { clock, timers, hub, store } = this.#deps;
+    const { clock, timers, hub } = this.#deps;
     const waitMs = this.#yieldUntilMs - clock.nowMs();
     if (waitMs > 0 && hub.hasPeers && timers !== undefined) await sleep(timers, waitMs);
-    const first = await this.#commitChange(by, compute);
-    if (!first.ok || by.isDryRun || !isAllUnchanged(first.value)) return first;
-    // No commit has checked this result against the store, and the replica may be stale.
-    const isStale = isBefore(first.value, await store.confirmedPosition());
-    return isStale ? this.#commitChange(by, compute) : first;
-  }
-
-  async #commitChange(
-    by: Author,
-    compute: (state: MeshState) => Result<Computed, Refusal>,
-  ): Promise<Result<ApplyResponse, Refusal>> {
-    const { clock } = this.#deps;
     for (let attempt = 0; attempt < CONFLICT_RETRIES_MAX; attempt++) {
       const startMs = clock.nowMs();
       const state = await this.#deps.store.state();
@@ -408,4 +408,4 @@ const storable = ({ isUnaudited, ...change }: Change) => ({
 });
 
 const isAllUnchanged = ({ results }: ApplyResponse): boolean =>
-  results.length > 0 && results.every(({ change }) => change === "unchanged");
+  results.every(({ change }) => change === "unchanged");

@@ -79,6 +79,7 @@ async function drain(
   core: ServerCore & HostTrafficDeps,
 ) {
   const { name, entry, isForced } = request;
+  await core.mesh.catchUp();
   const current = await core.mesh.current();
   if (!current.ok) return noVersion(c);
   const { hosts } = current.value.state;
@@ -129,6 +130,7 @@ function hostsAfter(request: DrainRequest, hosts: readonly HostRecord[]): HostRe
 
 async function undrain(c: Context<OperatorEnv>, request: DrainRequest, core: ServerCore) {
   const { name, entry, isForced } = request;
+  await core.mesh.catchUp();
   const host = await core.store.host(name);
   if (host === undefined) return noSuchHost(c, name);
   const { drained = [] } = host;

@@ -38,6 +38,7 @@ export function rolloutRoutes({ mesh, clock, rollouts }: RolloutRoutesDeps) {
         status = next.ok ? next.value : undefined;
         return status;
       };
+      await mesh.catchUp();
       const done = await mesh.updateRollout(
         `${namespace}/${name}`,
         user,
