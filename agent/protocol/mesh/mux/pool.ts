@@ -69,6 +69,7 @@ interface Accepted {
   readonly connection: Stream;
   /** True once its peer has opened a stream. */
   isUsed: boolean;
+  wait?: Timer;
 }
 
 export class MuxPool implements Network {
@@ -193,10 +194,11 @@ export class MuxPool implements Network {
         this.#onStream(stream);
       },
       onSecret: () => this.#lost.add(session),
-      onSilence: () => this.#onSilence(session),
+      onSilence: () => this.#awaitIfSilent(accepted),
       onOver: () => {
         this.#accepted.delete(peerAddress, accepted);
         this.#lost.onOver(session);
+        accepted.wait?.cancel();
       },
     });
     const accepted: Accepted = { session, connection, isUsed: false };
@@ -206,9 +208,13 @@ export class MuxPool implements Network {
     return true;
   }
 
-  /** No `replace` reaches a thread without a listener, and the peer's reset may not either. */
-  #onSilence(session: MuxSession): void {
-    if (this.#isSuperseded) session.abandon();
+  /** The peer may replace the session, and its reset may be lost. The wait sets `needsListener`. */
+  #awaitIfSilent(accepted: Accepted): void {
+    const { isSilent, peerAddress: address } = accepted.connection;
+    accepted.wait?.cancel();
+    if (!this.#isSuperseded || !isSilent) return;
+    const wait = { address, isAnnounced: false, outlastsOutage: () => true };
+    accepted.wait = this.#deps.waits.start(wait, () => this.#awaitIfSilent(accepted));
   }
 
   #onStream(stream: MuxStream): void {
@@ -248,8 +254,7 @@ export class MuxPool implements Network {
     this.#wakeup?.cancel();
     this.#wakeup = this.#deps.timers.after(waitMs, () => {});
     this.spread(1);
-    for (const { session, connection } of [...this.#accepted.all()])
-      if (connection.isSilent) this.#onSilence(session);
+    for (const accepted of this.#accepted.all()) this.#awaitIfSilent(accepted);
   }
 
   /** Undoes drain(). */
