@@ -43,6 +43,8 @@ interface Peer {
   probe?: Timer | undefined;
   result?: ProbeResult | undefined;
   unreachableMs: number;
+  /** The start of the latest wait. */
+  startedMs: number;
 }
 
 export class PeerWaits {
@@ -57,10 +59,11 @@ export class PeerWaits {
     return this.#peers.size === 0;
   }
 
-  /** True if a peer that should redial has responded to its last probe. */
-  get hasReachablePeer(): boolean {
-    for (const { result } of this.#peers.values())
-      if (result !== undefined && result !== "unreachable") return true;
+  /** True if a peer that should redial responds. Its probes may be filtered, so a new wait counts too. */
+  get expectsRedial(): boolean {
+    const sinceMs = this.#deps.clock.nowMs() - ANNOUNCED_WAIT_MS;
+    for (const { probingWaits, result = "unreachable", startedMs } of this.#peers.values())
+      if (probingWaits > 0 && (result !== "unreachable" || startedMs > sinceMs)) return true;
     return false;
   }
 
@@ -69,6 +72,7 @@ export class PeerWaits {
     const waitMs = isAnnounced ? ANNOUNCED_WAIT_MS : WAIT_MS;
     const outageLimitMs = clock.nowMs() + userTimeoutMsOf({});
     const peer = this.#count(address, 1, outlastsOutage !== undefined);
+    peer.startedMs = clock.nowMs();
     let { resumed } = peer;
     let waitsLeft = WAITS_MAX;
     const remainingMs = (): number => {
@@ -115,6 +119,7 @@ export class PeerWaits {
       waits: 0,
       probingWaits: 0,
       resumed: 0,
+      startedMs: 0,
       unreachableMs: Number.NEGATIVE_INFINITY,
     };
     peer.waits += delta;

@@ -129,7 +129,7 @@ export class MuxPool implements Network {
   }
   /** True if this thread has given up its listener, and a peer must reach it to resume a stream. */
   get needsListener(): boolean {
-    return this.#isSuperseded && this.#deps.waits.hasReachablePeer;
+    return this.#isSuperseded && this.#deps.waits.expectsRedial;
   }
 
   dial(target: DialTarget, handler: StreamHandler): Stream {
