@@ -11,6 +11,8 @@ import { type Kind, MovingMesh } from "#test/support/mesh/moving-mesh.ts";
 const SEEDS = Number(process.env["IRONMESH_SEEDS"] ?? sampleSize(20));
 const FIRST = Number(process.env["IRONMESH_FIRST_SEED"] ?? 1);
 const STEPS = 60;
+/** Without a kill, each direction ends within this time. */
+const END_MS = 60_000;
 /** A peer that agreed to resume gets two minutes, and an idle session keeps a buffer for one. */
 const SETTLE_MS = 130_000;
 
@@ -82,6 +84,14 @@ function replace(host: MovingHost, random: Random, kills: boolean): void {
   else if (host.isSettled) host.restart(below(random, 500));
 }
 
+/** Returns the outcomes after `limitMs`, and then lets the agents free their buffers. */
+function settle(mesh: MovingMesh, directions: readonly Direction[], limitMs: number): string[] {
+  mesh.pass(limitMs);
+  const outcomes = directions.map(({ outcome }) => outcome);
+  mesh.pass(SETTLE_MS - limitMs);
+  return outcomes;
+}
+
 function setUp(
   seed: number,
   isBulk: boolean,
@@ -130,8 +140,7 @@ function run(
     mesh.pass(random.unit() * 4);
     replaceSome(0.1);
   }
-  mesh.pass(SETTLE_MS);
-  return { outcomes: directions.map(({ outcome }) => outcome), mesh };
+  return { outcomes: settle(mesh, directions, kills ? SETTLE_MS : END_MS), mesh };
 }
 
 test("upgrades and restarts of either or both agents lose no byte and no connection", () => {
@@ -208,7 +217,6 @@ function runWithLosses(seed: number): ReturnType<typeof setUp> {
     mesh.pass(random.unit() * 8);
     if (random.unit() < 0.3) breakSession(mesh);
   }
-  mesh.pass(SETTLE_MS);
   return { mesh, directions };
 }
 
@@ -216,7 +224,7 @@ test("sessions that are reset or fall silent lose no byte and no connection", ()
   let resumed = 0;
   for (let seed = FIRST; seed < FIRST + 3 * SEEDS; seed++) {
     const { mesh, directions } = runWithLosses(seed);
-    const bad = directions.map(({ outcome }) => outcome).filter((outcome) => outcome !== "whole");
+    const bad = settle(mesh, directions, END_MS).filter((outcome) => outcome !== "whole");
     expect({ seed, bad, leftovers: mesh.leftovers }).toEqual({ seed, bad: [], leftovers: 0 });
     resumed += mesh.caller.resumed;
   }
