@@ -87,6 +87,8 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   #first: QueuedDatagram | undefined;
   #replyMs = Number.NEGATIVE_INFINITY;
   #hasDialFailed = false;
+  /** True while the endpoint replaces the hash's first choice, whose agent has rejected a dial. */
+  #isFallback = false;
   /** The dials in a row that the peer has closed without an error. */
   #closedDials = 0;
   #family: FlowFamily | undefined;
@@ -145,6 +147,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     }
     if (this.#session?.isSilent === true && !this.#startCheck() && this.#hasOtherEndpoint)
       this.#fail();
+    if (this.#isFallback) this.#updateTarget();
     if (this.#target === undefined) this.#select();
     if (this.#target === undefined) this.#miss(bytes, start, end, ipFields);
     else if (this.#target.dialOpaque.is !== "mesh")
@@ -192,6 +195,12 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
       this.#hash === undefined &&
       this.#cluster.view.targets.length > 1
     );
+  }
+
+  /** An agent that lacks the endpoint rejects all flows of a key, so they fail over together. */
+  get #isRejected(): boolean {
+    const dial = this.#pinned === undefined ? this.#target?.dialOpaque : undefined;
+    return dial?.is === "mesh" && this.#sessions.isRejected(this.#fromProgram(dial));
   }
 
   #select(): void {
@@ -377,10 +386,12 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     const { targets } = this.#cluster.view;
     const tried = [...(this.#tried ?? []), targets.indexOf(this.#target as Target)];
     this.#tried = undefined;
-    const next = this.#mayMove && tried.length <= FAILOVERS_MAX ? this.#cluster.pick(tried) : -1;
+    if (tried.length > FAILOVERS_MAX || !(this.#mayMove || this.#isRejected)) return false;
+    const next = this.#cluster.pick(tried, this.#hash);
     if (next < 0 || tried.includes(next)) return false;
     this.#leave();
     this.#tried = tried;
+    this.#isFallback = this.#hash !== undefined;
     this.#target = this.#record(targets[next]);
     for (const { bytes, ipFields } of unsent) this.take(bytes, 0, bytes.length, ipFields);
     return true;
@@ -396,6 +407,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   #leave(): void {
     this.#target = undefined;
     this.#isEstablished = false;
+    this.#isFallback = false;
     this.#hasDialFailed = false;
     this.#first = undefined;
     this.#early?.stop();
@@ -514,10 +526,15 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
 
   /**
    * True if consistent hashing now selects another endpoint. All flows with one key must reach the
-   * same endpoint, and old flows last as long as their programs.
+   * same endpoint, and old flows last as long as their programs. A flow at a fallback dials that
+   * endpoint, and stays until the session is ready.
    */
   #belongsElsewhere(target: Target): boolean {
-    return this.#hash !== undefined && this.#choose() !== target;
+    const chosen = this.#hash === undefined ? target : this.#choose();
+    if (chosen === target) return false;
+    if (!this.#isFallback || chosen?.dialOpaque.is !== "mesh") return true;
+    const session = this.#sessions.to(this.#fromProgram(chosen.dialOpaque));
+    return session?.state === "ready" && this.#queue.length === 0;
   }
 
   /** Called when a host goes down or recovers. */

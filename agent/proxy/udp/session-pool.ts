@@ -1,6 +1,7 @@
 // The pool of datagram sessions that this thread has dialled.
 import type { MeshTarget } from "#agent/base/net/net.ts";
 import { ALPN_DATAGRAMS } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { isRejectedByAgent } from "#agent/resilience/retry.ts";
 import { EndpointChecks } from "./endpoint-check.ts";
 import { OutboundSession } from "./outbound-session.ts";
 import { ADDRESSED_FLOW, NORMAL_CLOSE_CODES } from "./session-messages.ts";
@@ -10,8 +11,8 @@ export class SessionPool {
   readonly checks: EndpointChecks;
   readonly #udp: UdpContext;
   readonly #sessions = new Map<string, OutboundSession>();
-  /** For each failed target, the time before which it is not dialled again. */
-  readonly #failedUntilMs = new Map<string, number>();
+  /** For each failed target, the error, and the time before which it is not dialled again. */
+  readonly #failed = new Map<string, { readonly code: string; readonly untilMs: number }>();
   /** For each target, the ended session that the next dial resumes. */
   readonly #resumable = new Map<string, { readonly id: Uint8Array; readonly untilMs: number }>();
 
@@ -34,26 +35,32 @@ export class SessionPool {
    * just failed.
    */
   to(dial: MeshTarget): OutboundSession | undefined {
-    const key = `${dial.as} ${dial.source} ${dial.address} ${dial.port} ${dial.serverName} ${dial.peers.join(" ")}`;
+    const key = keyOf(dial);
     const known = this.#sessions.get(key);
     known?.checkKeys();
     if (known !== undefined && known.state !== "retired") return known;
     const nowMs = this.#udp.proxy.context.nowMs();
-    const failedUntilMs = this.#failedUntilMs.get(key);
+    const failedUntilMs = this.#failed.get(key)?.untilMs;
     if (failedUntilMs !== undefined && nowMs < failedUntilMs) return undefined;
-    this.#failedUntilMs.delete(key);
+    this.#failed.delete(key);
     const id = this.#resumable.get(key)?.id;
     this.#resumable.delete(key);
     const made = new OutboundSession(this.#udp, { ...dial, alpn: ALPN_DATAGRAMS }, id, (code) => {
       if (this.#sessions.get(key) === made) this.#sessions.delete(key);
-      const untilMs = this.#udp.proxy.context.nowMs() + this.#udp.bounds.outageMs;
+      const endMs = this.#udp.proxy.context.nowMs();
+      const untilMs = endMs + this.#udp.bounds.outageMs;
       if (made.id !== undefined) this.#resumable.set(key, { id: made.id, untilMs });
       if (NORMAL_CLOSE_CODES.includes(code)) return;
       this.#udp.proxy.context.countConnectFailure(code);
-      this.#failedUntilMs.set(key, this.#udp.proxy.context.nowMs() + this.#udp.bounds.redialMs);
+      this.#failed.set(key, { code, untilMs: endMs + this.#udp.bounds.redialMs });
     });
     this.#sessions.set(key, made);
     return made;
+  }
+
+  /** True if the endpoint's agent has rejected the last dial. See isRejectedByAgent(). */
+  isRejected(dial: MeshTarget): boolean {
+    return isRejectedByAgent(dial, this.#failed.get(keyOf(dial))?.code ?? "");
   }
 
   /** Replaces the keys of the sessions of identities that have new certificates. */
@@ -82,11 +89,13 @@ export class SessionPool {
   #forgetExpired(nowMs: number): void {
     for (const [key, { untilMs }] of this.#resumable)
       if (untilMs <= nowMs) this.#resumable.delete(key);
-    for (const [key, untilMs] of this.#failedUntilMs)
-      if (untilMs <= nowMs) this.#failedUntilMs.delete(key);
+    for (const [key, { untilMs }] of this.#failed) if (untilMs <= nowMs) this.#failed.delete(key);
   }
 
   closeAll(): void {
     for (const session of [...this.#sessions.values()]) session.close();
   }
 }
+
+const keyOf = (dial: MeshTarget): string =>
+  `${dial.as} ${dial.source} ${dial.address} ${dial.port} ${dial.serverName} ${dial.peers.join(" ")}`;
