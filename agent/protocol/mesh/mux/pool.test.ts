@@ -6,6 +6,7 @@ import type { CloseReason, Stream } from "#agent/base/net/net.ts";
 import { openFrame } from "#test/support/network/mux-frames.ts";
 import { CONFIG, echo, quiet, streamWorld, TARGET, talk } from "#test/support/network/mux-pair.ts";
 import { FRAME, FRAME_HEADER_BYTES, WINDOW_BYTES, writeFrameHeader } from "./frame.ts";
+import { OUTAGE_WAIT_MS } from "./pool.ts";
 
 test("many concurrent streams are echoed whole and unmixed over a few connections", () => {
   fc.assert(
@@ -342,3 +343,20 @@ function bytesCopied(run: () => void): number {
   }
   return copied;
 }
+
+test("a replaced process listens for 20 s after a reset, although its probes of the client fail", () => {
+  const w = streamWorld(1);
+  w.client.dial(TARGET, quiet);
+  w.clock.pass(100);
+  w.accepting.drain(OUTAGE_WAIT_MS);
+  const needsListenerAfter = (ms: number): boolean => {
+    w.clock.pass(ms);
+    return w.accepting.needsListener;
+  };
+  expect(needsListenerAfter(100)).toBe(false);
+  w.fabric.silent.add("10.0.0.1:15008");
+  w.dialled[0]?.reset();
+  expect([100, 19_000, 2_000].map(needsListenerAfter)).toEqual([true, true, false]);
+  w.fabric.silent.clear();
+  expect(needsListenerAfter(3_000)).toBe(true);
+});
