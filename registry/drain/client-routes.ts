@@ -4,7 +4,11 @@
 import { MESH_PORT } from "#agent/api/schema/constants.ts";
 import { type HostQueryDeps, queryHosts } from "#registry/push/host-queries.ts";
 import { SESSIONS_MAX } from "#registry/push/hub.ts";
-import { type HostTrafficDeps, meshHostTraffic } from "#registry/traffic/host-traffic.ts";
+import {
+  type HostTrafficDeps,
+  hostTraffic,
+  meshHostTraffic,
+} from "#registry/traffic/host-traffic.ts";
 
 /** The clients of one service that are queried, the busiest first. */
 const CLIENTS_MAX = 32;
@@ -21,16 +25,24 @@ export interface DrainedCluster {
   readonly members: Endpoints;
 }
 
-/** For each cluster, a client's host that connects to a drained endpoint's host, but to no other. */
-export async function findIsolatedClients(
+interface ClientRoutes {
+  /** A client's host that connects to a drained endpoint's host, but to no other. */
+  readonly isolated: string | undefined;
+  /** See DrainResponse. */
+  readonly uncheckedClients: readonly string[];
+}
+
+/** Returns one result for each cluster. */
+export async function checkClientRoutes(
   clusters: readonly DrainedCluster[],
   hosts: readonly string[],
   networkOf: (host: string) => unknown,
   deps: HostQueryDeps & HostTrafficDeps,
-): Promise<(string | undefined)[]> {
+): Promise<ClientRoutes[]> {
   const request = { hosts: hosts.slice(0, SESSIONS_MAX), windowSeconds: TRAFFIC_WINDOW_SECONDS };
   const traffic = await meshHostTraffic(deps, request);
-  const rows = (traffic.ok ? traffic.value.rows : []).toSorted((a, b) => b.calls - a.calls);
+  const known = traffic.ok ? traffic.value.rows : hostTraffic(deps, request);
+  const rows = known.toSorted((a, b) => b.calls - a.calls);
   const probes = new Map<string, ReturnType<typeof queryHosts<"route">>>();
 
   /** Clusters with the same hosts share a query. Clients without a reply are absent. */
@@ -58,7 +70,12 @@ export async function findIsolatedClients(
         .flatMap(({ host }) => (host !== undefined && dialsDirectly(host) ? host : []))
         .slice(0, CLIENTS_MAX);
       const [before, after] = await Promise.all([probe(clients, drained), probe(clients, members)]);
-      return clients.find((host) => before.get(host) && after.get(host) === false);
+      const atRisk = clients.filter((host) => before.get(host) !== false && !after.get(host));
+      const hasReplied = (host: string): boolean => before.has(host) && after.has(host);
+      const uncheckedClients = atRisk.filter((host) => !hasReplied(host));
+      if (!traffic.ok && service !== undefined)
+        uncheckedClients.unshift(`the clients at other config servers (${traffic.error})`);
+      return { isolated: atRisk.find(hasReplied), uncheckedClients };
     }),
   );
 }

@@ -1,6 +1,7 @@
 // Tests drains through the CLI and a real config server. test/vm/drain.test.ts has real traffic.
-import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, spyOn, test } from "bun:test";
 import type { AppHealth, RemainingTraffic } from "#agent/api/messages/drain-reports.ts";
+import { OtherServers } from "#registry/peers/other-servers.ts";
 import { istio } from "#test/support/replay/records.ts";
 import { sample } from "#test/support/server/reporting-mesh.ts";
 import { app, openRepository } from "#test/support/server/resource-repository.ts";
@@ -12,6 +13,9 @@ let faults: Record<string, Partial<AppHealth>>;
 let remaining: RemainingTraffic[];
 /** The number of queries that b's agent cannot answer. */
 let stalls = 0;
+/** The addresses that clients can connect to, and the number of queries that they answer. */
+let reachable: string[];
+let routeReplies: number;
 let onPoll: (() => unknown) | undefined;
 
 /** Each host has a Workload of its own name, and both back the service `hello`. */
@@ -35,6 +39,11 @@ async function join(host: string): Promise<void> {
         ? { error: "a data thread did not reply" }
         : { result: [{ ...healthy, ...faults[host] }] },
     );
+  repo.mesh.agent(host).serve("route", (targets) => {
+    if (routeReplies-- <= 0) return { error: "a data thread did not reply" };
+    const connects = targets.some(({ address }) => reachable.includes(address));
+    return { result: connects ? "connected" : "ETIMEDOUT" };
+  });
   repo.mesh.agent(host).serve("drain", () => {
     onPoll?.();
     return { result: { workloads: remaining, oldConnections: 0 } };
@@ -49,6 +58,8 @@ afterAll(() => repo.close());
 beforeEach(async () => {
   faults = {};
   stalls = 0;
+  reachable = ["10.0.0.1", "10.0.0.2"];
+  routeReplies = Number.POSITIVE_INFINITY;
   remaining = [];
   onPoll = undefined;
   await repo.reset();
@@ -243,12 +254,30 @@ test("an app that has just begun to fail replaces no healthy endpoint", async ()
 });
 
 test("an endpoint that a client cannot reach replaces none that it can reach", async () => {
-  let reachable = ["10.0.0.1"];
-  repo.mesh.agent("a").serve("route", (targets) => ({
-    result: targets.some(({ address }) => reachable.includes(address)) ? "connected" : "ETIMEDOUT",
-  }));
+  reachable = ["10.0.0.1"];
   await repo.mesh.steady({ a: [sample("a", "a", { service: "hello.default.mesh" })] });
   expect((await drain("a")).err).toContain("hello.default.mesh:80 that a can reach");
   reachable = [];
   expect((await drain("a")).exitCode).toBe(0);
+});
+
+test.each([
+  ["the first check", 0, "--no-wait"],
+  ["any check", 0, "--delay 0s"],
+  ["a later check", 2, "--delay 0s"],
+])("a drain warns once of a client that does not reply to %s", async (_, replies, option) => {
+  routeReplies = replies;
+  await repo.mesh.steady({ a: [sample("a", "a", { service: "hello.default.mesh" })] });
+  const { exitCode, err } = await repo.admin(`host drain a ${option}`);
+  expect([exitCode, err.match(/clients reach another endpoint: a;/g)?.length]).toEqual([0, 1]);
+});
+
+test("if another server does not reply, a drain checks this one's clients and warns of the rest", async () => {
+  reachable = ["10.0.0.1"];
+  await repo.mesh.steady({ a: [sample("a", "a", { service: "hello.default.mesh" })] });
+  using query = spyOn(OtherServers.prototype, "query");
+  query.mockResolvedValue({ shares: [], missing: ["s2 is down."] });
+  expect((await drain("a")).err).toContain("that a can reach");
+  reachable = ["10.0.0.1", "10.0.0.2"];
+  expect((await drain("a")).err).toContain(": the clients at other config servers (s2 is down.);");
 });

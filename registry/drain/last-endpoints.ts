@@ -32,7 +32,7 @@ import {
   hostTraffic,
   meshHostTraffic,
 } from "#registry/traffic/host-traffic.ts";
-import { type DrainedCluster, findIsolatedClients } from "./client-routes.ts";
+import { checkClientRoutes, type DrainedCluster } from "./client-routes.ts";
 import { compareListeners } from "./listener-health.ts";
 
 /** The endpoints of one cluster whose agents are queried. */
@@ -57,6 +57,8 @@ type CheckDeps = HostQueryDeps &
 export interface Cluster {
   readonly title: string;
   readonly members: readonly Member[];
+  /** See DrainResponse. */
+  readonly uncheckedClients?: readonly string[];
 }
 
 /**
@@ -108,18 +110,18 @@ async function checkClients(
   core: CheckDeps,
 ): Promise<Cluster[]> {
   const hosts = state.hosts.map(({ name }) => name);
-  const clients = await findIsolatedClients(
-    clusters,
-    hosts,
-    (host) => networks.networkOf(host),
-    core,
-  );
-  return clusters.map((cluster, i) =>
-    clients[i] === undefined
-      ? cluster
-      : { title: `${cluster.title} that ${clients[i]} can reach`, members: [] },
-  );
+  const routes = await checkClientRoutes(clusters, hosts, (host) => networks.networkOf(host), core);
+  return clusters.map((cluster, i) => {
+    const { isolated, uncheckedClients = [] } = routes[i] ?? {};
+    return isolated === undefined
+      ? { ...cluster, uncheckedClients }
+      : { title: `${cluster.title} that ${isolated} can reach`, members: [] };
+  });
 }
+
+export const uncheckedClientsOf = (clusters: readonly Cluster[]): string[] => [
+  ...new Set(clusters.flatMap(({ uncheckedClients = [] }) => uncheckedClients)),
+];
 
 /** Reduces each cluster to its healthy, undrained members. `hasSilent`: a host that is up sent no report. */
 async function checkOthers(

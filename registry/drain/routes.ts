@@ -19,7 +19,12 @@ import { jsonBody, queryParams } from "#registry/http/validation.ts";
 import { queryHosts } from "#registry/push/host-queries.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 import type { HostTrafficDeps } from "#registry/traffic/host-traffic.ts";
-import { findAffectedClusters, findBrokenListeners, findEmptied } from "./last-endpoints.ts";
+import {
+  findAffectedClusters,
+  findBrokenListeners,
+  findEmptied,
+  uncheckedClientsOf,
+} from "./last-endpoints.ts";
 
 const NAMES_MAX = 10;
 const NOT_CONNECTED = err("its agent is not connected");
@@ -92,9 +97,9 @@ async function drain(
       ? []
       : await findAffectedClusters(current.value, hostsAfter(request, hosts), core, "before_drain");
   if (clusters === undefined) return checkTimedOut(c, name);
-  return commit(c, request, core, (latest) =>
-    findEmptied(current.value, clusters, hostsAfter(request, latest)),
-  );
+  const check = (latest: readonly HostRecord[]) =>
+    findEmptied(current.value, clusters, hostsAfter(request, latest));
+  return commit(c, request, core, check, uncheckedClientsOf(clusters));
 }
 
 /** Runs the check of a drain. A stored drain of `entry` does not change the result. */
@@ -120,7 +125,10 @@ async function listLastEndpoints(
   const drained = hostsAfter(request, hosts);
   const affected = await findAffectedClusters(undrained, drained, core, "during_drain");
   if (affected === undefined) return checkTimedOut(c, name);
-  return reply<LastEndpointsResponse>(c, { clusters: findEmptied(undrained, affected, drained) });
+  return reply<LastEndpointsResponse>(c, {
+    clusters: findEmptied(undrained, affected, drained),
+    uncheckedClients: uncheckedClientsOf(affected),
+  });
 }
 
 function hostsAfter(request: DrainRequest, hosts: readonly HostRecord[]): HostRecord[] {
@@ -183,6 +191,7 @@ async function commit(
   request: DrainRequest,
   { mesh, store }: ServerCore,
   check: (hosts: readonly HostRecord[]) => readonly string[],
+  uncheckedClients: readonly string[] = [],
 ) {
   const { name } = request;
   let emptied: readonly string[] = [];
@@ -207,7 +216,7 @@ async function commit(
     return refuse(c, ...errorResponseOf(stored.error), { problems: stored.error.problems });
   const { epoch, version } = stored.value;
   const drained = (await store.host(name))?.drained ?? [];
-  return reply<DrainResponse>(c, { epoch, version, isChanged, drained });
+  return reply<DrainResponse>(c, { epoch, version, isChanged, drained, uncheckedClients });
 }
 
 const grantedWorkloads = (host: string, { hub }: ServerCore): string[] =>

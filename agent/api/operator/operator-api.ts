@@ -184,6 +184,8 @@ export interface HostView {
 export interface LastEndpointsResponse {
   /** The service ports, subsets and gateways that have no healthy endpoint besides the selected ones. */
   readonly clusters: readonly string[];
+  /** See DrainResponse. */
+  readonly uncheckedClients: readonly string[];
 }
 
 /** POST /v1/hosts/:name/drain and /undrain. */
@@ -193,6 +195,8 @@ export interface DrainResponse {
   readonly isChanged: boolean;
   /** See HostView. */
   readonly drained: readonly string[];
+  /** The client hosts that did not reply to the check. If a config server did not, one phrase stands for the unknown clients. */
+  readonly uncheckedClients: readonly string[];
 }
 
 export interface HostSettingsResponse {

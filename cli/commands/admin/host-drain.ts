@@ -73,6 +73,7 @@ function prepare(cli: CommandContext, name: string, options: Options) {
     timeoutMs: parseSeconds("--timeout", options.timeout) * 1_000,
     delayMs: parseSeconds("--delay", options.delay, "0s", "1h") * 1_000,
     client: clientOf(cli, options),
+    warnedClients: new Set<string>(),
     subject: workload === undefined ? name : `${workload} on ${name}`,
     request: { param: { name }, json: { workload, isForced: options.skipCheck === true } },
   };
@@ -83,6 +84,7 @@ async function drain(operation: Operation, waits: boolean): Promise<void> {
   const route = client.v1.hosts[":name"].drain;
   const stored = await route.$post(request);
   await print(terminal, options.output, stored, `the drain of ${subject} is stored`);
+  warnOfUnchecked(operation, stored.uncheckedClients);
   if (!waits) return;
   await waitForClients(operation, stored);
   const hint = "the drain stays: run this command again to wait longer, or `meshctl host undrain`";
@@ -113,18 +115,30 @@ async function drain(operation: Operation, waits: boolean): Promise<void> {
 
 /** Throws if the other endpoints have failed, and first ends a drain that this command stored. */
 async function requireOtherEndpoints(
-  { client, request: { param, json }, subject }: Operation,
+  operation: Operation,
   { isChanged }: DrainResponse,
 ): Promise<void> {
+  const { client, request, subject } = operation;
+  const { param, json } = request;
   const host = client.v1.hosts[":name"];
   const query = json.workload === undefined ? {} : { workload: json.workload };
-  const { clusters } = await host["last-endpoints"].$get({ param, query });
+  const { clusters, uncheckedClients } = await host["last-endpoints"].$get({ param, query });
+  warnOfUnchecked(operation, uncheckedClients);
   if (clusters.length === 0) return;
   if (isChanged) await host.undrain.$post({ param, json: { ...json, isForced: true } });
   throw new CommandFailure(
     `${isChanged ? "the drain was rolled back" : "the earlier drain stays"}: ${subject} now has the last healthy endpoint of ${clean(formatList(clusters, NAMES_MAX))}`,
     "repair or undrain an endpoint (see `meshctl status`), or accept the outage with --skip-check",
   );
+}
+
+function warnOfUnchecked({ terminal, warnedClients }: Operation, clients: readonly string[]): void {
+  const added = clients.filter((client) => !warnedClients.has(client));
+  for (const client of added) warnedClients.add(client);
+  if (added.length > 0)
+    terminal.err(
+      `warning: cannot check that these clients reach another endpoint: ${clean(formatList(added, NAMES_MAX))}; see \`meshctl status\``,
+    );
 }
 
 async function undrain(operation: Operation): Promise<void> {
