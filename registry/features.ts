@@ -133,12 +133,19 @@ export function createRoutes(core: ServerCore, features: Features) {
     .route("/", shareRoutes(server, Object.assign({}, ...topics)));
 }
 
+/** Changes under these paths read the replica before they commit. See Mesh.catchUp(). */
+const CATCH_UP_PATHS = /^\/v1\/(?:hosts|host-addresses|rollouts)\//;
+
 function operatorRoutes(core: ServerCore, features: Features) {
   return new Hono<OperatorEnv>()
     .use("/v1/*", onlyOperators(core))
     .use("/v1/*", (c, next) => {
       c.header(SERVERS_FIELD, core.servers().join(" "));
       if (core.hub.isRestorePending) c.header(RESTORE_FIELD, "pending");
+      return next();
+    })
+    .use("/v1/*", async ({ req }, next) => {
+      if (req.method !== "GET" && CATCH_UP_PATHS.test(req.path)) await core.mesh.catchUp();
       return next();
     })
     .route("/", resourceRoutes({ ...core, ...features.staging }))

@@ -84,7 +84,6 @@ async function drain(
   core: ServerCore & HostTrafficDeps,
 ) {
   const { name, entry, isForced } = request;
-  await core.mesh.catchUp();
   const current = await core.mesh.current();
   if (!current.ok) return noVersion(c);
   const { hosts } = current.value.state;
@@ -138,7 +137,6 @@ function hostsAfter(request: DrainRequest, hosts: readonly HostRecord[]): HostRe
 
 async function undrain(c: Context<OperatorEnv>, request: DrainRequest, core: ServerCore) {
   const { name, entry, isForced } = request;
-  await core.mesh.catchUp();
   const host = await core.store.host(name);
   if (host === undefined) return noSuchHost(c, name);
   const { drained = [] } = host;

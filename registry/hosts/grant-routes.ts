@@ -34,7 +34,6 @@ export function grantRoutes({ store, mesh }: ServerCore) {
       const body = c.req.valid("json");
       const { change, serviceAccounts: requested } = body;
       const host = c.req.param("name");
-      await mesh.catchUp();
       const before = (await store.host(host))?.serviceAccounts ?? [];
       const problems = problemsOf(body, before);
       if (problems.length > 0)

@@ -85,7 +85,6 @@ export function hostRoutes(deps: HostRoutesDeps) {
 }
 
 async function forget(c: Context<OperatorEnv>, address: string, { mesh }: HostRoutesDeps) {
-  await mesh.catchUp();
   const stored = await mesh.changeHosts(
     c.get("operator"),
     forgetAddress(advertisableAddress(address) ?? address),
@@ -109,7 +108,6 @@ async function configure(
   deps: HostRoutesDeps,
 ) {
   const compute = configureHost(name, (before) => changed(before, body));
-  if (!body.isDryRun) await deps.mesh.catchUp();
   const state = await deps.store.state();
   const before = state.hosts.find((host) => host.name === name);
   if (before === undefined)

@@ -38,7 +38,6 @@ export function rolloutRoutes({ mesh, clock, rollouts }: RolloutRoutesDeps) {
         status = next.ok ? next.value : undefined;
         return status;
       };
-      await mesh.catchUp();
       const done = await mesh.updateRollout(
         `${namespace}/${name}`,
         user,
