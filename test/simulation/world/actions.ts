@@ -2,7 +2,7 @@
 // a fault, but must work in a healthy mesh.
 import fc from "fast-check";
 import type { Machine } from "./kernel/machine.ts";
-import { BUILDS, type CommandResult, SERVER_STATE } from "./mesh.ts";
+import { BUILDS, type CommandResult } from "./mesh.ts";
 import {
   documentOf,
   isAbsent,
@@ -49,7 +49,7 @@ async function attempt(world: World, line: string, machine?: Machine): Promise<C
 }
 
 /** Repeats a command until it succeeds, as an operator does during a fault. */
-async function insist(
+export async function insist(
   world: World,
   line: string,
   machine?: Machine,
@@ -103,6 +103,12 @@ async function join(world: World, host: Machine): Promise<void> {
     await world.sleep(5_000);
   }
   await insist(world, "host wait", host);
+}
+
+async function restart({ mesh, model }: World, machine: Machine): Promise<void> {
+  using _ = model.disrupt("restarts", [machine]);
+  mesh.services.get(machine)?.restart();
+  await mesh.untilReady(machine);
 }
 
 function installBuild(world: World, status: number): string {
@@ -274,11 +280,27 @@ export const ACTIONS = {
       await world.sleep(1_000);
   }),
 
-  restart: stepKind(2, { on: anyMember }, async (world, { on }) => {
-    const machine = world.machine(on);
-    using _ = world.model.disrupt("restarts", [machine]);
-    world.mesh.services.get(machine)?.restart();
-    await world.mesh.untilReady(machine);
+  restart: stepKind(2, { on: anyMember }, (world, { on }) => restart(world, world.machine(on))),
+
+  "set-workers": stepKind(2, { on: anyHost, count: fc.nat(3) }, (world, { on, count }) => {
+    world.mesh.hostOptions.set(world.machine(on), [`--workers=${count}`]);
+    return restart(world, world.machine(on));
+  }),
+
+  /** A host of a scaling group joins, and then shuts down or loses power. The final checks need it gone. */
+  "scale-in": stepKind(1, { isOrderly: fc.boolean() }, async (world, { isOrderly }) => {
+    const host = world.mesh.addTemporaryHost();
+    const options = "--group spare --max-hosts 99 --ttl 90d --remove-after 10s -o json";
+    host.disk.install(
+      "/root/token",
+      JSON.parse(await insist(world, `host token create ${options}`)).token,
+    );
+    await insist(world, "join --token-file /root/token --no-service --no-check", host);
+    await world.mesh.startAgent(host);
+    await world.sleep(3_000);
+    world.mesh.services.get(host)?.disable();
+    if (isOrderly) await world.sleep(2_000);
+    host.powerOff();
   }),
 
   join: stepKind(1, {}, async (world) => {
@@ -322,38 +344,3 @@ export const ACTIONS = {
     if (status !== 0) await insist(world, "ca rotate --resume", world.machine(on), /no rotation/);
   }),
 };
-
-/** Loses Consul and all servers, and restores a backup (docs/operations/restore.md). No fault overlaps with it. */
-export const RESTORE = stepKind(1, {}, async (world) => {
-  const { mesh, model } = world;
-  const [first, ...others] = mesh.servers;
-  const directory = `/root/${Math.floor(world.nowMs)}`;
-  first.disk.createDirectories(directory, 0o700, 0);
-  const recipient = /age1\w+/.exec(
-    await insist(world, `server backup-key ${directory}/key`, first),
-  );
-  await insist(world, `server backup ${directory}/backup --recipient ${recipient}`, first);
-  using _ = model.disrupt("none", []);
-  for (const machine of [mesh.consul, ...mesh.servers]) {
-    mesh.services.get(machine)?.disable();
-    world.powerOff(machine);
-    if (machine === mesh.consul) mesh.eraseConsul();
-    else machine.disk.unlink(SERVER_STATE);
-    machine.powerOn();
-  }
-  await mesh.require(
-    `server restore ${directory}/backup --identity ${directory}/key --state-dir ${directory}/state ${mesh.consulOptions.join(" ")}`,
-    first,
-  );
-  first.disk.link(SERVER_STATE, first.disk.get(`${directory}/state`));
-  mesh.services.get(first)?.enable();
-  await world.sleep(40_000);
-  const [, id] =
-    /server confirm (\w+)/.exec((await mesh.meshctl("server review", first)).out) ?? [];
-  await mesh.require(`server confirm ${id} --reinstate operator/admin`, first);
-  for (const other of others) {
-    mesh.copyCa(first, other);
-    mesh.services.get(other)?.enable();
-  }
-  world.finalChecks.delete("audit");
-});

@@ -188,6 +188,21 @@ export const FAULTS = {
     using _ = world.model.disrupt(canDial ? "delays" : "breaks", [host]);
     for (const socket of connectionsOf(host, [MESH_PORT])) socket.reset();
   }),
+  /** It also rejects new ones for a moment. */
+  "reject-sessions": stepKind(1, { on: anyHost, ms: fc.nat(3_000) }, async (world, args) => {
+    using _ = world.model.disrupt("refuses", [world.machine(args.on)]);
+    await during(world, "delays", args, (host, rejects) => {
+      host.rejectedPort = rejects ? MESH_PORT : 0;
+      if (rejects) for (const socket of connectionsOf(host, [MESH_PORT])) socket.reset();
+    });
+  }),
+  /** The agent adds a data thread, and removes it later. */
+  "busy-threads": stepKind(3, { on: anyHost, ms }, async (world, { on, ms }) => {
+    for (let leftMs = 2_000 + ms; leftMs > 0; leftMs -= 100) {
+      world.machine(on).threadTimeMs += 90;
+      await world.sleep(100);
+    }
+  }),
   /** A firewall loses its state, and drops the packets of the mesh's open connections. */
   "forget-sessions": stepKind(3, { on: anyMember }, async (world, { on }) => {
     const machine = world.machine(on);

@@ -3,7 +3,8 @@ import { type Call, type CallLog, type Flow, MARKER, type Peer, PORTS } from "./
 import type { Machine } from "./kernel/machine.ts";
 import type { Mesh } from "./mesh.ts";
 import type { Disruption, Effect, Model } from "./model.ts";
-import { isLong, isRequest, VARIANTS } from "./resources.ts";
+import { VARIANTS } from "./resources.ts";
+import { isLong, isRequest } from "./variant.ts";
 
 export type Invariant =
   | "authorization"
@@ -14,6 +15,7 @@ export type Invariant =
   | "at-most-once"
   | "availability"
   | "affinity"
+  | "routing"
   | "durability"
   | "quota"
   | "false-success"
@@ -26,6 +28,7 @@ export interface InvariantDeps {
   readonly model: Model;
   /** The hosts of the app. */
   readonly endpoints: readonly Machine[];
+  versionOn(host: Machine): string;
   fail(invariant: Invariant, message: string): void;
 }
 
@@ -157,6 +160,24 @@ export class Invariants implements CallLog {
       this.#violate("revocation", call, `reached ${host.name} after its host's removal`);
     if (isRequest(call) && servedBy.length === 1) this.#checkQuota(call);
     if (flow.client.protocol === "udp") this.#checkAffinity(call, host);
+    else if (flow.server === undefined) this.#checkRoute(call, host);
+  }
+
+  #checkRoute(call: Call, host: Machine): void {
+    const { model } = this.#deps;
+    const { client, last } = call.flow;
+    const route = model.mustHold(call.startMs, ({ needsV1 }) => needsV1?.(call));
+    const isPromoted = model.held.some(({ name }) => name === "Rollout/v2");
+    if (route && client.as !== "gateway" && !isPromoted && this.#deps.versionOn(host) === "v2")
+      this.#violate("routing", call, `reached v2 despite ${route}`);
+    if (last?.servedBy.length !== 1 || last.servedBy[0] === host || call.isAppError) return;
+    const rule = model.mustHold(0, ({ isSticky }) => isSticky);
+    const mayMove =
+      model.disruptions.some(({ effect }) => effect !== "none") ||
+      model.held.filter(({ name }) => name.startsWith("DestinationRule")).length > 1 ||
+      model.mayHold(0, ({ usesSubsets, breaks }) => usesSubsets || breaks) ||
+      this.calls.some(({ isAppError }) => isAppError);
+    if (rule && !mayMove) this.#violate("affinity", call, `moved to ${host.name} despite ${rule}`);
   }
 
   /** docs/reference/socket-behavior.md, and docs/tasks/policies.md#pass-the-clients-identity-to-the-app. */
@@ -218,6 +239,7 @@ export class Invariants implements CallLog {
   end(call: Call, failure?: string): void {
     if (!this.open.delete(call)) return;
     if (failure === undefined) {
+      if (call.behavior === "malformed-response") this.corrupted(call, "has a complete response");
       call.flow.last = call;
       if (call.behavior === "early-response")
         this.#unfinished.set(call, {
@@ -231,7 +253,10 @@ export class Invariants implements CallLog {
     // An agent that reaches no endpoint keeps trying them, unless they deserved an ejection.
     const hasGivenUp =
       failure.endsWith("no healthy upstream") &&
-      !this.#isEjected(call, call.startMs) &&
+      !(
+        this.#isEjected(call, call.startMs) &&
+        this.#deps.model.mayHold(0, ({ ejects }) => ejects === "all")
+      ) &&
       !this.#mayBeUnready(call) &&
       this.#deps.model.removed.size === 0 &&
       this.#disruptionsOf(call, call.startMs, ["moves", "breaks"], this.#deps.endpoints).length ===
@@ -293,7 +318,7 @@ export class Invariants implements CallLog {
     const { client, isExternal } = call.flow;
     const sinceMs = call.startMs;
     const effects: Effect[] =
-      client.protocol === "udp" ? ["breaks", "datagrams", "moves"] : ["breaks"];
+      client.protocol === "udp" ? ["breaks", "datagrams", "moves"] : ["breaks", "refuses"];
     // On the bare network, an outage gives no 503 and no reset. A gateway has connect timeouts.
     if (CONNECT_ERROR.test(failure) || timesOut || client.as === "gateway")
       effects.push("delays", "restarts");

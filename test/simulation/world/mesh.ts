@@ -46,6 +46,8 @@ export class Mesh {
   /** The operator works here, and its clients have no agent. */
   readonly outside: Machine;
   readonly services = new Map<Machine, Service>();
+  /** Further options for the next start of a host's agent. */
+  readonly hostOptions = new Map<Machine, readonly string[]>();
   /** Applies to every second request. `lost` and `error` replace the response, after the request has had its effect. */
   consulFault: "lost" | "error" | "rejected" | "late" | undefined;
   readonly #options: MeshOptions;
@@ -195,6 +197,12 @@ export class Mesh {
       .enable();
   }
 
+  /** It has no app and no client, and no fault chooses it. */
+  addTemporaryHost(): Machine {
+    const number = this.network.machines.size;
+    return this.#addMachine(`temporary${number}`, `198.18.3.${number}`);
+  }
+
   addHost(): Machine {
     const host = this.#addMachine(`vm${this.hosts.length}`, `198.18.2.${this.hosts.length + 1}`);
     this.hosts.push(host);
@@ -215,9 +223,19 @@ export class Mesh {
       host,
     );
     if (joined.status !== 0) return false;
+    await this.startAgent(host);
+    return true;
+  }
+
+  async startAgent(host: Machine): Promise<void> {
     const argv = (): string[] => {
       const pinned = host.disk.find("/var/lib/ironmesh/agent/build-pinned", false)?.bytes;
-      return [`${pinned ?? "/usr/bin"}/meshctl`, "agent", ...this.#options.agentOptions];
+      return [
+        `${pinned ?? "/usr/bin"}/meshctl`,
+        "agent",
+        ...this.#options.agentOptions,
+        ...(this.hostOptions.get(host) ?? []),
+      ];
     };
     this.#enable(host, {
       name: "ironmesh-agent",
@@ -227,7 +245,6 @@ export class Mesh {
       argv,
     });
     await this.untilReady(host);
-    return true;
   }
 
   /** Releases the programs' memory. The runtime keeps open HTTP/2 sessions, and they refer to this mesh. */

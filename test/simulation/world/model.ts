@@ -3,7 +3,8 @@
 import type { Kind } from "#agent/api/kinds.ts";
 import type { Machine } from "./kernel/machine.ts";
 import type { Scheduler } from "./kernel/scheduler.ts";
-import { kindOf, VARIANTS, type Variant, type VariantName } from "./resources.ts";
+import { kindOf, VARIANTS, type VariantName } from "./resources.ts";
+import type { Variant } from "./variant.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
 /** After any fault, every host has the stored version within this time. */
@@ -19,11 +20,12 @@ export interface Interval {
  *   none       nothing, although changes may arrive late
  *   datagrams  lose datagrams
  *   moves      also move UDP flows
+ *   refuses    fail new calls at once
  *   delays     also fail new connections, while open ones wait
  *   restarts   also reset the requests that a second fault delays
  *   breaks     fail everything
  */
-export type Effect = "none" | "datagrams" | "moves" | "delays" | "restarts" | "breaks";
+export type Effect = "none" | "datagrams" | "moves" | "refuses" | "delays" | "restarts" | "breaks";
 
 export interface Disruption extends Interval {
   readonly effect: Effect;

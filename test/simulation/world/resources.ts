@@ -1,57 +1,25 @@
 // The resources that a seed can choose, and what the users' pages promise for each. Every kind needs
 // a row, so a new kind does not compile until it has variants, or a reason to have none.
 import { type Kind, typeOf } from "#agent/api/kinds.ts";
-import {
-  AUTHORIZER_PORT,
-  type Call,
-  GATEWAY_PORT_OFFSET,
-  PORTS,
-  PROTOCOLS,
-  type Protocol,
-} from "./calls.ts";
+import { AUTHORIZER_PORT, GATEWAY_PORT_OFFSET, PORTS, PROTOCOLS, type Protocol } from "./calls.ts";
 import { ISSUER, JWKS } from "./traffic/fields.ts";
-
-/** Without any of the optional fields, a variant must change no call's outcome. */
-export interface Variant {
-  readonly spec: object;
-  /** These calls must not reach the app. */
-  denies?(call: Call): boolean;
-  /** These calls may fail. */
-  breaks?(call: Call): boolean;
-  /** These calls may wait for a server that the policy needs. */
-  waits?(call: Call): boolean;
-  readonly isStrict?: true;
-  /** Calls to the machine without an agent may fail. No other field applies to them. */
-  readonly blocksEgress?: true;
-  readonly probes?: true;
-  /** Open flows follow the hash. */
-  readonly hashes?: true;
-  /** A request cannot use every endpoint. */
-  readonly usesSubsets?: true;
-  /** A failed endpoint stays unused for a while. */
-  readonly ejects?: true;
-  /** A timeout or a limit can fail the calls that wait in an outage. */
-  readonly timesOut?: true;
-  /** A mesh-wide limit of HTTP and gRPC requests. */
-  readonly quota?: { readonly perSecond: number; readonly burst: number };
-}
+import {
+  hasLargeHeader,
+  is,
+  isAdmin,
+  isGrpcStream,
+  isLong,
+  isOnHttpPort,
+  isRequest,
+  type Variant,
+} from "./variant.ts";
 
 const web = { selector: { matchLabels: { app: "web" } } };
 const edge = { selector: { matchLabels: { app: "edge" } } };
-const is = (as: string) => (call: Call) => call.flow.client.as === as;
-export const isRequest = ({ flow }: Call): boolean =>
-  ["http", "grpc"].includes(flow.client.protocol) && !(flow.transport === "stream" && flow.last);
-const isGrpcStream = ({ flow }: Call): boolean =>
-  flow.client.protocol === "grpc" && flow.transport === "stream";
-/** Its request can take several seconds. */
-export const isLong = (call: Call): boolean =>
-  isGrpcStream(call) || (isRequest(call) && call.pauseMs > 2_000);
-const isAdmin = ({ behavior }: Call): boolean => behavior === "admin";
-const isOnHttpPort = ({ flow }: Call): boolean => flow.client.protocol === "http";
-const denyRequests = (operation: object, ports = [PORTS.http, PORTS.grpc]) => ({
+const denyRequests = (operation: object, ports = [PORTS.http, PORTS.grpc], rule = {}) => ({
   ...web,
   action: "DENY",
-  rules: [{ to: [{ operation: { ...operation, ports: ports.map(String) } }] }],
+  rules: [{ to: [{ operation: { ...operation, ports: ports.map(String) } }], ...rule }],
 });
 const extensionProviders = [
   {
@@ -61,6 +29,16 @@ const extensionProviders = [
       port: AUTHORIZER_PORT,
       includeRequestHeadersInCheck: ["x-call"],
       includeRequestBodyInCheck: { maxRequestBytes: 1_024, allowPartialMessage: true },
+      headersToUpstreamOnAllow: ["x-authorized"],
+      headersToDownstreamOnAllow: ["x-authorized"],
+    },
+  },
+  {
+    name: "spans",
+    opentelemetry: {
+      service: "authorizer.default.mesh",
+      port: AUTHORIZER_PORT,
+      http: { path: "/v1/traces" },
     },
   },
 ];
@@ -94,6 +72,12 @@ const gatewayRoute = (protocol: Protocol, rule = {}): Variant => ({
 });
 const LUA =
   'function envoy_on_request(handle) if handle:headers():get("content-length") then handle:body() end handle:headers():replace("x-lua", "1") end';
+const LUA_BODY =
+  'function envoy_on_response(handle) if handle:headers():get("content-length") then local body = handle:body() if body then body:setBytes(body:getBytes(0, body:length())) end end end';
+const LUA_DENY =
+  'function envoy_on_request(handle) if handle:headers():get("x-large") then handle:respond({[":status"] = "403"}, "no") end end';
+const lua = (mode: string, inlineCode: string) => ({ match: [{ mode }], lua: { inlineCode } });
+const hashBy = (consistentHash: object) => traffic({ loadBalancer: { consistentHash } });
 const rollout = { from: { host: "web", subset: "v1" }, to: { host: "web", subset: "v2" } };
 
 /** Each kind has one resource, named `web`. A variant named `base` exists from the start, and is never deleted. */
@@ -111,6 +95,14 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
   PeerAuthentication: {
     strict: { spec: { ...web, mtls: { mode: "STRICT" } }, isStrict: true, denies: is("plaintext") },
     permissive: { spec: { ...web, mtls: { mode: "PERMISSIVE" } } },
+    "one-port": {
+      spec: {
+        ...web,
+        mtls: { mode: "PERMISSIVE" },
+        portLevelMtls: { [PORTS.http]: { mode: "STRICT" } },
+      },
+      denies: (call) => is("plaintext")(call) && isOnHttpPort(call),
+    },
   },
   AuthorizationPolicy: {
     "deny-bob": {
@@ -143,6 +135,25 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
       usesSubsets: true,
     },
     audit: { spec: { ...web, action: "AUDIT", rules: [{}] } },
+    "dry-run": { spec: web, annotations: { "istio.io/dry-run": "true" } },
+    "allow-namespace": {
+      spec: { ...web, rules: [{ from: [{ source: { namespaces: ["def*"] } }] }] },
+      denies: is("plaintext"),
+    },
+    "deny-header": {
+      spec: denyRequests({}, undefined, {
+        when: [{ key: "request.headers[X-Large]", values: ["*"] }],
+      }),
+      denies: hasLargeHeader,
+    },
+    "of-service": {
+      spec: {
+        targetRefs: [{ kind: "Service", name: "web" }],
+        action: "DENY",
+        rules: [{ from: [{ source: { serviceAccounts: ["default/bob"] } }] }],
+      },
+      denies: is("bob"),
+    },
   },
   DestinationRule: {
     base: traffic(),
@@ -151,10 +162,21 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
         loadBalancer: { simple: "ROUND_ROBIN" },
         outlierDetection: { consecutiveGatewayErrors: 2, maxEjectionPercent: 100 },
       }),
-      ejects: true,
+      ejects: "all",
     },
-    hash: { ...traffic({ loadBalancer: { consistentHash: { useSourceIp: true } } }), hashes: true },
-    outliers: { ...traffic({ outlierDetection: { maxEjectionPercent: 100 } }), ejects: true },
+    hash: { ...hashBy({ useSourceIp: true }), hashes: true },
+    "header-hash": { ...hashBy({ httpHeaderName: "x-session" }), isSticky: true },
+    "cookie-hash": {
+      ...hashBy({ httpCookie: { name: "session", ttl: "1h" }, maglev: { tableSize: 1_009 } }),
+      isSticky: true,
+    },
+    warmup: traffic({ loadBalancer: { simple: "LEAST_REQUEST", warmup: { duration: "20s" } } }),
+    "no-reuse": traffic({ connectionPool: { http: { maxRequestsPerConnection: 1 } } }),
+    "half-outliers": {
+      ...traffic({ outlierDetection: { consecutive5xxErrors: 1, maxEjectionPercent: 50 } }),
+      ejects: "half",
+    },
+    outliers: { ...traffic({ outlierDetection: { maxEjectionPercent: 100 } }), ejects: "all" },
     // A leaked slot soon exhausts these limits. Idle UDP flows would too.
     pool: {
       timesOut: true,
@@ -174,7 +196,41 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
     },
   },
   VirtualService: {
-    v1: { ...routes({ route: [to("v1")] }), usesSubsets: true },
+    v1: {
+      ...routes({ route: [to("v1")] }),
+      usesSubsets: true,
+      needsV1: ({ flow }) => flow.transport.startsWith("http"),
+    },
+    "by-header": {
+      ...routes(
+        {
+          match: [{ headers: { "x-call": { regex: ".*[0-4]" } }, sourceLabels: { app: "alice" } }],
+          route: [to("v1")],
+        },
+        { route: [to()] },
+      ),
+      usesSubsets: true,
+      needsV1: (call) => is("alice")(call) && isRequest(call) && call.id % 10 < 5,
+    },
+    tcp: {
+      spec: { hosts: ["web"], tcp: [{ match: [{ port: PORTS.tcp }], route: [to("v1")] }] },
+      usesSubsets: true,
+      needsV1: ({ flow }) => flow.client.protocol === "tcp" && flow.last === undefined,
+    },
+    "no-retries": routes({ route: [to()], retries: { attempts: 0 } }),
+    "per-try-timeout": {
+      ...routes(
+        {
+          match: [{ method: { exact: "GET" } }],
+          route: [to()],
+          retries: { attempts: 2, perTryTimeout: "5s", retryOn: "reset" },
+        },
+        { route: [to()] },
+      ),
+      timesOut: true,
+      breaks: isLong,
+      waits: isLong,
+    },
     retries: routes(
       {
         match: [{ method: { exact: "GET" } }],
@@ -197,6 +253,7 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
     rewrite: routes({
       route: [to()],
       headers: { request: { set: { "x-route": "1" } }, response: { remove: ["date"] } },
+      rewrite: { uriRegexRewrite: { match: "Echo$", rewrite: "EchoAgain" } },
       corsPolicy: { allowOrigins: [{ exact: "https://web.example" }] },
     }),
     delay: routes({
@@ -218,6 +275,30 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
     },
   },
   RateLimit: {
+    "dry-run": { spec: { ...web, limits: [{ name: "few", requests: 1, dryRun: true }] } },
+    outbound: {
+      spec: {
+        limits: [
+          { name: "out", outbound: { hosts: ["web"] }, requests: 1_000, responseHeaders: true },
+        ],
+      },
+    },
+    "fail-open": {
+      spec: {
+        ...web,
+        limits: [
+          {
+            name: "open",
+            scope: "MESH",
+            by: { header: "x-session" },
+            requests: 1_000,
+            failureMode: "ALLOW",
+            timeout: "1s",
+            responseHeaders: true,
+          },
+        ],
+      },
+    },
     ample: {
       spec: { ...web, limits: [{ name: "each", by: { identity: true }, requests: 1_000 }] },
     },
@@ -228,8 +309,21 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
       quota: { perSecond: 2, burst: 5 },
     },
   },
-  ConcurrencyLimit: { ample: { spec: { ...web, maxRequests: 60 }, timesOut: true } },
+  ConcurrencyLimit: {
+    ample: { spec: { ...web, maxRequests: 60 }, timesOut: true },
+    queue: {
+      spec: { ...web, maxRequests: 4, queue: { timeout: "2s" } },
+      breaks: isRequest,
+      timesOut: true,
+    },
+  },
   Sidecar: {
+    "inbound-pool": {
+      spec: {
+        workloadSelector: { labels: { app: "web" } },
+        inboundConnectionPool: { http: { maxRequestsPerConnection: 2 } },
+      },
+    },
     "registry-only": {
       spec: { egress: [{ hosts: ["./*"] }], outboundTrafficPolicy: { mode: "REGISTRY_ONLY" } },
       blocksEgress: true,
@@ -237,6 +331,22 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
   },
   ProxyConfig: { threads: { spec: { ...web, concurrency: 2 } } },
   Telemetry: {
+    traces: {
+      spec: {
+        tracing: [
+          {
+            providers: [{ name: "spans" }],
+            randomSamplingPercentage: 30,
+            customTags: { call: { header: { name: "x-call" } } },
+          },
+        ],
+      },
+    },
+    tags: {
+      spec: {
+        metrics: [{ overrides: [{ tagOverrides: { method: { value: "request.method" } } }] }],
+      },
+    },
     "error-log": {
       spec: {
         accessLogging: [
@@ -246,7 +356,11 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
     },
   },
   TrafficExtension: {
-    lua: { spec: { ...web, match: [{ mode: "SERVER" }], lua: { inlineCode: LUA } } },
+    lua: { spec: { ...web, ...lua("SERVER", LUA) } },
+    "lua-body": {
+      spec: { selector: { matchLabels: { app: "alice" } }, ...lua("CLIENT", LUA_BODY) },
+    },
+    "lua-deny": { spec: { ...web, ...lua("SERVER", LUA_DENY) }, denies: hasLargeHeader },
   },
   RequestAuthentication: {
     unreachable: {
@@ -256,12 +370,23 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
       waits: ({ behavior }) => behavior === "valid-token" || behavior === "invalid-token",
     },
     keys: {
-      spec: { ...web, jwtRules: [{ issuer: ISSUER, audiences: ["web"], jwks: JWKS }] },
+      spec: {
+        ...web,
+        jwtRules: [
+          {
+            issuer: ISSUER,
+            audiences: ["web"],
+            jwks: JWKS,
+            outputClaimToHeaders: [{ header: "x-user", claim: "sub" }],
+          },
+        ],
+      },
       denies: ({ behavior }) => behavior === "invalid-token",
     },
   },
   MeshConfig: {
     base: { spec: { extensionProviders } },
+    audit: { spec: { extensionProviders, audit: { sinks: [{ name: "local", file: {} }] } } },
     paths: { spec: { extensionProviders, pathNormalization: { normalization: "MERGE_SLASHES" } } },
   },
   ServiceEntry: {
@@ -290,6 +415,14 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
   },
   HTTPRoute: {
     base: gatewayRoute("http"),
+    mirror: gatewayRoute("http", {
+      filters: [
+        {
+          type: "RequestMirror",
+          requestMirror: { backendRef: { name: "authorizer", port: AUTHORIZER_PORT } },
+        },
+      ],
+    }),
     "no-match": {
       ...gatewayRoute("http", { matches: [{ path: { value: "/other" } }] }),
       breaks: (call) => is("gateway")(call) && isOnHttpPort(call),
@@ -316,10 +449,30 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
       },
     },
   },
-  BodyLimit: { ample: { spec: { ...edge, maxSize: "100Mi" } } },
+  BodyLimit: {
+    ample: { spec: { ...edge, maxSize: "100Mi" } },
+    small: {
+      spec: { ...web, maxSize: 100_000 },
+      breaks: (call) => isGrpcStream(call) || (isRequest(call) && call.bytes > 100_000),
+      denies: ({ flow, method, bytes }) =>
+        flow.client.protocol === "http" &&
+        flow.transport !== "stream" &&
+        method === "POST" &&
+        bytes > 100_000,
+    },
+  },
   ErrorPage: { page: { spec: { ...edge, pages: [{ body: "unavailable" }] } } },
-  Compression: { on: { spec: edge } },
-  ListenerPolicy: { headers: { spec: { ...edge, maxRequestHeadersSize: "32Ki" } } },
+  Compression: { on: { spec: edge }, "at-app": { spec: web } },
+  ListenerPolicy: {
+    headers: { spec: { ...edge, maxRequestHeadersSize: "32Ki" } },
+    "short-connections": {
+      spec: {
+        listeners: ["GATEWAY", "INBOUND", "OUTBOUND"],
+        maxRequestsPerConnection: 4,
+        maxConnectionDuration: "3s",
+      },
+    },
+  },
   GatewayClass: "it changes no traffic",
   PolicyTest: "it changes no traffic",
   Namespace: "all resources are in one namespace",
@@ -359,7 +512,11 @@ export function documentOf(name: VariantName): object {
     variant: name.split("/")[1],
     ...(kindOf(name) === "Workload" && { app: "web", version: "v1" }),
   };
-  const metadata = { ...metadataOf(kindOf(name)), labels };
+  const metadata = {
+    ...metadataOf(kindOf(name)),
+    labels,
+    annotations: VARIANTS.get(name)?.annotations,
+  };
   return { ...typeOf(kindOf(name)), metadata, spec: VARIANTS.get(name)?.spec };
 }
 

@@ -1,8 +1,9 @@
 // What a seed chooses. A scenario is plain JSON, so it can be shrunk, read, edited and replayed.
 import fc from "fast-check";
-import { ACTIONS, anyVariant, RESTORE } from "./actions.ts";
+import { ACTIONS, anyVariant } from "./actions.ts";
 import { type Client, PROTOCOLS } from "./calls.ts";
 import { BLACKOUT, FAULTS } from "./faults.ts";
+import { CLONE, RESTORE, ROTATE_SECRET } from "./procedures.ts";
 import { isDefault, kindOf, VARIANTS } from "./resources.ts";
 import { anyHostNumber, type StepKind } from "./step.ts";
 import { BEHAVIORS, FAILING } from "./traffic/behaviors.ts";
@@ -13,6 +14,8 @@ export const STEP_KINDS: Readonly<Record<string, StepKind>> = {
   ...ACTIONS,
   blackout: BLACKOUT,
   restore: RESTORE,
+  clone: CLONE,
+  "rotate-secret": ROTATE_SECRET,
 };
 
 /** Its other fields are the arguments of its kind. */
@@ -47,6 +50,9 @@ const FOCUSES: readonly { kinds: readonly string[]; machines: readonly string[] 
     kinds: [
       ...NETWORK,
       "reset-sessions",
+      "reject-sessions",
+      "busy-threads",
+      "set-workers",
       "upgrade",
       "roll-back",
       "restart",
@@ -84,6 +90,8 @@ const FOCUSES: readonly { kinds: readonly string[]; machines: readonly string[] 
       "interrupt",
       "revoke-operator",
       "checkpoint",
+      "clone",
+      "scale-in",
       "apply-and-revert",
       "apply",
       "stage",
@@ -123,7 +131,7 @@ const anyFeatures = fc
   .tuple(
     fc.shuffledSubarray(
       [...VARIANTS].flatMap(([name, { denies, breaks }]) =>
-        denies || breaks || name.endsWith("/lua") ? [] : name,
+        denies || breaks || name.includes("/lua") ? [] : name,
       ),
     ),
     fc.array(anyVariant, { maxLength: 2 }),
@@ -167,7 +175,7 @@ const anyScenario = fc.record({
   endpoints: fc.integer({ min: 1, max: 3 }),
   v2Status: mostly(fc.constant(200), fc.constantFrom(404, 503), 10),
   delayMs: fc.constantFrom(0.2, 0.2, 2, 15),
-  agentOptions: fc.subarray(["--workers=2", "--mode=all"]),
+  agentOptions: fc.subarray(["--workers=2", "--mode=all", "--test-quiet-time=5s"]),
   serverOptions: mostly(
     fc.constant<readonly string[]>([]),
     fc.constant(["--certificate-lifetime=4m"]),

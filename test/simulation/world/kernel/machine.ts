@@ -25,6 +25,10 @@ export class Machine {
   isLinkUp = true;
   /** The errno with which connect() to other machines fails, or 0. */
   dialError = 0;
+  /** A firewall rejects new connections to this port. */
+  rejectedPort = 0;
+  /** The CPU time that /proc reports for each thread. */
+  threadTimeMs = 0;
   clockAheadMs = 0;
   lastArrivalMs = 0;
   #bootedMs = 0;

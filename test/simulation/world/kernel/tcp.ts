@@ -146,7 +146,7 @@ export class TcpSocket extends Socket {
 
   #deliverSyn(target: Machine, { from, to }: Packet): void {
     const listener = findListener(target, "tcp", to, from.port) as TcpSocket | undefined;
-    if (listener === undefined) {
+    if (listener === undefined || (to.port === target.rejectedPort && target !== this.machine)) {
       target.network.send(target, this.machine, undefined, () => {
         if (this.state === "syn_sent") this.#fail(E.ECONNREFUSED);
       });

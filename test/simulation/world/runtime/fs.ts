@@ -84,6 +84,8 @@ function readProc(path: string): string | undefined {
   const file = process.files[Number(fd)];
   if (path === "/proc/thread-self") return `${process.pid}/task/${tid}`;
   if (path === "/proc/net/udp") return udpTable();
+  if (directory === "task" && path.endsWith("/stat"))
+    return `${fd} (meshctl) S${" 0".repeat(10)} ${machine.threadTimeMs / 10} 0`;
   if (directory === "status" && machine.processes.has(Number(pid))) return "State:\tS\n";
   if (directory === "fd" && file instanceof Socket) return `socket:[${file.inode}]`;
   if (directory !== "fdinfo" || !(file instanceof Epoll)) return undefined;

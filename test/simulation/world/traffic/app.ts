@@ -21,6 +21,7 @@ import { findWrongField, headersOf, trailersOf } from "./fields.ts";
 import { reset, WEBSOCKET } from "./stream-client.ts";
 
 const GRPC_STATUSES: Readonly<Record<number, string>> = { 200: "0", 404: "12", 503: "13" };
+const SLOW_CHECK_MS = 300;
 const HINT = { link: "</a.css>; rel=preload; as=style" };
 
 /** A request and its response, in either version of HTTP. */
@@ -47,6 +48,11 @@ export class App {
     const http1 = http
       .createServer()
       .on("request", (request, response) => this.#serveHttp1(request, response))
+      .on("clientError", ({ code }: NodeJS.ErrnoException, socket) => {
+        if (code?.startsWith("HPE_") && code !== "HPE_INVALID_EOF_STATE")
+          log.corrupted(undefined, `reached the app's HTTP port as invalid HTTP: ${code}`);
+        socket.destroy();
+      })
       .on("upgrade", ({ headers }, socket) => {
         if (this.#fails(this.#callOf(headers) as Call))
           return void socket.end(
@@ -57,7 +63,9 @@ export class App {
         this.#serveStream(socket, (socket as Socket).remoteAddress);
       });
     const authorizer = http.createServer().on("request", ({ headers }, response) => {
-      response.writeHead(this.#callOf(headers)?.behavior === "admin" ? 403 : 200).end();
+      const call = this.#callOf(headers);
+      response.writeHead(call?.behavior === "admin" ? 403 : 200, { "x-authorized": "yes" });
+      this.#thread.after((call?.id ?? 1) % 7 === 0 ? SLOW_CHECK_MS : 0, () => response.end());
     });
     http1.keepAliveTimeout = 0;
     authorizer.keepAliveTimeout = 0;
@@ -77,8 +85,11 @@ export class App {
     listen(PORTS.tcp, (socket) => this.#serveStream(socket, socket.remoteAddress));
     listen(AUTHORIZER_PORT, (socket) => authorizer.emit("connection", socket));
     const udp = openUdp(ANY, PORTS.udp, (bytes, port, address) => {
-      this.#accept(log.calls[idOf(bytes)], bytes, { address, port });
-      udp.send(bytes, port, address);
+      const call = log.calls[idOf(bytes)];
+      const reply = () => udp.send(bytes, port, address);
+      this.#accept(call, bytes, { address, port });
+      if (call?.behavior === "long-poll") this.#thread.after(call.pauseMs, reply);
+      else reply();
     });
   }
 
@@ -107,14 +118,13 @@ export class App {
     const usual: Response = {
       stream: response.on("error", ignore),
       begin(status) {
+        if (status === 304) response.setHeader("content-length", call.bytes);
         response.setHeaders(new Map(Object.entries(headersOf(call)))).statusCode = status;
       },
       finish: (bytes) => response.end(bytes),
     };
     this.#serveRequest(call, {
-      ...(behavior === "until-close" || behavior === "trailers"
-        ? lastResponse(call, socket)
-        : usual),
+      ...(RAW_RESPONSES.includes(behavior) ? rawResponse(call, socket) : usual),
       request,
       address: socket.remoteAddress,
       fields: () => ({ ...request.headers, ...request.trailers }),
@@ -157,7 +167,10 @@ export class App {
       const status = exchange.fields()["x-fail"] ? 503 : this.#status();
       call.isAppError ||= status !== 200 || behavior === "no-response";
       if (behavior === "no-response") exchange.abort();
-      else writeResponse(call, exchange, () => exchange.begin(status));
+      else if (behavior === "no-content" && status === 200) {
+        exchange.begin(call.method === "GET" ? 304 : 204);
+        exchange.finish(Buffer.of());
+      } else writeResponse(call, exchange, () => exchange.begin(status));
     };
     collect(request.on("error", ignore), (body) => {
       if (isReset(request) || behavior === "early-error") return;
@@ -217,14 +230,28 @@ const isReset = (stream: Readable): boolean =>
 
 type Response = Pick<Exchange, "stream" | "begin" | "finish">;
 
-/** The responses that the runtime cannot write: one without a length, or one chunk with trailers. */
-function lastResponse(call: Call, stream: Duplex): Response {
+/** The runtime cannot write these. */
+const RAW_RESPONSES: readonly Call["behavior"][] = [
+  "until-close",
+  "trailers",
+  "extra-response",
+  "malformed-response",
+];
+const EXTRA_RESPONSE = Buffer.from("HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nextra");
+
+function rawResponse(call: Call, stream: Duplex): Response {
   const block = (fields: object): string =>
     `${Object.entries(fields)
       .map(([name, value]) => `${name}: ${value}\r\n`)
       .join("")}\r\n`;
-  const isChunked = call.behavior === "trailers";
-  const framing = { connection: "close", ...(isChunked && { "transfer-encoding": "chunked" }) };
+  const hasExtra = call.behavior === "extra-response";
+  const isMalformed = call.behavior === "malformed-response";
+  const isChunked = call.behavior === "trailers" || isMalformed;
+  const framing = hasExtra
+    ? { "content-length": call.bytes }
+    : { connection: "close", ...(isChunked && { "transfer-encoding": "chunked" }) };
+  const lastChunk = isMalformed ? "\r\nno size\r\n\r\n" : `\r\n0\r\n${block(trailersOf(call))}`;
+  call.isAppError ||= isMalformed;
   return {
     stream,
     begin(status) {
@@ -232,8 +259,8 @@ function lastResponse(call: Call, stream: Duplex): Response {
       if (isChunked) stream.write(`${call.bytes.toString(16)}\r\n`);
     },
     finish(bytes) {
-      stream.write(bytes);
-      stream.end(isChunked ? `\r\n0\r\n${block(trailersOf(call))}` : "");
+      stream.write(hasExtra ? Buffer.concat([bytes, EXTRA_RESPONSE]) : bytes);
+      if (!hasExtra) stream.end(isChunked ? lastChunk : "");
     },
   };
 }

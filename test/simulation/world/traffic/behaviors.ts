@@ -25,7 +25,11 @@ export const OF_CALLS = {
   /** One side does not read a large message for a while. */
   "slow-client": RELIABLE,
   "slow-app": RELIABLE,
-  "long-poll": RELIABLE,
+  "long-poll": [...RELIABLE, "udp"],
+  /** Its connection then stays unused for a while. */
+  "then-idle": [...RELIABLE, "udp"],
+  /** More calls start with it, on the same HTTP/2 connection or on further HTTP/1.1 ones. */
+  burst: HTTP,
   /** The client resets it in the middle of the request. */
   "client-aborts": RELIABLE,
   /** The app resets it in the middle of the response. */
@@ -43,6 +47,12 @@ export const OF_CALLS = {
   "early-hints": HTTP,
   /** The connection's end marks the end of the response. */
   "until-close": ["http1"],
+  /** An unrequested response follows the right one. */
+  "extra-response": ["http1"],
+  /** The response's body has an invalid chunk. */
+  "malformed-response": ["http1"],
+  /** 204, or 304 with a length. */
+  "no-content": ["http1"],
   head: HTTP,
   trailers: HTTP,
   "large-headers": HTTP,
@@ -59,7 +69,12 @@ export type Behavior = ConnectionBehavior | CallBehavior;
 
 export const BEHAVIORS = [...OF_CONNECTIONS, ...Object.keys(OF_CALLS)] as Behavior[];
 /** They fail calls even without a mesh. */
-export const FAILING: readonly Behavior[] = ["app-aborts", "no-response", "early-error"];
+export const FAILING: readonly Behavior[] = [
+  "app-aborts",
+  "no-response",
+  "early-error",
+  "malformed-response",
+];
 
 /** The longest pause of each behavior that has one. */
 export const PAUSES_MS: Partial<Record<CallBehavior, number>> = {

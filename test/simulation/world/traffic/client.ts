@@ -32,6 +32,8 @@ import { http1Channel, http2Channel } from "./http-client.ts";
 import { StreamChannel } from "./stream-client.ts";
 
 const SLOW_MS = 700;
+const IDLE_MS_MAX = 30_000;
+const BURST_CALLS = 8;
 const DATAGRAM_TIMEOUT_MS = 1_000;
 /** docs/reference/limits.md#udp */
 const DATAGRAM_BYTES_MAX = 65_479;
@@ -53,7 +55,7 @@ function udpChannel({ host, port }: Target): Channel {
     close: socket.close,
     send(call, done) {
       waiting.set(call.id, done);
-      current().after(DATAGRAM_TIMEOUT_MS, () => done("no reply"));
+      current().after(call.pauseMs + DATAGRAM_TIMEOUT_MS, () => done("no reply"));
       socket.send(messageOf(call), port, host);
     },
   };
@@ -136,33 +138,44 @@ async function runFlow(
   survivesFailures: boolean,
 ): Promise<void> {
   const thread = current();
-  const { everyMs, connections, callsPerConnection, whenSlow } = flow.client;
+  const { callsPerConnection, whenSlow } = flow.client;
   const close = (): void => {
     deps.log.closed(flow);
     channel.close();
   };
+  const abort = (calls: readonly Call[]): void => {
+    for (const call of calls) deps.log.open.delete(call);
+    close();
+  };
   for (let calls = 0; calls < callsPerConnection && !deps.isStopped(); calls++) {
     const call = beginCall(flow, deps);
-    const ended = makeCall(call, channel, deps.log);
+    const all = [call, ...beginBurst(call, deps)];
+    const ended = Promise.all(all.map((one) => makeCall(one, channel, deps.log))).then(
+      ([first]) => first,
+    );
     const waits = whenSlow === "wait" || flow.transport === "udp";
     const isSuccess = await (waits ? ended : within(thread, SLOW_MS, ended));
-    if (isSuccess === undefined && whenSlow === "abort") {
-      deps.log.open.delete(call);
-      break;
-    }
+    if (isSuccess === undefined && whenSlow === "abort") return abort(all);
     if (isSuccess === undefined) return void ended.then(close);
-    await thread.sleep(2 * everyMs * connections * unit());
+    await thread.sleep(unit() * longestPauseAfter(call));
     const hasEnded = call.behavior === "half-close" || call.behavior === "app-closes";
     if (!survivesFailures && (!isSuccess || hasEnded)) break;
   }
   close();
 }
 
+const beginBurst = ({ behavior, flow }: Call, deps: ClientDeps): Call[] =>
+  behavior === "burst" ? Array.from({ length: BURST_CALLS }, () => beginCall(flow, deps)) : [];
+
+const longestPauseAfter = ({ behavior, flow: { client } }: Call): number =>
+  behavior === "then-idle" ? IDLE_MS_MAX : 2 * client.everyMs * client.connections;
+
 function beginCall(flow: Flow, { log, behaviors }: ClientDeps): Call {
   const { transport, client } = flow;
   const possible = Object.entries<readonly Transport[]>(OF_CALLS)
     .flatMap(([name, transports]) => (transports.includes(transport) ? (name as CallBehavior) : []))
-    .filter((name) => behaviors.includes(name) && (name !== "head" || client.protocol === "http"));
+    .filter((name) => behaviors.includes(name) && (name !== "head" || client.protocol === "http"))
+    .filter((name) => name !== "extra-response" || !flow.isExternal);
   const behavior = perhaps(possible, SHARES.call);
   const isLarge = /large$|slow-(app|client)|early-error/.test(`${behavior}`);
   const bytesMax = transport === "udp" ? DATAGRAM_BYTES_MAX : MESSAGE_BYTES_MAX;

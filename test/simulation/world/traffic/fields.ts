@@ -36,7 +36,9 @@ export function headersOf({ id, behavior, flow }: Call): Record<string, string> 
   return {
     "x-call": `${id}`,
     "content-type": flow.client.protocol === "grpc" ? "application/grpc" : "text/plain",
-    ...(behavior === "large-headers" && { "x-large": "".padEnd((id * 997) % 15_000, `${id}~`) }),
+    ...(behavior === "large-headers" && {
+      "x-large": "".padEnd(id % 5 === 0 ? 0 : (id * 997) % 15_000, `${id}~`),
+    }),
     ...(behavior === "trailers" && { trailer: "x-last" }),
   };
 }
@@ -52,6 +54,8 @@ export function requestHeadersOf(call: Call): Record<string, string> {
     ...(behavior === "expect-continue" && { expect: "100-continue" }),
     ...(behavior === "forged-identity" && { "x-forwarded-client-cert": "URI=spiffe://a/sa/root" }),
     ...(behavior?.endsWith("token") && { authorization: `Bearer ${tokenOf(call)}` }),
+    "x-session": `${call.flow.startMs}`,
+    cookie: `a=1; session=${call.flow.startMs}`,
     te: "trailers",
   };
 }

@@ -32,6 +32,7 @@ function resultOf(
   const status = Number(fields[":status"]);
   const body = fields["content-encoding"] && bytes.length > 0 ? gunzipSync(bytes) : bytes;
   if (status === 413 && call.behavior === "early-error") return messageOf(call);
+  if ([204, 304].includes(status) && call.behavior === "no-content") return messageOf(call);
   if (status !== 200)
     return `${status} ${call.isAppError ? "from the app" : body.toString("utf8", 0, 120).trim()}`;
   if (call.flow.client.protocol === "grpc" && fields["grpc-status"] !== "0")
