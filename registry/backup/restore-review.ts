@@ -26,6 +26,7 @@ import type { MeshState, Store } from "#registry/store/store.ts";
 import { Evidence } from "./evidence.ts";
 import { planHosts } from "./host-findings.ts";
 import { resourceFindings } from "./resource-findings.ts";
+import { planRollouts } from "./rollout-findings.ts";
 import { rootFindings } from "./root-findings.ts";
 import { reinstate, suspendedIn } from "./suspension.ts";
 
@@ -94,11 +95,11 @@ export class RestoreReviewer {
     });
   }
 
-  /** Stores the hosts' records, and returns the confirmation's audit lines. */
+  /** Stores the hosts' records and the Rollouts' statuses, and returns the confirmation's audit lines. */
   async #recover(id: string): Promise<Result<string[], string>> {
     const plan = await this.#plan();
     if (plan === undefined) return err("no restore is pending");
-    const { pending, change, hosts } = plan;
+    const { pending, change, hosts, rollouts } = plan;
     if (this.#deps.hub.revocations.returned.length > 0)
       return err("some revocations of hosts are not stored yet: see the server's log");
     if (pending.id !== id) return err("the findings have changed since that review");
@@ -109,6 +110,12 @@ export class RestoreReviewer {
     if (!changed.ok) {
       const reasons = changed.error.problems.map(({ reason }) => reason).join("; ");
       return err(`the hosts' records cannot be stored: ${reasons || "they have changed"}`);
+    }
+    for (const { name, stored, onHosts } of rollouts) {
+      const updated = await this.#deps.mesh.updateRollout(name, LOCAL_OPERATOR, (_, now) =>
+        now.sinceMs === stored.sinceMs ? onHosts : undefined,
+      );
+      if (!updated.ok) return err(`the status of Rollout ${name} cannot be stored: review again`);
     }
     const { restoredVersion, newestVersion, findings } = pending;
     return ok([
@@ -136,6 +143,8 @@ export class RestoreReviewer {
         }),
       );
     const findings = [...(latest ? resourceFindings(evidence, latest) : []), ...ofHosts, ...gaps];
+    const rollouts = planRollouts(evidence, state);
+    findings.push(...rollouts.map(({ finding }) => finding));
     findings.push(...rootFindings(evidence, this.#deps.roots.record));
     findings.push(...sourceFindings(this.#deps.sources(state)));
     findings.sort((a, b) => (a.subject + a.found < b.subject + b.found ? -1 : 1));
@@ -147,7 +156,7 @@ export class RestoreReviewer {
       newestVersion: (evidence.newer[0]?.receipt ?? evidence.restored).version,
       findings,
     };
-    return { pending, change, hosts: state.hosts };
+    return { pending, change, hosts: state.hosts, rollouts };
   }
 
   #whyNoEvidence(host: string, { unproven }: Evidence): string {

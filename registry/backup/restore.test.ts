@@ -31,6 +31,8 @@ const policy = (name: string, action = "DENY") =>
   `{ apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: { name: ${name}, namespace: default }, spec: { action: ${action}, rules: [{}] } }`;
 const cluster = (name: string, namespaces: string) =>
   `{ apiVersion: ironmesh.dev/v1, kind: KubernetesCluster, metadata: { name: ${name}, namespace: istio-system }, spec: { trustedNamespaces: [${namespaces}], discovery: { cidrs: [10.244.0.0/16], namespaces: [shop] } } }`;
+const rollout = (name: string) =>
+  `{ apiVersion: ironmesh.dev/v1, kind: Rollout, metadata: { name: ${name} }, spec: { from: { host: app }, to: { host: next } } }`;
 const WORKLOAD = `{ apiVersion: ironmesh.dev/v1, kind: Workload, metadata: { name: app }, spec: { hosts: [old], serviceAccount: app, process: { user: app }, services: [{ name: app, ports: [{ port: 80, name: http }] }] } }`;
 
 let root: string;
@@ -131,7 +133,11 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       stolen = await connect("stolen", await joinHost("stolen", await tokenFor("stolen")));
       lateToken = await tokenFor("late");
       groupToken = await cli("host token create --group web --names web-* --max-hosts 3 --ttl 1h");
-      for (const one of [WORKLOAD, policy("edited", "ALLOW"), policy("dropped", "ALLOW")])
+      for (const one of [
+        [WORKLOAD, ...["aborted", "advanced", "stopped"].map(rollout)].join("\n---\n"),
+        policy("edited", "ALLOW"),
+        policy("dropped", "ALLOW"),
+      ])
         await cli("apply --yes -f -", one);
       await cli(
         "apply --yes -f -",
@@ -145,6 +151,9 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       writeFileSync(at("first/ca/more/file"), "any file");
       await local(`backup ${at("backup")} --recipient ${recipient}`);
 
+      await cli("apply --yes -f -", rollout("recent"));
+      for (const line of ["abort aborted", "abort recent", "promote advanced", "promote stopped"])
+        await cli(`rollout ${line}`);
       await cli("auth operator revoke fired");
       for (const name of ["edited", "added"])
         await cli(`apply --yes -f - --applyset ${name}`, policy(name));
@@ -262,6 +271,7 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
         /added +exists only on hosts/,
         /edited +differs on hosts/,
         /dropped +missing on hosts/,
+        /aborted +is rolled_back at 0 % on hosts/,
         /narrowed +differs on hosts/,
         /gone +missing on hosts.*meshctl cluster disconnect gone/,
         /source gone +is not in sync/,
@@ -277,8 +287,13 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       expect(await local("review")).not.toMatch(/added|edited|narrowed|gone/);
     });
 
-    test("a confirmation recovers hosts and grants, and only the named credentials", async () => {
+    test("a confirmation recovers hosts, grants and Rollouts, and only the named credentials", async () => {
+      await cli("rollout abort stopped");
       await local(`confirm ${await reviewId()} --reinstate operator/admin`);
+      const rollouts = await cli("rollout status");
+      for (const name of ["aborted", "recent", "stopped"])
+        expect(rollouts).toMatch(new RegExp(`${name} +rolled_back`));
+      expect(rollouts).toMatch(/advanced +running +5 %/);
       expect([await statusAs(admin), await statusAs(fired)]).toEqual([200, 401]);
       expect((await selfOf(old)).body.serviceAccounts).toEqual(["default/app"]);
       expect((await selfOf(late)).body.serviceAccounts).toEqual(["default/app"]);
