@@ -42,6 +42,8 @@ export class SilenceWatch {
   #segmentInMs = 0;
   /** True if the peer's packets stopped too during the current retransmissions. */
   #isOutage = false;
+  /** The last poll without retransmissions, or the write that ended an idle time. */
+  #progressMs = 0;
 
   /** `onSilence` is called once for each period of silence. See StreamHandler for `onBlackHole`. */
   constructor(loop: Loop, fd: number, onSilence: () => void, onBlackHole?: () => void) {
@@ -59,6 +61,7 @@ export class SilenceWatch {
   onWrite(): void {
     if (this.#busySinceMs !== undefined) return;
     this.#busySinceMs = this.#loop.nowMs();
+    this.#progressMs = this.#busySinceMs;
     this.#timer.cancel();
     this.#timer = this.#pollAfter(POLL_EVERY_MS);
   }
@@ -106,6 +109,8 @@ export class SilenceWatch {
     this.#isOutage =
       retransmits > 0 && (this.#isOutage || nowMs - this.#segmentInMs >= SEGMENT_GAP_MAX_MS);
     const noDataMs = words[(INFO_AT + LAST_DATA_RECEIVED_AT) >> 2] as number;
-    return retransmits >= BLACK_HOLE_RETRANSMITS && !this.#isOutage && noDataMs < BUSY_SILENCE_MS;
+    if (retransmits === 0) this.#progressMs = nowMs;
+    const hasNewData = nowMs - noDataMs > this.#progressMs + POLL_EVERY_MS;
+    return retransmits >= BLACK_HOLE_RETRANSMITS && !this.#isOutage && hasNewData;
   }
 }

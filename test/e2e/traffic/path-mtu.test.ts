@@ -66,16 +66,21 @@ if (can)
       expect([await echoed, reports()]).toEqual([ECHOED, 0]);
     });
 
-    test("that stalls a download does not stall other connections, even without tcp_mtu_probing", async () => {
-      await setProbing(0);
-      const url = `http://${ADDRESS.b}:${BACKEND.http}`;
-      await mesh.curl(url);
-      await dropAt("a");
-      const download = mesh.curl(`${url}/size/500000`);
-      await Bun.sleep(3_000);
-      expect((await mesh.curl(url)).code).toBe("200");
-      expect((await download).body).toHaveLength(500_000);
-    });
+    test.each([800, 3_000])(
+      "that stalls a download does not stall a request %d ms later, even without tcp_mtu_probing",
+      async (ms) => {
+        await setProbing(0);
+        await dropAt();
+        await restart();
+        const url = `http://${ADDRESS.b}:${BACKEND.http}`;
+        await mesh.curl(url);
+        await dropAt("a");
+        const download = mesh.curl(`${url}/size/500000`);
+        await Bun.sleep(ms);
+        expect((await mesh.curl(url)).code).toBe("200");
+        expect((await download).body).toHaveLength(500_000);
+      },
+    );
 
     test.each([
       ["both directions", 1, ["a", "b", "c"]],
