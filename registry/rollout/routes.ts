@@ -55,6 +55,17 @@ export function rolloutRoutes({ mesh, clock, rollouts }: RolloutRoutesDeps) {
         });
       if (!done.ok || status === undefined)
         return refuse(c, 409, "not_possible", `Rollout ${namespace}/${name}: ${problem}`);
+      const fallback = done.value.warnings.find(({ path }) => path === "spec.from");
+      if (status.phase === "rolled_back" && fallback !== undefined)
+        return refuse(
+          c,
+          409,
+          "not_possible",
+          `the abort is stored, but the old version ${fallback.reason}`,
+          {
+            hint: "start or undrain the old version (see `meshctl host list`); requests then return to it",
+          },
+        );
       return reply<RolloutStatus>(c, status);
     });
 }

@@ -76,3 +76,11 @@ test("the output of `meshctl get -o yaml` can be applied again, and changes noth
   expect(`${applied.exitCode} ${applied.out}${applied.err}`).toMatch(/^0 .*unchanged/s);
   expect((await meshctl("rollout", "status")).out).toContain("promoted");
 });
+
+test("an abort fails while the old version is drained, and is stored", async () => {
+  await mesh.join("web", "10.0.0.1", "page", "next");
+  await meshctl(..."host drain web --workload default/page --skip-check --no-wait".split(" "));
+  const { exitCode, err } = await meshctl("rollout", "abort", "page");
+  expect(`${exitCode} ${err}`).toMatch(/^1 .*the old version has no ready endpoint/);
+  expect((await meshctl("rollout", "status")).out).toContain("rolled_back");
+});

@@ -176,6 +176,12 @@ export class Rollouts {
         "spec.to",
         "has no endpoint yet, so it gets no request",
       );
+    else if (!hasOld && shift.percent < 100)
+      this.#deps.problems.warn(
+        shift.title,
+        "spec.from",
+        "has no ready endpoint, so the new version gets all requests",
+      );
     // The route's own share for the new version returns to the old one first. The sum is then divided.
     const back = destinations.filter(isNew).reduce((sum, { weight }) => sum + weight, 0);
     return destinations.map((one) => {
