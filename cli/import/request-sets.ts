@@ -45,7 +45,7 @@ export function requestsWith(
       sets = sets.flatMap((set) => without(set, earlier.requests));
       if (sets.length > SETS_MAX) return undefined;
     }
-    found.push(...sets);
+    found.push(...sets.filter((set) => !isEmpty(set)));
     if (found.length > SETS_MAX) return undefined;
   }
   return found.some((set) => set.length === 0) ? [[]] : found;
@@ -56,6 +56,13 @@ function without(set: RequestSet, other: RequestSet): RequestSet[] {
   if (other.some((condition) => implies(set, opposite(condition)))) return [set];
   return other.filter((one) => !implies(set, one)).map((one) => [...set, opposite(one)]);
 }
+
+/** Several earlier permissions together can exclude all methods or paths of a later one. */
+const isEmpty = (set: RequestSet): boolean =>
+  set.some(({ key, patterns, isNot }) => {
+    const excluded = set.flatMap((one) => (one.key === key && one.isNot ? one.patterns : []));
+    return !isNot && (key === METHOD || key === PATH) && isWithin(patterns, excluded);
+  });
 
 const opposite = (condition: Condition): Condition => ({ ...condition, isNot: !condition.isNot });
 

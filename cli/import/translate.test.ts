@@ -89,6 +89,21 @@ test("the first matching permission wins, then the default; an approximation onl
   await fc.assert(property, { numRuns: isFull ? 2_000 : 25 });
 });
 
+test("a permission that two earlier ones cover together gives no rule", async () => {
+  const of = (Action: string, ...Methods: string[]) => ({ Action, HTTP: { Methods } });
+  const Permissions = [of("deny", "POST"), of("deny", "GET"), of("allow", "GET", "POST")];
+  for (const otherwise of ["allow", "deny"]) {
+    const admits = await importAuthorizer(
+      [intentions("db", { Name: "web", Permissions })],
+      otherwise,
+    );
+    const results = ["GET", "POST", "PUT"].map((method) =>
+      admits("web", "db", { ...get("/"), method }),
+    );
+    expect(results).toEqual([false, false, otherwise === "allow"]);
+  }
+});
+
 test("a deny that policies cannot express denies more, and is listed as a loss", async () => {
   const denying = (HTTP: object) => [
     intentions("db", { Name: "web", Permissions: [{ Action: "deny", HTTP }] }),
