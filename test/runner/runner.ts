@@ -39,9 +39,8 @@ const IDLE_SAMPLE_MS = 2_000;
 /** The rest is for the bursts of the running jobs. */
 const IDLE_CORES_MIN = 0.5;
 
-/** Programs with a lower priority yield to the tests, so their time counts as idle. */
 async function sampleIdleCores(): Promise<number> {
-  const idleMs = () => cpus().reduce((sum, { times }) => sum + times.idle + times.nice, 0);
+  const idleMs = () => cpus().reduce((sum, { times }) => sum + times.idle, 0);
   const beforeMs = idleMs();
   await sleep(IDLE_SAMPLE_MS);
   return (idleMs() - beforeMs) / IDLE_SAMPLE_MS;
