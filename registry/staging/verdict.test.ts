@@ -44,6 +44,7 @@ const HOSTS = ["c1", "c2", "c3", "c4", "d1", "d2", "d3", "d4"];
 
 interface Call {
   readonly status?: number;
+  readonly flags?: string;
   readonly ms?: number;
   readonly to?: string;
   readonly count?: number;
@@ -62,7 +63,7 @@ type Model = (at: {
 
 function seriesOf(
   host: string,
-  { status = 200, ms = 5, to = "v1", count = 1, service = "web", metric }: Call,
+  { status = 200, flags = "-", ms = 5, to = "v1", count = 1, service = "web", metric }: Call,
 ): GrownSeries[] {
   const labels = {
     reporter: host.startsWith("c") ? "source" : "destination",
@@ -73,6 +74,7 @@ function seriesOf(
     destination_workload_namespace: "default",
     destination_workload: to,
     response_code: `${status}`,
+    response_flags: flags,
   };
   if (metric) {
     const tcp = { ...labels, response_flags: status === 200 ? "-" : "UF" };
@@ -404,3 +406,9 @@ test.each([
     expect(run(gateway, model)).toMatch(new RegExp(`^(canary|all): .*got ${broken}`));
   },
 );
+
+test("truncated responses roll a change back, unless their clients left", () => {
+  const withFlags = (flags: string) => run(ROUTE, ({ runs }) => runs && { flags });
+  expect(withFlags("UC")).toStartWith("canary");
+  expect(withFlags("DC")).toStartWith("promoted");
+});

@@ -127,7 +127,7 @@ export function describeMostFrequent(
   responses: readonly FailedResponse[],
   isFailure: boolean,
 ): string {
-  const most = mostFrequent(responses, (status) => isFailure === (status >= 500 || status === 0));
+  const most = mostFrequent(responses, (status) => isFailure === (status >= 500 || status < 400));
   return most === undefined ? "" : `, most by ${describeResponse(most)}`;
 }
 

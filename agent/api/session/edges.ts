@@ -55,6 +55,12 @@ export const isIngress = ({
 /** These statuses are neither a success nor a failure. */
 export const DENIAL_STATUSES: readonly number[] = [401, 403, 429];
 
+const TRUNCATION_FLAGS = ["UC", "UPE", "UT"];
+
+/** True if a response began as a success, and its upstream or its timeout then broke it off. */
+export const isTruncated = (status: number, flags: string): boolean =>
+  flags !== "-" && status >= 200 && status < 400 && TRUNCATION_FLAGS.includes(flags);
+
 /**
  * Maps gRPC statuses to HTTP statuses, because gRPC always responds with 200. Lists only server
  * errors, denials and unknown methods.

@@ -5,6 +5,7 @@ import type { EdgeName, StageCounts, StageEdge } from "#agent/api/messages/stage
 import {
   GRPC_AS_HTTP,
   HISTOGRAM_BOUNDS,
+  isTruncated,
   LATENCY_BOUNDS,
   UNKNOWN,
 } from "#agent/api/session/edges.ts";
@@ -204,7 +205,7 @@ function outcomesOf({ name, labels }: GrownSeries): readonly string[] | undefine
   const to = reporter === "source" && peer !== UNKNOWN ? [`${OUTCOME.to}${peer}`] : [];
   switch (name) {
     case "istio_requests_total":
-      return [...errorOf(labels), ...to];
+      return [...errorOf(labels, flags), ...to];
     case "ironmesh_request_stalls_total":
       return [OUTCOME.slow];
     case "istio_tcp_connections_opened_total":
@@ -224,10 +225,14 @@ function outcomesOf({ name, labels }: GrownSeries): readonly string[] | undefine
   }
 }
 
-function errorOf({ grpc_response_status: grpc = "", response_code }: SeriesLabels): string[] {
+function errorOf(
+  { grpc_response_status: grpc = "", response_code }: SeriesLabels,
+  flags: string,
+): string[] {
   // The remaining gRPC errors, such as UNIMPLEMENTED for a missing route, count as 400.
   const status = GRPC_AS_HTTP[grpc] ?? (Number(grpc) > 0 ? 400 : Number(response_code));
   if (status === 0) return [OUTCOME.reset];
+  if (isTruncated(status, flags)) return [OUTCOME.failed];
   return status >= 300 && status !== 304 ? [`${status}`] : [];
 }
 

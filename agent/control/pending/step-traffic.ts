@@ -3,7 +3,7 @@
 
 import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
-import { UNKNOWN } from "#agent/api/session/edges.ts";
+import { isTruncated, UNKNOWN } from "#agent/api/session/edges.ts";
 import { ASSUMED_BASELINE, compareSamples } from "#agent/base/statistics/compare-samples.ts";
 import { isVerified } from "#agent/base/statistics/health.ts";
 import { EdgeSummary } from "#agent/observe/metrics/edges.ts";
@@ -78,7 +78,7 @@ export class StepTraffic {
     // app's normal response to a probe.
     const mayBeProbe = edge.reporter === "destination" && edge.security === "mutual_tls";
     for (const { status, flags, count } of edge.failedResponses) {
-      const isBad = status === 403 || status >= 500;
+      const isBad = status === 403 || status >= 500 || isTruncated(status, flags);
       if (edge.protocol !== "http") this.#deniedConnections += count;
       else if (isBad && (flags !== "-" || !mayBeProbe)) counts.failures += count;
     }

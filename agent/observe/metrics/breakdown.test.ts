@@ -9,6 +9,7 @@ import {
   type SeriesAnnouncement,
   SeriesTable,
 } from "./series.ts";
+import { TrafficCounters } from "./traffic-counters.ts";
 
 function newTable() {
   const series: SeriesAnnouncement[] = [];
@@ -39,4 +40,12 @@ test("routes beyond the limit share one series", () => {
     name: "(other)",
     requests: 500,
   });
+});
+
+test("a response that its upstream or a timeout truncates is a failure of its edge", () => {
+  const edge = new TrafficCounters();
+  for (const flags of ["-", "DC", "DI", "UC", "UT"]) edge.addResponses(200, flags, 1);
+  edge.addResponses(101, "UC", 1);
+  const failedResponses = [{ flags: "UC" }, { flags: "UT" }];
+  expect(edge.counts()).toMatchObject({ requests: 6, failed: 2, failedResponses });
 });

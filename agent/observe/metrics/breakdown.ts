@@ -6,6 +6,7 @@ import {
   DENIAL_STATUSES,
   type Dimension,
   GRPC_AS_HTTP,
+  isTruncated,
   LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
 import {
@@ -36,6 +37,7 @@ type Histograms = Record<Outcome, Histogram | undefined>;
 export function outcomeOf(httpStatus: number, flags: string, grpcStatus?: string): Outcome {
   const status = grpcStatus === undefined ? httpStatus : (GRPC_AS_HTTP[grpcStatus] ?? httpStatus);
   if (status >= 500 || (status === 0 && !NORMAL_END_FLAGS.includes(flags))) return "failed";
+  if (isTruncated(status, flags)) return "failed";
   return status >= 400 && DENIAL_STATUSES.includes(status) ? "refused" : "ok";
 }
 

@@ -5,6 +5,7 @@ import {
   BUCKETS_PER_REPORT_MAX,
   EDGES_PER_REPORT_MAX,
   FAILURES_PER_EDGE_MAX,
+  isTruncated,
   LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
 import { outcomeOf } from "./breakdown.ts";
@@ -79,7 +80,8 @@ export class TrafficCounters {
   addResponses(status: number, flags: string, count: number): void {
     this.#requests += count;
     if (outcomeOf(status, flags) === "failed") this.#failed += count;
-    if (status >= 400 || status === 0) this.#addFailedResponse(status, flags, count);
+    if (status >= 400 || status === 0 || isTruncated(status, flags))
+      this.#addFailedResponse(status, flags, count);
   }
 
   /** Reports denied connections as 403, because connections have no status code of their own. */
