@@ -117,3 +117,17 @@ test("a call may wait through an outage, but not long after it", () => {
   }
   expect(violated).toEqual(["availability"]);
 });
+
+test.each([
+  ["VirtualService/v1", "routing"],
+  ["DestinationRule/header-hash", "affinity"],
+] as const)("under %s, a second request that goes to v2 violates %s", (variant, invariant) => {
+  const { log, a, b, begin, serve, violated } = fixture([variant]);
+  for (const host of [a, b]) {
+    expect(violated).toEqual([]);
+    const call = begin();
+    serve(call, host);
+    log.end(call);
+  }
+  expect(violated).toEqual([invariant]);
+});
