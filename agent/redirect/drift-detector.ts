@@ -10,7 +10,8 @@ import type { NftObject, NftTable, TableState } from "#agent/os/netlink/nft-sock
 import { FIREWALL_BACKENDS } from "./backends/apply.ts";
 import { setName } from "./backends/iptables.ts";
 import type { Growth } from "./guard/apply.ts";
-import { guardChains, NOTIFY_QUOTA, REFUSED_SECONDS } from "./guard/ruleset.ts";
+import { NOTIFY_QUOTA } from "./guard/reject.ts";
+import { guardChains, REFUSED_SECONDS } from "./guard/ruleset.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
 
 /** agent/os/netlink/kernel-rules.ts */

@@ -26,6 +26,7 @@ import {
 } from "./support/redirect-plan.ts";
 
 type Seen = Record<string, number>;
+type Target = readonly [address: string, port: number];
 const OTHER_PORT = 2_222;
 const PEER_PORT = 7_100;
 const UDP_PORT = 5_140;
@@ -76,18 +77,22 @@ function suite(backend: Backend): void {
     for (const program of ["iptables", "ip6tables"])
       await run(`${program}-${backend.variant} -t nat -F`);
   };
-  const expectRefused = async (actor: Actor, address: string, port: number): Promise<void> => {
+  const expectRefused = async (actor: Actor, ...targets: readonly Target[]): Promise<void> => {
     const counted = await refused();
-    expect([address, await dial(actor, address, port)]).toEqual([address, { ECONNREFUSED: 1 }]);
-    expect(await refused()).toBe(counted + 1);
+    const outcomes = await actor.send<string[]>({ act: "dialEach", targets });
+    expect(outcomes).toEqual(targets.map(() => "ECONNREFUSED"));
+    expect(await refused()).toBe(counted + targets.length);
   };
   const expectGuarded = async (): Promise<void> => {
-    for (const address of [HOST.ip, HOST.ip6, linkLocal])
-      await expectRefused(peer, address, APP_PORT);
-    for (const address of ["127.0.0.1", "::1", HOST.ip, HOST.ip6])
-      await expectRefused(unmanaged, address, APP_PORT);
-    for (const address of [PEER.ip, PEER.ip6]) await expectRefused(unmanaged, address, PEER_PORT);
-    await expectRefused(unmanaged, VIP4, OTHER_PORT);
+    const toApp = (address: string): Target => [address, APP_PORT];
+    await expectRefused(peer, ...[HOST.ip, HOST.ip6, linkLocal].map(toApp));
+    await expectRefused(
+      unmanaged,
+      ...["127.0.0.1", "::1", HOST.ip, HOST.ip6].map(toApp),
+      [PEER.ip, PEER_PORT],
+      [PEER.ip6, PEER_PORT],
+      [VIP4, OTHER_PORT],
+    );
     expect((await reviews.send<Seen>({ act: "seen" }))[`accepted ${APP_PORT}`]).toBeUndefined();
   };
   const expectOthersReachable = async (): Promise<void> => {
@@ -146,7 +151,7 @@ function suite(backend: Backend): void {
   test("with the nat chains empty, plaintext is rejected and counted, and the agent still reaches the app", async () => {
     await emptyNat();
     await expectGuarded();
-    const burst = { act: "dial", address: HOST.ip, port: APP_PORT, times: 500 };
+    const burst = { act: "dial", address: HOST.ip, port: APP_PORT, times: 500, atOnce: 250 };
     expect(await peer.send<Seen>(burst)).toEqual({ ECONNREFUSED: 500 });
     await expectOthersReachable();
     expect(await dial(agent, "127.0.0.1", APP_PORT)).toEqual({ connected: 1 });
@@ -167,7 +172,7 @@ function suite(backend: Backend): void {
     };
     expect(await eventually(isAsPlanned, 1_000)).toBe(true); // the guard process reads its pipe asynchronously
     await emptyNat();
-    await expectRefused(unmanaged, PEER.ip, OTHER_PORT);
+    await expectRefused(unmanaged, [PEER.ip, OTHER_PORT]);
     await apply();
     await applyGuarded(more, undefined, lab.guard, lab.runner);
     expect(await applyGuarded(plan, more, lab.guard, lab.runner)).toEqual(grown(-1));
@@ -242,6 +247,23 @@ function suite(backend: Backend): void {
     expect([outcome, await refused()]).toEqual(["reset", counted + 1]);
   });
 
+  test("a connection succeeds if only its first SYN misses the redirect", async () => {
+    for (const [actor, hook, address, port] of [
+      [peer, "prerouting", HOST.ip6, APP_PORT],
+      [unmanaged, "output", PEER.ip, PEER_PORT],
+    ] as const) {
+      const once = `tcp dport ${port} tcp flags syn limit rate 1/hour burst 1 packets notrack`;
+      await run(
+        `nft table inet once { chain c { type filter hook ${hook} priority raw; ${once}; }; }`,
+      );
+      const counted = await refused();
+      const outcome = await dial(actor, address, port);
+      await run("nft delete table inet once");
+      expect([outcome, await refused()]).toEqual([{ connected: 1 }, counted + 1]);
+    }
+    expect((await reviews.send<Seen>({ act: "seen" }))[`accepted ${APP_PORT}`]).toBeUndefined();
+  });
+
   test("the guard survives `nft flush ruleset`", async () => {
     await run("nft flush ruleset");
     if (backend.variant === "legacy") await emptyNat();
@@ -313,7 +335,7 @@ function suite(backend: Backend): void {
     expect(await app.send<Seen>({ act: "seen" })).toEqual({}); // the redirect comes before the DNAT
     await emptyNat();
     if (by !== "nft") await lab.publish(APP_PORT, by); // as a restarting container runtime does
-    for (const actor of [peer, unmanaged]) await expectRefused(actor, HOST.ip, APP_PORT);
+    for (const actor of [peer, unmanaged]) await expectRefused(actor, [HOST.ip, APP_PORT]);
     expect(await app.send<Seen>({ act: "seen" })).toEqual({});
     expect(await dial(agent, HOST.ip, APP_PORT)).toEqual({ connected: 1 });
     expect(await dial(peer, CONTAINER.ip, 80)).toEqual({ connected: 1 });

@@ -10,3 +10,7 @@ export type MakeRule = (text: string, why: string) => string;
 
 /** Matches a SYN, regardless of its other flags. */
 export const OPENS = "tcp flags & (syn | ack) == syn";
+
+/** The key of the sets of connections. `ip` is "ip" or "ip6". */
+export const connectionKey = (ip: string): string =>
+  `${ip} saddr . ${ip} daddr . tcp sport . tcp dport`;

@@ -7,11 +7,10 @@
 import { APP_MARK, BYPASS_MARK } from "#agent/os/sys/marks.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
-import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
+import { connectionKey, type GuardChain, type MakeRule, OPENS } from "./chain.ts";
 import { addressedMark } from "./udp-replies.ts";
 
 const FAMILIES = ["ip", "ip6"] as const;
-const connectionKey = (ip: string): string => `${ip} saddr . ${ip} daddr . tcp sport . tcp dport`;
 
 /** Maximum connections in each set. */
 export const CONNECTIONS_MAX = 65_536;
@@ -19,12 +18,15 @@ export const CONNECTIONS_MAX = 65_536;
 const GRACE_SECONDS = 10;
 /** Longer than TCP's longest retransmission timeout (TCP_RTO_MAX), so a retransmission finds it. */
 const DROPPED_SECONDS = 130;
+/** Covers the first retransmission of a SYN: after 1 s (RFC 6298), or 3 s on older systems. */
+const DELAYED_SECONDS = 5;
 
 /**
  * Declares the sets of connections:
  *   older    open before their destination was declared; see older-connections.ts
  *   dropped  a packet was dropped for lack of a conntrack entry
  *   grace    the first such packet was dropped recently
+ *   delayed  the first SYN was dropped; see reject.ts
  */
 export const connectionSets = (): string[] =>
   FAMILIES.flatMap((ip) => {
@@ -34,6 +36,7 @@ export const connectionSets = (): string[] =>
       `set older_${ip} { ${type} flags dynamic; }`,
       `set dropped_${ip} { ${type} flags dynamic,timeout; timeout ${DROPPED_SECONDS}s; }`,
       `set grace_${ip} { ${type} flags dynamic,timeout; timeout ${GRACE_SECONDS}s; }`,
+      `set delayed_${ip} { ${type} flags dynamic,timeout; timeout ${DELAYED_SECONDS}s; }`,
     ];
   });
 

@@ -40,6 +40,7 @@ import {
   tproxyChains,
 } from "./firewalld.ts";
 import { GUARD_PRIORITY, origDstChains, TO_ORIG_DST, TO_REDIRECTED_DST } from "./host-firewall.ts";
+import { NOTIFY_QUOTA, rejectChain } from "./reject.ts";
 import { discardChains } from "./udp-discard.ts";
 import {
   CHECK_OTHER_PORTS,
@@ -107,17 +108,6 @@ const CALLER_SETS = {
 /** Lifetime of an entry in REFUSED_SETS. */
 export const REFUSED_SECONDS = 3_600;
 const REFUSED_MAX = 1_024;
-/**
- * Rejections per second that get a reply. The rest of a flood is counted and dropped, which is
- * cheaper than a closed port's reply.
- */
-const REFUSALS_MAX = 1_000;
-
-/**
- * A quota that notifies the agent of a rejection. The first packet exhausts it, and the kernel
- * reports that. After a reset it reports the next one.
- */
-export const NOTIFY_QUOTA = "notify";
 
 /**
  * Conntrack label (one of 128) on connections to a declared port of this host, set before any
@@ -152,21 +142,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
   return [
     ...(form === "copy" ? [] : origDstChains(plan, rule)),
     unknownFlowDropChain(rule),
-    {
-      name: "reject_packet",
-      hook: "",
-      rules: [
-        rule(
-          `counter name refused limit rate over ${REFUSALS_MAX}/second burst ${REFUSALS_MAX} packets drop`,
-          "rate limit",
-        ),
-        rule(`quota name ${NOTIFY_QUOTA}`, "wakes the agent"),
-        rule("update @refused_ip { ip saddr . th dport }", "record the client"),
-        rule("update @refused_ip6 { ip6 saddr . th dport }", "record the client"),
-        rule("meta l4proto tcp reject with tcp reset", "not redirected"),
-        rule("drop", ""),
-      ],
-    },
+    rejectChain(rule),
     ...egressChains(plan, rule),
     {
       name: "refuse",

@@ -366,7 +366,8 @@ function dialOnce(address: string, port: number): Promise<string> {
       socket.destroy();
       resolve(outcome);
     };
-    const timer = setTimeout(() => end("timeout"), 700);
+    // Includes one retransmission, which the guard waits for.
+    const timer = setTimeout(() => end("timeout"), 1_700);
     socket.on("connect", () => {
       socket.write("x");
       end("connected");
@@ -376,14 +377,14 @@ function dialOnce(address: string, port: number): Promise<string> {
 }
 
 /** Connects, sends and closes at once, many times; counts the outcomes. */
-async function dial({ address, port, times = 1 }: Command): Promise<unknown> {
+async function dial({ address, port, times = 1, atOnce = 25 }: Command): Promise<unknown> {
   const outcomes: Record<string, number> = {};
   const one = async (): Promise<void> => {
     const outcome = await dialOnce(address as string, port as number);
     outcomes[outcome] = (outcomes[outcome] ?? 0) + 1;
   };
-  for (let left = times as number; left > 0; left -= 25) {
-    await Promise.all(Array.from({ length: Math.min(25, left) }, one));
+  for (let left = times as number; left > 0; left -= atOnce as number) {
+    await Promise.all(Array.from({ length: Math.min(atOnce as number, left) }, one));
   }
   return outcomes;
 }
@@ -755,6 +756,9 @@ const acts: Record<string, (command: Command) => Promise<unknown> | unknown> = {
   resolver,
   capture,
   longestPause,
+  /** Dials all `targets` at once. */
+  dialEach: ({ targets }) =>
+    Promise.all((targets as [string, number][]).map((target) => dialOnce(...target))),
   /** Blocks the only JavaScript thread. */
   stall: ({ forMs }) =>
     Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, forMs as number),
