@@ -3,7 +3,12 @@
 // rest are built on first use.
 
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
-import { DYNAMIC_SERVICE, hostLabel, parseServerName } from "#agent/api/session/mesh-wire.ts";
+import {
+  DYNAMIC_SERVICE,
+  hostLabel,
+  type MeshTargetName,
+  parseServerName,
+} from "#agent/api/session/mesh-wire.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import { isLoopback, isVirtual } from "#agent/base/net/ip-text.ts";
 import { formatListenAddress } from "#agent/base/net/listen-address.ts";
@@ -38,6 +43,8 @@ export interface InboundAt {
   readonly service: number | undefined;
   /** The called service's host, if the client's agent named it. */
   readonly namedService?: string | undefined;
+  /** Set if the client named a replica on another host. It must have dialled one of these. */
+  readonly floatingAddresses?: readonly string[] | undefined;
 }
 
 interface Client {
@@ -288,7 +295,7 @@ export class Tables {
 
   /**
    * Looks up an SNI on the mesh port. Returns undefined unless it names a declared port of a local
-   * workload.
+   * workload, or of a replica whose floating address may have moved here.
    */
   inboundByServerName(serverName: string): InboundAt | undefined {
     const known = this.#inboundByName.get(serverName);
@@ -399,12 +406,29 @@ export class Tables {
 
   #findByServerName(serverName: string, isUdp: boolean): InboundAt | undefined {
     const name = parseServerName(serverName);
-    const { workloads, services, host } = this.snapshot;
+    const { workloads, endpoints, host } = this.snapshot;
     if (name === undefined || (name.host ?? hostLabel(host.name)) !== hostLabel(host.name))
       return undefined;
     const workload = workloads.findIndex(
       (w) => w.name === name.workload && w.namespace === name.namespace,
     );
+    const own = this.#namedPort(workload, name, isUdp);
+    if (own !== undefined) return own;
+    if (name.service === DYNAMIC_SERVICE && !isUdp)
+      return this.dynamicInbound(`${name.namespace}/${name.workload}`, name.port);
+    const replicas = workloads.flatMap((_, at) => this.#namedPort(at, name, isUdp) ?? []);
+    if (replicas.length === 0) return undefined;
+    const named = endpoints.filter(({ mesh }) => mesh?.serverName === serverName);
+    const floatingAddresses = named.flatMap(({ otherAddresses = [] }) => otherAddresses);
+    const replica = replicas.find(
+      (at) => workloads[at.workload]?.identity === named[0]?.mesh?.identity,
+    );
+    return replica && floatingAddresses.length > 0 ? { ...replica, floatingAddresses } : undefined;
+  }
+
+  /** Returns the workload's port, if it backs the named service. */
+  #namedPort(workload: number, name: MeshTargetName, isUdp: boolean): InboundAt | undefined {
+    const { workloads, services } = this.snapshot;
     const port = workloads[workload]?.ports.find(
       (p) => p.appPort === name.port && (p.protocol === "udp") === isUdp,
     );
@@ -413,8 +437,6 @@ export class Tables {
       return found !== undefined && wireName(found) === name.service;
     });
     const [target] = matching ?? [];
-    if (target === undefined && name.service === DYNAMIC_SERVICE && !isUdp)
-      return this.dynamicInbound(`${name.namespace}/${name.workload}`, name.port);
     if (port === undefined || target === undefined) return undefined;
     // Hosts that differ only in dots and dashes share a wire name, so the service can be ambiguous.
     const namedService = matching?.length === 1 ? services[target.service]?.host : undefined;

@@ -93,7 +93,7 @@ export function inboundFor(view: MeshView, arrival: Arrival): Inbound | undefine
         ? view.tables.dynamicInbound(arrival.dynamicOwner, arrival.port)
         : view.tables.inboundAt(arrival.address, arrival.port);
   const workload = at === undefined ? undefined : view.snapshot.workloads[at.workload];
-  if (at === undefined || workload === undefined) return undefined;
+  if (at === undefined || workload === undefined || isMisdirected(at, arrival)) return undefined;
   if (arrival.is === "tunnel" && !isAt(view, at, arrival.address)) return undefined;
   if ("as" in arrival && arrival.as !== undefined && arrival.as !== workload.identity)
     return undefined;
@@ -147,6 +147,10 @@ const tlsRequirementsOf = ({ at }: Inbound): string | undefined =>
 /** Returns the local address that the client dialled, or undefined if unknown. */
 export const dialledAddress = (arrival: Arrival): string | undefined =>
   arrival.is === "mesh" ? arrival.at : arrival.address;
+
+/** True if the client named another host's Workload, but dialled none of its floating addresses. */
+export const isMisdirected = ({ floatingAddresses }: InboundAt, arrival: Arrival): boolean =>
+  floatingAddresses?.includes(dialledAddress(arrival) ?? "") === false;
 
 /**
  * Checks that an address named by a peer belongs to this host. For redirected connections the

@@ -3,7 +3,12 @@
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import type { OriginalDestination, Stream } from "#agent/base/net/net.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
-import { type Arrival, dialledAddress, type Inbound } from "#agent/proxy/context/arrival.ts";
+import {
+  type Arrival,
+  dialledAddress,
+  type Inbound,
+  isMisdirected,
+} from "#agent/proxy/context/arrival.ts";
 import { endpointPlan } from "#agent/proxy/context/destination.ts";
 import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
@@ -79,7 +84,7 @@ export function udpInboundFor(view: MeshView, arrival: Arrival): Inbound | undef
       ? view.tables.udpInboundByServerName(arrival.serverName)
       : view.tables.udpInboundAt(arrival.address, arrival.port);
   const workload = at && view.snapshot.workloads[at.workload];
-  if (at === undefined || workload === undefined) return undefined;
+  if (at === undefined || workload === undefined || isMisdirected(at, arrival)) return undefined;
   return {
     view,
     at,

@@ -224,7 +224,7 @@ describe.skipIf(!can)("a floating address", () => {
     test("and is served after its first move, while the server is down", async () => {
       await mesh.kill("server");
       await stopKeepalived("b");
-      await untilServedBy("d", SHARED);
+      await untilServedBy("d", ALL);
       mesh.startServer();
       await untilServedBy("d", ALL);
     });
