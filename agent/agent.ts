@@ -73,7 +73,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     unwind.defer(() => subsystems.stop());
     await startThreads(options, agent);
     void agent.pool.list.load(); // so that the hello can include its tags
-    await unlessFatal(agent.revocations.load());
+    await unlessFatal(Promise.all([agent.revocations.load(), agent.pool.readiness.load()]));
     const { host } = (await unlessFatal(control.load())).host;
     if (!upgrade.isSuccessor) await unlessFatal(adminListeners.serve());
     void agent.pool.join(host, agent.predecessor !== undefined);

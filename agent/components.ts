@@ -191,6 +191,7 @@ function addTraffic(core: Core, agent: Later) {
     accessLines: core.logs.accessLines,
     writeAudit: (owner, lines) => core.audit.write(owner, lines),
     onLoadEnded: () => core.memoryTrimmer.soon(), // frees the thread's leftovers on this heap
+    readinessOverrides: () => agent().pool.readiness.all,
     onHostLost: (lost) => agent().pool.markUnreachable(lost),
     onHeartbeatEvent: (event) => agent().pool.onHeartbeatEvent(event),
     onHostChanged: () => {
@@ -274,6 +275,8 @@ function addHost(options: AgentOptions, core: Traffic, agent: Later) {
       revocations,
       sendHeartbeats: (plan) => threads.sendHeartbeats(plan),
       onChange: () => threads.hostsChanged(),
+      ownReadiness: () => host.probes.value,
+      onReadiness: () => threads.sendSnapshot(),
       onAnnouncement: (...args) => control()?.announcements.receive(...args),
     },
   );

@@ -220,6 +220,8 @@ export interface Endpoint {
   readonly slots: EndpointSlots;
   /** See Cluster.unreadyEndpoints. */
   readonly isUnready?: true | undefined;
+  /** See CatalogEndpoint.isProbed. */
+  readonly isProbed?: true | undefined;
   /** It is unready only because of a drain. */
   readonly isDrained?: true | undefined;
   /** Accepts datagrams on that port, not connections. */

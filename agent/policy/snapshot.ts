@@ -52,6 +52,8 @@ export interface Snapshot {
    * Absent: the lists above are complete.
    */
   readonly parts?: SnapshotParts | undefined;
+  /** Set by withReadiness(), never by the compiler. */
+  readonly readinessOverrides?: ReadinessByKey | undefined;
   /** Rollouts in progress, which send requests to both versions. Absent: none. */
   readonly rollouts?: readonly Rollout[] | undefined;
   /** Handling of traffic to unknown destinations. Only `all` mode redirects such traffic. */
@@ -76,6 +78,9 @@ export interface Snapshot {
   /** Resources that this build supports only in part and runs in fail-closed form. Absent: none. */
   readonly failClosed?: readonly FailClosedResource[] | undefined;
 }
+
+/** True means ready. The keys come from readinessKeyOf(). */
+export type ReadinessByKey = Readonly<Record<string, boolean>>;
 
 /** A workload that may listen on any port of these ranges, at this address. */
 export interface DynamicPeer {
@@ -104,6 +109,8 @@ export interface SnapshotParts {
   readonly passesThrough?: true | undefined;
   /** A checksum of the names of all packed services. */
   readonly names: number;
+  /** The readiness of all packed endpoints that are probed. Not sent to data threads. */
+  readonly readiness?: readonly (readonly [key: string, isReady: boolean])[] | undefined;
   /** EndpointSlots.hostHealth of all packed endpoints. Not sent to data threads. */
   readonly hostSlots?: readonly (readonly [host: string, slot: number])[] | undefined;
 }

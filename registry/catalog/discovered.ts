@@ -211,7 +211,7 @@ function endpointOf(
       ...declared.endpoint,
       ports: targets,
       calledAs: declared.service,
-      ...(isUnready && { isUnready }),
+      ...(isUnready && { isUnready, isProbed: undefined }),
     };
   return {
     address,

@@ -300,7 +300,7 @@ function placementOf(
       placed,
       hosts,
       ports.map((port) => ({ ...port, number: port.port })),
-      (host) => headless === true || isReady(document, spec, host, gathered),
+      (host) => (headless === true ? {} : readinessOf(document, spec, host, gathered)),
     ),
   );
   const placement = {
@@ -313,15 +313,21 @@ function placementOf(
   return placement;
 }
 
+type EndpointReadiness = Pick<CatalogEndpoint, "isUnready" | "isProbed">;
+
 /** A Workload with a probe is ready if its host's record says so, and a task if its platform does. */
-const isReady = (
+function readinessOf(
   { metadata: { namespace, name } }: ResourceDocument,
   { probe }: WorkloadSpec,
   host: CatalogHost | undefined,
   { unready }: Gathered,
-): boolean =>
-  !unready.has(`${namespace}/${name}`) &&
-  (probe === undefined || host?.ready?.includes(`${namespace}/${name}`) === true);
+): EndpointReadiness {
+  if (unready.has(`${namespace}/${name}`)) return { isUnready: true };
+  if (probe === undefined) return {};
+  return host?.ready?.includes(`${namespace}/${name}`)
+    ? { isProbed: true }
+    : { isProbed: true, isUnready: true };
+}
 
 interface ListenedPort {
   readonly number: number;
@@ -334,7 +340,7 @@ function endpointsOn(
   names: readonly string[],
   hosts: ReadonlyMap<string, CatalogHost>,
   ports: readonly ListenedPort[],
-  isReadyOn: (host: CatalogHost | undefined) => boolean,
+  readinessOn: (host: CatalogHost | undefined) => EndpointReadiness,
 ): CatalogEndpoint[] {
   const { namespace, name: workload, labels = {} } = document.metadata;
   const { serviceAccount, weight = 1 } = readWorkload(document);
@@ -356,7 +362,7 @@ function endpointsOn(
         ...(isUdpPort(port) ? { isUdp: true as const } : {}),
       })),
       hasAgent: true,
-      ...(isReadyOn(host) ? {} : { isUnready: true as const }),
+      ...readinessOn(host),
       ...(otherAddresses.length === 0 ? {} : { otherAddresses }),
       ...portConflictsOf(host, ports),
     };
@@ -395,7 +401,7 @@ function addSelected(
       targetPort: own.get(port.name) ?? port.targetPort,
     }));
     const endpoints = endpointsOn(document, placed, hosts, listened, (host) =>
-      isReady(document, spec, host, gathered),
+      readinessOf(document, spec, host, gathered),
     );
     for (const written of names)
       gathered.drafts.get(canonicalHost(written))?.endpoints.push(...endpoints);

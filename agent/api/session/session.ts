@@ -197,6 +197,8 @@ export interface CatalogEndpoint {
   readonly hostname?: string;
   /** Load balancing skips it. Calls to its addresses still reach it, with mTLS. */
   readonly isUnready?: true;
+  /** Only its probe decides its readiness, so its host may report that to clients directly. */
+  readonly isProbed?: true | undefined;
   /** It is unready only because of a drain. */
   readonly isDrained?: true;
   /** Further addresses that the host has or had. */

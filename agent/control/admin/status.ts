@@ -15,6 +15,7 @@ import type { Subsystems } from "#agent/control/state/subsystem.ts";
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import type { UpgradeCoordinator } from "#agent/control/upgrade/coordinator.ts";
 import type { MemoryTrimmer } from "#agent/os/sys/memory.ts";
+import { withReadiness } from "#agent/policy/lookup/readiness.ts";
 import { wholeSnapshot } from "#agent/policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { AgentLogs } from "./agent-logs.ts";
@@ -85,10 +86,11 @@ export function adminSource(options: AgentOptions, deps: StatusDeps): AdminSourc
 export function unpackedSnapshot({
   control,
   memoryTrimmer,
-}: Pick<StatusDeps, "control" | "memoryTrimmer">): Snapshot | undefined {
+  pool,
+}: Pick<StatusDeps, "control" | "memoryTrimmer" | "pool">): Snapshot | undefined {
   const snapshot = control()?.applier.snapshot;
   if (snapshot?.parts !== undefined) memoryTrimmer.soon();
-  return snapshot && wholeSnapshot(snapshot);
+  return snapshot && wholeSnapshot(withReadiness(snapshot, pool.readiness.all));
 }
 
 function statusOf(options: AgentOptions, deps: StatusDeps): AgentStatus {

@@ -1,11 +1,13 @@
 // Packs (compresses) the compiled services that the core does not need into parts. These replace
 // the parts that were unpacked for this compile (docs/design/config-push.md).
+
 import { networksOfHosts } from "#agent/api/networks.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { ConfigUnit, UnitBody } from "#agent/api/session/session.ts";
 import type { SlotDraft } from "#agent/policy/compile/inputs/allocators.ts";
 import { splitServices, staysInCore } from "#agent/policy/compile/split-services.ts";
 import { type ReachContext, reachOf } from "#agent/policy/compile/unit-reach.ts";
+import { readinessKeyOf } from "#agent/policy/lookup/readiness.ts";
 import { keysOf, labelOf, type Part } from "#agent/policy/lookup/snapshot-parts.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
 import { hashOfText, readRow, withRows } from "#agent/policy/packed-table.ts";
@@ -72,6 +74,9 @@ export function packVersion(input: PackInput): PackedVersion | undefined {
     httpPorts: facts("http ").map(Number),
     tlsPorts: facts("tls ").map(Number),
     ...(facts("passes through").length > 0 ? { passesThrough: true } : {}),
+    readiness: [true, false].flatMap((isReady) =>
+      facts(`ready ${isReady} `).map((key) => [key, isReady] as const),
+    ),
     // Taking the slot keeps it assigned to its host.
     hostSlots: facts("host ").map((host) => [host, input.slots.take(`host|${host}`) ?? 0]),
   };
@@ -187,6 +192,8 @@ function tally(
 function factsOf({ services, endpoints, hides }: Part): string[] {
   const facts = hides.map(([viewer]) => `hides ${viewer}`);
   for (const { host } of endpoints) if (host !== undefined) facts.push(`host ${host}`);
+  for (const one of endpoints)
+    if (one.isProbed) facts.push(`ready ${!one.isUnready} ${readinessKeyOf(one)}`);
   if (services.some((one) => one.undeclaredPorts !== undefined)) facts.push("passes through");
   for (const { port, protocol, isTls } of services.flatMap(({ ports }) => ports)) {
     if (protocol !== "tcp") facts.push(`http ${port}`);

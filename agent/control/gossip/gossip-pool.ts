@@ -17,6 +17,8 @@ import { CrossNetworkHosts } from "./cross-network-hosts.ts";
 import type { GossipDeps, GossipSession } from "./gossip-session.ts";
 import { type HostHealth, HostHealthTable } from "./host-health.ts";
 import { PoolList } from "./member-list.ts";
+import { ReadinessOverrides } from "./readiness-overrides.ts";
+import type { ReadinessSyncDeps } from "./readiness-sync.ts";
 import type { SyncDeps } from "./revocation-sync.ts";
 
 export interface GossipPoolConfig {
@@ -28,6 +30,7 @@ export interface GossipPoolConfig {
 export interface GossipPoolDeps
   extends Pick<GossipDeps, "onAnnouncement">,
     Pick<SyncDeps, "revocations" | "control">,
+    Pick<ReadinessSyncDeps, "ownReadiness" | "onReadiness">,
     RuntimeDeps {
   readonly random: Random;
   readonly files: StateFiles;
@@ -40,12 +43,14 @@ export interface GossipPoolDeps
 
 export class GossipPool implements Subsystem {
   readonly list: PoolList;
+  readonly readiness: ReadinessOverrides;
   readonly #config: GossipPoolConfig;
   readonly #deps: GossipPoolDeps;
   readonly #hosts: HostHealthTable;
   readonly #crossNetworkHosts: CrossNetworkHosts;
   #session: GossipSession | undefined;
   #hasLeft = false;
+  #isReplaced = false;
   #ports: HeartbeatPorts | undefined;
   readonly #heartbeats: HeartbeatEndpoint = {
     portFor: (address) => (address.includes(":") ? this.#ports?.ipv6 : this.#ports?.ipv4),
@@ -57,6 +62,7 @@ export class GossipPool implements Subsystem {
     this.#config = config;
     this.#deps = deps;
     this.list = new PoolList({ ...deps, onChange: (pool) => this.#session?.update(pool) });
+    this.readiness = new ReadinessOverrides(deps);
     this.#hosts = new HostHealthTable(deps);
     this.#crossNetworkHosts = new CrossNetworkHosts({
       ...deps,
@@ -76,6 +82,9 @@ export class GossipPool implements Subsystem {
 
   apply(snapshot: Snapshot): void {
     this.#hosts.useSnapshot(snapshot);
+    if (this.#isReplaced)
+      this.readiness.clear(); // an old process cannot query hosts
+    else this.readiness.useSnapshot(snapshot);
     this.#session?.callsChanged();
   }
 
@@ -102,6 +111,12 @@ export class GossipPool implements Subsystem {
         ...this.#deps,
         heartbeats: this.#heartbeats,
         sync: { ...this.#deps, list: this.list },
+        readiness: {
+          ...this.#deps,
+          overrides: this.readiness,
+          roster: () => this.list.pool?.roster,
+          hasServer: () => this.#deps.control()?.session.status.state === "open",
+        },
         isCalled: (host) => this.#hosts.hasEndpoints(host),
         onHealth: (host, health) => this.#setHealth(host, health),
       },
@@ -137,6 +152,7 @@ export class GossipPool implements Subsystem {
    * connections of a silent host.
    */
   pause(): void {
+    this.readiness.store();
     this.list.flush();
   }
 
@@ -144,6 +160,7 @@ export class GossipPool implements Subsystem {
    * Stops gossiping without announcing a leave, because a successor continues as the same member.
    */
   handOver(): void {
+    this.#isReplaced = true;
     this.#deps.sendHeartbeats(undefined);
     this.#ports = undefined;
     this.#session?.stop();

@@ -18,6 +18,7 @@ import { Swim } from "#agent/membership/swim.ts";
 import { GossipSocket } from "#agent/os/udp/gossip-socket.ts";
 import type { HostHealth } from "./host-health.ts";
 import type { Pool } from "./member-list.ts";
+import { ReadinessSync, type ReadinessSyncDeps } from "./readiness-sync.ts";
 import { RevocationSync, type SyncDeps } from "./revocation-sync.ts";
 
 export interface GossipConfig {
@@ -38,6 +39,8 @@ export interface GossipDeps extends RuntimeDeps {
   onAnnouncement?(text: string, address: string, forward: () => void): string | undefined;
   /** Absent in a config server. */
   readonly sync?: SyncDeps;
+  /** Absent in a config server. */
+  readonly readiness?: ReadinessSyncDeps;
   /** As in SwimDeps. */
   isCalled?(host: string): boolean;
   /** Called when traffic to that host should stop or resume. */
@@ -63,6 +66,7 @@ export class GossipSession {
   readonly #keyring = new Keyring([], randomBytes);
   readonly #swim: Swim;
   readonly #sync: RevocationSync | undefined;
+  readonly #readiness: ReadinessSync | undefined;
   #socket: GossipSocket | undefined;
   #isStarted = false;
   #isStopped = false;
@@ -92,6 +96,9 @@ export class GossipSession {
         this.#socket?.request(address, port, bytes, onReply),
     };
     this.#sync = deps.sync && new RevocationSync(config.name, net, deps.sync);
+    this.#readiness =
+      deps.readiness &&
+      new ReadinessSync(config.name, { ...net, keyring: this.#keyring }, deps.readiness);
     this.#swim = new Swim(
       { name: config.name, server: SERVER_MEMBER },
       {
@@ -111,7 +118,9 @@ export class GossipSession {
       { address, port, hasIpv6, streamBytesMax: STREAM_BYTES_MAX },
       {
         onDatagram: (bytes, sender) =>
-          this.#sync?.receive(bytes, sender) || this.#swim.receive(bytes),
+          this.#sync?.receive(bytes, sender) ||
+          this.#readiness?.receive(bytes, sender) ||
+          this.#swim.receive(bytes),
         onRequest: (bytes, from) =>
           isAnnouncement(bytes)
             ? this.#onAnnouncement(bytes, from)
@@ -144,6 +153,7 @@ export class GossipSession {
     this.#isStarted = true;
     this.#swim.start();
     this.#sync?.start();
+    this.#readiness?.start();
   }
 
   /** A restored server lacks the key in use, so each host runs the rotation's steps itself. */
@@ -267,6 +277,7 @@ export class GossipSession {
     this.#retry?.cancel();
     this.#swim.stop();
     this.#sync?.stop();
+    this.#readiness?.stop();
     this.#earlier?.timer.cancel();
     this.#socket?.close();
   }

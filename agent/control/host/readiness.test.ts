@@ -126,3 +126,20 @@ test("an unsent removal is dropped when the workload returns without a probe", a
   await pass(RETRY_MS / 1_000);
   expect(reports).toEqual([{ ready: [], unready: [] }]);
 });
+
+test("a result is unreported until a server accepts it", async () => {
+  const { server, pass, readiness } = appWith({ tcpSocket });
+  server.isReachable = false;
+  await pass(1);
+  expect([readiness.isUnreported, readiness.resultOf("default/web")]).toEqual([true, true]);
+  server.isReachable = true;
+  await pass(RETRY_MS / 1_000);
+  expect(readiness.isUnreported).toBe(false);
+});
+
+test("a drained workload does not tell clients that it is ready", async () => {
+  const { update, pass, readiness } = appWith({ tcpSocket });
+  update({ namespace: "default", name: "web", probe: { tcpSocket }, isDrained: true });
+  await pass(1);
+  expect(readiness.resultOf("default/web")).toBeUndefined();
+});

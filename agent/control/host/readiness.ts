@@ -33,6 +33,8 @@ export class Readiness implements Subsystem {
   #workloads: Snapshot["workloads"] = [];
   #isReporting = false;
   #hasChanges = false;
+  /** See OwnReadiness. A report that the server delays does not count, so that flapping stays damped. */
+  isUnreported = false;
 
   constructor(deps: ReadinessDeps) {
     this.#deps = deps;
@@ -55,6 +57,13 @@ export class Readiness implements Subsystem {
   isPassing(workload: string): boolean {
     const prober = this.#probers.get(workload);
     return prober?.isReady === true && prober.reason === undefined;
+  }
+
+  /** See OwnReadiness. A client may have missed a drain, so a drained workload is never ready. */
+  resultOf(workload: string): boolean | undefined {
+    const isReady = this.#probers.get(workload)?.isReady;
+    const own = this.#workloads.find(({ namespace, name }) => `${namespace}/${name}` === workload);
+    return isReady && own?.isDrained ? undefined : isReady;
   }
 
   resume(): void {
@@ -102,6 +111,7 @@ export class Readiness implements Subsystem {
 
   async #report(): Promise<void> {
     this.#isReporting = true;
+    this.isUnreported ||= this.#hasChanges; // an unreachable server fails only after a timeout
     this.#hasChanges = false;
     const gone = [...this.#gone];
     const named = (isReady: boolean): string[] =>
@@ -111,6 +121,7 @@ export class Readiness implements Subsystem {
       unready: [...named(false), ...gone],
     });
     this.#isReporting = false;
+    this.isUnreported = !result.ok && result.error.is !== "too_soon";
     if (result.ok) for (const name of gone) this.#gone.delete(name);
     else this.#deps.log.debug("cannot report readiness to the config server", { ...result.error });
     if (result.ok && this.#hasChanges) void this.#task.request();

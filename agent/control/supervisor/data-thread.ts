@@ -10,7 +10,7 @@ import type { LeftBehind } from "#agent/os/loop/leaked-fds.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
 import type { OidcQuery, OidcResult } from "#agent/policy/oidc/session.ts";
 import type { ResolutionEvent, ResolvedHost } from "#agent/policy/resolved-hosts.ts";
-import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { ReadinessByKey, Snapshot } from "#agent/policy/snapshot.ts";
 import type { QuotaFromThread } from "#agent/quota/messages.ts";
 import type { ScaledThread } from "./autoscaler.ts";
 import type { HandoverFromThread } from "./handover-messages.ts";
@@ -32,6 +32,7 @@ export interface DataThreadsDeps {
   writeAudit(owner: string, lines: string): void;
   /** See FromThread. */
   onHostLost(host: string): void;
+  readinessOverrides(): ReadinessByKey;
   readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;
   log: Log;

@@ -20,6 +20,7 @@ import type { ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
 import type { AppliedSelectors } from "#agent/policy/lookup/applied-selectors.ts";
 import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
+import { withReadiness } from "#agent/policy/lookup/readiness.ts";
 import type { OidcQuery } from "#agent/policy/oidc/session.ts";
 import type { ResolvedHost } from "#agent/policy/resolved-hosts.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
@@ -204,7 +205,7 @@ export class DataThreads {
     if (this.#keys !== undefined) handle.send({ type: "keys", keys: this.#keys });
     if (this.#unstoredFiles.length > 0)
       handle.send({ type: "unstored_files", files: this.#unstoredFiles });
-    if (this.#snapshot !== undefined) thread.feed.offer(this.#snapshot);
+    this.sendSnapshot([thread]);
     if (this.#selectors !== undefined)
       handle.send({ type: "selectors", selectors: this.#selectors });
     if (this.#containers !== undefined)
@@ -396,9 +397,14 @@ export class DataThreads {
     for (const thread of this.#threads) thread.handle.send({ type: "keys", keys });
   }
   setSnapshot(compiled: Snapshot): void {
-    const snapshot = this.#deps.plugins?.value?.resolve(compiled) ?? compiled;
-    this.#snapshot = snapshot;
-    for (const thread of this.#threads) thread.feed.offer(snapshot);
+    this.#snapshot = this.#deps.plugins?.value?.resolve(compiled) ?? compiled;
+    this.sendSnapshot();
+  }
+  /** Sends the snapshot with the current readiness overrides. */
+  sendSnapshot(threads: readonly Thread[] = this.#threads): void {
+    if (this.#snapshot === undefined) return;
+    const snapshot = withReadiness(this.#snapshot, this.#deps.readinessOverrides());
+    for (const thread of threads) thread.feed.offer(snapshot);
   }
   get #first(): Thread | undefined {
     return this.#threads.find(({ config }) => config.index === FIRST);

@@ -19,7 +19,9 @@ export class SnapshotFeed {
    * discard it.
    */
   offer(snapshot: Snapshot): void {
-    const parts = snapshot.parts && { parts: { ...snapshot.parts, hostSlots: undefined } };
+    const parts = snapshot.parts && {
+      parts: { ...snapshot.parts, hostSlots: undefined, readiness: undefined },
+    };
     this.#left = splitSnapshot({ ...snapshot, ...parts });
     if (!this.#isUnderWay) this.#sendNext();
   }

@@ -5,6 +5,7 @@ import type { Cluster, Endpoint } from "#agent/policy/clusters.ts";
 import type { SidecarScope } from "#agent/policy/local-workload.ts";
 import { idsAt, idsOf, readRow } from "#agent/policy/packed-table.ts";
 import { hiddenKey, type Service, type Snapshot } from "#agent/policy/snapshot.ts";
+import { overrideReadiness } from "./readiness.ts";
 
 /** Indices are relative to the part. */
 export interface Part extends Pick<Snapshot, "services" | "clusters" | "endpoints"> {
@@ -129,13 +130,13 @@ export class OpenedSnapshot {
   }
 
   openIds(ids: readonly number[]): boolean {
-    const { parts } = this.snapshot;
+    const { parts, readinessOverrides } = this.snapshot;
     const count = this.#opened.size;
     for (const id of ids) {
       const part = parts && !this.#opened.has(id) ? readRow<Part>(parts.table, id) : undefined;
       if (part === undefined) continue;
       this.#opened.add(id);
-      this.#append(part);
+      this.#append(readinessOverrides ? overrideReadiness(part, readinessOverrides) : part);
     }
     return this.#opened.size > count;
   }

@@ -232,8 +232,7 @@ export class Invariants implements CallLog {
       ["moves", "delays", "breaks"],
       last.servedBy,
     );
-    if (this.#mayBeDenied(call, last.startMs) || this.#mayBeUnready(last) || faults.some(mayMove))
-      return;
+    if (this.#mayBeDenied(call, last.startMs) || faults.some(mayMove)) return;
     this.#violate("affinity", call, `went to ${host.name}, although ${before?.name} is healthy`);
   }
 
@@ -258,7 +257,6 @@ export class Invariants implements CallLog {
         this.#isEjected(call, call.startMs) &&
         this.#deps.model.mayHold(0, ({ ejects }) => ejects === "all")
       ) &&
-      !this.#mayBeUnready(call) &&
       this.#deps.model.removed.size === 0 &&
       this.#disruptionsOf(call, call.startMs, ["moves", "breaks"], this.#deps.endpoints).length ===
         0;
@@ -300,8 +298,7 @@ export class Invariants implements CallLog {
       call.isAppError ||
       model.removed.has(machine) ||
       this.#mayBeDenied(call, sinceMs) ||
-      this.#mayOutlastDrain(call, sinceMs) ||
-      this.#mayBeUnready(call)
+      this.#mayOutlastDrain(call, sinceMs)
     )
       return true;
     // docs/reference/limits.md#outages: a connection waits, and so does a POST that an app has received.
@@ -362,19 +359,6 @@ export class Invariants implements CallLog {
       this.#disruptionsOf(call, sinceMs, effects, this.#deps.endpoints).length;
     const isDelayed = isRequest(call) && of(["restarts", "delays", "datagrams"]) > 1;
     return of(["restarts"]) > 0 && (isLong(call) || isDelayed);
-  }
-
-  /** docs/tasks/workloads.md: after a failed probe, an endpoint returns through the servers. */
-  #mayBeUnready({ startMs }: Call): boolean {
-    const { model, endpoints } = this.#deps;
-    return (
-      model.mayHold(startMs, ({ probes }) => probes) &&
-      !model.isHealthySince(startMs) &&
-      model.disruptions.some(
-        ({ effect, machines }) =>
-          effect === "breaks" && machines.some((one) => endpoints.includes(one)),
-      )
-    );
   }
 
   /** Those of the client's or the gateway's host, and of `servers`. */

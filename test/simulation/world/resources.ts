@@ -89,7 +89,6 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
     },
     probe: {
       spec: { ...app("v1"), probe: { httpGet: { port: AUTHORIZER_PORT }, periodSeconds: 2 } },
-      probes: true,
     },
   },
   PeerAuthentication: {

@@ -14,7 +14,6 @@ export interface Variant {
   readonly isStrict?: true;
   /** Calls to the machine without an agent may fail. No other field applies to them. */
   readonly blocksEgress?: true;
-  readonly probes?: true;
   /** Open flows follow the hash. */
   readonly hashes?: true;
   /** The requests of one connection have one hash. */

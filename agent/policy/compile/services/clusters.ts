@@ -404,8 +404,8 @@ export class Clusters {
         remote === undefined
           ? this.#directRoute(service, source, { port, target, id }, by)
           : this.#gatewayRoute(service, source, { target, id, isUdp, remote }, by);
-      if (way === "none" || (source.isUnready && !source.isDrained && way.mesh === undefined))
-        continue;
+      const isUnused = source.isUnready && !source.isDrained && !source.isProbed;
+      if (way === "none" || (isUnused && way.mesh === undefined)) continue;
       const { mesh } = way;
       found.push(
         this.#endpoint({ id, address, port: target, isUdp, service, source, mesh, ...by }),
@@ -553,8 +553,7 @@ export class Clusters {
       : "plain";
     const key = `${service.host}|${id}|${peer}|${outlier}${kind}`;
     // The counters keep their key, because requests outlast a change of readiness.
-    const { isUnready, isDrained } = source;
-    const indexKey = `${key}|${isUnready}`;
+    const indexKey = `${key}|${source.isUnready}|${source.isProbed}`;
     const known = this.#endpointByKey.get(indexKey);
     if (known !== undefined) return known;
     this.#endpointByKey.set(indexKey, this.endpoints.length);
@@ -572,8 +571,7 @@ export class Clusters {
       ...(source.otherAddresses === undefined || mesh === undefined
         ? {}
         : { otherAddresses: source.otherAddresses.map((one) => canonicalAddress(one) ?? one) }),
-      ...(isUnready ? { isUnready } : {}),
-      ...(isDrained ? { isDrained } : {}),
+      ...readinessOf(source),
       ...conflictsOf(source, port, isUdp),
       ...(isUdp ? { isUdp } : {}),
       ...(lookup === undefined ? {} : { lookup: this.#lookup(lookup, key) }),
@@ -654,6 +652,12 @@ function conflictsOf(
     ? {}
     : { conflictAddresses: conflicts.map(({ address }) => address) };
 }
+
+const readinessOf = ({ isUnready, isProbed, isDrained }: EndpointSource) => ({
+  ...(isUnready && { isUnready }),
+  ...(isProbed && { isProbed }),
+  ...(isDrained && { isDrained }),
+});
 
 /** Returns the canonical form of an address or host name, and the Endpoint's id. */
 function endpointAddress(written: string, port: number, network: string | undefined) {
