@@ -88,6 +88,10 @@ export class ThreadUdp {
     if (!this.#isClosed) {
       this.proxy.value?.swap();
       this.#gateways?.update(receivesDatagrams ? (snapshot.udpGateways ?? []) : []);
+      if (receivesDatagrams)
+        this.proxy.value?.continueFlows(this.#config.index, (ends) =>
+          this.#gateways?.replySender(ends),
+        );
     }
     this.#deps.store.retireRest("datagrams");
   }

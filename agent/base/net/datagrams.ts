@@ -74,6 +74,8 @@ export interface AppCall {
   readonly fromPort: number | undefined;
   /** The source port that a mesh client's flow had before. It is used only if no socket has it. */
   readonly formerPort?: number | undefined;
+  /** Fails with EADDRINUSE instead of using another port. */
+  readonly needsFormerPort?: boolean;
   /** As in PlainTarget. */
   readonly isPublished?: true | undefined;
   readonly isNeighbour?: true | undefined;

@@ -23,7 +23,7 @@ export function callApp(
 ): AppSocket | string {
   const socket = openFlow(loop, batch, apps, call, events);
   // A local socket on all addresses can have the client's port, as the app itself does in NTP and SIP.
-  return socket === "EADDRINUSE"
+  return socket === "EADDRINUSE" && call.needsFormerPort !== true
     ? openFlow(loop, batch, apps, { ...call, fromPort: undefined, formerPort: undefined }, events)
     : socket;
 }

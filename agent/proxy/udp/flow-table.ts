@@ -24,6 +24,9 @@ export class FlowTable<Key, F extends Flow> {
   get size(): number {
     return this.#flows.size;
   }
+  get isFull(): boolean {
+    return this.#flows.size >= this.#max;
+  }
   /** Also returns undefined for a flow that has ended by itself. */
   get(key: Key): F | undefined {
     const flow = this.#flows.get(key);
@@ -39,7 +42,7 @@ export class FlowTable<Key, F extends Flow> {
   }
 
   add(key: Key, flow: F): void {
-    if (this.#flows.size >= this.#max) this.endOne();
+    if (this.isFull) this.endOne();
     this.#flows.set(key, flow);
   }
 

@@ -1,7 +1,7 @@
 // UDP flows of external clients at a gateway port. All datagrams from one client address and port
 // form a flow. It is authorized when it starts and at each snapshot change, and its route sends it
 // to one backend.
-import type { DirectDatagram, IpFields } from "#agent/base/net/datagrams.ts";
+import type { DirectDatagram, IpFields, ReplySender } from "#agent/base/net/datagrams.ts";
 import { pickDestination, tcpRouteIn } from "#agent/policy/lookup/match-route.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
 import { externalCaller } from "#agent/proxy/connection/callers.ts";
@@ -17,6 +17,7 @@ import { FlowAffinity } from "./flow-affinity.ts";
 import { FlowLimit } from "./flow-limit.ts";
 import { type Flow, FlowTable } from "./flow-table.ts";
 import { OutboundFlow } from "./outbound-flow.ts";
+import type { SavedFlow } from "./saved-flows.ts";
 import type { SessionPool } from "./session-pool.ts";
 import { claimFlow, type DropReason, releaseFlow, type UdpContext } from "./udp-context.ts";
 
@@ -46,7 +47,19 @@ export class GatewayFlows {
     flow?.take(datagram.bytes, datagram.start, datagram.end, datagram.ipFields);
   }
 
-  #begin(key: string, datagram: DirectDatagram): GatewayFlow | RefusedFlow | undefined {
+  /** Authorizes and routes a flow of the previous process like a new one. */
+  restore(saved: SavedFlow, sender: ReplySender): OutboundFlow | undefined {
+    const { flowKey: key, from, to, id } = saved;
+    if ((this.#flows.get(key) ?? this.#refused.get(key)) === undefined)
+      this.#begin(key, { from, to, replySender: () => sender }, id);
+    return this.#flows.get(key)?.onward;
+  }
+
+  #begin(
+    key: string,
+    datagram: Pick<DirectDatagram, "from" | "to" | "replySender">,
+    formerId?: number,
+  ): GatewayFlow | RefusedFlow | undefined {
     const { proxy } = this.#udp;
     const { from, to } = datagram;
     const { view } = proxy;
@@ -71,13 +84,14 @@ export class GatewayFlows {
       return fail("no_route");
     }
     const share = externalCaller(proxy.context.shares, { peerAddress: from.address });
-    if (!claimFlow(this.#udp, share, this.#flows)) return fail("connection_limit");
+    if (!claimFlow(this.#udp, share, this.#flows, formerId !== undefined))
+      return fail("connection_limit");
     if (!plan.cluster.claimConnection()) {
       releaseFlow(this.#udp, share);
       return fail("overflow");
     }
     const onward = new OutboundFlow(this.#udp, this.#sessions, client, plan, {
-      id: this.#sessions.newFlow(),
+      id: this.#sessions.newFlow(formerId),
       from,
       original: to,
       caller: share,
@@ -139,6 +153,9 @@ export class GatewayFlows {
 
   get onward(): readonly OutboundFlow[] {
     return this.#flows.all().map(({ onward }) => onward);
+  }
+  entries(): (readonly [string, OutboundFlow])[] {
+    return this.#flows.all().map(({ key, onward }) => [key, onward] as const);
   }
   endIdle(beforeMs: number): void {
     this.#flows.endIdle(beforeMs);

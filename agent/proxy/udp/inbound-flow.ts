@@ -22,6 +22,7 @@ import { FlowLimit } from "./flow-limit.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";
 import { isSipMessage, SipPorts } from "./sip-ports.ts";
+import type { PortRecord } from "./source-ports.ts";
 import { isTftpRequest, type Sender, TftpSocket } from "./tftp-socket.ts";
 import { releaseFlow, type UdpContext } from "./udp-context.ts";
 
@@ -34,10 +35,16 @@ export interface InboundEnds {
   readonly peerPort: number;
   /** As in AppCall. */
   readonly formerPort?: number | undefined;
+  /** True if no datagram has started the flow, so that only its former port is of use. */
+  readonly isReopened?: boolean;
+  readonly record?: PortRecord;
   /** Tells a mesh client that the app's port is closed. */
   refuse?(): void;
   reply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): boolean;
 }
+
+/** Bounds the work that a peer's requests cause. */
+const REBIND_MS = 100;
 
 const zeroCounters = (): FlowCounters => ({ receivedBytes: 0, sentBytes: 0, received: 0, sent: 0 });
 
@@ -55,6 +62,9 @@ export class InboundFlow implements Flow {
   /** Set until the first datagram, which shows the protocol. */
   #detectProtocol: ((bytes: Uint8Array, start: number, end: number) => void) | undefined;
   sipPorts: SipPorts | undefined;
+  /** Undefined once the record belongs to a later session. */
+  record: PortRecord | undefined;
+  #needsFormerPort: boolean;
   #isUnreachable = false;
   isOver = false;
 
@@ -63,6 +73,8 @@ export class InboundFlow implements Flow {
     this.#udp = udp;
     this.#inbound = inbound;
     this.#ends = ends;
+    this.record = ends.record;
+    this.#needsFormerPort = ends.isReopened === true;
     this.#startMs = udp.proxy.context.nowMs();
     this.lastMs = this.#startMs;
     this.#family = inbound.view.flowFamily(
@@ -96,6 +108,14 @@ export class InboundFlow implements Flow {
     return !this.isOver && this.#refusal === undefined;
   }
 
+  /** Tries the former port again, if another socket had it. */
+  rebind(): void {
+    const nowMs = this.#udp.proxy.context.nowMs();
+    if (!this.#needsFormerPort || !this.isAllowed || nowMs - this.lastMs < REBIND_MS) return;
+    this.lastMs = nowMs;
+    this.#openApp();
+  }
+
   #openApp(): void {
     const { arrival, caller, peerPort, formerPort } = this.#ends;
     const { address, port, from, isPublished, isNeighbour } = appTarget(
@@ -104,7 +124,17 @@ export class InboundFlow implements Flow {
       caller,
     );
     const fromPort = arrival.is === "plain" ? peerPort : undefined;
-    const call = { address, port, from, fromPort, formerPort, isPublished, isNeighbour };
+    const needsFormerPort = this.#needsFormerPort;
+    const call = {
+      address,
+      port,
+      from,
+      fromPort,
+      formerPort,
+      needsFormerPort,
+      isPublished,
+      isNeighbour,
+    };
     const events: DatagramEvents = {
       onDatagram: (bytes, start, end, ipFields) =>
         this.#runProtected(() => this.#onReply(bytes, start, end, ipFields)),
@@ -116,9 +146,11 @@ export class InboundFlow implements Flow {
       onNotSent: (datagrams) => this.#udp.drops.add("not_sent", datagrams),
     };
     const opened = this.#udp.datagrams.callApp(call, events);
-    if (typeof opened === "string") this.#isUnreachable = true;
+    if (typeof opened === "string") this.#isUnreachable = !needsFormerPort;
     else {
       this.#app = opened;
+      this.#needsFormerPort = false;
+      this.record?.set(opened.localPort);
       this.#family.opened();
       if (arrival.is !== "mesh") return;
       this.#detectProtocol = (bytes, start, end) => {
@@ -148,6 +180,10 @@ export class InboundFlow implements Flow {
 
   take(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
+    if (this.#needsFormerPort) {
+      this.#needsFormerPort = false;
+      if (this.isAllowed) this.#openApp();
+    }
     this.#detectProtocol?.(bytes, start, end);
     if (this.#refusal !== undefined) this.#udp.drops.add("denied");
     else if (this.#limit.refuses(this.lastMs)) this.#udp.drops.add("rate_limited");
@@ -212,11 +248,13 @@ export class InboundFlow implements Flow {
   end(): void {
     if (this.isOver) return;
     this.isOver = true;
+    this.record?.clear();
     releaseFlow(this.#udp, this.#ends.share);
     if (this.#refusal === undefined) this.#finish();
   }
 
   #finish(): void {
+    if (this.#needsFormerPort && this.#refusal === undefined) return; // it never opened
     this.#app?.close();
     this.#app = undefined;
     this.#detectProtocol = undefined;

@@ -31,21 +31,22 @@ import { handshakeOf, KeyPhases, sessionIdOf } from "./key-phases.ts";
 import {
   ADDRESSED_FLOW,
   CONTROL_FLOW,
+  FLOW_ID_BYTES,
   GREETING_BYTES,
   HELLO,
   MessageBuffer,
   PORT_BYTES,
   READY,
-  REFUSAL_BYTES,
   REKEY,
   REKEYED,
   RENEW,
+  REOPENED_FLOWS_MAX,
   RESUME,
   RETIRE,
   SECRET_BYTES,
   SESSION_ID_BYTES,
 } from "./session-messages.ts";
-import { sourcePortsOf } from "./source-ports.ts";
+import { PortRecord, sourcePortsOf } from "./source-ports.ts";
 import { claimFlow, type UdpContext } from "./udp-context.ts";
 
 /** After this time, flows get new source ports, so that a stalled thread does not stop them. */
@@ -120,6 +121,7 @@ export class InboundSession extends ErrorBoundary {
     if (this.#keys?.peerExpiry?.isExpired === true) this.end();
     if (this.#stream.isSilent === true) for (const flow of this.flows.all()) flow.lastMs = nowMs;
     this.flows.endIdle(nowMs - this.#udp.bounds.flowIdleMs);
+    for (const flow of this.flows.all()) flow.record?.renew();
   }
 
   protected override opened(): void {}
@@ -219,6 +221,7 @@ export class InboundSession extends ErrorBoundary {
     }
     const id = this.#keys?.flow ?? 0;
     if (id === CONTROL_FLOW) {
+      this.#reopenRecorded(bytes.slice(start + PAYLOAD_AT, end - TAG_BYTES));
       this.#reply(CONTROL_FLOW, bytes, start, start, 0);
       return;
     }
@@ -227,16 +230,37 @@ export class InboundSession extends ErrorBoundary {
     else flow.take(bytes, start + PAYLOAD_AT, end - TAG_BYTES, ipFields);
   }
 
-  #newFlow(id: number, formerPort?: number): InboundFlow | undefined {
+  /** Reopens flows whose session has ended with a process, here or at the peer. */
+  #reopenRecorded(ids: Uint8Array): void {
+    if (ids.length % FLOW_ID_BYTES !== 0 || ids.length > REOPENED_FLOWS_MAX * FLOW_ID_BYTES) return;
+    const view = new DataView(ids.buffer, ids.byteOffset);
+    for (let at = 0; at < ids.length; at += FLOW_ID_BYTES) {
+      const id = view.getUint32(at);
+      const known = this.flows.get(id);
+      known?.rebind();
+      const port = known === undefined ? this.#recordOf(id).port : undefined;
+      if (port !== undefined) this.#newFlow(id, port, true);
+    }
+  }
+
+  #recordOf(flow: number): PortRecord {
+    const { peerAddress, mesh } = this.#stream;
+    return new PortRecord(this.#udp, `${peerAddress} ${this.peer} ${mesh?.serverName}`, flow);
+  }
+
+  #newFlow(id: number, formerPort?: number, isReopened = false): InboundFlow | undefined {
     const { peerAddress: address, peerPort, mesh } = this.#stream;
     const share = mesh && callerOfPeer(this.context.shares, mesh, this.#stream);
-    if (share === undefined || !claimFlow(this.#udp, share, this.flows)) return undefined;
+    if (share === undefined || !claimFlow(this.#udp, share, this.flows, isReopened))
+      return undefined;
     const flow = new InboundFlow(this.#udp, this.#inbound, {
       caller: { identity: mesh?.identity, address },
       share,
       arrival: this.arrival,
       peerPort,
       formerPort,
+      isReopened,
+      record: this.#recordOf(id),
       refuse: () => this.#refuse(id),
       reply: (bytes, start, end, ipFields) => this.#reply(id, bytes, start, end, ipFields),
     });
@@ -277,9 +301,9 @@ export class InboundSession extends ErrorBoundary {
   }
 
   #refuse(flow: number): void {
-    const payload = new Uint8Array(REFUSAL_BYTES);
+    const payload = new Uint8Array(FLOW_ID_BYTES);
     new DataView(payload.buffer).setUint32(0, flow);
-    this.#reply(CONTROL_FLOW, payload, 0, REFUSAL_BYTES, 0);
+    this.#reply(CONTROL_FLOW, payload, 0, FLOW_ID_BYTES, 0);
   }
 
   #reply(flow: number, bytes: Uint8Array, start: number, end: number, ipFields: IpFields): boolean {
@@ -362,6 +386,7 @@ export class InboundSession extends ErrorBoundary {
     this.#isOver = true;
     this.#limit.cancel();
     const ports = this.#formerPorts ?? sourcePortsOf(this.flows.entries());
+    for (const flow of this.flows.all()) flow.record = undefined;
     this.flows.endAll();
     this.#socket?.close();
     this.#stream.close();

@@ -1,6 +1,7 @@
 // The UDP flow of one local program to one destination. It keeps its endpoint while that is
 // healthy, and replies appear to come from the original destination.
 
+import type { Timer } from "#agent/base/clock.ts";
 import { recordedCall } from "#agent/base/format/logged-call.ts";
 import type {
   DatagramSocket,
@@ -38,6 +39,8 @@ import { type DropReason, releaseFlow, type UdpContext } from "./udp-context.ts"
 const RETAINED_BYTES_MAX = 1_500;
 /** Old processes share the mesh port while requests resume there, and close the dials that they get. */
 const CLOSED_DIALS_MAX = 32;
+/** Added to the pause between dials while the peer's agent is down, and no datagram waits. */
+const REFUSED_PAUSE_MS = 750;
 
 /** An empty datagram needs memory too. */
 const memoryOf = (queued: Uint8Array): number => queued.length + 256;
@@ -86,6 +89,9 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   /** The only datagram that the endpoint got, until its reply. A refusal can mean no other. */
   #first: QueuedDatagram | undefined;
   #replyMs = Number.NEGATIVE_INFINITY;
+  /** True from the end of a session until the next one has been asked to reopen the flow. */
+  #isResuming = false;
+  #resumeTimer: Timer | undefined;
   #hasDialFailed = false;
   /** True while the endpoint replaces the hash's first choice, whose agent has rejected a dial. */
   #isFallback = false;
@@ -135,6 +141,29 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     const { from, original } = this.#ends;
     const isOpen = this.#udp.proxy.deps.ownerOf(from, original, true) !== undefined;
     return isOpen ? SIP_IDLE_MS : 0;
+  }
+
+  get isToMesh(): boolean {
+    return this.#target?.dialOpaque.is === "mesh";
+  }
+  get mostlyReceives(): boolean {
+    return this.#counters.sent > this.#counters.received;
+  }
+
+  /** See saved-flows.ts. */
+  get saved() {
+    const { id, from, original: to, gatewayClient } = this.#ends;
+    const { identity, workloadName: workload } = this.#client;
+    const sender = gatewayClient ? "gateway" : this.program ? "program" : "container";
+    return { id, from, to, identity, workload, sender } as const;
+  }
+
+  /** Continues a flow of the previous process, whose session ends in `afterMs`. */
+  restore(afterMs: number): void {
+    if (this.#target === undefined) this.#select();
+    if (this.#target === undefined) return;
+    this.#family ??= this.#countOpened(this.#target);
+    this.#resumeLater(afterMs);
   }
 
   /** Forwards a datagram from the program or the gateway's client. */
@@ -271,6 +300,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     }
     this.#session = next;
     next?.users.set(this.id, this);
+    if (this.#isResuming) next?.reopens.add(this.id);
     return next;
   }
 
@@ -302,6 +332,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     const session = this.#session;
     if (session === undefined) return;
     this.#closedDials = 0;
+    this.#isResuming = false;
     this.#reportSuccess();
     for (const { bytes, ipFields } of this.#queue.splice(0)) {
       session.queuedBytes -= memoryOf(bytes);
@@ -338,16 +369,19 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   }
 
   lost(code: string): void {
-    if (this.#before?.state === "over") this.#before = undefined;
+    if (this.#before?.state === "over") {
+      this.#before = undefined;
+      this.#resumeLater();
+    }
     if (this.#session?.state !== "over") return;
-    const isResumable = this.#session.id !== undefined;
+    const isResumable = this.#session.id !== undefined || code === "retired" || this.#isResuming;
     this.#session = undefined;
     // The dial may have reached the peer's old process, whose replies still arrive.
     if (this.#stillGood !== undefined) return;
     const unsent = this.#queue.splice(0);
-    if (isResumable && unsent.length === 0) {
-      if (code !== "ECONNREFUSED") this.#resumeLater();
-    } else if (code === "retired") this.#drop("unreachable", unsent.length);
+    if (isResumable && unsent.length === 0)
+      this.#resumeLater(code === "ECONNREFUSED" ? REFUSED_PAUSE_MS : 0);
+    else if (code === "retired") this.#drop("unreachable", unsent.length);
     else if (NORMAL_CLOSE_CODES.includes(code) && this.#closedDials++ < CLOSED_DIALS_MAX) {
       for (const { bytes, ipFields } of unsent) this.take(bytes, 0, bytes.length, ipFields);
     } else if (code === "ECONNREFUSED") this.#failOver(unsent);
@@ -355,15 +389,23 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   }
 
   /** The program may only be receiving, so no datagram need come to open the next session. */
-  #resumeLater(): void {
+  #resumeLater(extraMs = 0): void {
     const { proxy, bounds } = this.#udp;
-    const target = this.#target;
-    const resume = (): void => {
-      const dial = this.#target?.key === target?.key ? this.#target?.dialOpaque : undefined;
-      if (dial?.is !== "mesh" || this.#session !== undefined) return;
-      if (this.#join(this.#fromProgram(dial)) === undefined) this.#resumeLater();
-    };
-    proxy.deps.wheel.after(bounds.redialMs, () => this.#runProtected(resume));
+    this.#isResuming = true;
+    this.#resumeTimer?.cancel();
+    this.#resumeTimer = proxy.deps.wheel.after(bounds.redialMs + extraMs, () =>
+      this.#runProtected(() => this.#resume()),
+    );
+  }
+
+  #resume(): void {
+    this.#resumeTimer = undefined;
+    const dial = this.#target?.dialOpaque;
+    if (dial?.is !== "mesh" || this.#sessions.isRetired) return;
+    const session = this.#session ?? this.#join(this.#fromProgram(dial));
+    this.#isResuming = session?.state !== "ready";
+    if (session === undefined) this.#resumeLater();
+    else session.reopens.add(this.id);
   }
 
   #onDialFailed(unsent: readonly QueuedDatagram[]): void {
@@ -408,6 +450,9 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     this.#target = undefined;
     this.#isEstablished = false;
     this.#isFallback = false;
+    this.#isResuming = false;
+    this.#resumeTimer?.cancel();
+    this.#resumeTimer = undefined;
     this.#hasDialFailed = false;
     this.#first = undefined;
     this.#early?.stop();
@@ -477,14 +522,17 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     if (this.#isEstablished) this.#tried = undefined;
     this.#isEstablished ||= this.#session?.isSilent !== true;
     this.#hasDialFailed = false;
-    if (this.#family === undefined) {
-      this.#family = familyOf(this.#udp, this.#client, this.#cluster, this.#target);
-      this.#family.opened();
-    }
+    this.#family ??= this.#countOpened(this.#target);
     this.#counters.received++;
     this.#counters.receivedBytes += bytes;
     this.#family.received(bytes);
     this.#ends.gatewayClient?.ingress?.addBytes(bytes, 0);
+  }
+
+  #countOpened(target: Target): FlowFamily {
+    const family = familyOf(this.#udp, this.#client, this.#cluster, target);
+    family.opened();
+    return family;
   }
 
   #drop(reason: DropReason, datagrams = 1): void {
@@ -551,9 +599,12 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     if (this.isOver) return;
     this.isOver = true;
     const target = this.#target;
-    this.affinity.clear();
+    // The datagrams of a restored flow may reach another thread, whose flow then needs the record.
+    const hasTakenDatagram = this.#isSip !== undefined;
+    if (hasTakenDatagram) this.affinity.clear();
     this.#leave();
     this.#cluster.releaseConnection();
+    this.#sessions.endFlow(this.id);
     releaseFlow(this.#udp, this.#ends.caller);
     const flags = limited !== undefined ? "RL" : this.#family === undefined ? "UF" : "-";
     this.#family?.closed(flags);

@@ -17,15 +17,16 @@ import { flowForPort, type ProgramFlow } from "./addressed-replies.ts";
 import { handshakeOf, KeyPhases, sessionIdOf } from "./key-phases.ts";
 import { PathMonitor } from "./path-monitor.ts";
 import { RekeyConnection } from "./rekey-connection.ts";
+import { ReopenRequests } from "./reopen-requests.ts";
 import {
   ADDRESSED_FLOW,
   CONTROL_FLOW,
+  FLOW_ID_BYTES,
   greeting,
   HELLO,
   MessageBuffer,
   PORT_BYTES,
   READY,
-  REFUSAL_BYTES,
   REKEYED,
   RENEW,
   RESUME,
@@ -54,6 +55,7 @@ const RECOVERY_MS = 3_000;
 export class OutboundSession extends ErrorBoundary {
   readonly as: string;
   readonly users = new Map<number, SessionUser>();
+  readonly reopens: ReopenRequests;
   /** Bytes that its flows have queued for it. */
   queuedBytes = 0;
   state: "dialling" | "ready" | "retired" | "over" = "dialling";
@@ -99,6 +101,7 @@ export class OutboundSession extends ErrorBoundary {
       onSuspect: () => this.#runProtected(() => this.#checkAddress()),
       onDead: () => this.#replace(),
     });
+    this.reopens = new ReopenRequests(udp, (ids) => this.#runProtected(() => this.#ping(ids)));
     this.#stream = this.context.deps.network.dial(target, this);
   }
 
@@ -169,8 +172,8 @@ export class OutboundSession extends ErrorBoundary {
     else this.#end("ETIMEDOUT");
   }
 
-  #ping(): void {
-    if (!this.isSpent) this.send(CONTROL_FLOW, new Uint8Array(0), 0, 0, 0);
+  #ping(payload: Uint8Array = new Uint8Array(0)): void {
+    if (!this.isSpent) this.send(CONTROL_FLOW, payload, 0, payload.length, 0);
   }
 
   /**
@@ -229,6 +232,7 @@ export class OutboundSession extends ErrorBoundary {
       return;
     }
     this.state = "retired";
+    this.reopens.stop();
     this.#path.stop();
     this.#closeRekey();
     this.#retiredMs = this.context.nowMs();
@@ -290,6 +294,7 @@ export class OutboundSession extends ErrorBoundary {
     for (const secret of Object.values(secrets)) secret.fill(0);
     this.state = "ready";
     this.#limit.cancel();
+    this.reopens.start(); // before queued datagrams, which would get new source ports
     for (const user of [...this.users.values()]) user.ready();
     this.checkKeys();
   }
@@ -302,7 +307,7 @@ export class OutboundSession extends ErrorBoundary {
     }
     this.#path.received();
     if (this.#keys?.flow === CONTROL_FLOW) {
-      if (end - TAG_BYTES - start !== PAYLOAD_AT + REFUSAL_BYTES) return; // the answer to a ping
+      if (end - TAG_BYTES - start !== PAYLOAD_AT + FLOW_ID_BYTES) return; // the answer to a ping
       const flow = new DataView(bytes.buffer, bytes.byteOffset).getUint32(start + PAYLOAD_AT);
       this.users.get(flow)?.onRefused();
       return;
@@ -352,14 +357,15 @@ export class OutboundSession extends ErrorBoundary {
     const isResumable = isReplaceable || this.state === "dialling";
     if (!isResumable || code === "closed") this.id = undefined;
     this.state = "over";
+    this.reopens.stop();
     this.#path.stop();
     this.#limit.cancel();
     this.#closeRekey();
     this.#stream.close();
     this.#socket?.close();
     const users = [...this.users.values()];
-    this.users.clear();
     this.#onOver(how);
+    this.users.clear();
     for (const user of users) user.lost(how);
   }
 }

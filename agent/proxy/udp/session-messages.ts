@@ -62,10 +62,11 @@ export class MessageBuffer {
 /**
  * No flow has this id. The acceptor sends it in a sealed datagram if the app's port is closed. The
  * payload is the id of the refused flow, big endian. From the dialler it is a ping, which the
- * acceptor answers with an empty payload.
+ * acceptor answers with an empty payload. A ping's payload lists the ids of flows to reopen.
  */
 export const CONTROL_FLOW = 0;
-export const REFUSAL_BYTES = 4;
+export const FLOW_ID_BYTES = 4;
+export const REOPENED_FLOWS_MAX = 64;
 
 /**
  * No flow has this id either. The acceptor sends it with a reply that the app addressed to a port of

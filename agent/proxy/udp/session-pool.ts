@@ -16,18 +16,32 @@ export class SessionPool {
   /** For each target, the ended session that the next dial resumes. */
   readonly #resumable = new Map<string, { readonly id: Uint8Array; readonly untilMs: number }>();
 
-  #nextFlow = 1;
+  readonly #flowIds = new Set<number>();
+  #nextFlow: number;
+  /** True once the flows belong to the next process. */
+  isRetired = false;
 
   constructor(udp: UdpContext) {
     this.#udp = udp;
+    // Peers record source ports by flow id, so the ids should differ from the previous process's.
+    const random = udp.datagrams.crypto.randomBytes(4).reduce((sum, byte) => sum * 256 + byte, 0);
+    this.#nextFlow = 1 + (random % (ADDRESSED_FLOW - 1));
     this.checks = new EndpointChecks(udp.proxy.context);
   }
 
-  /** Returns a 32-bit id that identifies a flow within its session. */
-  newFlow(): number {
-    const id = this.#nextFlow;
-    this.#nextFlow = id + 1 === ADDRESSED_FLOW ? 1 : id + 1;
+  /** Returns an unused 32-bit flow id. A restored flow prefers its `former` one. */
+  newFlow(former?: number): number {
+    let id = former;
+    while (id === undefined || this.#flowIds.has(id)) {
+      id = this.#nextFlow;
+      this.#nextFlow = id + 1 === ADDRESSED_FLOW ? 1 : id + 1;
+    }
+    this.#flowIds.add(id);
     return id;
+  }
+
+  endFlow(id: number): void {
+    this.#flowIds.delete(id);
   }
 
   /**
@@ -52,6 +66,8 @@ export class SessionPool {
       if (made.id !== undefined) this.#resumable.set(key, { id: made.id, untilMs });
       if (NORMAL_CLOSE_CODES.includes(code)) return;
       this.#udp.proxy.context.countConnectFailure(code);
+      // Flows without a datagram pace their own dials, and must not delay another flow's failover.
+      if (code === "ECONNREFUSED" && made.users.size > 0 && made.queuedBytes === 0) return;
       this.#failed.set(key, { code, untilMs: endMs + this.#udp.bounds.redialMs });
     });
     this.#sessions.set(key, made);
@@ -71,6 +87,7 @@ export class SessionPool {
 
   /** Stops sending on all sessions. In-flight datagrams are still received. */
   retireAll(): void {
+    this.isRetired = true;
     for (const session of [...this.#sessions.values()]) session.retire();
   }
 

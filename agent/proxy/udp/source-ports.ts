@@ -2,6 +2,7 @@
 // one (docs/design/mesh-protocol.md). The kernel chose each port, so a peer cannot ask for another.
 import { FairSet } from "#agent/base/fair-set.ts";
 import type { SessionName, SourcePorts } from "#agent/base/net/datagrams.ts";
+import { FileRecord } from "./file-record.ts";
 import type { UdpContext } from "./udp-context.ts";
 
 interface Retained {
@@ -42,6 +43,27 @@ export class RetainedPorts {
 
   #delete(one: Retained): void {
     this.#sessions.delete(one.name.peerAddress, one);
+  }
+}
+
+/** The source port of one flow. It outlasts the session and the process. */
+export class PortRecord extends FileRecord {
+  readonly #flow: number;
+
+  /** `owner` names the verified peer, its address and its target. */
+  constructor(udp: UdpContext, owner: string, flow: number) {
+    super(udp, "ports", `${flow} ${owner}`);
+    this.#flow = flow | 0;
+  }
+
+  /** The id must be equal too, because a peer could choose one whose hash collides. */
+  get port(): number | undefined {
+    const [flow, port] = this.value ?? [];
+    return flow === this.#flow ? port : undefined;
+  }
+
+  set(port: number): void {
+    this.store([this.#flow, port]);
   }
 }
 

@@ -115,20 +115,22 @@ export interface UdpContext {
   readonly datagrams: DatagramNetwork;
   readonly drops: Drops;
   readonly bounds: UdpBounds;
-  /** See flow-affinity.ts. Undefined once the records belong to the next process. */
+  /** See file-record.ts. Undefined once the records belong to the next process. */
   flowFile: SharedFile | undefined;
 }
 
 /**
  * Counts a new flow against the agent's connection limit. A caller at its limit evicts one of its
- * own flows in `table`.
+ * own flows in `table`, but never for a restored flow, which may be unused.
  */
 export function claimFlow(
   { proxy }: UdpContext,
   caller: Share,
-  table: { endOne(): boolean },
+  table: { readonly isFull: boolean; endOne(): boolean },
+  isRestored = false,
 ): boolean {
   const { shares } = proxy.context;
+  if (isRestored) return !table.isFull && shares.enter(caller);
   return shares.enter(caller) || (table.endOne() && shares.enter(caller));
 }
 export const releaseFlow = ({ proxy }: UdpContext, caller: Share): void =>

@@ -215,7 +215,7 @@ describe("between hosts", () => {
     expect([mesh.dropped("replayed"), mesh.dropped("forged")]).toEqual([1, 2]);
     // The last lost datagram has a counter that the next session does not reach.
     mesh.cable.fate = () => false;
-    for (const text of ["lost", "lost"]) mesh.send(text);
+    for (let i = 0; i < 20; i++) mesh.send("lost");
     const unseen = mesh.cable.sent.at(-1)?.bytes ?? first.bytes;
     mesh.cable.fate = () => true;
     mesh.called.close();

@@ -9,6 +9,7 @@ import {
   type DirectDatagram,
   type ReplyCandidate,
   type ReplyEnds,
+  type ReplySender,
   type SessionName,
   type SessionRekey,
   type SourcePorts,
@@ -32,6 +33,7 @@ import type { InboundFlow } from "./inbound-flow.ts";
 import { InboundSession } from "./inbound-session.ts";
 import { OutboundFlow } from "./outbound-flow.ts";
 import { PlaintextFlows } from "./plaintext-flows.ts";
+import { type SavedFlow, SavedFlows } from "./saved-flows.ts";
 import { SessionPool } from "./session-pool.ts";
 import { RetainedPorts } from "./source-ports.ts";
 import {
@@ -59,7 +61,7 @@ const RELAYED_BYTES_PER_SECOND = 8 << 20;
 export interface UdpPlaneConfig {
   readonly meshPort: number;
   readonly bounds?: UdpBounds;
-  /** See flow-affinity.ts. Absent: no other process or thread continues the flows. */
+  /** See file-record.ts. Absent: no other process or thread continues the flows. */
   readonly flowFile?: SharedFile;
   /** Passes keys to rekey() of the other threads. Absent: there are none. */
   readonly rekeyElsewhere?: (rekey: SessionRekey) => void;
@@ -81,6 +83,7 @@ export class UdpPlane {
   readonly #flows = new Map<number, FlowTable<string, OutboundFlow>>();
   readonly #plaintextFlows: PlaintextFlows;
   readonly #gateways: GatewayFlows;
+  #saved: SavedFlows | undefined;
   #isHandedOver = false;
   #relayed = { second: 0, bytes: 0 };
 
@@ -114,6 +117,7 @@ export class UdpPlane {
       this.#plaintextFlows.endIdle(nowMs - flowIdleMs);
       this.#gateways.endIdle(nowMs - flowIdleMs);
       for (const flow of this.#outboundFlows) flow.affinity.renew();
+      this.#saved?.checkpoint();
     });
     sweep.set(this.#proxy.context.nowMs() + flowIdleMs / SWEEPS);
   }
@@ -134,6 +138,52 @@ export class UdpPlane {
     flow?.take(datagram.bytes, datagram.start, datagram.end, datagram.ipFields);
   }
 
+  /**
+   * Restores the previous process's flows, and from now on saves this thread's. Call it after swap(),
+   * only on a thread that has listeners. Further calls do nothing.
+   */
+  continueFlows(thread: number, gatewaySender: (ends: ReplyEnds) => ReplySender | undefined): void {
+    if (this.#saved !== undefined) return;
+    this.#saved = new SavedFlows(this.#udp, thread, {
+      tables: () => [
+        ...[...this.#flows].map(([listener, table]) => [listener, table.entries()] as const),
+        [NO_WORKLOAD, this.#gateways.entries()] as const,
+      ],
+      restore: (saved, afterMs) => {
+        const { view, containers } = this.#proxy;
+        const restoreLocal = (): void => this.#restoreLocal(saved)?.restore(afterMs);
+        if (saved.sender === "gateway") {
+          const sender = gatewaySender(saved);
+          if (sender !== undefined) this.#gateways.restore(saved, sender)?.restore(afterMs);
+        } else if (
+          saved.sender === "container" &&
+          view &&
+          !containers.isKnown(view, saved.from.address)
+        )
+          containers.wait(saved.from.address, restoreLocal);
+        else restoreLocal();
+      },
+    });
+    this.#saved.watch();
+  }
+
+  /** Returns undefined if the program has closed its socket, or the sender's workload has changed. */
+  #restoreLocal(saved: SavedFlow): OutboundFlow | undefined {
+    const { view, containers, deps } = this.#proxy;
+    if (view === undefined || this.#udp.flowFile === undefined) return undefined;
+    const { from, to, listener } = saved;
+    const isContainer = saved.sender === "container";
+    if (!isContainer && deps.ownerOf(from, to, true) === undefined) return undefined;
+    const at = view.snapshot.workloads.findIndex(({ outboundPort }) => outboundPort === listener);
+    const ofListener = at < 0 ? undefined : at;
+    const workload = isContainer ? containers.workloadOf(view, from.address) : ofListener;
+    const { identity, workloadName } = view.client(workload);
+    if (workload !== ofListener || identity !== saved.identity || workloadName !== saved.workload)
+      return undefined;
+    const table = this.#tableOf(listener);
+    return table.get(saved.flowKey) ?? this.#newFlow(saved, table, workload, isContainer);
+  }
+
   #tableOf(listener: number): FlowTable<string, OutboundFlow> {
     const known = this.#flows.get(listener);
     if (known !== undefined) return known;
@@ -143,7 +193,7 @@ export class UdpPlane {
   }
 
   #newFlow(
-    datagram: CapturedDatagram,
+    datagram: CapturedDatagram | SavedFlow,
     table: FlowTable<string, OutboundFlow>,
     workload: number | undefined,
     isContainer: boolean,
@@ -169,13 +219,16 @@ export class UdpPlane {
       return this.#refuse("not_declared", about);
     }
     const caller = callerOfProgram(this.#proxy.context.shares, client);
-    if (!claimFlow(this.#udp, caller, table)) return this.#refuse("connection_limit", about);
+    const formerId = "id" in datagram ? datagram.id : undefined;
+    if (!claimFlow(this.#udp, caller, table, formerId !== undefined))
+      return this.#refuse("connection_limit", about);
     if (!plan.cluster.claimConnection()) {
       releaseFlow(this.#udp, caller);
       return this.#refuse("overflow", about);
     }
     const affinity = new FlowAffinity(this.#udp, identity, from, original);
-    const ends = { id: this.#sessions.newFlow(), from, original, caller, hostAddress, affinity };
+    const id = this.#sessions.newFlow(formerId);
+    const ends = { id, from, original, caller, hostAddress, affinity };
     const flow = new OutboundFlow(this.#udp, this.#sessions, client, plan, ends);
     table.add(datagram.flowKey, flow);
     this.#proxy.clientChanges.track(flow, client, {
@@ -289,7 +342,7 @@ export class UdpPlane {
     return flow ?? this.#refuse("connection_limit", { destination, address });
   }
 
-  #rejectDirectDatagram({ from, to }: CapturedDatagram): undefined {
+  #rejectDirectDatagram({ from, to }: ReplyEnds): undefined {
     this.#proxy.directConnections.add();
     return this.#refuse("direct_to_listener", { destination: to, address: from.address });
   }
@@ -412,6 +465,7 @@ export class UdpPlane {
    */
   handOver(): void {
     const { context } = this.#proxy;
+    this.#saved?.saveAll(this.#udp.bounds.lingerMs);
     this.#udp.flowFile = undefined;
     this.#sessions.retireAll();
     this.#isHandedOver = true;
@@ -422,6 +476,7 @@ export class UdpPlane {
 
   /** Ends and logs all flows. Peers and programs start again with the process that serves next. */
   close(): void {
+    this.#saved?.saveAll(0);
     this.#udp.flowFile = undefined;
     for (const table of this.#flows.values()) table.endAll();
     this.#plaintextFlows.endAll();

@@ -35,6 +35,10 @@ export class GatewayListeners<L extends { retire(): void }> {
     return [...this.#listeners.values()];
   }
 
+  at(listenAddress: GatewayAddress): L | undefined {
+    return this.#listeners.get(keyOf(listenAddress));
+  }
+
   get unbound(): readonly UnboundPort[] {
     return [...this.#missing.values()];
   }

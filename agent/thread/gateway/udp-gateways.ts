@@ -2,11 +2,13 @@
 // on one thread, because the kernel distributes datagrams by source and destination.
 
 import type { Log } from "#agent/base/log.ts";
-import type { DirectDatagram } from "#agent/base/net/datagrams.ts";
+import type { DirectDatagram, ReplyEnds, ReplySender } from "#agent/base/net/datagrams.ts";
 import type { UnboundPort } from "#agent/control/supervisor/thread-queries.ts";
+import { SOCKADDR_BYTES, writeSockaddr } from "#agent/os/loop/address.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import type { ListenerStore } from "#agent/os/tcp/listener-store.ts";
+import { PktinfoSender } from "#agent/os/udp/pktinfo-sender.ts";
 import { openUdp, UdpListener } from "#agent/os/udp/udp-listener.ts";
 import type { GatewayDatagrams } from "#agent/policy/gateway-ports.ts";
 import { GatewayListeners } from "./gateway-listeners.ts";
@@ -50,6 +52,16 @@ export class UdpGateways {
     this.#listeners.update(
       ports.flatMap(({ at }) => addresses.map((address) => ({ address, port: at.appPort }))),
     );
+  }
+
+  /** Replies to the client at `from`. Undefined if the gateway does not listen at `to`. */
+  replySender({ from, to }: ReplyEnds): ReplySender | undefined {
+    const address = to.address.includes(":") ? "::" : "0.0.0.0";
+    const listener = this.#listeners.at({ address, port: to.port });
+    const [client, local] = [new Uint8Array(SOCKADDR_BYTES), new Uint8Array(SOCKADDR_BYTES)];
+    writeSockaddr(client, 0, from.address, from.port);
+    writeSockaddr(local, 0, to.address, to.port);
+    return listener && new PktinfoSender(this.#deps.loop, listener, client, local);
   }
 
   get unbound(): readonly UnboundPort[] {

@@ -22,6 +22,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
     beforeAll(async () => {
       on = await DatagramMesh.up(backend, undefined, DENO_HOST[backend]);
       flowsOfFirstApp = await startPool(on);
+      await startFeed(on);
       await on.untilEchoed(on.client);
     });
     afterAll(async () => {
@@ -75,10 +76,20 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         });
     });
 
+    for (const host of ["a", "b"] as const)
+      test(`flows that only receive continue after a restart of the agent on ${host}`, async () => {
+        const untilPushed = await subscribe(on);
+        await on.mesh.kill(host, "SIGTERM");
+        on.mesh.startAgent(host);
+        await on.mesh.untilServing(host);
+        await untilPushed();
+      });
+
     describe("an upgrade in place", () => {
       for (const host of ["a", "b"] as const)
-        test(`of the ${host === "b" ? "called" : "calling"} host's agent loses no datagram of an active socket, changes its source port once, and keeps flows on their endpoints`, async () => {
+        test(`of the ${host === "b" ? "called" : "calling"} host's agent loses no datagram of an active socket, changes its source port once, keeps flows on their endpoints, and continues those that only receive`, async () => {
           const flows = await flowsOfFirstApp();
+          const untilPushed = await subscribe(on);
           const socket = `upgraded ${host}`;
           expect(await on.sendToLogs(on.client, { socket })).toEqual([64]);
           await on.forgetSeen();
@@ -91,6 +102,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           expect(replies.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
           expect(await on.sourceChanges()).toBeLessThanOrEqual(1);
           expect(await flowsOfFirstApp()).toEqual(flows);
+          await untilPushed();
         });
     });
 
@@ -133,6 +145,68 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       });
     });
   });
+
+const FEED = { uid: UID.chat, port: 5_193 };
+const SUBSCRIBERS = 8;
+/** Longer than an old process forwards datagrams after its upgrade. */
+const OLD_PROCESS_MS = 5_000;
+
+/** Starts a STRICT app that keeps sending to each client that has sent `subscribe`. */
+async function startFeed(on: DatagramMesh): Promise<void> {
+  const app = await on.mesh.remote("b", FEED.uid);
+  await app.run(async (kit, port) => {
+    const socket = kit.createSocket("udp4").on("error", () => {});
+    socket.on("message", (bytes, from) => {
+      const send = () => socket.send(bytes, from.port, from.address);
+      if (bytes.toString() === "subscribe") setInterval(send, 200);
+      else send();
+    });
+    await new Promise<void>((resolve) => socket.bind(port, () => resolve()));
+  }, FEED.port);
+  await on.mesh.apply(`
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: { name: feed }
+spec: { selector: { matchLabels: { app: feed } }, mtls: { mode: STRICT } }
+---
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: feed, labels: { app: feed } }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${FEED.uid} }
+  services: [{ name: feed, ports: [{ port: 514, targetPort: ${FEED.port}, protocol: UDP }] }]
+`);
+}
+
+/** Opens sockets that send once. The result waits until each receives through the new process. */
+async function subscribe(on: DatagramMesh): Promise<() => Promise<void>> {
+  const { vip4: host } = await on.mesh.vipOf("feed.default.mesh");
+  await on.untilEchoed(on.client, { host });
+  const names = Array.from({ length: SUBSCRIBERS }, (): string => crypto.randomUUID());
+  await on.client.run(
+    (kit, all, to) => {
+      for (const name of all) {
+        const socket = kit.createSocket("udp4").on("error", () => {});
+        socket.on("message", () => kit.counts.set(name, 1)).send("subscribe", 514, to);
+      }
+    },
+    names,
+    host,
+  );
+  const untilAllReceive = () =>
+    eventually(
+      "all subscribers receive",
+      () => on.client.run((kit, all) => all.every((name) => kit.counts.has(name)), names),
+      20_000,
+    );
+  await untilAllReceive();
+  return async () => {
+    await on.client.run((kit, ms) => kit.sleep(ms).then(() => kit.counts.clear()), OLD_PROCESS_MS);
+    await untilAllReceive();
+  };
+}
 
 /** Starts a service with two apps. The result sends on 24 flows, and lists those of the first app. */
 async function startPool(on: DatagramMesh): Promise<() => Promise<number[]>> {

@@ -21,6 +21,8 @@ export interface Client {
   readonly callsPerConnection: number;
   /** After a slow call, it can continue on a new connection, and also abort the call. */
   readonly whenSlow: "wait" | "reconnect" | "abort";
+  /** For written UDP scenarios: it makes no calls, and only receives. A longer pause is a violation. */
+  readonly pushPauseMsMax?: number;
 }
 
 /** A connection or a UDP flow. */

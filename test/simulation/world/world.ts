@@ -184,6 +184,7 @@ export class World {
       endpoints: this.endpoints.slice(0, setup.endpoints),
       outside: mesh.outside,
       isStopped: () => this.areClientsStopped,
+      fail: (message: string) => this.fail("healing", message),
     };
     const run = () => Array.from({ length: connections }, () => runClient(client, deps));
     if (as === "gateway" || as === "plaintext") mesh.addProgram(mesh.outside, "root", run);

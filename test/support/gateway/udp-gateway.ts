@@ -1,9 +1,13 @@
 // A GatewayMesh with UDP. Host `edge` serves the UDP ports of Gateways to external clients, and the
 // apps behind it reply with their names.
-import type { SharedFile } from "#agent/base/shared-file.ts";
 import { UDP_BOUNDS, type UdpBounds } from "#agent/proxy/udp/udp-context.ts";
 import { UdpPlane } from "#agent/proxy/udp/udp-plane.ts";
-import { captured, MemoryCable, MemoryDatagrams } from "#test/support/network/memory-datagrams.ts";
+import {
+  captured,
+  MemoryCable,
+  MemoryDatagrams,
+  memoryFlowFile,
+} from "#test/support/network/memory-datagrams.ts";
 import { GATEWAY_WORKLOAD, GatewayMesh } from "./gateway-mesh.ts";
 
 /** Services `one`, `two` and `three` with UDP port 53. */
@@ -44,11 +48,7 @@ export class UdpGateway {
     this.world = new GatewayMesh(SERVERS + yaml, []);
     const { client, server, clock } = this.world.mesh;
     const cable = new MemoryCable(clock);
-    const flowBytes = new Uint8Array(2 << 20);
-    const flowFile: SharedFile = {
-      read: (into, offset) => into.set(flowBytes.subarray(offset, offset + into.length)),
-      write: (bytes, offset) => flowBytes.set(bytes, offset),
-    };
+    const flowFile = memoryFlowFile();
     const planeOf = ({ plane }: typeof client, datagrams: MemoryDatagrams): UdpPlane =>
       new UdpPlane(
         { meshPort: 15_008, flowFile, bounds: { ...UDP_BOUNDS, ...bounds } },

@@ -7,7 +7,12 @@ import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts
 import { UDP_BOUNDS, type UdpBounds } from "#agent/proxy/udp/udp-context.ts";
 import { UdpPlane } from "#agent/proxy/udp/udp-plane.ts";
 import { ALPN_DATAGRAMS } from "#agent/proxy/upstream/mesh-alpn.ts";
-import { captured, MemoryCable, MemoryDatagrams } from "#test/support/network/memory-datagrams.ts";
+import {
+  captured,
+  MemoryCable,
+  MemoryDatagrams,
+  memoryFlowFile,
+} from "#test/support/network/memory-datagrams.ts";
 import {
   endpoint,
   type FixtureOptions,
@@ -30,7 +35,8 @@ export class UdpMesh extends MeshFixture {
   readonly cable = new MemoryCable(this.clock);
   readonly atClient = new MemoryDatagrams(this.cable, "10.0.0.1");
   readonly atServer = new MemoryDatagrams(this.cable, "10.0.0.2");
-  readonly caller: UdpPlane;
+  readonly flowFiles = { client: memoryFlowFile(), server: memoryFlowFile() };
+  caller: UdpPlane;
   called: UdpPlane;
   /** Datagrams that the app received, as `PORT TEXT`. It replies to each with `re TEXT`. */
   readonly atApp: string[] = [];
@@ -61,6 +67,20 @@ export class UdpMesh extends MeshFixture {
     this.#bounds = { ...UDP_BOUNDS, ...bounds };
     this.caller = this.planeOf(this.client, this.atClient);
     this.called = this.planeOf(this.server, this.atServer);
+    this.listen();
+    this.declare();
+    const send = this.cable.send.bind(this.cable);
+    this.cable.send = (sent) => {
+      const [from = "", to = ""] = sent.path.split(">");
+      if (to !== APP) return send(sent);
+      const text = new TextDecoder().decode(sent.bytes);
+      this.callers.add(from);
+      this.atApp.push(`${from.split(":")[1]} ${text}`);
+      this.cable.deliver({ path: `${to}>${from}`, bytes: new TextEncoder().encode(`re ${text}`) });
+    };
+  }
+
+  listen(): void {
     this.server.network.listenMesh(15_008, {
       accept: (stream) => {
         expect(stream.mesh?.alpn).toBe(ALPN_DATAGRAMS);
@@ -75,21 +95,12 @@ export class UdpMesh extends MeshFixture {
       identityOf: (name) =>
         this.server.plane.view?.tables.udpInboundByServerName(name) && SERVER_ID,
     });
-    this.declare();
-    const send = this.cable.send.bind(this.cable);
-    this.cable.send = (sent) => {
-      const [from = "", to = ""] = sent.path.split(">");
-      if (to !== APP) return send(sent);
-      const text = new TextDecoder().decode(sent.bytes);
-      this.callers.add(from);
-      this.atApp.push(`${from.split(":")[1]} ${text}`);
-      this.cable.deliver({ path: `${to}>${from}`, bytes: new TextEncoder().encode(`re ${text}`) });
-    };
   }
 
   planeOf(host: Host, datagrams: MemoryDatagrams): UdpPlane {
     const config = { meshPort: 15_008, bounds: this.#bounds, requestPorts: this.#requestPorts };
-    return new UdpPlane(config, host.plane, datagrams);
+    const flowFile = this.flowFiles[host === this.client ? "client" : "server"];
+    return new UdpPlane({ ...config, flowFile }, host.plane, datagrams);
   }
 
   readonly #requestPorts = (name: SessionName): void =>

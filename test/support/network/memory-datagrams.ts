@@ -9,6 +9,7 @@ import type {
   ReplySender,
 } from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination, Scratch, Stream } from "#agent/base/net/net.ts";
+import type { SharedFile } from "#agent/base/shared-file.ts";
 import { DATAGRAM_CRYPTO } from "#agent/os/udp/datagram-crypto.ts";
 import type { VirtualClock } from "#test/support/base/virtual-clock.ts";
 
@@ -72,10 +73,11 @@ export class MemoryDatagrams implements DatagramNetwork {
   }
 
   callApp(
-    { address, port, from, fromPort = 0, formerPort }: AppCall,
+    { address, port, from, fromPort = 0, formerPort, needsFormerPort }: AppCall,
     events: DatagramEvents,
-  ): DatagramSocket {
+  ): DatagramSocket | string {
     const isTaken = this.#cable.sockets.has(`${address}:${port}>${from}:${formerPort}`);
+    if (isTaken && needsFormerPort) return "EADDRINUSE";
     return this.#open(isTaken ? 0 : (formerPort ?? fromPort), `${address}:${port}`, events, from);
   }
 
@@ -118,6 +120,14 @@ export class MemoryDatagrams implements DatagramNetwork {
       },
     };
   }
+}
+
+export function memoryFlowFile(): SharedFile {
+  const file = new Uint8Array(5 << 20);
+  return {
+    read: (into, offset) => into.set(file.subarray(offset, offset + into.length)),
+    write: (bytes, offset) => file.set(bytes, offset),
+  };
 }
 
 /** A datagram as the redirect would capture it from a program's socket. */

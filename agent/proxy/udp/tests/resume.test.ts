@@ -59,7 +59,7 @@ test("a stalled main thread delays a resumed session by a second, and its late q
   expect(mesh.texts()).toEqual(["1", "2", "1"]);
   mesh.settle(3_000);
   send(1, 2);
-  expect([mesh.sessions, mesh.callers.size]).toEqual([2, 3]);
+  expect([mesh.sessions, mesh.callers.size]).toEqual([2, 2]);
 });
 
 test.each([0, 20_000])(

@@ -84,7 +84,16 @@ export class App {
     listen(PORTS.grpc, (socket) => h2.emit("connection", socket));
     listen(PORTS.tcp, (socket) => this.#serveStream(socket, socket.remoteAddress));
     listen(AUTHORIZER_PORT, (socket) => authorizer.emit("connection", socket));
+    let isPushing = true;
     const udp = openUdp(ANY, PORTS.udp, (bytes, port, address) => {
+      const push = (): void => {
+        if (!isPushing) return;
+        udp.send(bytes, port, address);
+        this.#thread.after(200, push);
+      };
+      const command = bytes.toString("latin1", 0, 16);
+      if (command === "unsubscribe") isPushing = false;
+      if (command.endsWith("subscribe")) return push();
       const call = log.calls[idOf(bytes)];
       const reply = () => udp.send(bytes, port, address);
       this.#accept(call, bytes, { address, port });

@@ -92,6 +92,7 @@ export interface ClientDeps {
   readonly endpoints: readonly Machine[];
   readonly outside: Machine;
   isStopped(): boolean;
+  fail(message: string): void;
 }
 
 export async function runClient(client: Client, deps: ClientDeps): Promise<void> {
@@ -105,6 +106,8 @@ export async function runClient(client: Client, deps: ClientDeps): Promise<void>
     if (address === undefined && (resolved === undefined || unit() < 0.1))
       resolved = await resolve("web.default.mesh");
     const host = address ?? resolved;
+    if (client.pushPauseMsMax !== undefined && host !== undefined)
+      return subscribe(host, port, client.pushPauseMsMax, deps);
     const authority = `${flow.name}:${port}`;
     const channel: Channel =
       host === undefined
@@ -112,6 +115,27 @@ export async function runClient(client: Client, deps: ClientDeps): Promise<void>
         : CHANNELS[flow.transport]({ host, port, authority, flow, log: deps.log });
     await runFlow(flow, channel, deps, flow.transport !== "stream" && host !== undefined);
   }
+}
+
+async function subscribe(
+  host: string,
+  port: number,
+  pauseMsMax: number,
+  deps: ClientDeps,
+): Promise<void> {
+  const thread = current();
+  const { scheduler, name } = thread.machine;
+  let lastMs = scheduler.nowMs;
+  const socket = openUdp(ANY, 0, () => {
+    lastMs = scheduler.nowMs;
+  });
+  socket.send(Buffer.from("subscribe"), port, host);
+  while (!deps.isStopped()) {
+    if (scheduler.nowMs - lastMs > pauseMsMax)
+      return deps.fail(`a subscriber on ${name} received nothing for ${pauseMsMax} ms`);
+    await thread.sleep(200);
+  }
+  socket.send(Buffer.from("unsubscribe"), port, host);
 }
 
 function beginFlow(client: Client, deps: ClientDeps): Flow {
