@@ -129,13 +129,24 @@ function missingFor(subject: Subject, edges: readonly Sample[]) {
     : undefined;
 }
 
-/** Both ends may report a call, so the larger sum counts. */
 export function successCount(edges: readonly Sample[]): number {
   const useful = edges.filter(
     ({ unit, hasLateSuccess }) => unit !== "handshakes" && hasLateSuccess,
   );
-  const ends = [...Map.groupBy(useful, ({ reporter }) => reporter).values()];
-  return Math.max(0, ...ends.map((some) => sum(some, ({ now }) => successesOf(now))));
+  return callCount(useful, successesOf);
+}
+
+/** States the failures that the operator accepted, and that the verdict therefore ignores. */
+export function predictedFailures({ exposed, unserved }: Samples): string[] {
+  const failing = [...exposed, ...unserved].filter(({ now }) => now.predictedErrors > 0);
+  const count = callCount(failing, ({ predictedErrors }) => predictedErrors);
+  return count === 0 ? [] : [`warning: ${edgesText(failing)}: ${count} calls failed, as predicted`];
+}
+
+/** Both ends may report a call, so the larger sum counts. */
+function callCount(edges: readonly Sample[], countOf: (period: Period) => number): number {
+  const ends = [...Map.groupBy(edges, ({ reporter }) => reporter).values()];
+  return Math.max(0, ...ends.map((some) => sum(some, ({ now }) => countOf(now))));
 }
 
 /** A wrong selector, label or service name adds endpoints that respond, but with another app's content. */

@@ -18,6 +18,8 @@ export interface Period extends Activity {
   readonly calls: number;
   /** Calls with an error status or a reset. */
   readonly errors: number;
+  /** Failures that the prediction announced. The other counts omit them. */
+  readonly predictedErrors: number;
   readonly overMs: number;
   readonly outcomes: StageCounts["outcomes"];
 }
@@ -110,10 +112,13 @@ function samplerOf(
   const periodOf = (stages: readonly Stage[]): Period => {
     const outcomes: Record<string, readonly [number, number]> = {};
     let [calls, errors] = [stages.reduce((sum, one) => sum + (counts[one]?.calls ?? 0), 0), 0];
+    let predictedErrors = 0;
     const entries = stages.flatMap((stage) => Object.entries(counts[stage]?.outcomes ?? {}));
     for (const [outcome, [count, samples]] of entries) {
-      if (effects.some((effect) => explains(effect, outcome, checks.isConfirmed))) calls -= count;
-      else {
+      if (effects.some((effect) => explains(effect, outcome, checks.isConfirmed))) {
+        calls -= count;
+        predictedErrors += failureCount(outcome, count);
+      } else {
         const [total, most] = outcomes[outcome] ?? [0, 0];
         outcomes[outcome] = [total + count, Math.max(most, samples)];
         errors += isError(outcome) ? count : 0;
@@ -125,7 +130,14 @@ function samplerOf(
     const activity = { intervals: total("intervals"), active: total("active") };
     // Busy connections show that new ones worked, although none opened in the baseline.
     const least = stages.includes("baseline") && errors === 0 ? busySamples(name, edges) : errors;
-    return { calls: Math.max(calls, least), errors, overMs: totalMs, outcomes, ...activity };
+    return {
+      calls: Math.max(calls, least),
+      errors,
+      predictedErrors,
+      overMs: totalMs,
+      outcomes,
+      ...activity,
+    };
   };
   return (before: readonly Stage[], now: readonly Stage[]): Sample => ({
     ...name,
@@ -141,6 +153,10 @@ function samplerOf(
     isUnpredicted: effects.some(({ kind }) => kind === "unknown"),
   });
 }
+
+/** A predicted redirect is no failure. */
+const failureCount = (outcome: string, count: number): number =>
+  outcome.startsWith("3") ? 0 : count;
 
 const busySamples = (name: EdgeName, edges: readonly StageEdge[]): number =>
   edges.find(

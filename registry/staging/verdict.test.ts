@@ -412,3 +412,13 @@ test("truncated responses roll a change back, unless their clients left", () => 
   expect(withFlags("UC")).toStartWith("canary");
   expect(withFlags("DC")).toStartWith("promoted");
 });
+
+test("a promotion states the failures that the operator has confirmed", () => {
+  const aborts: Model = ({ host, runs, call }) =>
+    runs && host.startsWith("c") && call < 4 && { status: 500 };
+  const checks = predicted(ROUTE, "unroutable", 0.4);
+  expect(run(checks, aborts)).toMatch(
+    /^promoted: .*warning: .*web: 160 calls failed, as predicted$/,
+  );
+  expect(run(checks, () => false)).not.toContain("warning");
+});

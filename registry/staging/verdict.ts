@@ -5,7 +5,13 @@ import { SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
 import { CONFIDENCE } from "#agent/base/statistics/compare-samples.ts";
 import type { Assessment } from "#agent/base/statistics/health.ts";
 import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
-import { findVanished, missingEvidence, SILENT_SAMPLES, successCount } from "./evidence.ts";
+import {
+  findVanished,
+  missingEvidence,
+  predictedFailures,
+  SILENT_SAMPLES,
+  successCount,
+} from "./evidence.ts";
 import { findErrors, findHarm, type Harm, listed } from "./harm.ts";
 import type { HostReport } from "./reports.ts";
 import { type Samples, samplesOf } from "./samples.ts";
@@ -198,12 +204,14 @@ const suspected = (harm: readonly string[]): Verdict => ({
 function promotion(samples: Samples, silent: readonly string[], gaps: readonly string[]): Verdict {
   const missing = silent.length === 0 ? gaps : [`no report came from ${listed(silent)}`, ...gaps];
   const notes = [...new Set(missing)].map((text) => `not verified: ${text}`);
-  if (notes.length > 0) return { is: "proceed", notes, assessment: "unverified" };
+  const failures = predictedFailures(samples);
+  if (notes.length > 0)
+    return { is: "proceed", notes: [...notes, ...failures], assessment: "unverified" };
   const calls = successCount([...samples.exposed, ...samples.unserved]);
   const advice = calls < FEW_CALLS ? `: ${DETECTS_MORE}` : "";
   return {
     is: "proceed",
-    notes: [`verified by ${calls} successful calls${advice}`],
+    notes: [`verified by ${calls} successful calls${advice}`, ...failures],
     assessment: "verified",
   };
 }
