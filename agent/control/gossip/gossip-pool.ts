@@ -118,7 +118,8 @@ export class GossipPool implements Subsystem {
           hasServer: () => this.#deps.control()?.session.status.state === "open",
         },
         isCalled: (host) => this.#hosts.hasEndpoints(host),
-        onHealth: (host, health) => this.#setHealth(host, health),
+        onHealth: (host, health) =>
+          health === "removed" ? this.#hosts.set(host, "up") : this.#setHealth(host, health),
       },
     );
     if (this.#hasLeft) return session.stop();

@@ -26,6 +26,7 @@ interface Node {
   readonly list: PoolList;
   readonly peer: GossipPeer;
   readonly down: Set<string>;
+  readonly events: string[];
 }
 const open: Node[] = [];
 const stores: StateFiles[] = [];
@@ -46,6 +47,7 @@ async function node(
 ): Promise<Node> {
   const port = await freePort();
   const down = new Set<string>();
+  const events: string[] = [];
   const session = await GossipSession.open(
     { name, port, hasIpv6: false },
     {
@@ -54,11 +56,15 @@ async function node(
       heartbeats: undefined,
       random: new SeededRandom(port),
       log: SILENT_LOG,
-      onHealth: (host, health) => (health === "up" ? down.delete(host) : down.add(host)),
+      onHealth: (host, health) => {
+        events.push(`${host} ${health}`);
+        if (health === "up" || health === "removed") down.delete(host);
+        else down.add(host);
+      },
     },
   );
   const list = await listOf(session, stateDir);
-  const made = { session, list, peer: { name, address: "127.0.0.1", port }, down };
+  const made = { session, list, peer: { name, address: "127.0.0.1", port }, down, events };
   open.push(made);
   return made;
 }
@@ -189,4 +195,11 @@ test("a host that was off during a restore uses the new key without waiting for 
   late.list.set({ keys: [NEXT_KEY], proof, roster: Roster.of([a.peer]) });
   a.list.set({ keys: [NEXT_KEY], proof, roster: Roster.of([late.peer]) });
   await until(() => knowsAll([a]));
+});
+
+test("a removed member is not reported as up", async () => {
+  const [a, b] = [await node("a"), await node("b")];
+  introduce([a, b]);
+  introduce([a]);
+  expect(a.events).toEqual(["b removed"]);
 });

@@ -43,8 +43,8 @@ export interface GossipDeps extends RuntimeDeps {
   readonly readiness?: ReadinessSyncDeps;
   /** As in SwimDeps. */
   isCalled?(host: string): boolean;
-  /** Called when traffic to that host should stop or resume. */
-  onHealth(host: string, health: HostHealth): void;
+  /** Called when traffic to that host should stop or resume, or the host is no longer a member. */
+  onHealth(host: string, health: HostHealth | "removed"): void;
 }
 
 /** Retry interval while the port is in use. */
@@ -182,7 +182,7 @@ export class GossipSession {
     this.#epoch = proof?.epoch;
     // Clear gossip's verdict on removed members. From now on, only the snapshot decides about their
     // endpoints.
-    for (const name of this.#swim.setMembers(roster)) this.#deps.onHealth(name, "up");
+    for (const name of this.#swim.setMembers(roster)) this.#deps.onHealth(name, "removed");
     this.#startIfReady();
   }
 
