@@ -35,7 +35,6 @@ import { refuse, tooSoon } from "#registry/http/errors.ts";
 import { hostOf, NOT_A_MEMBER } from "#registry/http/host-of.ts";
 import type { Bindings, Peer } from "#registry/http/peer.ts";
 import { BODY_BYTES_MAX, bounded, readBody } from "#registry/http/validation.ts";
-import type { Candidate } from "#registry/push/clone-detector.ts";
 import { REVOCATIONS_MAX } from "#registry/revocation/revocation-feeds.ts";
 import { joinKeyOf, underFormerRoot } from "#registry/rotation/former-root.ts";
 import type { RootRotation } from "#registry/rotation/root-rotation.ts";
@@ -45,6 +44,7 @@ import { type Returning, returningHost } from "./expired-renewal.ts";
 import { HostReturns } from "./host-returns.ts";
 import type { JoinBatches } from "./join-batches.ts";
 import { leave } from "./leave.ts";
+import { findOtherMachine } from "./other-machine.ts";
 import { senderOfReport } from "./report-sender.ts";
 
 export type AgentRoutesDeps = ServerCore &
@@ -188,13 +188,13 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
   const aheadMs = body.value.wallMs - use.atMs;
   if (Math.abs(aheadMs) >= BACKDATE_MS)
     return refuse(c, 403, "wrong_clock", clockText(aheadMs), SET_CLOCK);
-  const otherAddress = await addressOfOtherMachine(deps, { host, remoteAddress });
-  if (otherAddress !== undefined)
+  const other = await findOtherMachine(deps, { host, remoteAddress });
+  if (other !== undefined)
     return refuse(
       c,
       409,
       "host_is_connected",
-      `${host} is already a member, connected from ${otherAddress}`,
+      `${host} is already a member, connected from ${whereText(other.remoteAddress)}`,
       {
         hint: `the token was not used. Join this machine under another name; to replace that host, first run \`meshctl host remove ${host}\``,
       },
@@ -295,25 +295,6 @@ async function issueToReturning(
     issued: [{ identity, certificates }],
     trust: deps.rotation.update,
   } satisfies CertificateResponse);
-}
-
-/**
- * The address at which another machine is running as this host, if any. A join token must not
- * displace it.
- */
-async function addressOfOtherMachine(
-  { hub, isElsewhere }: AgentRoutesDeps,
-  candidate: Candidate,
-): Promise<string | undefined> {
-  const { addresses = [], areAddressesPinned } = hub.recordOf(candidate.host) ?? {};
-  if (candidate.remoteAddress !== undefined && addresses.includes(candidate.remoteAddress))
-    return undefined;
-  const here = await hub.cloneDetector.liveSession(candidate.host);
-  if (here !== undefined)
-    return here.at === candidate.remoteAddress ? undefined : whereText(here.at);
-  if (areAddressesPinned !== false) return undefined;
-  const isThere = await isElsewhere(candidate.host).catch(() => false); // no host can join anyway while Consul is unavailable
-  return isThere ? addresses[0] : undefined;
 }
 
 const whereText = (address: string | undefined): string =>

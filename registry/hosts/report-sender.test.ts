@@ -75,7 +75,7 @@ test("a clone detected over IPv6 is a clone over IPv4 too, also while the origin
   expect(await claim(from(COPY[1], COPY))).toBe("clone");
   expect(await senderOf(from(COPY[0], COPY))).toBe("clone");
   holder = undefined;
-  clones.vacated("a");
+  clones.vacated({ host: "a", remoteAddress: undefined });
   expect(await claim(from(COPY[1], COPY))).toBe("clone");
   expect(await senderOf(from(COPY[0], COPY))).toBe("clone");
 });
@@ -84,7 +84,7 @@ test("a clone cannot lock the original out by listing the original's addresses",
   setActive(from(ORIGINAL[0], ORIGINAL));
   expect(await claim(from(COPY[0], [...COPY, ...ORIGINAL]))).toBe("clone");
   holder = undefined;
-  clones.vacated("a");
+  clones.vacated({ host: "a", remoteAddress: undefined });
   for (const address of ORIGINAL) expect(await claim(from(address, ORIGINAL))).toBe("active");
 });
 
@@ -127,7 +127,7 @@ test("a clone behind the original's NAT address does not lock the restarted orig
   setActive(from(PUBLIC, ORIGINAL));
   expect(await claim(from(PUBLIC, COPY))).toBe("clone");
   holder = undefined;
-  clones.vacated("a");
+  clones.vacated({ host: "a", remoteAddress: undefined });
   expect(await claim(from(PUBLIC, ORIGINAL))).toBe("active");
 });
 

@@ -90,7 +90,7 @@ test("the original's name is reserved while it reboots, and released to the clon
   setActive(ORIGINAL);
   await claim(COPY);
   holder = undefined;
-  clones.vacated("a");
+  clones.vacated({ host: "a", remoteAddress: undefined });
   for (let passedMs = 0; passedMs < RESERVATION_MS - 10_000; passedMs += 10_000) {
     clock.pass(10_000);
     expect(await claim(COPY)).toBe("clone");
@@ -112,7 +112,7 @@ test("a machine that rejoined with a token for this host is not a clone", async 
   setActive(ORIGINAL);
   await claim(COPY);
   holder = undefined;
-  clones.vacated("a");
+  clones.vacated({ host: "a", remoteAddress: undefined });
   clones.forget("a");
   expect(await claim(COPY)).toBe("active");
 });

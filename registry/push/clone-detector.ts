@@ -27,6 +27,8 @@ export const SILENCE_MAX_MS = 5_000;
 export const SILENCE_WHEN_LOST_MAX_MS = 2_000;
 /** How long a disconnected host is protected against its clones: long enough to reboot. */
 export const RESERVATION_MS = 600_000;
+/** A running agent may be without a session for this long, as after each certificate's end. */
+export const RECONNECT_MAX_MS = 20_000;
 /** Limit on one host's sessions that wait for a verdict. Further ones are rejected. */
 const CLAIMS_MAX = 4;
 /** Limit on the recorded clones of one host. The latest are retained. */
@@ -78,6 +80,8 @@ export class CloneDetector {
   readonly #deps: CloneDetectorDeps;
   /** Only hosts that have clones. */
   readonly #records = new Map<string, Copies>();
+  /** Each host's last session that ended. `atMs` is monotonic. */
+  readonly #ended = new Map<string, Candidate & { readonly atMs: number }>();
   readonly #claimQueues = new Map<string, { count: number; serial: Serial }>();
 
   constructor(deps: CloneDetectorDeps) {
@@ -112,13 +116,16 @@ export class CloneDetector {
   }
 
   /** Records that the host's session ended and was not replaced. */
-  vacated(host: string): void {
+  vacated({ host, remoteAddress }: Candidate): void {
+    const atMs = this.#deps.clock.nowMs();
+    this.#ended.set(host, { host, remoteAddress, atMs });
     const record = this.#records.get(host);
-    if (record !== undefined) record.vacantSinceMs = this.#deps.clock.nowMs();
+    if (record !== undefined) record.vacantSinceMs = atMs;
   }
 
   /** Forgets a host's clones, after it was removed or has rejoined. */
   forget(host: string): void {
+    this.#ended.delete(host);
     this.#records.delete(host);
   }
 
@@ -155,6 +162,13 @@ export class CloneDetector {
   /** The host's active session on this server. */
   holderOf(host: string): Candidate | undefined {
     return this.#deps.holderOf(host);
+  }
+
+  /** Like holderOf(), or else the session that ended within RECONNECT_MAX_MS. */
+  recentHolderOf(host: string): Candidate | undefined {
+    const last = this.#ended.get(host);
+    const isRecent = last !== undefined && this.#deps.clock.nowMs() - last.atMs < RECONNECT_MAX_MS;
+    return this.#deps.holderOf(host) ?? (isRecent ? last : undefined);
   }
 
   /** The address of the host's session, if it differs from the candidate's. */

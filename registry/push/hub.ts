@@ -381,7 +381,7 @@ export class Hub {
     const isConnected = session.state !== "closed";
     if (!isConnected) {
       this.#sessions.delete(session.host);
-      this.cloneDetector.vacated(session.host);
+      this.cloneDetector.vacated(session);
     }
     const before = this.#statuses.get(session.host);
     const acked = session.acked ?? before?.acked;
