@@ -164,10 +164,7 @@ export class Sessions {
   ): void {
     const { host } = agent;
     const silentMs = silenceOf(ws, this.#deps.clock);
-    const session = this.#deps.hub.connect(
-      agent,
-      socketOf(ws, socket, silentMs, this.#deps.timers),
-    );
+    const session = this.#deps.hub.connect(agent, socketOf(ws, socket, silentMs, this.#deps));
     if (session === undefined) {
       ws.close(1013, "this server has reached its session limit");
       return;
@@ -226,7 +223,7 @@ const addressesIn = (header: string | string[] | undefined): readonly string[] =
     .split(",", ADDRESSES_MAX)
     .filter((text) => ipFamily(text) !== 0);
 
-/** Events that prove an agent is alive. Agents ping every second. */
+/** Events that end an agent's silence. Agents ping every second. */
 const SIGNS_OF_LIFE = ["ping", "pong", "message"] as const;
 /**
  * Minimum wait even after a long silence, so that data that arrived while this process was busy is
@@ -248,7 +245,7 @@ function socketOf(
   ws: WebSocket,
   socket: TLSSocket,
   silentMs: () => number,
-  timers: Timers,
+  deps: RuntimeDeps,
 ): SessionSocket {
   return {
     send: (text) =>
@@ -261,23 +258,46 @@ function socketOf(
         socket.write(textFrame(text), (cause) => (cause ? reject(cause) : resolve()));
       }),
     close: (code, reason) => ws.close(code, reason),
-    isAlive: (silenceMaxMs) =>
-      new Promise((resolve) => {
-        const settle = (isThere: boolean) => (): void => {
-          timer.cancel();
-          for (const sign of SIGNS_OF_LIFE) ws.off(sign, onSign);
-          ws.off("close", onEnd);
-          resolve(isThere);
-        };
-        const [onSign, onEnd] = [settle(true), settle(false)];
-        const leftMs = silenceMaxMs - silentMs();
-        const timer = timers.after(Math.max(PROBE_WAIT_MIN_MS, leftMs), onEnd);
-        for (const sign of SIGNS_OF_LIFE) ws.on(sign, onSign);
-        ws.on("close", onEnd);
-        if (ws.readyState === ws.OPEN) ws.ping();
-        else onEnd();
-      }),
+    silentMs,
+    isAlive: (silenceMaxMs) => probe(ws, { silenceMaxMs, silentMs: silentMs() }, deps),
   };
+}
+
+/**
+ * Implements SessionSocket.isAlive. A single other frame proves nothing, because a kernel delivers
+ * the last frames of a killed agent when a partition ends. Frames that continue for `silenceMaxMs`
+ * count like the pong, because the ping may wait behind a large version.
+ */
+export function probe(
+  ws: WebSocket,
+  { silenceMaxMs, silentMs }: { readonly silenceMaxMs: number; readonly silentMs: number },
+  { clock, timers }: Pick<RuntimeDeps, "clock" | "timers">,
+): Promise<boolean> {
+  if (ws.readyState !== ws.OPEN) return Promise.resolve(false);
+  return new Promise((resolve) => {
+    const payload = `${clock.nowMs()}`;
+    let firstSignAtMs: number | undefined;
+    const settle = (isAlive: boolean): void => {
+      timer.cancel();
+      for (const sign of SIGNS_OF_LIFE) ws.off(sign, onSign);
+      ws.off("pong", onPong).off("close", onEnd);
+      resolve(isAlive);
+    };
+    const onEnd = (): void => settle(false);
+    const onPong = (data: Buffer): void => {
+      if (String(data) === payload) settle(true);
+    };
+    const onSign = (): void => {
+      firstSignAtMs ??= clock.nowMs();
+      timer.cancel();
+      if (clock.nowMs() - firstSignAtMs >= silenceMaxMs) settle(true);
+      else timer = timers.after(silenceMaxMs, onEnd);
+    };
+    let timer = timers.after(Math.max(PROBE_WAIT_MIN_MS, silenceMaxMs - silentMs), onEnd);
+    for (const sign of SIGNS_OF_LIFE) ws.on(sign, onSign);
+    ws.on("pong", onPong).on("close", onEnd);
+    ws.ping(payload);
+  });
 }
 
 /**

@@ -40,7 +40,12 @@ beforeEach(async () => {
  */
 async function connect(host: string, capabilities: readonly string[]): Promise<void> {
   const answers = () => Promise.resolve(false);
-  const socket = { send: () => Promise.resolve(), close: () => undefined, isAlive: answers };
+  const socket = {
+    send: () => Promise.resolve(),
+    close: () => undefined,
+    isAlive: answers,
+    silentMs: () => 0,
+  };
   const session = hub.connect({ host, remoteAddress: undefined }, socket);
   const none = { epoch: 0, version: 0, chunks: [], features: [SESSION_PROTOCOL] };
   session?.receive(

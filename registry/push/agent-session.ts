@@ -47,6 +47,7 @@ import type { Publication } from "#registry/model/units.ts";
 import { RevocationFeed, type RevocationFeeds } from "#registry/revocation/revocation-feeds.ts";
 import type { HostRecord, Position, SealedSecret } from "#registry/store/store.ts";
 import type { Candidate } from "./clone-detector.ts";
+import { SILENCE_WHEN_LOST_MAX_MS } from "./clone-detector.ts";
 import { CredentialOffer } from "./credential-offer.ts";
 import type { GossipPool, MemberFeed } from "./gossip-pool.ts";
 import { PushThrottle } from "./push-throttle.ts";
@@ -95,6 +96,8 @@ export interface SessionSocket {
    * Pings the peer. False if it has been silent for `silenceMaxMs`, or the connection is closed.
    */
   isAlive(silenceMaxMs: number): Promise<boolean>;
+  /** The time since the peer's last frame. */
+  silentMs(): number;
 }
 
 export type SessionState =
@@ -402,6 +405,11 @@ export class AgentSession {
     this.#deps.log[level]("agent session closed", { host: this.host, code, reason: why });
     this.#deps.socket.close(code, why);
     this.ended();
+  }
+
+  /** The agent's pings are missing, so it may have moved to another server. */
+  get isSilent(): boolean {
+    return this.#deps.socket.silentMs() >= SILENCE_WHEN_LOST_MAX_MS;
   }
 
   isAlive(silenceMaxMs: number): Promise<boolean> {

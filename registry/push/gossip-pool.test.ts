@@ -36,6 +36,7 @@ function session(name: string) {
       return Promise.resolve();
     },
     close: () => undefined,
+    silentMs: () => 0,
     isAlive: () => Promise.resolve(false),
   };
   const client = { host: name, remoteAddress: undefined, localAddress: "10.0.0.9" };

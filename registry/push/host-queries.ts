@@ -17,12 +17,15 @@ import {
   BULK_BYTES_MAX,
   type OtherServers,
   SHARE_DEADLINE_MS,
+  type Shares,
 } from "#registry/peers/other-servers.ts";
 import type { Position } from "#registry/store/store.ts";
 import { type Hub, SESSIONS_MAX } from "./hub.ts";
 
 /** A hung server delays a query by this much. */
 const LOCATE_DEADLINE_MS = 2_000;
+/** Stands for this server among the URLs of the others. */
+const THIS_SERVER = "";
 
 export interface HostQueryDeps {
   readonly hub: Pick<Hub, "sessionOf" | "currentNumberOf">;
@@ -62,18 +65,22 @@ function forwardedReplies(name: QueryName) {
   return perHost(z.tuple([hostName, reply]));
 }
 
-/** For a host with two sessions, this server's own wins, or else the newest. Never rejects. */
+/** Of a host's sessions, this server's own wins unless it is silent, or else the newest. Never rejects. */
 export async function queryHosts<Name extends QueryName>(
   { hub, others }: HostQueryDeps,
   name: Name,
   requests: Requests<QueryBodies[Name]>,
 ): Promise<HostReplies<Name>> {
-  const remote = requests.filter(({ host }) => hub.sessionOf(host) === undefined);
-  const own = queryHere(hub, name, requests);
+  const { local = [], remote = [] } = Object.groupBy(requests, ({ host }) => {
+    const session = hub.sessionOf(host);
+    const mayBeRemote = session === undefined || session.isSilent;
+    return mayBeRemote && others !== undefined && !others.isAlone ? "remote" : "local";
+  });
+  const own = queryHere(hub, name, local);
   const { shares, missing } =
-    others === undefined || others.isAlone || remote.length === 0
+    others === undefined || remote.length === 0
       ? { shares: [], missing: [] }
-      : await others.withinQuota(() => forward(others, name, remote));
+      : await others.withinQuota(() => forward({ hub, others }, name, remote));
   const replies = new Map<string, unknown>([
     ...shares.flatMap(({ share }) => share),
     ...(await own),
@@ -81,15 +88,20 @@ export async function queryHosts<Name extends QueryName>(
   return { replies, missing } as HostReplies<Name>;
 }
 
-async function forward(others: OtherServers, name: QueryName, requests: Requests) {
+async function forward(
+  { hub, others }: Required<HostQueryDeps>,
+  name: QueryName,
+  requests: Requests,
+) {
+  const hosts = requests.map(({ host }) => host);
   const located = await others.query({
     topic: "locate",
-    body: { hosts: requests.map(({ host }) => host) },
+    body: { hosts },
     schema: locations,
     deadlineMs: LOCATE_DEADLINE_MS,
     freshMs: 0,
   });
-  const sessions = located.shares
+  const sessions = [{ url: THIS_SERVER, share: locateHere(hub, hosts) }, ...located.shares]
     .flatMap(({ url, share }) => share.map((session) => ({ ...session, url })))
     .sort((a, b) => a.sinceMs - b.sinceMs);
   const urls = new Map(sessions.map(({ host, url }) => [host, url]));
@@ -99,9 +111,16 @@ async function forward(others: OtherServers, name: QueryName, requests: Requests
     deadlineMs: specOf(name).timeoutMs + SHARE_DEADLINE_MS,
     bytesMax: BULK_BYTES_MAX,
   };
+  const queryAt = async (
+    url: string,
+    some: Requests,
+  ): Promise<Shares<readonly (readonly [string, unknown])[]>> =>
+    url === THIS_SERVER
+      ? { shares: [{ url, share: await queryHere(hub, name, some) }], missing: [] }
+      : await others.queryAt(url, { ...query, body: { name, requests: some } });
   const responses = await Promise.all(
     [...Map.groupBy(requests, ({ host }) => urls.get(host))].flatMap(([url, some]) =>
-      url === undefined ? [] : others.queryAt(url, { ...query, body: { name, requests: some } }),
+      url === undefined ? [] : queryAt(url, some),
     ),
   );
   const missing = [located, ...responses].flatMap((response) => response.missing);

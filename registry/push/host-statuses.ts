@@ -61,7 +61,6 @@ const LISTED_MAX = 10;
 /** The hosts that are connected to this server. `ackedVersion` is absent in another epoch. */
 export function connectedHosts(epoch: number, deps: HostStatusDeps) {
   const { hub } = deps;
-  const since = new Map(hub.statuses().map((one) => [one.host, one.since]));
   return hostStatuses({ epoch, hosts: hub.latest?.hosts ?? [] }, deps).flatMap(
     ({ name, isConnected, address: _, clockAheadMs: __, drained: ___, failClosed, ...facts }) => {
       const status: SessionStatus = {
@@ -69,7 +68,7 @@ export function connectedHosts(epoch: number, deps: HostStatusDeps) {
         taskProblems: facts.taskProblems?.slice(0, LISTED_MAX),
         failClosed: failClosed?.slice(0, LISTED_MAX),
       };
-      return isConnected ? { name, sinceMs: since.get(name) ?? 0, status } : [];
+      return isConnected ? { name, sinceMs: hub.sessionOf(name)?.sinceMs ?? 0, status } : [];
     },
   );
 }

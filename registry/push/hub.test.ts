@@ -50,6 +50,7 @@ class TestSocket {
   close(code: number, reason: string): void {
     this.closed = { code, reason };
   }
+  readonly silentMs = (): number => 0;
   isAlive(): Promise<boolean> {
     return Promise.resolve(this.isThere);
   }

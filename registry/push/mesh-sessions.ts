@@ -81,7 +81,7 @@ export class MeshSessions {
 
   /**
    * The status of each host. If `missing` has a sentence, a host that appears disconnected may be
-   * connected. For a host with two sessions this server's own wins, or else the newest.
+   * connected. Of two sessions this server's own wins unless it is silent, or else the newest.
    */
   async statuses(state: Pick<MeshState, "epoch" | "hosts">): Promise<{
     readonly hosts: readonly HostStatus[];
@@ -98,11 +98,15 @@ export class MeshSessions {
     const remote = new Map(
       response.shares
         .flatMap(({ share }) => share.hosts)
+        .filter(({ name, sinceMs }) => {
+          const own = this.#deps.hub.sessionOf(name);
+          return own === undefined || (own.isSilent && own.sinceMs <= sinceMs);
+        })
         .sort((a, b) => a.sinceMs - b.sinceMs)
         .map(({ name, status }) => [name, status]),
     );
     const hosts = hostStatuses(state, this.#deps).map((own) =>
-      own.isConnected ? own : withSession(own, remote.get(own.name)),
+      withSession(own, remote.get(own.name)),
     );
     const missing = missingIn(response);
     const refusals = response.shares

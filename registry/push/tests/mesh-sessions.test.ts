@@ -2,7 +2,8 @@
 import { expect, test } from "bun:test";
 import { waitForAgents } from "#cli/client/wait-for-agents.ts";
 import { versionSkewProblems } from "#registry/changes/version-skew.ts";
-import { topic } from "#registry/http/peers.ts";
+import { hostQueryTopics, topic } from "#registry/http/peers.ts";
+import { queryHosts } from "#registry/push/host-queries.ts";
 import {
   capabilitiesShareOf,
   liveQuery,
@@ -44,6 +45,7 @@ async function twoServers() {
   link.serve("b", {
     statuses: topic(statusesQuery, ({ epoch }) => statusesShareOf(epoch, factsOf(b))),
     session: topic(liveQuery, ({ host }) => atB.liveHere(host)),
+    ...hostQueryTopics(b.hub),
     capabilities: async () => capabilitiesShareOf(b.hub),
   });
   const listed = new Set<string>();
@@ -153,3 +155,34 @@ test("the statuses include the hosts that another server has recently refused", 
   for (const { clock } of [link, b]) clock.pass(150_000);
   expect(await refusals()).toEqual([]);
 });
+
+test.each([
+  ["an older silent", "b", 3_000, -1],
+  ["an older responding", "a", 0, -1],
+  ["a newer silent", "a", 3_000, 1],
+])(
+  "with %s session at server a, orders and statuses use %s",
+  async (_, used, silentMs, laterMs) => {
+    const { link, a, b, sessions } = await twoServers();
+    Object.assign(new PushedAgent("vm2"), { silentMs }).connect(a.hub);
+    await a.settle();
+    const queried: string[] = [];
+    for (const [name, { hub }, sinceMs] of [
+      ["a", a, 5 + laterMs],
+      ["b", b, 5],
+    ] as const) {
+      const query = async () => {
+        queried.push(name);
+        return { ok: false, error: name };
+      };
+      Object.assign(hub.sessionOf("vm2") ?? {}, { sinceMs, query });
+    }
+    const { replies } = await queryHosts({ hub: a.hub, others: link.othersOf("a") }, "upgrade", [
+      { host: "vm2", body: { action: "abort" } },
+    ]);
+    expect([queried, replies.get("vm2")]).toMatchObject([[used], { error: used }]);
+    b.hub.noteIssued("vm2", 7);
+    const { hosts } = await sessions.statuses({ epoch: 1, hosts: a.hub.latest?.hosts ?? [] });
+    expect(hosts[1]?.certificateExpiresAtMs === 7 ? "b" : "a").toBe(used);
+  },
+);

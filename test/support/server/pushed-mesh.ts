@@ -70,6 +70,7 @@ export class PushedAgent {
   /** All messages since the last take(). */
   #received: string[] = [];
   isRefusing = false;
+  silentMs = 0;
   readonly faults: string[] = [];
   readonly #reader: DeltaReader;
   readonly #capabilities: readonly string[];
@@ -94,6 +95,7 @@ export class PushedAgent {
           else this.faults.push(message.error);
         },
         close: (_code, reason) => void this.faults.push(reason),
+        silentMs: () => this.silentMs,
         isAlive: async () => false,
       },
     );
