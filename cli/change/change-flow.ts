@@ -7,7 +7,7 @@ import type { Problem } from "#agent/base/result.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
 import { flag } from "#cli/client/typed-routes.ts";
-import { DISCONNECTED_TEXT, waitForAgents } from "#cli/client/wait-for-agents.ts";
+import { DEFAULT_WAIT_MS, DISCONNECTED_TEXT, waitForAgents } from "#cli/client/wait-for-agents.ts";
 import { printProblems } from "#cli/commands/resource-files.ts";
 import { clean, print, type Table } from "#cli/output/output.ts";
 import { NOTHING_CHECKED, predictionLines } from "#cli/output/prediction-text.ts";
@@ -17,7 +17,6 @@ import { followChange } from "./follow-change.ts";
 import { confirmRisks, findRisks, lacksPrediction } from "./risks.ts";
 import { inTurn, STAGED_CHANGES, throwIfFailed } from "./staged-change.ts";
 
-const DEFAULT_WAIT_MS = 30_000;
 const SUBJECTS_PRINTED_MAX = 20;
 
 export interface Change {

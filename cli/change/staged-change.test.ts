@@ -43,3 +43,16 @@ test.each([
   expect((await repo.admin("rollout stage abort")).err).toContain("too late");
   expect(await repo.names()).toHaveLength(count);
 });
+
+test("`stage abort` names a host that has not received the rollback", async () => {
+  let printed = "";
+  const wait = async () => {
+    repo.mesh.agent("hello").socket.terminate();
+    printed = (await repo.admin("rollout stage abort")).err;
+  };
+  await repo.admin("apply --staged --yes -f -", {
+    ...input(istio("security", "AuthorizationPolicy", admitting("third"))),
+    user: { wait, type: async () => "" },
+  });
+  expect(printed).toMatch(/disconnected .*hello/);
+});

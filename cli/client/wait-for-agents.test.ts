@@ -1,7 +1,7 @@
 // Tests how `apply --wait` treats hosts without a session.
 import { expect, test } from "bun:test";
 import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts";
-import { waitForAgents } from "./wait-for-agents.ts";
+import { waitForAgents, waitForDelivery } from "./wait-for-agents.ts";
 
 /** Waits for version 2 of one host, whose status is a function of the virtual time. */
 function waitFor(statusAt: (nowMs: number) => Partial<HostStatus>, timeoutMs = 30_000) {
@@ -28,4 +28,17 @@ test.each([
 ])("with a timeout of %d ms, names a disconnected host after %d ms", async (timeoutMs, tookMs) => {
   const arrival = await waitFor(() => ({ isConnected: false }), timeoutMs);
   expect(arrival).toMatchObject({ agents: 0, disconnected: ["a"], tookMs });
+});
+
+test("a delivery fails if an agent keeps running without a session", async () => {
+  let nowMs = 0;
+  const sleep = async (ms: number) => {
+    nowMs += ms;
+  };
+  const v1 = {
+    status: { $get: async () => ({ version: 2, hosts: [{ name: "a", isConnected: false }] }) },
+    members: { $get: async () => ({ members: [{ name: "a", status: "alive", isDown: false }] }) },
+  };
+  const waited = waitForDelivery({ v1 } as never, { nowMs: () => nowMs, sleep, err() {} });
+  await expect(waited).rejects.toThrow("these agents run without a config server: a");
 });

@@ -2,11 +2,15 @@
 // stored it. It fails if an agent rejects the version or cannot store it. While a config server does
 // not respond, a host without a known session may be connected to it, and counts as late.
 import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts";
+import type { MembersResponse } from "#agent/api/session/gossip.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { clean } from "#cli/output/output.ts";
 
+export const DEFAULT_WAIT_MS = 30_000;
 const POLL_MS = 50;
+const NAMES_MAX = 10;
 /** Agents replace their sessions routinely, so a host counts as disconnected only after this time. */
 const RECONNECT_GRACE_MS = 2_000;
 
@@ -56,6 +60,46 @@ export async function waitForAgents(
         "the change is stored and will still be delivered; `meshctl status` shows each host's version",
       );
     await terminal.sleep(POLL_MS);
+  }
+}
+
+interface DeliveryRoutes {
+  readonly status: { $get(): Promise<Omit<MeshStatus, "problems">> };
+  readonly members: { $get(): Promise<MembersResponse> };
+}
+
+/**
+ * For commands that report an effect on traffic. Like waitForAgents(), but also waits for agents that
+ * run without a session, and warns of the hosts that are down. `version` defaults to the latest.
+ */
+export async function waitForDelivery(
+  { v1 }: { readonly v1: DeliveryRoutes },
+  terminal: Pick<Terminal, "nowMs" | "sleep" | "err">,
+  { version, timeoutMs = DEFAULT_WAIT_MS }: { version?: number; timeoutMs?: number } = {},
+): Promise<void> {
+  const status = () => v1.status.$get();
+  const awaited = version ?? (await status()).version;
+  const untilMs = terminal.nowMs() + timeoutMs;
+  for (let shown = ""; ; await terminal.sleep(POLL_MS)) {
+    const { disconnected } = await waitForAgents({ status }, awaited, timeoutMs, terminal);
+    if (disconnected.length === 0) return;
+    const { members } = await v1.members.$get();
+    const alive = new Set(
+      members.flatMap((member) => (member.status === "alive" && !member.isDown ? member.name : [])),
+    );
+    const running = disconnected.filter((name) => alive.has(name));
+    if (running.length === 0)
+      return terminal.err(`warning: ${DISCONNECTED_TEXT}: ${formatList(disconnected, NAMES_MAX)}`);
+    const reason = clean(
+      `these agents run without a config server: ${formatList(running, NAMES_MAX)}`,
+    );
+    if (terminal.nowMs() >= untilMs)
+      throw new CommandFailure(
+        `timeout after ${timeoutMs / 1_000}s: ${reason}`,
+        "the change is stored, but not in effect there: run `meshctl check` on these hosts",
+      );
+    if (reason !== shown) terminal.err(`waiting: ${reason}`);
+    shown = reason;
   }
 }
 

@@ -17,7 +17,7 @@ import {
   outputOption,
 } from "#cli/client/command-context.ts";
 import { Refusal } from "#cli/client/server-client.ts";
-import { DISCONNECTED_TEXT, waitForAgents } from "#cli/client/wait-for-agents.ts";
+import { waitForDelivery } from "#cli/client/wait-for-agents.ts";
 import { parseSeconds } from "#cli/commands/host-settings.ts";
 import { examples } from "#cli/help/help.ts";
 import { clean, print } from "#cli/output/output.ts";
@@ -159,21 +159,7 @@ async function undrain(operation: Operation): Promise<void> {
 /** A running agent without a session, as after a server's restart, still uses the old endpoints. */
 async function waitForClients(operation: Operation, { version }: DrainResponse): Promise<void> {
   const { terminal, client, timeoutMs, delayMs } = operation;
-  const hint = "the change is stored: run `meshctl check` on these hosts";
-  const absent = await poll(operation, hint, async () => {
-    const status = () => client.v1.status.$get();
-    const { disconnected } = await waitForAgents({ status }, version, timeoutMs, terminal);
-    const { members } = await client.v1.members.$get();
-    const alive = new Set(
-      members.flatMap((member) => (member.status === "alive" && !member.isDown ? member.name : [])),
-    );
-    const running = disconnected.filter((name) => alive.has(name));
-    return running.length === 0
-      ? ok(disconnected)
-      : err(`these agents run without a config server: ${formatList(running, NAMES_MAX)}`);
-  });
-  if (absent.length > 0)
-    terminal.err(`warning: ${DISCONNECTED_TEXT}: ${formatList(absent, NAMES_MAX)}`);
+  await waitForDelivery(client, terminal, { version, timeoutMs });
   await terminal.sleep(delayMs);
 }
 

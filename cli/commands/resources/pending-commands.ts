@@ -15,6 +15,7 @@ import {
   contextOption,
   outputOption,
 } from "#cli/client/command-context.ts";
+import { waitForDelivery } from "#cli/client/wait-for-agents.ts";
 import { examples } from "#cli/help/help.ts";
 import { print, type Table } from "#cli/output/output.ts";
 
@@ -76,6 +77,7 @@ export function addPendingCommands<View extends PendingView>(
         const view = await followChange(kind, client, terminal, decided);
         await print(terminal, options.output, view, () => table([view]));
         if (action === "promote" && view.phase !== "promoted") kind.throwIfFailed(view);
+        await waitForDelivery(client, terminal);
       });
   }
 }

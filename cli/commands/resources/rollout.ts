@@ -20,6 +20,7 @@ import {
   outputOption,
   type ServerOptions,
 } from "#cli/client/command-context.ts";
+import { waitForDelivery } from "#cli/client/wait-for-agents.ts";
 import { examples } from "#cli/help/help.ts";
 import { print, shortDuration } from "#cli/output/output.ts";
 import { msText } from "#cli/output/traffic-tables.ts";
@@ -128,4 +129,5 @@ async function steer(
     status,
     `${namespace}/${name} is ${status.phase}: ${status.reason}`,
   );
+  await waitForDelivery(client, cli.terminal);
 }
