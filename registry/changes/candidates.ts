@@ -52,6 +52,10 @@ export class Candidates {
     this.#units = new UnitBuilder(deps.forms, deps.cgroupRoots);
   }
 
+  get published(): Candidate | undefined {
+    return this.#published;
+  }
+
   /** The report of the last stored candidate. */
   get taskReport(): TaskReport {
     return this.#published?.taskReport ?? NO_TASKS;

@@ -16,6 +16,7 @@ import { Serial } from "#agent/base/serial.ts";
 import { type EditCheck, editsOf, refusedEdits } from "#registry/model/edits.ts";
 import type { CgroupRoots } from "#registry/model/task-hosts.ts";
 import type { TaskReport } from "#registry/model/task-report.ts";
+import { authorCheck } from "#registry/peers/request-context.ts";
 import { admitPlugins, type PluginDeps } from "#registry/plugins/admit-plugins.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
@@ -217,11 +218,11 @@ export class Mesh {
    */
   change(
     by: Author,
-    compute: (state: MeshState) => Change,
+    compute: (state: MeshState) => Change | Promise<Change>,
   ): Promise<Result<ApplyResponse, Refusal>> {
     return this.#serial.run(() =>
-      this.#change(by, (state) => {
-        const change = compute(state);
+      this.#change(by, async (state) => {
+        const change = await compute(state);
         // A controller dry-runs an operator's step before it starts. Later commits and reverts must not fail a test.
         const review = by.isDryRun
           ? { ...by, edits: editsOf(state, change.put, change.remove) }
@@ -234,6 +235,8 @@ export class Mesh {
   /** Stores a join token. `action` is the audit line. */
   addToken(...token: Parameters<Store["addToken"]>): Promise<void> {
     return this.#serial.run(async () => {
+      const requireAuthor = await authorCheck();
+      requireAuthor(token[0].createdBy);
       await this.#deps.store.addToken(...token);
       await this.#publishStored();
     });
@@ -253,7 +256,12 @@ export class Mesh {
     compute: (access: Access) => Result<AccessChange, E>,
   ): Promise<Result<AccessChange, E>> {
     return this.#serial.run(async () => {
-      const changed = await this.#deps.store.changeAccess(compute);
+      const requireAuthor = await authorCheck();
+      const changed = await this.#deps.store.changeAccess<E>((access) => {
+        const computed = compute(access);
+        if (computed.ok) requireAuthor(computed.value.user);
+        return computed;
+      });
       if (changed.ok) await this.#publishStored();
       return changed;
     });
@@ -331,7 +339,7 @@ export class Mesh {
 
   async #change(
     by: Author,
-    compute: (state: MeshState) => Result<Computed, Refusal>,
+    compute: (state: MeshState) => Result<Computed, Refusal> | Promise<Result<Computed, Refusal>>,
   ): Promise<Result<ApplyResponse, Refusal>> {
     const { clock, timers, hub } = this.#deps;
     const waitMs = this.#yieldUntilMs - clock.nowMs();
@@ -339,7 +347,10 @@ export class Mesh {
     for (let attempt = 0; attempt < CONFLICT_RETRIES_MAX; attempt++) {
       const startMs = clock.nowMs();
       const state = await this.#deps.store.state();
-      const computed = compute(state);
+      // A revocation after this check creates a version, so the commit conflicts with it.
+      const requireAuthor = await authorCheck();
+      requireAuthor(by.user);
+      const computed = await compute(state);
       if (!computed.ok) return computed;
       const planned = await this.#validator.validate(state, computed.value, by);
       if (!planned.ok) return planned;
@@ -376,6 +387,11 @@ export class Mesh {
   /** The configuration of the stored state. An error names the conflicting resources. */
   async current(): Promise<Result<Candidate, readonly Problem[]>> {
     return this.#candidates.ofStored(await this.#deps.store.state());
+  }
+
+  /** The configuration that agents receive. Undefined before open(). */
+  get published(): Candidate | undefined {
+    return this.#candidates.published;
   }
 
   /** The unprotected tasks of the published version, without the agents' findings. */

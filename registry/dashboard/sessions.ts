@@ -9,7 +9,7 @@ import type { Clock } from "#agent/base/clock.ts";
 import { isExpired } from "#registry/auth/operator-token.ts";
 import type { SessionStore } from "#registry/auth/session-store.ts";
 import { hashOfSecret, makeSecret } from "#registry/ca/secrets.ts";
-import { setQueryOwner } from "#registry/peers/query-owner.ts";
+import { setQueryOwner } from "#registry/peers/request-context.ts";
 import type { OperatorRecord, Store } from "#registry/store/store.ts";
 
 export const SESSION_LIFETIME_MS = 12 * 3_600_000;

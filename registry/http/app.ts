@@ -7,7 +7,7 @@ import type { Clock } from "#agent/base/clock.ts";
 import { stackOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
 import { storageFaultOf } from "#agent/io/state-files.ts";
-import { runAsRequest } from "#registry/peers/query-owner.ts";
+import { runAsRequest } from "#registry/peers/request-context.ts";
 import { StoreUnavailable } from "#registry/store/store.ts";
 import { noSuchRoute, refuse, tooSoon } from "./errors.ts";
 import type { Limits } from "./limits.ts";

@@ -9,6 +9,7 @@ import type { Role } from "#agent/api/operator/roles.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { isAuthorized } from "#registry/auth/author-access.ts";
 import {
   NEW_OPERATOR_TOKEN,
   OPERATOR_REFUSALS,
@@ -20,7 +21,7 @@ import {
   sessionKeyOf,
 } from "#registry/auth/session-store.ts";
 import { areEqualHashes, hashOfSecret } from "#registry/ca/secrets.ts";
-import { setQueryOwner } from "#registry/peers/query-owner.ts";
+import { setAccessCheck, setQueryOwner } from "#registry/peers/request-context.ts";
 import { SUSPENDED_ACCESS } from "#registry/store/rollback.ts";
 import type { Access, OperatorAccess, Store } from "#registry/store/store.ts";
 import { type ErrorResponse, noSuchRoute, refuse, tooSoon } from "./errors.ts";
@@ -73,12 +74,26 @@ export const onlyOperators = (deps: OperatorAuthDeps) =>
     if (refusal !== undefined) return refusal;
     const isWriter = needOf(c) === "write" && !meets(c.get("roles"), "admin");
     const waitMs = isWriter ? deps.limits.write(c.get("operator")) : 0;
-    return waitMs > 0 ? tooSoon(c, waitMs, "too many changes by this writer") : next();
+    if (waitMs > 0) return tooSoon(c, waitMs, "too many changes by this writer");
+    setAccessCheck(() => lostAccess(c, deps));
+    return next().finally(() => setAccessCheck(undefined));
   });
 
+async function lostAccess(
+  c: Context<OperatorEnv>,
+  deps: OperatorAuthDeps,
+): Promise<Error | undefined> {
+  if (c.get("operator") === LOCAL_OPERATOR) return undefined;
+  if (await isAuthorized({ credential: credentialOf(c) }, deps)) return undefined;
+  const message = "you lost your token, session or role while this change waited";
+  return new HTTPException(401, {
+    res: refuse(c, 401, "unauthorized", message, { hint: LOG_IN_AGAIN }),
+  });
+}
+
 /**
- * Call it inside each transaction that grants access. The request may have queued behind the
- * revocation of its own token or session. Throws an HTTPException with the response.
+ * Call it inside each transaction that grants access. Another server may have just revoked the
+ * request's token or session. Throws an HTTPException with the response.
  */
 export function requireCredential(
   c: Context<OperatorEnv>,

@@ -8,7 +8,7 @@ import { BoundedMap } from "#agent/base/bounded-map.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import { DynamicQuota } from "#agent/base/dynamic-quota.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { queryOwner } from "./query-owner.ts";
+import { queryOwner } from "./request-context.ts";
 
 /** A dead or hung server delays a reader by this much. */
 export const SHARE_DEADLINE_MS = 1_000;

@@ -4,11 +4,11 @@ import type { StepReportResponse } from "#agent/api/session/adoption.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
+import { type AuthorDeps, isAuthorized } from "#registry/auth/author-access.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import type { Hub } from "#registry/push/hub.ts";
-import type { MeshState, Store } from "#registry/store/store.ts";
+import type { MeshState } from "#registry/store/store.ts";
 import { pendingOf } from "./current.ts";
-import { type AuthorDeps, isAuthorized } from "./pending-author.ts";
 import { NO_CHANGE, type PendingChange, type StepChange } from "./pending-change.ts";
 import { PendingClock } from "./pending-clock.ts";
 
@@ -17,7 +17,6 @@ const CHECK_MS = 500;
 export interface PendingDeps extends AuthorDeps, RuntimeDeps {
   readonly mesh: Mesh;
   readonly hub: Hub;
-  readonly store: Pick<Store, "state" | "operators">;
 }
 
 export interface StepRefusal {
@@ -79,13 +78,11 @@ export class PendingChanges {
     id: string,
     compute: (state: MeshState) => StepChange | string,
   ): Promise<Result<undefined, StepRefusal>> {
-    const { mesh, store, clock } = this.#deps;
-    const stored = pendingOf(await store.state());
-    const isRevoked = stored?.record.id === id && !(await isAuthorized(stored.record, this.#deps));
+    const { mesh, clock } = this.#deps;
     let refusal: string | undefined;
-    const done = await mesh.change({ ...author, isDryRun: false }, (state) => {
+    const done = await mesh.change({ ...author, isDryRun: false }, async (state) => {
       const pending = pendingOf(state);
-      const notes = pending?.record.id === id ? this.#undoNotes(pending, isRevoked) : undefined;
+      const notes = pending?.record.id === id ? await this.#undoNotes(pending) : undefined;
       const change =
         pending && notes ? pending.end("rolled_back", notes, clock.wallMs()) : compute(state);
       refusal = typeof change === "string" ? change : undefined;
@@ -98,8 +95,9 @@ export class PendingChanges {
   }
 
   /** Undefined: the change may continue. */
-  #undoNotes(pending: PendingChange, isRevoked: boolean): readonly string[] | undefined {
+  async #undoNotes(pending: PendingChange): Promise<readonly string[] | undefined> {
     if (this.#time.leftMs(pending) === 0) return pending.overdueNotes();
+    const isRevoked = !(await isAuthorized(pending.record, this.#deps));
     return isRevoked ? [`${pending.record.by} lost its token, session or role`] : undefined;
   }
 
@@ -120,8 +118,7 @@ export class PendingChanges {
 
   /** Resolves to the reason for a failure. */
   async #undoIfDue(pending: PendingChange): Promise<string | undefined> {
-    const isRevoked = !(await isAuthorized(pending.record, this.#deps));
-    if (this.#undoNotes(pending, isRevoked) === undefined) return undefined;
+    if ((await this.#undoNotes(pending)) === undefined) return undefined;
     const done = await this.commit({ user: "server" }, pending.record.id, () => NO_CHANGE);
     return done.ok ? undefined : done.error.message;
   }

@@ -10,7 +10,7 @@ import type { Peer } from "#registry/http/peer.ts";
 import { minuteQuery, topic } from "#registry/http/peers.ts";
 import { MeshIndex } from "#registry/model/mesh-index.ts";
 import { QUERIES_MAX } from "#registry/peers/other-servers.ts";
-import { runAsRequest, setQueryOwner } from "#registry/peers/query-owner.ts";
+import { runAsRequest, setQueryOwner } from "#registry/peers/request-context.ts";
 import { breakdownQuery, breakdownShareOf } from "#registry/traffic/breakdown-view.ts";
 import { graphOf } from "#registry/traffic/edge-graph.ts";
 import { EDGES_MAX, EDGES_PER_HOST_MAX, EdgeHistory } from "#registry/traffic/edge-history.ts";

@@ -1,8 +1,8 @@
-// Checks that the author of a pending change still has its access. A change may reach the hosts minutes
+// Checks that the author of a change still has its access. A change may reach the hosts minutes
 // after its request, so a stolen token could otherwise act after its revocation.
 import { isAdmin, type Role } from "#agent/api/operator/roles.ts";
-import type { SessionStore } from "#registry/auth/session-store.ts";
 import type { PendingRecord, Store } from "#registry/store/store.ts";
+import type { SessionStore } from "./session-store.ts";
 
 export interface AuthorDeps {
   readonly store: Pick<Store, "operators">;
@@ -11,7 +11,7 @@ export interface AuthorDeps {
 
 /** False once the token or session is revoked, replaced or suspended, or has lost a role. */
 export async function isAuthorized(
-  { credential: { sha256, roles } }: PendingRecord,
+  { credential: { sha256, roles } }: Pick<PendingRecord, "credential">,
   { store, userSessions }: AuthorDeps,
 ): Promise<boolean> {
   const operator = (await store.operators()).find((one) => one.secretSha256 === sha256);
