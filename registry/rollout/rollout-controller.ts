@@ -8,7 +8,7 @@ import type {
   VersionFigures,
 } from "#agent/api/ironmesh/rollout-status.ts";
 import { type RolloutReport, serverNote } from "#agent/api/messages/rollout-report.ts";
-import { readRollout } from "#agent/api/resource.ts";
+import { readRollout, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
@@ -17,6 +17,7 @@ import type { Mesh } from "#registry/changes/mesh.ts";
 import type { Publication } from "#registry/model/units.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { Store } from "#registry/store/store.ts";
+import { forcedWeightsOf } from "./forced-weights.ts";
 import { advance, waitsFor } from "./rollout-steps.ts";
 import { type RolloutCounts, RolloutSums, type ServerNote } from "./rollout-sums.ts";
 
@@ -88,7 +89,7 @@ export class RolloutController {
       const seen = seenOf(one);
       const { step: _, ...rest } = status;
       const waits = waitsFor(spec, status, seen);
-      return {
+      const view = {
         name,
         from: spec.from,
         to: spec.to,
@@ -97,6 +98,8 @@ export class RolloutController {
         now: figuresOf(seen.now),
         ...(waits === undefined ? {} : { waitsFor: waits }),
       };
+      const { published } = this.#deps.mesh;
+      return withForcedWeight(view, published && forcedWeightsOf(published).get(titleOf(document)));
     });
   }
 
@@ -154,6 +157,20 @@ export class RolloutController {
     if (!moved.ok) log.warn("failed to advance rollout", { rollout: name, code: moved.error.code });
     else if (isOurs) log.info("rollout advanced", { rollout: name, phase, weight, reason });
   }
+}
+
+function withForcedWeight(view: RolloutView, weight: number | undefined): RolloutView {
+  if (weight === undefined || weight === view.weight) return view;
+  const [empty, other] = weight === 0 ? ["new", "old"] : ["old", "new"];
+  const fallback = `the ${empty} version has no ready endpoint, so the ${other} version gets all requests`;
+  return {
+    ...view,
+    weight,
+    reason: view.phase === "promoted" ? fallback : `${view.reason}, but ${fallback}`,
+    ...(view.waitsFor === undefined
+      ? {}
+      : { waitsFor: `a ready endpoint of the ${empty} version` }),
+  };
 }
 
 function figuresOf(group: Group): VersionFigures {

@@ -8,6 +8,7 @@ import {
   type RolloutsResponse,
   type RolloutView,
 } from "#agent/api/ironmesh/rollout-status.ts";
+import { hasEnded } from "#agent/api/operator/change-phases.ts";
 import { isAdmin } from "#agent/api/operator/roles.ts";
 import { writerCheck } from "#registry/auth/writer-rules.ts";
 import type { ServerCore } from "#registry/core/core.ts";
@@ -55,17 +56,11 @@ export function rolloutRoutes({ mesh, clock, rollouts }: RolloutRoutesDeps) {
         });
       if (!done.ok || status === undefined)
         return refuse(c, 409, "not_possible", `Rollout ${namespace}/${name}: ${problem}`);
-      const fallback = done.value.warnings.find(({ path }) => path === "spec.from");
-      if (status.phase === "rolled_back" && fallback !== undefined)
-        return refuse(
-          c,
-          409,
-          "not_possible",
-          `the abort is stored, but the old version ${fallback.reason}`,
-          {
-            hint: "start or undrain the old version (see `meshctl host list`); requests then return to it",
-          },
-        );
+      const view = rollouts().find((one) => one.name === `${namespace}/${name}`);
+      if (hasEnded(status) && view !== undefined && view.weight !== status.weight)
+        return refuse(c, 409, "not_possible", `${view.name} is ${view.phase}: ${view.reason}`, {
+          hint: "start or undrain the version without endpoints (see `meshctl host list`); requests then move to it",
+        });
       return reply<RolloutStatus>(c, status);
     });
 }

@@ -80,6 +80,11 @@ export interface CompileInput {
 export interface Compiled {
   readonly snapshot: Snapshot;
   readonly problems: readonly Problem[];
+  /**
+   * By the title of each Rollout that applies to a route: 0 if only its old version has endpoints,
+   * 100 if only its new one has, and otherwise undefined.
+   */
+  readonly forcedWeights: ReadonlyMap<string, number | undefined>;
 }
 
 /**
@@ -192,6 +197,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
       ...(problems.closedParts.length === 0 ? {} : { failClosed: problems.closedParts }),
     },
     problems: problems.all,
+    forcedWeights: rollouts.forcedWeights,
   };
 }
 

@@ -82,5 +82,22 @@ test("an abort fails while the old version is drained, and is stored", async () 
   await meshctl(..."host drain web --workload default/page --skip-check --no-wait".split(" "));
   const { exitCode, err } = await meshctl("rollout", "abort", "page");
   expect(`${exitCode} ${err}`).toMatch(/^1 .*the old version has no ready endpoint/);
-  expect((await meshctl("rollout", "status")).out).toContain("rolled_back");
+  expect((await meshctl("rollout", "status")).out).toMatch(
+    /rolled_back +100 % .*aborted by .*the old version has no ready endpoint/,
+  );
+});
+
+test("the last promotion fails while the new version is drained", async () => {
+  await mesh.request("POST", "/v1/hosts/web/undrain", { workload: "default/page", isForced: true });
+  await meshctl(..."host drain web --workload default/next --skip-check --no-wait".split(" "));
+  for (const expected of [0, 0, 1])
+    expect((await meshctl("rollout", "promote", "page")).exitCode).toBe(expected);
+  expect((await meshctl("rollout", "status")).out).toMatch(
+    /promoted +0 % .*the new version has no ready endpoint/,
+  );
+});
+
+test("an abort names a host that has not received it", async () => {
+  mesh.agent("web").socket.terminate();
+  expect((await meshctl("rollout", "abort", "page")).err).toMatch(/disconnected .*: web$/);
 });

@@ -42,6 +42,8 @@ interface Shift {
 export class Rollouts {
   /** The rollouts that send requests to both versions. */
   readonly running: Rollout[] = [];
+  /** See Compiled. */
+  readonly forcedWeights = new Map<string, number | undefined>();
   readonly #deps: Deps;
   readonly #shifts: Shift[] = [];
 
@@ -170,6 +172,10 @@ export class Rollouts {
     // A version without endpoints gets nothing, as long as the other one has some.
     const [hasOld, hasNew] = [old, next].map(this.#hasEndpoints);
     const share = hasOld === hasNew ? shift : { percent: hasNew === true ? 100 : 0, at: undefined };
+    this.forcedWeights.set(
+      shift.title,
+      hasOld === hasNew ? this.forcedWeights.get(shift.title) : share.percent,
+    );
     if (hasNew === false)
       this.#deps.problems.warn(
         shift.title,
