@@ -162,7 +162,13 @@ test("binding a port that is in use is retried until it is free", async () => {
     },
   );
   const list = await listOf(session);
-  const late = { session, list, peer: { ...b.peer, name: "c" }, down: new Set<string>() };
+  const late = {
+    session,
+    list,
+    peer: { ...b.peer, name: "c" },
+    down: new Set<string>(),
+    events: [],
+  };
   open.push(late);
   introduce([a, late]);
   expect(errors).toEqual(["cannot listen on the gossip port; retrying"]);
