@@ -21,8 +21,9 @@ export type ListeningThread = ReturnType<typeof openListeners>;
 export function openListeners(path: DataPath) {
   const { config, loop, plane, network, meshTls, calls, send } = path;
   const { index, notifySocket } = config;
+  // A further thread would refuse the clients that otherwise wait at the first one's stored sockets.
   const store = new ListenerStore(
-    { thread: index, notifySocket, stored: storedToAdopt(index, config.kept) },
+    { thread: index, notifySocket, stored: storedToAdopt(index, config.kept), waits: index > 0 },
     loop,
   );
   const datagrams = new ThreadUdp(config, {

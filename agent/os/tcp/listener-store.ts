@@ -44,7 +44,7 @@ export interface ListenerStoreConfig {
   /** The stored descriptors for this thread. */
   readonly stored: readonly NamedDescriptor[];
   /** Opens nothing before the first config version, even if no descriptor was stored. */
-  readonly waits?: true;
+  readonly waits?: boolean;
 }
 
 const F_DUPFD_CLOEXEC = 1_030;
