@@ -139,6 +139,14 @@ export class MuxDialler {
     return open !== undefined && open.streamCount < 2 * spreadAt ? open : next;
   }
 
+  /** A call may use several sessions in turn, and would wait for the silence of each. */
+  #retireAllTo(address: string): void {
+    for (const { target, sessions } of [...this.#groups.values()]) {
+      if (target.address !== address || target.dedicatedTo !== undefined) continue;
+      for (const session of sessions.filter((one) => !one.isConnecting)) session.retire();
+    }
+  }
+
   #spreadEarly(address: string): void {
     const timer = this.#deps.timers.after(SPREAD_EARLY_MS, () => this.#spreading.delete(address));
     this.#spreading.get(address)?.cancel();
@@ -166,6 +174,9 @@ export class MuxDialler {
         if (session.hasPeerRetired) this.#spreadEarly(target.address);
         this.#deps.soon(() => this.#deps.onRetiring());
       },
+      onSilence: () => {
+        if (session.retirement === "none") this.#retireAllTo(target.address);
+      },
       onRedial: (stream) => {
         // The other sessions to that host are likely to be stale too.
         for (const other of sessions.filter((one) => !one.isConnecting)) other.retire();
@@ -179,7 +190,7 @@ export class MuxDialler {
         settled();
       },
     };
-    const session = new MuxSession(this.#deps, events, target);
+    const session: MuxSession = new MuxSession(this.#deps, events, target);
     sessions.push(session);
     const extend = (): void => {
       this.#expireAfter(session, handshakeGraceMs(session.connection));

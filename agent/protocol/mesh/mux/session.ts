@@ -80,7 +80,7 @@ export interface MuxSessionEvents {
   onStream?(stream: MuxStream): void;
   /** Called when the secret of an accepted session has arrived. */
   onSecret?(session: MuxSession): void;
-  /** The peer of an accepted session has stopped responding. */
+  /** The peer has stopped responding. A dialled session retires afterwards. */
   onSilence?(): void;
   /** Called when the dialled connection is open, after its streams were notified. */
   onOpen?(session: MuxSession): void;

@@ -97,6 +97,20 @@ test("a connection is retired as soon as its replacement fails, and later connec
   expect(w.sessions).toHaveLength(2);
 });
 
+test("a silent session retires the others to its host, but not those that replace them", () => {
+  const w = streamWorld(17);
+  const other = { ...TARGET, serverName: "9080.ratings" };
+  const old = [TARGET, other].map((target) => w.client.dial(target, quiet));
+  w.clock.pass(20);
+  const [first, second] = w.dialled;
+  first?.handler.onSilence?.(first);
+  expect(old.map(({ isRetiring }) => isRetiring)).toEqual([true, true]);
+  const fresh = w.client.dial(other, quiet);
+  w.clock.pass(20);
+  second?.handler.onSilence?.(second);
+  expect([fresh.isOpen, fresh.isRetiring]).toEqual([true, false]);
+});
+
 test("a replacement connection that never opens is abandoned after 5 s", () => {
   const w = streamWorld(16);
   w.serve(echo);
