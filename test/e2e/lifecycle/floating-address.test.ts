@@ -226,6 +226,12 @@ describe.skipIf(!can)("a floating address", () => {
       await stopKeepalived("b");
       await untilServedBy("d", ALL);
       mesh.startServer();
+      await eventually("the config server responds", () =>
+        mesh.meshctl("host", "list").then(
+          () => true,
+          () => false,
+        ),
+      );
       await untilServedBy("d", ALL);
     });
 
