@@ -76,7 +76,8 @@ describe("each golden policy compiles to its snapshot.json", () => {
 
   for (const name of cases) {
     test(name, async () => {
-      const compiled = await compileCase(name);
+      const { snapshot, problems } = await compileCase(name);
+      const compiled = { snapshot, problems };
       const path = `${name}/snapshot.json`;
       if (process.env["UPDATE_GOLDEN"] === "1")
         await Bun.write(`${import.meta.dir}/${path}`, `${JSON.stringify(compiled, null, 1)}\n`);
