@@ -21,6 +21,7 @@ function world(resolvers: readonly string[], refusal = 0) {
           return refusal;
         },
       },
+      sendToGuard() {},
       standby: {
         arm: () => void Object.assign(standby, { isArmed: true }),
         disarm: () => void Object.assign(standby, { isArmed: false }),

@@ -27,7 +27,7 @@ import type { RedirectPlan } from "./plan/plan.ts";
  * Lifetime of an entry, and the latest time at which the main thread renews it. ipsets accept only
  * whole seconds.
  */
-const LIFETIMES = {
+export const LIFETIMES = {
   iptables: { lifetimeMs: 1_000, renewAfterMs: 500 },
   nft: { lifetimeMs: 1_800, renewAfterMs: 1_000 },
 };
@@ -42,6 +42,8 @@ const SUPERVISED_LIFETIME_MS = 4_000;
  * otherwise block every lookup of the host. A starved main thread must not reach that limit.
  */
 const STANDBY = { graceMs: 50, everyMs: 250, untilMs: 60_000 };
+/** The destination ports of the datagrams that renew and end the guard's lease (guard/dns.ts). */
+export const GUARD_LEASE_PORTS = { add: 1, delete: 2 } as const;
 const DNS_PORT = half(53);
 const TCP_AND_UDP = [Uint8Array.of(6), Uint8Array.of(17)];
 
@@ -66,6 +68,8 @@ export interface LeaseConfig {
 export interface LeaseDeps {
   /** Returns 0 or an errno; see NetfilterSocket. */
   readonly kernel: { send(messages: Uint8Array): number };
+  /** Sends the guard a datagram for each resolver, if the guard captures DNS on this host. */
+  readonly sendToGuard: (resolvers: readonly string[], port: number) => void;
   readonly standby: Pick<NetfilterStandby, "arm" | "disarm">;
   readonly timers: Timers;
   readonly log: Log;
@@ -140,6 +144,7 @@ export class DnsLease {
     const { renewAfterMs } = LIFETIMES[this.#config.backend];
     this.#timer = timers.after(renewAfterMs - SLACK_MS, () => this.#renew(), SLACK_MS);
     standby.arm(this.#add, renewAfterMs + STANDBY.graceMs, STANDBY.everyMs, STANDBY.untilMs);
+    this.#deps.sendToGuard(this.#config.resolvers, GUARD_LEASE_PORTS.add);
     return kernel.send(this.#add);
   }
 
@@ -160,6 +165,7 @@ export class DnsLease {
   /** Ends the capture immediately instead of letting it expire. */
   stop(): void {
     this.release();
+    this.#deps.sendToGuard(this.#config.resolvers, GUARD_LEASE_PORTS.delete);
     if (this.#add.length > 0) this.#deps.kernel.send(messages(this.#config, "delete"));
   }
 }

@@ -122,6 +122,22 @@ function suite(backend: Backend): void {
     }
   });
 
+  test("mesh names resolve after a firewall flush, and that capture ends with the agent", async () => {
+    await lab.runner.run(["nft", "flush", "ruleset"]);
+    for (const server of RESOLVERS) {
+      expect(await query({ server, question: "reviews" })).toBe(VIP4);
+      expect(await query({ server, question: "flushed.example.org" })).toBe(ORDINARY);
+    }
+    agent.kill();
+    await agent.ended;
+    const direct = { server: PEER.ip, question: "reviews", withinMs: 200 };
+    expect(await eventually(async () => (await query(direct)) === ORDINARY, 5_000)).toBe(true);
+
+    expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
+    expect((await applyGuard(plan, NO_OLDER, lab.guard, lab.runner)).ok).toBe(true);
+    await startAgent();
+  });
+
   test("a resolver on the host answers other hosts as before", async () => {
     const queries = { act: "query", server: HOST.ip, question: "reviews" };
     expect(await world.send<string>(queries)).toBe(ORDINARY);

@@ -20,9 +20,12 @@ import { ConntrackSocket } from "#agent/os/netlink/conntrack-socket.ts";
 import { KernelRules } from "#agent/os/netlink/kernel-rules.ts";
 import { NetfilterStandby } from "#agent/os/netlink/netfilter-timer.ts";
 import { hostRunner, loggedRunner } from "#agent/os/process/exec.ts";
+import { DNS_MARK } from "#agent/os/sys/marks.ts";
+import { sendMarkedDatagram } from "#agent/os/udp/marked-datagram.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { ConntrackRefresh } from "#agent/redirect/conntrack-refresh.ts";
 import { DnsLease } from "#agent/redirect/dns-lease.ts";
+import { DNS_CAPTURE_CHAIN } from "#agent/redirect/guard/dns.ts";
 import { RedirectReconciler, type RedirectReconcilerDeps } from "#agent/redirect/reconciler.ts";
 import { type RedirectSettings, WITHHELD } from "#agent/redirect/redirect-input.ts";
 import { ResolvedCache } from "#agent/redirect/resolved-cache.ts";
@@ -47,6 +50,7 @@ const SNAPSHOT_LOST: AgentWarning = {
 /** While the snapshot is lost, the interval at which to check that the earlier rules still exist. */
 const RULES_CHECK_MS = 1_000;
 const GUARD_INPUT_CHAIN = { family: "inet", table: "ironmesh_guard", name: "hook_in" } as const;
+const GUARD_DNS_CHAIN = { ...GUARD_INPUT_CHAIN, name: DNS_CAPTURE_CHAIN };
 
 export class HostRedirect implements Subsystem {
   readonly #options: AgentOptions;
@@ -246,7 +250,15 @@ export class HostRedirect implements Subsystem {
     if (this.#lease !== undefined || backend === "auto") return;
     this.#lease = new DnsLease(
       { backend, resolvers: this.#resolvers, isSupervised: this.#isSupervised },
-      { ...this.#deps, kernel: this.#kernel, standby: new NetfilterStandby() },
+      {
+        ...this.#deps,
+        kernel: this.#kernel,
+        standby: new NetfilterStandby(),
+        sendToGuard: (resolvers, port) => {
+          if (this.#kernel.chainState(GUARD_DNS_CHAIN) === undefined) return;
+          for (const resolver of resolvers) sendMarkedDatagram(resolver, port, DNS_MARK);
+        },
+      },
     );
     this.#lease.takeOver();
   }

@@ -203,7 +203,7 @@ function ownerMatch(owner: Owner): string {
 export const portsText = (ports: readonly PortRange[]): string =>
   `{ ${ports.map(([first, last]) => (first === last ? `${first}` : `${first}-${last}`)).join(", ")} }`;
 
-const toSocket = (family: Family, port: number): string =>
+export const toSocket = (family: Family, port: number): string =>
   family === "ip" ? `tproxy ip to 127.0.0.1:${port}` : `tproxy ip6 to [::1]:${port}`;
 const ofFamily = (family: Family): string => `meta nfproto ipv${family === "ip" ? 4 : 6}`;
 

@@ -23,6 +23,7 @@ import { CALLERS_MAX, CALLERS_SECONDS, hex } from "#agent/redirect/plan/rules.ts
 import { comment, readStamp } from "#agent/redirect/plan/stamp.ts";
 import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
 import { defaultDenyChains } from "./default-deny.ts";
+import { dnsCaptureChains, dnsCaptureSets } from "./dns.ts";
 import { dynamicChains, dynamicSets } from "./dynamic-ports.ts";
 import {
   checkContainers,
@@ -159,7 +160,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
     ...(plan.resolvers.length > 0 ? [dnsChain(rule)] : []),
     ...(form === "copy" ? [] : containerChains(plan, rule)),
     ...(form === "copy" ? [] : tproxyChains(plan, rule, conflictRules(plan, rule, "return"))),
-    ...(form === "owned" ? [zoneChain(rule)] : []),
+    ...(form === "owned" ? [zoneChain(rule), ...dnsCaptureChains(plan, rule)] : []),
     ...(form === "copy" ? [] : bridgedDnsChains(plan)),
     ...(form === "owned" ? sessionChains(plan, rule, conflictRules(plan, rule, "return")) : []),
     {
@@ -573,6 +574,7 @@ function skeleton(plan: RedirectPlan, form: GuardForm, exists: boolean): string[
     ...publishedSets(),
     ...connectionSets(),
     ...dynamicSets(plan),
+    ...(form === "owned" ? dnsCaptureSets(plan) : []),
     ...chains.filter((chain) => !isEntered(chain)).map(textOf),
   ];
   const entered = chains.filter(isEntered).map(textOf);

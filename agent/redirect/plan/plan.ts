@@ -89,6 +89,7 @@ export interface GuardPlan {
   /** The targets of redirected connections. */
   readonly listenerPorts: readonly PortRange[];
   readonly containerPort: number;
+  readonly dnsPort: number;
   /** See agent/redirect/guard/firewalld.ts. */
   readonly tproxyPorts: readonly number[];
   readonly containerBridges: readonly string[];
@@ -188,6 +189,7 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       ...(hasDynamicPorts(input) && { dynamicListeners: dynamicListenersOf(input) }),
       listenerPorts: [...listenerPorts(input), [input.inboundPort, input.inboundPort]],
       containerPort: input.containerPort,
+      dnsPort: input.dnsPort,
       tproxyPorts: input.consultsFirewall === true ? tproxyPorts(input) : [],
       containerBridges: input.containerBridges,
       vip4: input.vip4,

@@ -31,12 +31,14 @@ import {
   SOCK_STREAM,
   SOL_SOCKET,
 } from "#agent/os/sys/libc.ts";
+import { DNS_MARK } from "#agent/os/sys/marks.ts";
 import { RedirectedCalls } from "#agent/os/tcp/original-destinations.ts";
 import { TcpStream } from "#agent/os/tcp/tcp.ts";
 import { listenOn, type TcpAcceptor } from "#agent/os/tcp/tcp-listener.ts";
 import { AppDials } from "#agent/os/tcp/transparent-dial.ts";
 import { OsDatagrams } from "#agent/os/udp/datagram-network.ts";
 import { ForwardSocket } from "#agent/os/udp/dns-sockets.ts";
+import { sendMarkedDatagram } from "#agent/os/udp/marked-datagram.ts";
 import { RawSockets } from "#agent/os/udp/raw-sender.ts";
 import { openTransparent, UdpListener } from "#agent/os/udp/udp-listener.ts";
 import { DnsServer } from "#agent/proxy/dns/server.ts";
@@ -568,7 +570,15 @@ async function capture({ backend, resolvers, vip4, vip6 }: Command): Promise<unk
   };
   new DnsLease(
     { backend: backend as "nft", resolvers: resolvers as string[], isSupervised: false },
-    { kernel: { send }, standby: new NetfilterStandby(), timers: own.wheel, log: SILENT_LOG },
+    {
+      kernel: { send },
+      sendToGuard(addresses, port) {
+        for (const address of addresses) sendMarkedDatagram(address, port, DNS_MARK);
+      },
+      standby: new NetfilterStandby(),
+      timers: own.wheel,
+      log: SILENT_LOG,
+    },
   ).start();
   return "capturing";
 }
