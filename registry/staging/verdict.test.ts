@@ -418,7 +418,7 @@ test("a promotion states the failures that the operator has confirmed", () => {
     runs && host.startsWith("c") && call < 4 && { status: 500 };
   const checks = predicted(ROUTE, "unroutable", 0.4);
   expect(run(checks, aborts)).toMatch(
-    /^promoted: .*warning: .*web: 160 calls failed, as predicted$/,
+    /^promoted: warning: .*web: 160 calls failed, as predicted\W+\d+ other calls succeeded$/,
   );
   expect(run(checks, () => false)).not.toContain("warning");
 });

@@ -208,10 +208,16 @@ function promotion(samples: Samples, silent: readonly string[], gaps: readonly s
   if (notes.length > 0)
     return { is: "proceed", notes: [...notes, ...failures], assessment: "unverified" };
   const calls = successCount([...samples.exposed, ...samples.unserved]);
+  if (failures.length > 0)
+    return {
+      is: "proceed",
+      notes: [...failures, `${calls} other calls succeeded`],
+      assessment: "failing_as_predicted",
+    };
   const advice = calls < FEW_CALLS ? `: ${DETECTS_MORE}` : "";
   return {
     is: "proceed",
-    notes: [`verified by ${calls} successful calls${advice}`, ...failures],
+    notes: [`verified by ${calls} successful calls${advice}`],
     assessment: "verified",
   };
 }
