@@ -22,7 +22,7 @@ import { hashOfSecret, makeSecret } from "#registry/ca/secrets.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
-import { type OperatorEnv, withCredential } from "#registry/http/require-operator.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import type { OperatorRecord } from "#registry/store/store.ts";
 import {
@@ -84,7 +84,7 @@ export function accessRoutes({ store, mesh, clock, events }: ServerCore) {
         secretSha256,
       };
       const { tokens } = await store.access();
-      const created = await mesh.changeAccess(withCredential(c, createOperator(operator, by)));
+      const created = await mesh.changeAccess(createOperator(operator, by));
       if (created.ok) {
         events.emit("accessEnded");
         const expiresAtMs = by.atMs + operator.ttlMs;
@@ -109,7 +109,7 @@ export function accessRoutes({ store, mesh, clock, events }: ServerCore) {
       const name = c.req.param("name");
       const ttlMs = c.req.valid("json").ttlSeconds * 1000;
       const extended = await mesh.changeAccess(
-        withCredential(c, extendOperator(name, ttlMs, byOf(c.get("operator")))),
+        extendOperator(name, ttlMs, byOf(c.get("operator"))),
       );
       if (!extended.ok) return refuse(c, 404, extended.error, ...noOperator(name));
       const expiresAtMs = extended.value.putOperators?.[0]?.expiresAtMs ?? 0;
@@ -119,9 +119,7 @@ export function accessRoutes({ store, mesh, clock, events }: ServerCore) {
       const name = c.req.param("name");
       const { roles } = c.req.valid("json");
       const { tokens } = await store.access();
-      const changed = await mesh.changeAccess(
-        withCredential(c, setRoles(name, roles, byOf(c.get("operator")))),
-      );
+      const changed = await mesh.changeAccess(setRoles(name, roles, byOf(c.get("operator"))));
       if (!changed.ok) return refuse(c, 404, changed.error, ...noOperator(name));
       return reply<RolesResponse>(c, {
         roles,

@@ -14,7 +14,7 @@ import { err, ok } from "#agent/base/result.ts";
 import { isSafeUrl } from "#agent/pki/oidc/provider-fetch.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
-import { bearerOf, type OperatorEnv, requireCredential } from "#registry/http/require-operator.ts";
+import { bearerOf, type OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import { rolesField } from "./access-routes.ts";
 import { type LoginRoutesDeps, refuseLogin } from "./login-routes.ts";
@@ -117,8 +117,7 @@ async function setProvider(
   const refusal = await c.get("admitAgain")();
   if (refusal !== undefined) return refusal;
   let provider: Provider = { ...wanted, bindings: [] };
-  const stored = await mesh.changeAccess<"other_issuer">(({ operators, secrets }) => {
-    requireCredential(c, { operators, secrets });
+  const stored = await mesh.changeAccess<"other_issuer">(({ secrets }) => {
     const before = userSessions.providerIn(secrets);
     provider = { ...wanted, bindings: before?.bindings ?? [] };
     if (provider.bindings.length > 0 && before?.issuer !== wanted.issuer)
@@ -149,26 +148,23 @@ async function bind(
 ) {
   const { mesh, userSessions, clock } = deps;
   const { subject, roles } = body;
-  const stored = await mesh.changeAccess<"none" | "not_found" | "too_many">(
-    ({ operators, secrets }) => {
-      requireCredential(c, { operators, secrets });
-      const before = userSessions.providerIn(secrets);
-      if (before === undefined) return err("none");
-      const old = before.bindings.find((one) => one.subject === subject)?.roles;
-      const others = before.bindings.filter((one) => one.subject !== subject);
-      if (old === undefined && roles.length === 0) return err("not_found");
-      if (others.length >= BINDINGS_MAX) return err("too_many");
-      const bindings = roles.length === 0 ? others : [...others, { subject, roles }];
-      const verb =
-        roles.length === 0 ? `unbind ${subject}` : `bind ${subject} to ${roles.join(", ")}`;
-      return ok({
-        putSecrets: [userSessions.sealProvider({ ...before, bindings })],
-        user: c.get("operator"),
-        actions: [old === undefined ? verb : `${verb} (was ${old.join(", ")})`],
-        atMs: clock.wallMs(),
-      });
-    },
-  );
+  const stored = await mesh.changeAccess<"none" | "not_found" | "too_many">(({ secrets }) => {
+    const before = userSessions.providerIn(secrets);
+    if (before === undefined) return err("none");
+    const old = before.bindings.find((one) => one.subject === subject)?.roles;
+    const others = before.bindings.filter((one) => one.subject !== subject);
+    if (old === undefined && roles.length === 0) return err("not_found");
+    if (others.length >= BINDINGS_MAX) return err("too_many");
+    const bindings = roles.length === 0 ? others : [...others, { subject, roles }];
+    const verb =
+      roles.length === 0 ? `unbind ${subject}` : `bind ${subject} to ${roles.join(", ")}`;
+    return ok({
+      putSecrets: [userSessions.sealProvider({ ...before, bindings })],
+      user: c.get("operator"),
+      actions: [old === undefined ? verb : `${verb} (was ${old.join(", ")})`],
+      atMs: clock.wallMs(),
+    });
+  });
   deps.events.emit("accessEnded");
   if (stored.ok) return reply(c, { subject, roles });
   if (stored.error === "none") return refuseLogin(c, NO_PROVIDER);

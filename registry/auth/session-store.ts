@@ -86,9 +86,9 @@ export class SessionStore {
   }
 
   /** The current roles of the session whose token has this hash. Empty once it is removed. */
-  async rolesOf(sha256: string): Promise<readonly Role[]> {
-    const session = this.#open<Session>(await this.#deps.store.secret(SESSION + sha256));
-    return session ? boundRoles(session, (await this.provider())?.bindings ?? []) : [];
+  rolesOf(sha256: string, secrets: readonly SealedSecret[]): readonly Role[] {
+    const session = this.#open<Session>(secrets.find(({ name }) => name === SESSION + sha256));
+    return session ? boundRoles(session, this.providerIn(secrets)?.bindings ?? []) : [];
   }
 
   /**
@@ -152,7 +152,7 @@ export class SessionStore {
   }
 }
 
-export const sessionKeyOf = (token: string): string => SESSION + hashOfSecret(token);
+const sessionKeyOf = (token: string): string => SESSION + hashOfSecret(token);
 
 /**
  * True if subjects mean the same under both settings. Entra ID issues a different `sub` for each

@@ -30,6 +30,7 @@ import type {
   JoinVerdict,
   MeshState,
   Store,
+  TokenRecord,
   TokenUse,
 } from "#registry/store/store.ts";
 import { removedForAbsence } from "./absent-removals.ts";
@@ -233,11 +234,12 @@ export class Mesh {
   }
 
   /** Stores a join token. `action` is the audit line. */
-  addToken(...token: Parameters<Store["addToken"]>): Promise<void> {
+  addToken(token: TokenRecord, action?: string): Promise<void> {
     return this.#serial.run(async () => {
-      const requireAuthor = await authorCheck();
-      requireAuthor(token[0].createdBy);
-      await this.#deps.store.addToken(...token);
+      const requireAuthor = authorCheck();
+      await this.#deps.store.addToken(token, action, (access) =>
+        requireAuthor(token.createdBy, access),
+      );
       await this.#publishStored();
     });
   }
@@ -256,10 +258,10 @@ export class Mesh {
     compute: (access: Access) => Result<AccessChange, E>,
   ): Promise<Result<AccessChange, E>> {
     return this.#serial.run(async () => {
-      const requireAuthor = await authorCheck();
+      const requireAuthor = authorCheck();
       const changed = await this.#deps.store.changeAccess<E>((access) => {
         const computed = compute(access);
-        if (computed.ok) requireAuthor(computed.value.user);
+        if (computed.ok) requireAuthor(computed.value.user, access);
         return computed;
       });
       if (changed.ok) await this.#publishStored();
@@ -348,8 +350,8 @@ export class Mesh {
       const startMs = clock.nowMs();
       const state = await this.#deps.store.state();
       // A revocation after this check creates a version, so the commit conflicts with it.
-      const requireAuthor = await authorCheck();
-      requireAuthor(by.user);
+      const requireAuthor = authorCheck();
+      requireAuthor(by.user, await this.#deps.store.access());
       const computed = await compute(state);
       if (!computed.ok) return computed;
       const planned = await this.#validator.validate(state, computed.value, by);

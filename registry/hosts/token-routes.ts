@@ -15,7 +15,7 @@ import { removeHostsWhere } from "#registry/changes/host-changes.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
-import { type OperatorEnv, requireCredential } from "#registry/http/require-operator.ts";
+import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { type JsonInput, jsonBody, queryFlag, queryParams } from "#registry/http/validation.ts";
 import { type HostRecord, TOKEN_ID_CHARS, type TokenRecord } from "#registry/store/store.ts";
 import { hostLabels, removeAfterSeconds } from "./routes.ts";
@@ -87,9 +87,7 @@ async function create(c: Context<OperatorEnv>, body: z.output<typeof tokenBody>,
   );
   if (!made.ok)
     return refuse(c, 400, "invalid_grant", "this grant is invalid", { problems: made.error });
-  await mesh.addToken(made.value.record, createdLine(made.value.record), (access) =>
-    requireCredential(c, access),
-  );
+  await mesh.addToken(made.value.record, createdLine(made.value.record));
   return reply<TokenResponse>(c, { token: made.value.text });
 }
 

@@ -5,12 +5,7 @@ import { EXPIRES_FIELD } from "#agent/api/operator/operator-api.ts";
 import { mayTap, type Role } from "#agent/api/operator/roles.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { hashOfSecret } from "#registry/ca/secrets.ts";
-import {
-  type OperatorAuthDeps,
-  type OperatorEnv,
-  onlyOperators,
-  requireCredential,
-} from "./require-operator.ts";
+import { type OperatorAuthDeps, onlyOperators } from "./require-operator.ts";
 
 const DAY_MS = 86_400_000;
 
@@ -81,17 +76,4 @@ test.each([
   expect((await app.request(path, { headers: { authorization: "Bearer local" } })).status).toBe(
     status,
   );
-});
-
-test.each([
-  ["current", 200],
-  ["revoked", 401],
-])("a transaction with a %s token gets %d", async (secret, status) => {
-  const access = { operators: [{ secretSha256: hashOfSecret("current") }], secrets: [] };
-  const app = new Hono<OperatorEnv>().get("/", (c) => {
-    requireCredential(c, access as never);
-    return c.text("ok");
-  });
-  const headers = { authorization: `Bearer ${secret}` };
-  expect((await app.request("/", { headers })).status).toBe(status);
 });

@@ -15,15 +15,11 @@ import {
   OPERATOR_REFUSALS,
   operatorOf,
 } from "#registry/auth/operator-token.ts";
-import {
-  type SessionRefusal,
-  type SessionStore,
-  sessionKeyOf,
-} from "#registry/auth/session-store.ts";
+import type { SessionRefusal, SessionStore } from "#registry/auth/session-store.ts";
 import { areEqualHashes, hashOfSecret } from "#registry/ca/secrets.ts";
 import { setAccessCheck, setQueryOwner } from "#registry/peers/request-context.ts";
 import { SUSPENDED_ACCESS } from "#registry/store/rollback.ts";
-import type { Access, OperatorAccess, Store } from "#registry/store/store.ts";
+import type { OperatorAccess, Store } from "#registry/store/store.ts";
 import { type ErrorResponse, noSuchRoute, refuse, tooSoon } from "./errors.ts";
 import type { Limits } from "./limits.ts";
 import type { Bindings } from "./peer.ts";
@@ -75,49 +71,22 @@ export const onlyOperators = (deps: OperatorAuthDeps) =>
     const isWriter = needOf(c) === "write" && !meets(c.get("roles"), "admin");
     const waitMs = isWriter ? deps.limits.write(c.get("operator")) : 0;
     if (waitMs > 0) return tooSoon(c, waitMs, "too many changes by this writer");
-    setAccessCheck(() => lostAccess(c, deps));
+    setAccessCheck((access) => requireAccess(c, access, deps));
     return next().finally(() => setAccessCheck(undefined));
   });
 
-async function lostAccess(
+function requireAccess(
   c: Context<OperatorEnv>,
+  access: OperatorAccess,
   deps: OperatorAuthDeps,
-): Promise<Error | undefined> {
-  if (c.get("operator") === LOCAL_OPERATOR) return undefined;
-  if (await isAuthorized({ credential: credentialOf(c) }, deps)) return undefined;
+): void {
+  if (c.get("operator") === LOCAL_OPERATOR) return;
+  if (isAuthorized({ credential: credentialOf(c) }, access, deps.userSessions)) return;
   const message = "you lost your token, session or role while this change waited";
-  return new HTTPException(401, {
+  throw new HTTPException(401, {
     res: refuse(c, 401, "unauthorized", message, { hint: LOG_IN_AGAIN }),
   });
 }
-
-/**
- * Call it inside each transaction that grants access. Another server may have just revoked the
- * request's token or session. Throws an HTTPException with the response.
- */
-export function requireCredential(
-  c: Context<OperatorEnv>,
-  { operators, secrets }: OperatorAccess,
-): void {
-  const secret = bearerOf(c) ?? "";
-  const [hash, session] = [hashOfSecret(secret), sessionKeyOf(secret)];
-  if (
-    c.get("operator") === LOCAL_OPERATOR ||
-    operators.some(({ secretSha256 }) => secretSha256 === hash) ||
-    secrets.some(({ name }) => name === session)
-  )
-    return;
-  const res = refuse(c, 401, "unauthorized", OPERATOR_REFUSALS.unknown, { hint: LOG_IN_AGAIN });
-  throw new HTTPException(401, { res });
-}
-
-/** Wraps the argument of changeAccess() in requireCredential(). */
-export const withCredential =
-  <T>(c: Context<OperatorEnv>, compute: (access: Access) => T) =>
-  (access: Access): T => {
-    requireCredential(c, access);
-    return compute(access);
-  };
 
 export const bearerOf = (c: Context): string | undefined =>
   /^Bearer ([A-Za-z0-9_-]{1,256})$/.exec(c.req.header("authorization") ?? "")?.[1];

@@ -1,9 +1,10 @@
 // Attributes commits, and queries to other servers (ADR 102), to the operator whose request caused
 // them. Many layers lie between the two, so the operator travels in the asynchronous context.
 import { AsyncLocalStorage } from "node:async_hooks";
+import type { OperatorAccess } from "#registry/store/store.ts";
 
-/** Resolves to the request's error if its operator has lost access. */
-type AccessCheck = () => Promise<Error | undefined>;
+/** Throws the request's error if its operator has lost access. */
+type AccessCheck = (access: OperatorAccess) => void;
 
 const requests = new AsyncLocalStorage<{ operator: string; check?: AccessCheck | undefined }>();
 
@@ -26,13 +27,12 @@ export function setAccessCheck(check: AccessCheck | undefined): void {
 }
 
 /**
- * Checks the current request's access again. The result throws for a commit by its operator if that
- * access has ended. Commits of controllers that the request has triggered pass.
+ * The result throws for a commit by the current request's operator, if `access` no longer admits it.
+ * Call it in the transaction, which sees other servers' revocations. Controllers' commits pass.
  */
-export async function authorCheck(): Promise<(user: string) => void> {
-  const request = requests.getStore();
-  const error = await request?.check?.();
-  return (user) => {
-    if (error !== undefined && user === request?.operator) throw error;
+export function authorCheck(): (user: string, access: OperatorAccess) => void {
+  const { operator, check } = requests.getStore() ?? {};
+  return (user, access) => {
+    if (user === operator) check?.(access);
   };
 }

@@ -97,7 +97,8 @@ export class PendingChanges {
   /** Undefined: the change may continue. */
   async #undoNotes(pending: PendingChange): Promise<readonly string[] | undefined> {
     if (this.#time.leftMs(pending) === 0) return pending.overdueNotes();
-    const isRevoked = !(await isAuthorized(pending.record, this.#deps));
+    const access = await this.#deps.store.access();
+    const isRevoked = !isAuthorized(pending.record, access, this.#deps.userSessions);
     return isRevoked ? [`${pending.record.by} lost its token, session or role`] : undefined;
   }
 

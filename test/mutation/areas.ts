@@ -41,6 +41,7 @@ export const AREAS: Readonly<Record<string, Area>> = {
     tests: [
       "registry/auth/*.test.ts",
       "registry/http/require-operator.test.ts",
+      "registry/tests/queued-commits.test.ts",
       "registry/tests/{operators,roles}.test.ts",
     ],
   },
