@@ -2,6 +2,7 @@
 import { afterAll, beforeAll, beforeEach, expect, spyOn, test } from "bun:test";
 import type { AppHealth, RemainingTraffic } from "#agent/api/messages/drain-reports.ts";
 import { OtherServers } from "#registry/peers/other-servers.ts";
+import { RECONNECT_MAX_MS } from "#registry/push/clone-detector.ts";
 import { istio } from "#test/support/replay/records.ts";
 import { sample } from "#test/support/server/reporting-mesh.ts";
 import { app, openRepository } from "#test/support/server/resource-repository.ts";
@@ -210,6 +211,11 @@ test.each(["a", "a --workload a"])(
   },
 );
 
+test("a drain is rolled back if the other app freezes before any call has ended", async () => {
+  onPoll = () => (faults = { b: { unread: [{ port: 8080, count: 70 }] } });
+  expect((await repo.admin("host drain a --delay 0s")).err).toContain("rolled back");
+});
+
 test("an earlier drain of a last endpoint stays, and is no success unless it was accepted", async () => {
   await drain("a --workload a");
   faults = { b: CLOSED };
@@ -227,6 +233,8 @@ test("a drain outlasts a new join and a restart of the server", async () => {
   await join("a");
   await repo.mesh.registry.close();
   await repo.mesh.restart();
+  await expect(join("a")).rejects.toThrow("a may still reconnect");
+  repo.mesh.pass(RECONNECT_MAX_MS);
   expect(await drainsOf("a")).toEqual(["*"]);
 });
 

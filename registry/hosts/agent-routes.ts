@@ -189,6 +189,8 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
   if (Math.abs(aheadMs) >= BACKDATE_MS)
     return refuse(c, 403, "wrong_clock", clockText(aheadMs), SET_CLOCK);
   const other = await findOtherMachine(deps, { host, remoteAddress });
+  if (other?.waitMs !== undefined)
+    return tooSoon(c, other.waitMs, `the server has just started, and ${host} may still reconnect`);
   if (other !== undefined)
     return refuse(
       c,

@@ -14,6 +14,8 @@ async function joinedHost() {
   const sessions = [{ remoteAddress: "10.0.0.9", ownAddresses: [], sinceMs: 0 }];
   const deps: Deps = {
     hub: server.hub,
+    clock: server.clock,
+    startedMs: server.clock.nowMs() - RECONNECT_MAX_MS,
     meshSessions: { liveElsewhere: async () => ({ sessions, isComplete: true }) },
     isElsewhere: async () => false,
     members: () => [],
@@ -50,4 +52,14 @@ test("a token does not replace a host with a pinned address at another server", 
   const isElsewhere = async () => true;
   expect(await mayJoin("10.0.0.3", { isElsewhere })).toBe(false);
   expect(await mayJoin("10.0.0.9", { isElsewhere })).toBe(true);
+});
+
+test("a token does not replace a host that may still reconnect to a restarted server", async () => {
+  const { server, mayJoin } = await joinedHost();
+  server.clock.pass(1_000);
+  const restarted = { startedMs: server.clock.nowMs() };
+  expect(await mayJoin("10.0.0.3", restarted)).toBe(false);
+  expect(await mayJoin("10.0.0.2", restarted)).toBe(true);
+  server.clock.pass(RECONNECT_MAX_MS);
+  expect(await mayJoin("10.0.0.3", restarted)).toBe(true);
 });

@@ -1,6 +1,7 @@
 // Tests that the operators' tools know pods, through the CLI and a real config server.
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
+import { RECONNECT_MAX_MS } from "#registry/push/clone-detector.ts";
 import { from, getting, istio, recordOf } from "#test/support/replay/records.ts";
 import { sample, TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
 import { app, input, openRepository } from "#test/support/server/resource-repository.ts";
@@ -44,6 +45,7 @@ beforeAll(async () => {
     },
   ]);
   await repo.mesh.restart();
+  repo.mesh.pass(RECONNECT_MAX_MS);
   await repo.mesh.join("hello", "10.0.0.2", "hello", "granted/db");
 });
 afterAll(() => repo.close());

@@ -1,6 +1,7 @@
 // Tests the predictions for calls from and to pods, through the CLI and a real config server.
 import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
 import type { ConnectionAttributes } from "#agent/api/messages/call-record.ts";
+import { RECONNECT_MAX_MS } from "#registry/push/clone-detector.ts";
 import { from, getting, istio, recordOf } from "#test/support/replay/records.ts";
 import { TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
 import { app, input, openRepository } from "#test/support/server/resource-repository.ts";
@@ -50,6 +51,7 @@ beforeAll(async () => {
   await repo.mesh.registry.close();
   await repo.mesh.changeStore(1, () => [], "test", [{ ...cart, protocol: "HTTP" }]);
   await repo.mesh.restart();
+  repo.mesh.pass(RECONNECT_MAX_MS);
   await repo.mesh.join("hello", "10.0.0.2", "hello", "default/other");
   await repo.mesh.join("spare", "10.0.0.3", "hello");
 });
