@@ -339,6 +339,7 @@ function addAdmin(options: AgentOptions, core: Host) {
     builds: upgrade.builds,
     workloads: () => core.control()?.applier.snapshot?.workloads ?? [],
     identities: () => core.control()?.identities.identities ?? [],
+    recentEdges: () => core.control()?.edges.recent() ?? [],
     unseenConnections: () => older.status.reduce((sum, old) => sum + old.connections, 0),
   });
   const adminListeners: AdminListeners = new AdminListeners(options, {

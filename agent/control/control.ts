@@ -125,7 +125,7 @@ export class Control implements Subsystem {
   readonly #deps: ControlDeps;
   readonly #storage: StorageReporter;
   readonly credentials: GatewaySecrets;
-  readonly #edges: EdgeReporter;
+  readonly edges: EdgeReporter;
   readonly #rollouts: RolloutReporter;
   /** Loaded when the server first sends a pending change. */
   readonly #steps = new Lazy(() => this.#loadSteps());
@@ -168,7 +168,7 @@ export class Control implements Subsystem {
       clientFrom: (localAddress) =>
         new HttpsServerClient({ servers: choice.servers, localAddress }, { tls }),
     });
-    this.#edges = new EdgeReporter({ ...deps, report });
+    this.edges = new EdgeReporter({ ...deps, report });
     this.#rollouts = new RolloutReporter({ ...deps, snapshot, report });
     this.announcements = new Announcements({
       ...deps,
@@ -191,7 +191,7 @@ export class Control implements Subsystem {
     await Promise.all([identities.boot(), this.#storage.load()]);
     if (this.#isStopped) return;
     identities.start();
-    this.#edges.start();
+    this.edges.start();
     await applier.bootCompiled();
     // Only the hello needs them, and hashing all fields would delay the first request by 5 ms.
     this.#capabilities = (await import("#agent/policy/fail-closed/enforced-fields.ts")).ANNOUNCED;
@@ -221,7 +221,7 @@ export class Control implements Subsystem {
     this.#isStopped = true;
     this.#steps.value?.stop();
     this.addresses.stop();
-    this.#edges.stop();
+    this.edges.stop();
     this.#rollouts.stop();
     this.session.stop();
     this.credentials.stop();
@@ -236,7 +236,7 @@ export class Control implements Subsystem {
     this.applier.resume();
     this.identities.start();
     if (this.applier.snapshot !== undefined) this.#follow(this.applier.snapshot);
-    this.#edges.start();
+    this.edges.start();
     this.session.start();
     this.addresses.start();
   }

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { addressOf, parseSocketTable, readSocketTable } from "./socket-table.ts";
+import { addressOf, parseSocketTable, readReceiveQueues, readSocketTable } from "./socket-table.ts";
 
 test("a real listener is listed with its address and user, and only in its own state", () => {
   using server = Bun.listen({ hostname: "127.0.0.1", port: 0, socket: { data() {} } });
@@ -9,6 +9,13 @@ test("a real listener is listed with its address and user, and only in its own s
     );
   expect(rowsIn("listen")).toMatchObject([{ uid: process.getuid?.() }]);
   expect(rowsIn("established")).toEqual([]);
+});
+
+test("a connection that its server has not accepted counts in the port's queue", () => {
+  using server = Bun.listen({ hostname: "127.0.0.1", port: 0, socket: { data() {} } });
+  expect(readReceiveQueues().get(server.port)).toBeUndefined();
+  Bun.spawnSync(["bash", "-c", `: >/dev/tcp/127.0.0.1/${server.port}`]);
+  expect(readReceiveQueues().get(server.port)).toBe(1);
 });
 
 test("IPv6 is given in canonical form, and an IPv4-mapped address as IPv4", () => {

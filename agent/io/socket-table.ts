@@ -29,11 +29,22 @@ const MAPPED = /^0{16}FFFF0000/;
 export const readSocketTable = (
   protocol: "tcp" | "udp",
   ...states: readonly SocketState[]
-): SocketRow[] =>
-  [protocol, `${protocol}6`].flatMap((table) =>
-    // A kernel without IPv6 lacks the second table.
-    parseSocketTable(readText(`/proc/net/${table}`) ?? "", ...states),
-  );
+): SocketRow[] => parseSocketTable(readTables(protocol), ...states);
+
+/** A kernel without IPv6 lacks the second table. */
+const readTables = (protocol: "tcp" | "udp"): string =>
+  [protocol, `${protocol}6`].map((table) => readText(`/proc/net/${table}`) ?? "").join("\n");
+
+/** By local TCP port, the unread bytes of open connections plus the connections in accept queues. */
+export function readReceiveQueues(): ReadonlyMap<number, number> {
+  const row = `^ *\\d+: ${END} \\S+ (?:${STATES.established}|${STATES.listen}) \\w+:(?!0{8})(\\w+)`;
+  const queues = new Map<number, number>();
+  for (const [, local = "", queued = ""] of readTables("tcp").matchAll(new RegExp(row, "gm"))) {
+    const { port } = endOf(local);
+    queues.set(port, (queues.get(port) ?? 0) + Number.parseInt(queued, 16));
+  }
+  return queues;
+}
 
 /** Parses the text of one or more tables. Rows in other states are skipped. */
 export function parseSocketTable(text: string, ...states: readonly SocketState[]): SocketRow[] {

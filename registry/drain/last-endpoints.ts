@@ -6,12 +6,6 @@ import { qualifiedNameOf, readVirtualService } from "#agent/api/resource.ts";
 import type { MemberReport } from "#agent/api/session/gossip.ts";
 import type { CatalogService } from "#agent/api/session/session.ts";
 import { sleep, type Timers } from "#agent/base/clock.ts";
-import {
-  CONFIDENCE,
-  compareSamples,
-  DEFAULT_CRITERIA,
-} from "#agent/base/statistics/compare-samples.ts";
-import { FAILING_RATIO, isVerified } from "#agent/base/statistics/health.ts";
 import type { Destination } from "#agent/policy/routing.ts";
 import { Drains, type EndpointOwner } from "#registry/catalog/drained.ts";
 import { type Candidate, dryCompileHost } from "#registry/changes/compile-hosts.ts";
@@ -32,6 +26,7 @@ import {
   hostTraffic,
   meshHostTraffic,
 } from "#registry/traffic/host-traffic.ts";
+import { AppCheck } from "./app-check.ts";
 import { checkClientRoutes, type DrainedCluster } from "./client-routes.ts";
 import { compareListeners } from "./listener-health.ts";
 
@@ -84,6 +79,7 @@ export async function findAffectedClusters(
     await new Promise((resolve) => setImmediate(resolve));
   }
   const isDrained = (member: Member) => drains.has(member);
+  const apps = new AppCheck();
   for (
     const retriesEndMs = core.clock.nowMs() + STALL_MAX_MS;
     ;
@@ -92,7 +88,8 @@ export async function findAffectedClusters(
     const listeners = (await listenersOf(gateways, isDrained, core))
       .filter(({ mayServe }) => mayServe)
       .map(({ title, replacements }) => ({ title, members: replacements }));
-    const checked = await checkOthers([...affected, ...listeners], drains, hosts, core);
+    const checked = await checkOthers([...affected, ...listeners], drains, hosts, apps, core);
+    if (checked.some(({ isUndecided }) => isUndecided)) continue;
     // During a drain, a host that is down means an outage, so the rollback must not wait.
     const mayRecover = checked.some(
       ({ members, hasSilent, hasDown }) =>
@@ -128,6 +125,7 @@ async function checkOthers(
   affected: readonly Cluster[],
   drains: Drains,
   hosts: readonly HostRecord[],
+  apps: AppCheck,
   core: CheckDeps,
 ) {
   const down = new Set(core.members().flatMap(({ name, isDown }) => (isDown ? name : [])));
@@ -149,48 +147,25 @@ async function checkOthers(
     "apps",
     [...peers].map((host) => ({ host })),
   );
-  const failing = await failingApps([...peers], core);
-  const isHealthy = (member: Member): boolean => {
-    if (failing.has(`${member.host} ${member.service}`)) return false;
-    const reply = replies.get(member.host);
-    return (
-      member.host === "" || (reply?.ok === true && reply.value.some((app) => serves(app, member)))
-    );
-  };
-  return others.map(({ members, ...rest }) => ({
-    ...rest,
-    members: members.filter(isHealthy),
-    hasSilent: members.some(({ host }) => host !== "" && replies.get(host)?.ok !== true),
-  }));
-}
-
-/** `HOST SERVICE` of the apps that fail most calls, or more than the drained one. The kernel accepts connections for a frozen app too. */
-async function failingApps(hosts: string[], deps: HostTrafficDeps): Promise<Set<string>> {
-  const request = { hosts, windowSeconds: TRAFFIC_WINDOW_SECONDS };
-  const traffic = await meshHostTraffic(deps, request);
+  const request = { hosts: [...peers], windowSeconds: TRAFFIC_WINDOW_SECONDS };
+  const traffic = await meshHostTraffic(core, request);
   // The hosts of a silent server send no report of their apps either.
-  const rows = traffic.ok ? traffic.value.rows : hostTraffic(deps, request);
-  const served = rows
-    .filter(({ reporter }) => reporter === "destination")
-    .map(({ host, service, calls, responses = 0, faults: bad = 0 }) => ({
-      host,
-      service,
-      calls: Math.max(calls + responses, bad),
-      bad,
-    }));
-  const criteria = {
-    ...DEFAULT_CRITERIA,
-    tolerance: FAILING_RATIO,
-    confidence: CONFIDENCE.possible,
+  const history = traffic.ok ? traffic.value.rows : hostTraffic(core, request);
+  const verdictOf = (member: Member) => {
+    if (member.host === "") return "healthy";
+    const reply = replies.get(member.host);
+    const app = reply?.ok ? reply.value.find((one) => serves(one, member)) : undefined;
+    return app === undefined ? "failing" : apps.verdictOf(member, app, history, core.clock.nowMs());
   };
-  const failing = served.filter((app) => {
-    const drained = served.find(
-      ({ host, service }) => host === undefined && service === app.service,
-    );
-    if (drained !== undefined && compareSamples(drained, app, criteria) === "worse") return true;
-    return app.bad >= criteria.badMin && !isVerified(app.calls - app.bad, app.bad, 1);
+  return others.map(({ members, ...rest }) => {
+    const verdicts = members.map(verdictOf);
+    return {
+      ...rest,
+      members: members.filter((_, i) => verdicts[i] !== "failing"),
+      isUndecided: verdicts.includes("undecided") && !verdicts.includes("healthy"),
+      hasSilent: members.some(({ host }) => host !== "" && replies.get(host)?.ok !== true),
+    };
   });
-  return new Set(failing.map(({ host, service }) => `${host} ${service}`));
 }
 
 /** The listeners that return with the drains of `hosts`, and are healthier on a host in service. */

@@ -1,6 +1,7 @@
 // Schemas of an agent's replies for `meshctl host drain` and `undrain`.
 
 import * as z from "zod";
+import { EDGES_PER_REPORT_MAX } from "#agent/api/session/edges.ts";
 import { REPORT_TEXT_CHARS_MAX } from "#agent/api/session/host-report.ts";
 import type { Parsed } from "./parsed.ts";
 
@@ -29,6 +30,20 @@ export const drainReport = z.object({
 });
 export type DrainReport = Parsed<typeof drainReport>;
 
+/** The calls that an app has served for one service in the last 5 to 10 s. */
+const recentCalls = z.object({
+  service: z.string().max(253),
+  /** Responses to requests, and on TCP connections. */
+  succeeded: count,
+  /** As in TrafficRow. */
+  faults: count,
+  /** Responses with a 4xx status, and denied connections. */
+  rejected: count,
+  /** To TCP and UDP clients. */
+  sentBytes: count,
+});
+export type RecentCalls = Parsed<typeof recentCalls>;
+
 const appHealth = z.object({
   workload,
   /** Its platform decides when a task is ready. */
@@ -37,6 +52,16 @@ const appHealth = z.object({
   problem: z.string().max(REPORT_TEXT_CHARS_MAX).optional(),
   /** The declared ports on which no app listens. */
   closedPorts: z.array(z.object({ port: count, isUdp: z.boolean() })).max(65_536),
+  /** By TCP port, the unread bytes plus the unaccepted connections. Absent: none. */
+  unread: z
+    .array(z.object({ port: count, count }))
+    .max(65_536)
+    .optional(),
+  /** Absent: none. */
+  recentCalls: z
+    .array(recentCalls)
+    .max(2 * EDGES_PER_REPORT_MAX)
+    .optional(),
 });
 export type AppHealth = Parsed<typeof appHealth>;
 

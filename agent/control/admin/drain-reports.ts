@@ -1,14 +1,15 @@
 // Builds the agent's replies for `meshctl host drain` and `undrain`: the traffic that remains, and
 // the evidence that each app can serve.
 
-import type { AppHealth, DrainReport } from "#agent/api/messages/drain-reports.ts";
+import type { AppHealth, DrainReport, RecentCalls } from "#agent/api/messages/drain-reports.ts";
+import type { EdgeSample, FailedResponse } from "#agent/api/messages/edge-report.ts";
 import { REPORT_TEXT_CHARS_MAX } from "#agent/api/session/host-report.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Lazy } from "#agent/base/lazy.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { HostComponents } from "#agent/control/host/host-components.ts";
 import { type QueriedThreads, queryThreads } from "#agent/control/supervisor/thread-queries.ts";
-import { readSocketTable } from "#agent/io/socket-table.ts";
+import { readReceiveQueues, readSocketTable } from "#agent/io/socket-table.ts";
 import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
 import type { GatewayHealth } from "./gateways/gateway-health.ts";
 import { identityProblem, type MeshCertificate } from "./gateways/gateway-problems.ts";
@@ -23,6 +24,7 @@ export interface DrainReportDeps {
   identities(): readonly MeshCertificate[];
   workloads(): readonly LocalWorkload[];
   unseenConnections(): number;
+  recentEdges(): readonly EdgeSample[];
 }
 
 const NO_REPLY = "a data thread of its agent did not reply";
@@ -50,6 +52,11 @@ export async function reportApps(deps: DrainReportDeps): Promise<Result<AppHealt
   const [tcp] = replies;
   if (tcp === undefined) return err(NO_REPLY);
   const udp = new Set(readSocketTable("udp", "close").map(({ local }) => local.port));
+  const queues = readReceiveQueues();
+  const served = Map.groupBy(
+    deps.recentEdges().filter(({ reporter }) => reporter === "destination"),
+    ({ destination }) => `${destination.namespace}/${destination.workload}`,
+  );
   const reports = deps.workloads().map((local) => {
     const workload = `${local.namespace}/${local.name}`;
     // A container's UDP socket is in another network namespace, and UDP has no handshake.
@@ -61,9 +68,38 @@ export async function reportApps(deps: DrainReportDeps): Promise<Result<AppHealt
       .filter((port) => local.selector.is !== "agent" && !isListening(port))
       .map(({ appPort, protocol }) => ({ port: appPort, isUdp: protocol === "udp" }));
     const problem = findProblem(local, deps);
-    return { workload, isTask: local.task !== undefined, problem, closedPorts };
+    const unread = local.ports.flatMap(({ protocol, appPort, defaultEndpoint }) => {
+      const count = queues.get(defaultEndpoint?.port ?? appPort);
+      return protocol === "udp" || count === undefined ? [] : { port: appPort, count };
+    });
+    const byService = Map.groupBy(served.get(workload) ?? [], ({ service }) => service);
+    const recentCalls = [...byService].map(([service, edges]) => callsOf(service, edges));
+    return {
+      workload,
+      isTask: local.task !== undefined,
+      problem,
+      closedPorts,
+      unread,
+      recentCalls,
+    };
   });
   return ok(reports);
+}
+
+function callsOf(service: string, edges: readonly EdgeSample[]): RecentCalls {
+  const calls = { service, succeeded: 0, faults: 0, rejected: 0, sentBytes: 0 };
+  for (const edge of edges) {
+    const { requests, failed, responses = 0, failedDials = 0, stalls = 0 } = edge;
+    const countIf = (matches: (response: FailedResponse) => boolean): number =>
+      edge.failedResponses.filter(matches).reduce((sum, { count }) => sum + count, 0);
+    const cancelled = countIf(({ status, flags }) => status === 0 && ["DC", "-"].includes(flags));
+    const rejected = countIf(({ status }) => status >= 400 && status < 500);
+    calls.succeeded += Math.max(0, requests - failed - cancelled - rejected) + responses;
+    calls.faults += failed + failedDials + cancelled + stalls;
+    calls.rejected += rejected;
+    calls.sentBytes += edge.sentBytes;
+  }
+  return calls;
 }
 
 function findProblem(

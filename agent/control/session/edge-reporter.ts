@@ -1,7 +1,7 @@
 // Reports traffic per edge of the service graph to the config server every few seconds. Traffic
 // during a server outage is never reported. The history then has a gap rather than a false spike.
 
-import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
+import type { EdgeReport, EdgeSample } from "#agent/api/messages/edge-report.ts";
 import { EDGE_REPORT_INTERVAL_MS, EDGES_FORMAT } from "#agent/api/session/edges.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
@@ -21,6 +21,7 @@ export class EdgeReporter {
   readonly #summary = new EdgeSummary();
   readonly #task: PeriodicTask;
   #sampledAtMs = 0;
+  #reported: readonly EdgeSample[] = [];
 
   constructor(deps: EdgeReporterDeps) {
     this.#deps = deps;
@@ -36,11 +37,17 @@ export class EdgeReporter {
     this.#task.stop();
   }
 
+  /** The last report's traffic, and all since. An edge may occur twice. */
+  recent(): EdgeSample[] {
+    return [...this.#reported, ...this.#summary.peek(this.#deps.series())];
+  }
+
   #report(): void {
     const nowMs = this.#deps.clock.nowMs();
     const overMs = Math.round(nowMs - this.#sampledAtMs);
     this.#sampledAtMs = nowMs;
     const { edges, breakdown, omitted } = this.#summary.take(this.#deps.series());
+    this.#reported = edges;
     if (edges.length === 0 && omitted === 0) return;
     this.#deps.report({ type: "edges", format: EDGES_FORMAT, overMs, edges, breakdown, omitted });
   }

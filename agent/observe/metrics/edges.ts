@@ -54,13 +54,13 @@ export class EdgeSummary {
   readonly #breakdown = new CounterSet<RowFacts>();
   /** Collects the growth of series that have no edge (see overflow in series.ts). */
   readonly #unattributed = new TrafficCounters();
+  #hasNewLists = false;
 
   /**
    * Returns the growth since the last call, busiest edges first. A new table contributes its total
    * counts. A table that is omitted once must not be passed again.
    */
   take(tables: readonly TableView[]): EdgeReport {
-    const hasNewLists = tables.some((one) => this.#tables.get(one.memory)?.list !== one.series);
     for (const table of tables) this.#read(table);
     const current = new Set(tables.map(({ memory }) => memory));
     for (const memory of this.#tables.keys()) if (!current.has(memory)) this.#tables.delete(memory);
@@ -68,8 +68,15 @@ export class EdgeSummary {
     const breakdown = this.#breakdown.take().samples;
     const omitted = omittedEdges + this.#unattributed.weight;
     this.#unattributed.clear();
-    if (hasNewLists) this.#forgetUnusedEdges();
+    if (this.#hasNewLists) this.#forgetUnusedEdges();
+    this.#hasNewLists = false;
     return { edges, breakdown, omitted };
+  }
+
+  /** The edges that take() would return now. */
+  peek(tables: readonly TableView[]): readonly EdgeSample[] {
+    for (const table of tables) this.#read(table);
+    return this.#edges.peek().samples;
   }
 
   #read({ memory, series }: TableView): void {
@@ -78,6 +85,7 @@ export class EdgeSummary {
       before?.list === series
         ? before
         : { cells: new Float64Array(memory), list: series, series: new Map(), announced: 0 };
+    this.#hasNewLists ||= table !== before;
     this.#tables.set(memory, table);
     for (; table.announced < series.length; table.announced++) {
       const announced = series[table.announced] as SeriesAnnouncement;

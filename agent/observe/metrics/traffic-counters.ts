@@ -21,8 +21,8 @@ export class CounterSet<Facts> {
     return entry.counters;
   }
 
-  /** Returns the busiest entries, and the requests and connections of the others. Clears all. */
-  take(): { samples: (Facts & TrafficCounts)[]; omitted: number } {
+  /** Returns the busiest entries, and the requests and connections of the others. */
+  peek(): { samples: (Facts & TrafficCounts)[]; omitted: number } {
     const busy = [...this.#entries.values()].filter(({ counters }) => counters.isBusy);
     busy.sort((a, b) => b.counters.weight - a.counters.weight);
     const samples: (Facts & TrafficCounts)[] = [];
@@ -36,8 +36,14 @@ export class CounterSet<Facts> {
     const omitted = busy
       .slice(samples.length)
       .reduce((sum, { counters }) => sum + counters.weight, 0);
-    for (const { counters } of busy) counters.clear();
     return { samples, omitted };
+  }
+
+  /** Like peek(), and clears all. */
+  take() {
+    const taken = this.peek();
+    for (const { counters } of this.#entries.values()) if (counters.isBusy) counters.clear();
+    return taken;
   }
 
   retain(used: ReadonlySet<TrafficCounters>): void {
