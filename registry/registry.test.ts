@@ -473,7 +473,8 @@ test("certificates of a removed host are not valid for a new host with the same 
   const clock = new VirtualClock();
   const dir = mkdtempSync(join(tmpdir(), "ironmesh-registry-"));
   const config = { listen: { address: "127.0.0.1", port: 0 }, advertise: ["127.0.0.1"] };
-  const deps = { clock: { ...systemClock(), wallMs: () => Date.now() + shiftMs }, timers: clock };
+  const wallMs = () => Date.now() + shiftMs;
+  const deps = { clock: { nowMs: wallMs, wallMs }, timers: clock };
   let shiftMs = -120_000;
   const other = await startRegistry(
     { stateDir: dir, trustDomain: TRUST_DOMAIN, ...config },

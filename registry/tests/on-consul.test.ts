@@ -450,7 +450,7 @@ test("an operator that is revoked at one server is denied at the other", async (
 test("both servers see a rollout's requests of all agents, and one of them takes the step", async () => {
   const agents = [
     await connected(first, "vm-1", await joined(first, first, "vm-1")),
-    await connected(second, "vm-2", await joined(first, second, "vm-2")),
+    await connected(second, "vm-new", await joined(first, second, "vm-new")),
   ];
   const spec = { from: { host: "old.example" }, to: { host: "new.example" }, steps: [10, 50] };
   const rollout = {
