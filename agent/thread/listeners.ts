@@ -30,7 +30,7 @@ export function openListeners(path: DataPath) {
     ...path,
     store,
     rekeyElsewhere: (rekey) => send({ type: "udp_rekey", rekey }),
-    requestPorts: (name) => send({ type: "udp_resume", name }),
+    endElsewhere: (name) => send({ type: "udp_resume", name }),
     routeReply: (reply) => send({ type: "udp_reply", reply }),
   });
   const acceptors = makeAcceptors(path, datagrams);

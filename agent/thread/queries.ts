@@ -35,11 +35,6 @@ export function queryHandler(deps: QueryDeps): (query: Query<ThreadQueryName>) =
     redirected: (reply) => reply(calls.redirected.list()),
     reply_candidates: (reply, ends) =>
       reply(ends.map((one) => datagrams.proxy.value?.candidatesFor(one) ?? [])),
-    release_ports(reply, name) {
-      const ports = datagrams.proxy.value?.releasePorts(name);
-      // Another thread can bind the ports only after this iteration has closed their sockets.
-      deps.loop.beforeClosing(() => deps.loop.again({ onReady: () => reply(ports) }));
-    },
     gateways: (reply, settings) =>
       reply({
         credentials: settings.map((terms) => sets.gateways?.inspect(terms)),

@@ -25,7 +25,7 @@ interface UdpDeps {
   /** Passes keys to UdpPlane.rekey() of the other threads. */
   rekeyElsewhere(rekey: SessionRekey): void;
   /** As in UdpPlaneConfig. */
-  requestPorts(name: SessionName): void;
+  endElsewhere(name: SessionName): void;
   /** Passes an addressed reply to the main thread. */
   routeReply(reply: CapturedDatagram): void;
   fail(error: unknown): void;
@@ -62,12 +62,12 @@ export class ThreadUdp {
     const { OsDatagrams } = await import("#agent/os/udp/datagram-network.ts");
     const { flowFileAt } = await import("#agent/os/udp/flow-file.ts");
     const { UdpGateways } = await import("./gateway/udp-gateways.ts");
-    const { loop, plane, rekeyElsewhere, requestPorts, routeReply } = this.#deps;
+    const { loop, plane, rekeyElsewhere, endElsewhere, routeReply } = this.#deps;
     const { meshPort, isRedirected, listensIpv6 } = this.#config;
     const network = new OsDatagrams(loop, new AppDials(loop, isRedirected));
     const flowFile = flowFileAt(this.#config.flowFileFd, this.#deps.log);
     const udp = new UdpPlane(
-      { meshPort, flowFile, rekeyElsewhere, requestPorts, routeReply },
+      { meshPort, flowFile, rekeyElsewhere, endElsewhere, routeReply },
       plane,
       network,
     );

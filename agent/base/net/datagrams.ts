@@ -38,8 +38,17 @@ export interface DatagramSocket {
   readonly localPort: number;
   /** The datagram is sent before the thread sleeps. Returns false if it is dropped. */
   send(bytes: Uint8Array, start: number, end: number, ipFields?: IpFields): boolean;
+  /** Lets another socket of the agent bind the same port. Each reply then reaches one of them. */
+  sharePort(): void;
   /** No event follows. */
   close(): void;
+}
+
+/** The source port that a flow had in another session or process. */
+export interface FormerPort {
+  readonly port: number;
+  /** True if the flow's previous socket has called sharePort(). Otherwise the port must be free. */
+  readonly isShared: boolean;
 }
 
 export interface AppSocket extends DatagramSocket {
@@ -72,8 +81,7 @@ export interface AppCall {
    * the app is reachable only over loopback.
    */
   readonly fromPort: number | undefined;
-  /** The source port that a mesh client's flow had before. It is used only if no socket has it. */
-  readonly formerPort?: number | undefined;
+  readonly formerPort?: FormerPort | undefined;
   /** Fails with EADDRINUSE instead of using another port. */
   readonly needsFormerPort?: boolean;
   /** As in PlainTarget. */
@@ -156,17 +164,9 @@ export interface SessionRekey {
 
 /** Names an accepted session across threads. */
 export interface SessionName {
-  /** The dialler's address and UDP port. */
   readonly peerAddress: string;
-  readonly port: number;
-  /** The session id with the verified peer and its target. A resumed session has the same key. */
+  /** The session id with the verified peer and its target. */
   readonly key: string;
-}
-
-/** The flow ids of a session, and at the same index the source port that the app saw. */
-export interface SourcePorts {
-  readonly flows: Uint32Array;
-  readonly ports: Uint16Array;
 }
 
 export const TAG_BYTES = 16;
@@ -194,7 +194,12 @@ export interface DatagramNetwork {
   /** As Network.scratch. */
   readonly scratch: Scratch;
   /** Returns the errno name on failure. */
-  connect(address: string, port: number, events: DatagramEvents): DatagramSocket | string;
+  connect(
+    address: string,
+    port: number,
+    events: DatagramEvents,
+    from?: FormerPort,
+  ): DatagramSocket | string;
   callApp(call: AppCall, events: DatagramEvents): AppSocket | string;
   /**
    * Opens a UDP socket between the same two addresses as a mesh stream. `from` is the local port;

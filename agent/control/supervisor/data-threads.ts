@@ -4,7 +4,6 @@
 
 import { assert } from "#agent/base/assert.ts";
 import { SLACK_MS } from "#agent/base/clock.ts";
-import type { SessionName } from "#agent/base/net/datagrams.ts";
 import type { LinkHolder } from "#agent/base/net/relay-state.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { releaseThreadSlots } from "#agent/base/slots.ts";
@@ -268,12 +267,6 @@ export class DataThreads {
     this.#notifyDrained();
   }
 
-  async #resumeUdp(thread: Thread, name: SessionName): Promise<void> {
-    const threads = this.#accepting.filter(({ isDrained }) => !isDrained);
-    const [ports] = (await queryThreads(threads, "release_ports", name)).replies;
-    if (this.#threads.includes(thread)) thread.handle.send({ type: "udp_resume", name, ports });
-  }
-
   #onMessage(thread: Thread, message: FromThread): void {
     switch (message.type) {
       case "started":
@@ -298,10 +291,8 @@ export class DataThreads {
         return;
       case "shed":
       case "udp_rekey":
-        for (const other of this.#threads) if (other !== thread) other.handle.send(message);
-        return;
       case "udp_resume":
-        this.#resumeUdp(thread, message.name).catch((error) => this.#deps.onFatal(error));
+        for (const other of this.#threads) if (other !== thread) other.handle.send(message);
         return;
       case "udp_reply":
         this.#udpReplies.route(message.reply).catch((error) => this.#deps.onFatal(error));

@@ -5,12 +5,7 @@ import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { HttpOptions } from "#agent/api/options/agent-options.ts";
 import type { SessionRevocation } from "#agent/api/session/oidc.ts";
 import type { LogFields } from "#agent/base/log.ts";
-import type {
-  CapturedDatagram,
-  SessionName,
-  SessionRekey,
-  SourcePorts,
-} from "#agent/base/net/datagrams.ts";
+import type { CapturedDatagram, SessionName, SessionRekey } from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import type { Query, Reply } from "#agent/base/pending-queries.ts";
 import type { FileContent } from "#agent/io/state-files.ts";
@@ -152,7 +147,7 @@ interface UdpRekey {
   readonly rekey: SessionRekey;
 }
 
-/** The main thread queries all threads for a UDP session's source ports, and returns them. */
+/** The main thread forwards it to the other threads, which end the named UDP session. */
 interface UdpResume {
   readonly type: "udp_resume";
   readonly name: SessionName;
@@ -221,7 +216,7 @@ export type ToThread =
    */
   | { readonly type: "shed" }
   | UdpRekey
-  | (UdpResume & { readonly ports: SourcePorts | undefined })
+  | UdpResume
   | (UdpReply & { readonly peer: string })
   | { readonly type: "udp_reply_dropped"; readonly reason: "ambiguous_reply" | "no_flow" }
   /**

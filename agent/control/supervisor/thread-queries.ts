@@ -4,12 +4,7 @@ import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { RemainingTraffic } from "#agent/api/messages/drain-reports.ts";
 import type { RecordingQuery } from "#agent/api/session/recordings.ts";
 import type { Tap } from "#agent/api/session/taps.ts";
-import type {
-  ReplyCandidate,
-  ReplyEnds,
-  SessionName,
-  SourcePorts,
-} from "#agent/base/net/datagrams.ts";
+import type { ReplyCandidate, ReplyEnds } from "#agent/base/net/datagrams.ts";
 import type { PortProbe } from "#agent/base/net/pending-connect.ts";
 import type { CredentialState, TlsSettings } from "#agent/base/net/tls-settings.ts";
 import type { PendingQueries } from "#agent/base/pending-queries.ts";
@@ -44,8 +39,6 @@ export interface ThreadQueries {
   sockets(): readonly NamedDescriptor[];
   redirected(): readonly RedirectedCall[];
   reply_candidates(ends: readonly ReplyEnds[]): readonly (readonly ReplyCandidate[])[];
-  /** See UdpPlane.releasePorts(). */
-  release_ports(next: SessionName): SourcePorts | undefined;
   /** The process is about to exit: leave new requests for the next one. */
   end(): undefined;
 }
@@ -64,12 +57,9 @@ const TIMEOUTS_MS: Readonly<Record<ThreadQueryName, number>> = {
   sockets: Number.POSITIVE_INFINITY,
   redirected: 1_000,
   reply_candidates: 1_000,
-  release_ports: 1_000,
   end: 500,
 };
 const CONCURRENT_MAX = 64;
-/** A firewall may reset all UDP sessions at once. */
-const RELEASES_MAX = 4_096;
 
 export type ThreadQueryName = keyof ThreadQueries;
 
@@ -85,8 +75,7 @@ export async function queryThread<Name extends ThreadQueryName>(
   name: Name,
   ...[body]: Parameters<ThreadQueries[Name]>
 ) {
-  const concurrentMax = name === "release_ports" ? RELEASES_MAX : CONCURRENT_MAX;
-  const limits = { timeoutMs: TIMEOUTS_MS[name], concurrentMax };
+  const limits = { timeoutMs: TIMEOUTS_MS[name], concurrentMax: CONCURRENT_MAX };
   const reply = await thread.queries.query(name, body, limits);
   return reply.ok ? (reply.value.result as ReturnType<ThreadQueries[Name]>) : undefined;
 }

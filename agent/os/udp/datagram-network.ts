@@ -5,6 +5,7 @@ import type {
   DatagramEvents,
   DatagramNetwork,
   DatagramSocket,
+  FormerPort,
   ReplySender,
 } from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination, Scratch, Stream } from "#agent/base/net/net.ts";
@@ -35,8 +36,15 @@ export class OsDatagrams implements DatagramNetwork {
     this.scratch = { bytes: loop.arena.bytes, start: SCRATCH_AT, end };
   }
 
-  connect(address: string, port: number, events: DatagramEvents): DatagramSocket | string {
-    return UdpSocket.open(this.#loop, this.#batch, { to: { address, port } }, events);
+  connect(
+    address: string,
+    port: number,
+    events: DatagramEvents,
+    former?: FormerPort,
+  ): DatagramSocket | string {
+    const from = former && { address: address.includes(":") ? "::" : "0.0.0.0", port: former.port };
+    const path = { to: { address, port }, from, isExclusive: true, takesOver: former?.isShared };
+    return UdpSocket.open(this.#loop, this.#batch, path, events);
   }
 
   callApp(call: AppCall, events: DatagramEvents): AppSocket | string {

@@ -47,7 +47,7 @@ function openFlow(
   const to = { address, port };
   const path = {
     to,
-    from: { address: seen.address, port: formerPort ?? seen.port ?? 0 },
+    from: { address: seen.address, port: formerPort?.port ?? seen.port ?? 0 },
     isForeign: isNonLocal,
     mark: repliesDirectly ? undefined : mark,
   };
@@ -59,6 +59,7 @@ function openFlow(
   const sender = open({
     to: isOneSocket ? replySource : to,
     isExclusive: formerPort !== undefined,
+    takesOver: formerPort?.isShared,
   });
   if (typeof sender === "string") return sender;
   const { localPort } = sender;
@@ -74,6 +75,7 @@ function openFlow(
   return {
     localPort,
     send: (bytes, start, end, ipFields) => sender.send(bytes, start, end, ipFields),
+    sharePort: () => sender.sharePort(),
     openUnconnected: (onDatagram) =>
       openUnconnected(loop, { ...path, from: sharedEnd() }, onDatagram),
     close: () => {

@@ -3,7 +3,7 @@
 // otherwise it is a gateway's port. Every thread has one on the same port. The kernel hashes by
 // source and destination, so a flow stays on one thread.
 //
-// In an upgrade two processes have the same socket, and each would give a flow its own source port.
+// In an upgrade two processes have the same socket, but only one can have a flow's source port.
 // Only the holder of the socket's record lock (lockf(3)) therefore reads. The lock belongs to a
 // process, and ends when that stops reading or dies. It also ends when the process closes any copy
 // of the descriptor, as the runtime does when it starts the successor. So the reader renews it.

@@ -221,8 +221,35 @@ test("a flow to an app gets its former port only if no other flow has it", () =>
   const formerPort = freePort();
   const apps = new AppDials(loop, false);
   const flows = [1, 2].map(
-    () => callApp(loop, batch, apps, { ...call, formerPort }, events) as DatagramSocket,
+    () =>
+      callApp(
+        loop,
+        batch,
+        apps,
+        { ...call, formerPort: { port: formerPort, isShared: false } },
+        events,
+      ) as DatagramSocket,
   );
   expect(flows.map(({ localPort }) => localPort === formerPort)).toEqual([true, false]);
   for (const flow of flows) flow.close();
 });
+
+test.each(["127.0.0.1", "::1"])(
+  "a socket on %s takes over a port only once its holder shares it",
+  (address) => {
+    const events = { onDatagram() {}, onRefused() {}, onNotSent() {} };
+    const to = { address, port: 9 };
+    const holder = UdpSocket.open(loop, batch, { to }, events) as UdpSocket;
+    const path = {
+      to,
+      from: { address, port: holder.localPort },
+      isExclusive: true,
+      takesOver: true,
+    };
+    expect(UdpSocket.open(loop, batch, path, events)).toBe("EADDRINUSE");
+    holder.sharePort();
+    const next = UdpSocket.open(loop, batch, path, events) as UdpSocket;
+    expect(next.localPort).toBe(holder.localPort);
+    for (const socket of [holder, next]) socket.close();
+  },
+);

@@ -99,6 +99,8 @@ export interface UdpPath {
   readonly from?: { readonly address: string; readonly port: number } | undefined;
   /** Fails with EADDRINUSE instead of sharing `from`. */
   readonly isExclusive?: boolean;
+  /** Binds beside a socket that has called sharePort(), and is exclusive only afterwards. */
+  readonly takesOver?: boolean | undefined;
   /** `from` is not a local address (IP_TRANSPARENT, needs CAP_NET_ADMIN). */
   readonly isForeign?: boolean;
   /** The fwmark of all sent datagrams (SO_MARK, needs CAP_NET_ADMIN). */
@@ -331,16 +333,18 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
 
 /** Sets the options and the local end of `path`. Returns false on failure. */
 export function bindPath(loop: Loop, fd: number, path: UdpPath): boolean {
-  const { to, from, isForeign, isExclusive, mark } = path;
+  const { to, from, isForeign, isExclusive, takesOver, mark } = path;
   const { libc, arena } = loop;
   if (isForeign === true && !setTransparent(loop, fd, to.address.includes(":"))) return false;
   if (mark !== undefined && setOption(loop, fd, SOL_SOCKET, SO_MARK, mark) !== 0) return false;
   if (from !== undefined) {
     // Only for a fixed port. With SO_REUSEPORT and port 0, the kernel could pick a port that
     // another of our sockets has.
-    if (from.port !== 0 && isExclusive !== true) setOption(loop, fd, SOL_SOCKET, SO_REUSEPORT, 1);
+    if (from.port !== 0 && (isExclusive !== true || takesOver === true))
+      setOption(loop, fd, SOL_SOCKET, SO_REUSEPORT, 1);
     const length = writeSockaddr(arena.bytes, SOCKADDR_AT, from.address, from.port);
     if (length === 0 || libc.bind(fd, loop.at(SOCKADDR_AT), length) !== 0) return false;
+    if (takesOver === true) setOption(loop, fd, SOL_SOCKET, SO_REUSEPORT, 0);
   }
   return true;
 }

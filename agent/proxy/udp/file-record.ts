@@ -11,8 +11,8 @@ const BUCKET_WORDS = 32 * RECORD_WORDS;
 /** A table has 131,072 records in 2 MiB. */
 const BUCKETS = 4_096;
 const RENEW_SECONDS = 120;
-/** Removes the records of flows that no process has continued. */
-const EXPIRY_SECONDS = 300;
+/** Removes the records of flows that no process has continued. It outlasts UdpBounds.outageMs. */
+const EXPIRY_SECONDS = RENEW_SECONDS + 360;
 
 const bucket = new Int32Array(BUCKET_WORDS);
 const bucketBytes = new Uint8Array(bucket.buffer);
@@ -41,8 +41,19 @@ export class FileRecord {
     this.#deps = deps;
     this.#tag = keyHash(key);
     this.#offset = FLOW_FILE[table] + (keyHash(` ${key}`) & (BUCKETS - 1)) * bucket.byteLength;
+    this.load();
+  }
+
+  /** Reads the record again, because another thread or process may have written it. */
+  load(): void {
     const at = this.#find().own;
-    if (at !== undefined) this.#value = [bucket[at + FIRST] ?? 0, bucket[at + SECOND] ?? 0];
+    this.#value =
+      at === undefined ? undefined : [bucket[at + FIRST] ?? 0, bucket[at + SECOND] ?? 0];
+    this.#writtenSeconds = at === undefined ? 0 : (bucket[at + UNIX_SECONDS] ?? 0);
+  }
+
+  protected get ageSeconds(): number {
+    return distance(this.#seconds, this.#writtenSeconds);
   }
 
   protected get value(): Value | undefined {
@@ -61,8 +72,7 @@ export class FileRecord {
 
   /** Call it at least once a minute while the flow lasts. */
   renew(): void {
-    const seconds = this.#seconds;
-    if (distance(seconds, this.#writtenSeconds) >= RENEW_SECONDS) this.#write(seconds);
+    if (this.ageSeconds >= RENEW_SECONDS) this.#write(this.#seconds);
   }
 
   get #seconds(): number {

@@ -8,9 +8,13 @@ import { FileRecord, type FlowFileDeps } from "./file-record.ts";
 type End = { readonly address: string; readonly port: number };
 
 export class FlowAffinity extends FileRecord {
+  readonly key: string;
+
   /** `identity` is the sender's. */
   constructor(deps: FlowFileDeps, identity: string, from: End, to: End) {
-    super(deps, "endpoints", `${from.port} ${from.address} ${to.port} ${to.address} ${identity}`);
+    const key = `${from.port} ${from.address} ${to.port} ${to.address} ${identity}`;
+    super(deps, "endpoints", key);
+    this.key = key;
   }
 
   get isSet(): boolean {

@@ -309,7 +309,7 @@ spec: { host: pool, trafficPolicy: { loadBalancer: { consistentHash: { httpHeade
     const { edge } = withFlows(DNS + udp(["one", "two"]));
     edge.replace("close");
     edge.use(DNS + udp(["one", "two", "three=1000000"]));
-    edge.pass(300_000);
+    edge.pass(480_000);
     expect(new Set(replies(edge))).toEqual(new Set(["three"]));
   });
 });

@@ -49,16 +49,16 @@ export class GatewayFlows {
 
   /** Authorizes and routes a flow of the previous process like a new one. */
   restore(saved: SavedFlow, sender: ReplySender): OutboundFlow | undefined {
-    const { flowKey: key, from, to, id } = saved;
+    const { flowKey: key, from, to } = saved;
     if ((this.#flows.get(key) ?? this.#refused.get(key)) === undefined)
-      this.#begin(key, { from, to, replySender: () => sender }, id);
+      this.#begin(key, { from, to, replySender: () => sender }, true);
     return this.#flows.get(key)?.onward;
   }
 
   #begin(
     key: string,
     datagram: Pick<DirectDatagram, "from" | "to" | "replySender">,
-    formerId?: number,
+    isRestored = false,
   ): GatewayFlow | RefusedFlow | undefined {
     const { proxy } = this.#udp;
     const { from, to } = datagram;
@@ -84,14 +84,12 @@ export class GatewayFlows {
       return fail("no_route");
     }
     const share = externalCaller(proxy.context.shares, { peerAddress: from.address });
-    if (!claimFlow(this.#udp, share, this.#flows, formerId !== undefined))
-      return fail("connection_limit");
+    if (!claimFlow(this.#udp, share, this.#flows, isRestored)) return fail("connection_limit");
     if (!plan.cluster.claimConnection()) {
       releaseFlow(this.#udp, share);
       return fail("overflow");
     }
     const onward = new OutboundFlow(this.#udp, this.#sessions, client, plan, {
-      id: this.#sessions.newFlow(formerId),
       from,
       original: to,
       caller: share,

@@ -22,7 +22,7 @@ import { FlowLimit } from "./flow-limit.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";
 import { isSipMessage, SipPorts } from "./sip-ports.ts";
-import type { PortRecord } from "./source-ports.ts";
+import { type PortRecord, PortWait } from "./source-ports.ts";
 import { isTftpRequest, type Sender, TftpSocket } from "./tftp-socket.ts";
 import { releaseFlow, type UdpContext } from "./udp-context.ts";
 
@@ -33,10 +33,6 @@ export interface InboundEnds {
   readonly arrival: Arrival;
   /** The source port of the client's agent, or of a client without an agent. */
   readonly peerPort: number;
-  /** As in AppCall. */
-  readonly formerPort?: number | undefined;
-  /** True if no datagram has started the flow, so that only its former port is of use. */
-  readonly isReopened?: boolean;
   readonly record?: PortRecord;
   /** Tells a mesh client that the app's port is closed. */
   refuse?(): void;
@@ -62,8 +58,9 @@ export class InboundFlow implements Flow {
   /** Set until the first datagram, which shows the protocol. */
   #detectProtocol: ((bytes: Uint8Array, start: number, end: number) => void) | undefined;
   sipPorts: SipPorts | undefined;
-  /** Undefined once the record belongs to a later session. */
-  record: PortRecord | undefined;
+  /** False before the flow has its port, and once the record belongs to a later session. */
+  ownsRecord = false;
+  #wait: PortWait | undefined;
   #needsFormerPort: boolean;
   #isUnreachable = false;
   isOver = false;
@@ -73,8 +70,7 @@ export class InboundFlow implements Flow {
     this.#udp = udp;
     this.#inbound = inbound;
     this.#ends = ends;
-    this.record = ends.record;
-    this.#needsFormerPort = ends.isReopened === true;
+    this.#needsFormerPort = ends.record?.former !== undefined;
     this.#startMs = udp.proxy.context.nowMs();
     this.lastMs = this.#startMs;
     this.#family = inbound.view.flowFamily(
@@ -95,9 +91,19 @@ export class InboundFlow implements Flow {
     return this.#ends.caller;
   }
 
-  /** The port that the app sees. */
-  get sourcePort(): number | undefined {
-    return this.#app?.localPort;
+  renewRecord(): void {
+    if (this.ownsRecord) this.#ends.record?.renew();
+  }
+
+  sharePort(): void {
+    if (this.#app !== undefined) this.#ends.record?.share(this.#app);
+    this.ownsRecord = false;
+  }
+
+  /** True if a later session has bound the port since sharePort(). */
+  isTakenOver(): boolean {
+    this.#ends.record?.load();
+    return !this.ownsRecord && this.#ends.record?.former?.isShared === false;
   }
 
   get extraIdleMs(): number {
@@ -113,11 +119,20 @@ export class InboundFlow implements Flow {
     const nowMs = this.#udp.proxy.context.nowMs();
     if (!this.#needsFormerPort || !this.isAllowed || nowMs - this.lastMs < REBIND_MS) return;
     this.lastMs = nowMs;
+    this.#reopen(false);
+  }
+
+  /** Returns false if the flow still waits for its former port. */
+  #reopen(acceptsAnyPort: boolean): boolean {
+    if (!this.#needsFormerPort || !this.isAllowed) return true;
+    this.#needsFormerPort = !acceptsAnyPort;
+    this.#ends.record?.load();
     this.#openApp();
+    return !this.#needsFormerPort;
   }
 
   #openApp(): void {
-    const { arrival, caller, peerPort, formerPort } = this.#ends;
+    const { arrival, caller, peerPort, record } = this.#ends;
     const { address, port, from, isPublished, isNeighbour } = appTarget(
       this.#inbound,
       arrival,
@@ -130,7 +145,7 @@ export class InboundFlow implements Flow {
       port,
       from,
       fromPort,
-      formerPort,
+      formerPort: record?.former,
       needsFormerPort,
       isPublished,
       isNeighbour,
@@ -150,7 +165,8 @@ export class InboundFlow implements Flow {
     else {
       this.#app = opened;
       this.#needsFormerPort = false;
-      this.record?.set(opened.localPort);
+      this.ownsRecord = true;
+      record?.set(opened.localPort);
       this.#family.opened();
       if (arrival.is !== "mesh") return;
       this.#detectProtocol = (bytes, start, end) => {
@@ -180,9 +196,13 @@ export class InboundFlow implements Flow {
 
   take(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
-    if (this.#needsFormerPort) {
-      this.#needsFormerPort = false;
-      if (this.isAllowed) this.#openApp();
+    if ((this.#needsFormerPort && this.isAllowed) || this.#wait?.isActive === true) {
+      this.#wait ??= new PortWait(this.#udp, {
+        open: (acceptsAnyPort) => this.#reopen(acceptsAnyPort),
+        send: (queued) => this.take(queued.bytes, 0, queued.bytes.length, queued.ipFields),
+      });
+      this.#wait.add({ bytes: bytes.slice(start, end), ipFields });
+      return;
     }
     this.#detectProtocol?.(bytes, start, end);
     if (this.#refusal !== undefined) this.#udp.drops.add("denied");
@@ -248,7 +268,8 @@ export class InboundFlow implements Flow {
   end(): void {
     if (this.isOver) return;
     this.isOver = true;
-    this.record?.clear();
+    this.#wait?.cancel();
+    if (this.ownsRecord) this.#ends.record?.clear();
     releaseFlow(this.#udp, this.#ends.share);
     if (this.#refusal === undefined) this.#finish();
   }

@@ -1,8 +1,7 @@
 // The accepting end of a datagram session between agents. Its mTLS connection authenticates the
 // peer and names one port of one local workload.
 //
-//   fresh --HELLO, READY--> ready --connection closed, protocol error, certificate expired--> over
-//     \--RESUME--> resuming --source ports or RESUME_WAIT_MS, READY--> ready
+//   fresh --HELLO or RESUME, READY--> ready --closed, protocol error, certificate expired--> over
 //     \--REKEY, whose keys go to another session--> over
 import {
   type CapturedDatagram,
@@ -12,7 +11,6 @@ import {
   type ReplyEnds,
   type SessionName,
   type SessionRekey,
-  type SourcePorts,
   TAG_BYTES,
 } from "#agent/base/net/datagrams.ts";
 import type { Stream } from "#agent/base/net/net.ts";
@@ -25,6 +23,7 @@ import { callerOfPeer } from "#agent/proxy/connection/callers.ts";
 import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
 import type { Arrival, Inbound } from "#agent/proxy/context/arrival.ts";
 import { arrivalOf } from "./destination.ts";
+import type { FlowFileDeps } from "./file-record.ts";
 import { FlowTable } from "./flow-table.ts";
 import { InboundFlow } from "./inbound-flow.ts";
 import { handshakeOf, KeyPhases, sessionIdOf } from "./key-phases.ts";
@@ -46,21 +45,21 @@ import {
   SECRET_BYTES,
   SESSION_ID_BYTES,
 } from "./session-messages.ts";
-import { PortRecord, sourcePortsOf } from "./source-ports.ts";
+import { PortRecord } from "./source-ports.ts";
 import { claimFlow, type UdpContext } from "./udp-context.ts";
 
-/** After this time, flows get new source ports, so that a stalled thread does not stop them. */
-const RESUME_WAIT_MS = 1_000;
+/** In units of lingerMs: the dialler has stopped sending on a retired session, and still receives. */
+const TAKEN_OVER_LINGERS = 0.75;
 const RULES_POLL_MS = 20;
 
 export interface InboundSessionFacts {
   readonly meshPort: number;
   /** Called if the connection brings the next keys of an existing session. */
   onRekey(rekey: SessionRekey): void;
-  /** Requests a later call of resume(). */
-  onResume(name: SessionName): void;
+  /** Called with the session that this one replaces. */
+  onResume(lost: SessionName): void;
   /** Called when the session has ended. */
-  onOver(session: InboundSession, ports: SourcePorts): void;
+  onOver(session: InboundSession): void;
 }
 
 export class InboundSession extends ErrorBoundary {
@@ -68,6 +67,8 @@ export class InboundSession extends ErrorBoundary {
   /** Set by HELLO or RESUME. */
   name: SessionName | undefined;
   readonly #udp: UdpContext;
+  /** Keeps the file after a hand-over, because datagrams in transit can still start flows. */
+  readonly #records: FlowFileDeps;
   readonly #stream: Stream;
   readonly #facts: InboundSessionFacts;
   readonly #limit: Deadline;
@@ -77,20 +78,21 @@ export class InboundSession extends ErrorBoundary {
   #inbound: Inbound;
   #socket: DatagramSocket | undefined;
   #keys: KeyPhases | undefined;
-  #formerPorts: SourcePorts | undefined;
-  #isResuming = false;
+  #peerUdpPort: number | undefined;
+  #isRetired = false;
   #hasRequestedRenewal = false;
   #isOver = false;
 
   constructor(udp: UdpContext, inbound: Inbound, stream: Stream, facts: InboundSessionFacts) {
     super(udp.proxy.context);
     this.#udp = udp;
+    this.#records = { flowFile: udp.flowFile, proxy: udp.proxy };
     this.#inbound = inbound;
     this.#stream = stream;
     this.#facts = facts;
     this.flows = new FlowTable(udp.bounds.sessionFlowsMax);
     this.#limit = this.context.deadline(() =>
-      this.#isResuming ? this.resume(undefined) : this.end(),
+      this.#isRetired ? this.flows.endIf((flow) => flow.isTakenOver()) : this.end(),
     );
     this.#limit.set(this.context.nowMs() + udp.bounds.dialTimeoutMs);
     this.#secret = udp.datagrams.crypto.randomBytes(SECRET_BYTES);
@@ -121,11 +123,15 @@ export class InboundSession extends ErrorBoundary {
     if (this.#keys?.peerExpiry?.isExpired === true) this.end();
     if (this.#stream.isSilent === true) for (const flow of this.flows.all()) flow.lastMs = nowMs;
     this.flows.endIdle(nowMs - this.#udp.bounds.flowIdleMs);
-    for (const flow of this.flows.all()) flow.record?.renew();
+    for (const flow of this.flows.all()) flow.renewRecord();
   }
 
   protected override opened(): void {}
   protected received(stream: Stream, bytes: Uint8Array, start: number, end: number): void {
+    if (this.#socket !== undefined && end - start === 1 && bytes[start] === RETIRE) {
+      this.#retire();
+      return;
+    }
     const next = this.#greeting.read(bytes, start, end);
     const last = this.#greeting.bytes[0] === RESUME ? this.#resumedId : this.#greeting;
     if (last.read(bytes, next, end) < end) this.end();
@@ -140,15 +146,15 @@ export class InboundSession extends ErrorBoundary {
     // The first keys must not be recoverable after a rekey.
     for (const secret of [dialler, this.#secret]) secret.fill(0);
     if ((type === HELLO || type === RESUME) && port !== 0) {
-      this.#isResuming = type === RESUME;
-      const id = this.#isResuming ? this.#resumedId.bytes : sessionIdOf(this.#udp, handshake);
-      const key = `${id.join()} ${this.peer} ${stream.mesh?.serverName}`;
-      this.name = { peerAddress: stream.peerAddress, port, key };
+      const nameOf = (id: Uint8Array): SessionName => ({
+        peerAddress: stream.peerAddress,
+        key: `${id.join()} ${this.peer} ${stream.mesh?.serverName}`,
+      });
+      if (type === RESUME) this.#facts.onResume(nameOf(this.#resumedId.bytes));
+      this.name = nameOf(sessionIdOf(this.#udp, handshake));
+      this.#peerUdpPort = port;
       this.#keys = new KeyPhases(this.#udp, "acceptor", handshake);
-      if (this.#isResuming) {
-        this.#limit.set(this.context.nowMs() + RESUME_WAIT_MS);
-        this.#facts.onResume(this.name);
-      } else this.#begin(stream, port);
+      this.#begin(stream, port);
       return;
     }
     if (type === REKEY && stream.mesh !== undefined) {
@@ -158,15 +164,6 @@ export class InboundSession extends ErrorBoundary {
       this.#facts.onRekey({ ...session, keyMaterial, notAfterMs: peerExpiry?.notAfterMs });
     }
     this.end();
-  }
-
-  /** Takes the source ports of the resumed session, whose sockets must be closed by now. */
-  resume(ports: SourcePorts | undefined): void {
-    this.#formerPorts = ports;
-    this.#reopenFlows();
-    if (!this.#isResuming || this.name === undefined) return;
-    this.#isResuming = false;
-    this.#begin(this.#stream, this.name.port);
   }
 
   #begin(stream: Stream, port: number): void {
@@ -195,17 +192,16 @@ export class InboundSession extends ErrorBoundary {
     this.#limit.cancel();
     stream.setUserTimeout?.(this.#udp.bounds.outageMs);
     stream.watchSilence?.();
-    this.#reopenFlows();
     this.#sendMessage(READY);
   }
 
-  /** The app may send before its client does. */
-  #reopenFlows(): void {
-    const former = this.#formerPorts;
-    if (former === undefined || this.#socket === undefined || this.#isOver) return;
-    this.#formerPorts = undefined;
-    for (const [i, id] of former.flows.entries())
-      if (this.flows.get(id) === undefined) this.#newFlow(id, former.ports[i]);
+  /** Lets the next session bind the source ports of the flows. */
+  #retire(): void {
+    if (this.#isRetired) return;
+    this.#isRetired = true;
+    for (const flow of this.flows.all()) flow.sharePort();
+    // With IPv6, the kernel can prefer the older socket, so that closes before the session does.
+    this.#limit.set(this.context.nowMs() + this.#udp.bounds.lingerMs * TAKEN_OVER_LINGERS);
   }
 
   #sendMessage(message: number): void {
@@ -230,7 +226,7 @@ export class InboundSession extends ErrorBoundary {
     else flow.take(bytes, start + PAYLOAD_AT, end - TAG_BYTES, ipFields);
   }
 
-  /** Reopens flows whose session has ended with a process, here or at the peer. */
+  /** Reopens flows of an earlier session, because the app may send before its client does. */
   #reopenRecorded(ids: Uint8Array): void {
     if (ids.length % FLOW_ID_BYTES !== 0 || ids.length > REOPENED_FLOWS_MAX * FLOW_ID_BYTES) return;
     const view = new DataView(ids.buffer, ids.byteOffset);
@@ -238,17 +234,16 @@ export class InboundSession extends ErrorBoundary {
       const id = view.getUint32(at);
       const known = this.flows.get(id);
       known?.rebind();
-      const port = known === undefined ? this.#recordOf(id).port : undefined;
-      if (port !== undefined) this.#newFlow(id, port, true);
+      if (known === undefined && this.#recordOf(id).former !== undefined) this.#newFlow(id, true);
     }
   }
 
   #recordOf(flow: number): PortRecord {
     const { peerAddress, mesh } = this.#stream;
-    return new PortRecord(this.#udp, `${peerAddress} ${this.peer} ${mesh?.serverName}`, flow);
+    return new PortRecord(this.#records, `${peerAddress} ${this.peer} ${mesh?.serverName}`, flow);
   }
 
-  #newFlow(id: number, formerPort?: number, isReopened = false): InboundFlow | undefined {
+  #newFlow(id: number, isReopened = false): InboundFlow | undefined {
     const { peerAddress: address, peerPort, mesh } = this.#stream;
     const share = mesh && callerOfPeer(this.context.shares, mesh, this.#stream);
     if (share === undefined || !claimFlow(this.#udp, share, this.flows, isReopened))
@@ -258,13 +253,12 @@ export class InboundSession extends ErrorBoundary {
       share,
       arrival: this.arrival,
       peerPort,
-      formerPort,
-      isReopened,
       record: this.#recordOf(id),
       refuse: () => this.#refuse(id),
       reply: (bytes, start, end, ipFields) => this.#reply(id, bytes, start, end, ipFields),
     });
     this.flows.add(id, flow);
+    if (this.#isRetired) flow.sharePort();
     return flow;
   }
 
@@ -334,8 +328,8 @@ export class InboundSession extends ErrorBoundary {
   rekey({ port, identity, serverName, keyMaterial, notAfterMs }: SessionRekey): boolean {
     const { mesh } = this.#stream;
     const isOwn =
-      port === this.name?.port && identity === mesh?.identity && serverName === mesh.serverName;
-    if (!isOwn || this.#keys === undefined || this.#isResuming) return false;
+      port === this.#peerUdpPort && identity === mesh?.identity && serverName === mesh.serverName;
+    if (!isOwn || this.#keys === undefined) return false;
     const { clock } = this.#udp.proxy.deps;
     const peerExpiry = notAfterMs === undefined ? undefined : new PeerExpiry(notAfterMs, clock);
     this.#keys.prepare({ keyMaterial, peerExpiry });
@@ -345,10 +339,13 @@ export class InboundSession extends ErrorBoundary {
     return true;
   }
 
-  /** Sends the peer to the successor. A session without flows yet would only add a port change. */
+  /** Sends the peer to the successor. */
   handOver(): void {
     if (this.#socket === undefined) this.end();
-    else this.#sendMessage(RETIRE);
+    else {
+      this.#retire();
+      this.#sendMessage(RETIRE);
+    }
   }
 
   /** Applies a new snapshot. `inbound` is undefined if the port is no longer declared. */
@@ -385,11 +382,10 @@ export class InboundSession extends ErrorBoundary {
     if (this.#isOver) return;
     this.#isOver = true;
     this.#limit.cancel();
-    const ports = this.#formerPorts ?? sourcePortsOf(this.flows.entries());
-    for (const flow of this.flows.all()) flow.record = undefined;
+    for (const flow of this.flows.all()) flow.ownsRecord = false;
     this.flows.endAll();
     this.#socket?.close();
     this.#stream.close();
-    this.#facts.onOver(this, ports);
+    this.#facts.onOver(this);
   }
 }

@@ -3,12 +3,7 @@
 
 import type { Timer } from "#agent/base/clock.ts";
 import { recordedCall } from "#agent/base/format/logged-call.ts";
-import type {
-  DatagramSocket,
-  IpFields,
-  QueuedDatagram,
-  ReplySender,
-} from "#agent/base/net/datagrams.ts";
+import type { IpFields, QueuedDatagram, ReplySender } from "#agent/base/net/datagrams.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import type { MeshTarget, OriginalDestination } from "#agent/base/net/net.ts";
 import { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
@@ -27,13 +22,15 @@ import { type UdpPlan, udpPlanFor } from "./destination.ts";
 import { EarlyDatagrams } from "./early-datagrams.ts";
 import type { CheckedFlow } from "./endpoint-check.ts";
 import type { FlowAffinity } from "./flow-affinity.ts";
+import { FlowIdRecord } from "./flow-id.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";
 import type { OutboundSession, SessionUser } from "./outbound-session.ts";
+import { PlainSocket } from "./plain-socket.ts";
 import { NORMAL_CLOSE_CODES } from "./session-messages.ts";
-import type { SessionPool } from "./session-pool.ts";
+import { type SessionPool, sessionKeyOf } from "./session-pool.ts";
 import { isSipMessage, SipPorts } from "./sip-ports.ts";
-import { type DropReason, releaseFlow, type UdpContext } from "./udp-context.ts";
+import { type DropReason, memoryOf, releaseFlow, type UdpContext } from "./udp-context.ts";
 
 /** A longer first datagram is not retained for another endpoint. */
 const RETAINED_BYTES_MAX = 1_500;
@@ -41,9 +38,6 @@ const RETAINED_BYTES_MAX = 1_500;
 const CLOSED_DIALS_MAX = 32;
 /** Added to the pause between dials while the peer's agent is down, and no datagram waits. */
 const REFUSED_PAUSE_MS = 750;
-
-/** An empty datagram needs memory too. */
-const memoryOf = (queued: Uint8Array): number => queued.length + 256;
 
 /** Extra state for the flow of a gateway's client. */
 interface GatewayClient {
@@ -54,7 +48,6 @@ interface GatewayClient {
 }
 
 export interface OutboundEnds {
-  readonly id: number;
   readonly from: OriginalDestination;
   readonly original: OriginalDestination;
   /** Set if the sender is a program of this host. A container could forge such an address. */
@@ -73,6 +66,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   readonly #udp: UdpContext;
   readonly #sessions: SessionPool;
   readonly #ends: OutboundEnds;
+  readonly #idRecord: FlowIdRecord;
   readonly #replySender: ReplySender;
   readonly #startMs: number;
   readonly #queue: QueuedDatagram[] = [];
@@ -101,7 +95,9 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   #session: OutboundSession | undefined;
   /** The previous session, usable while the next one is dialled. */
   #before: OutboundSession | undefined;
-  #plain: DatagramSocket | undefined;
+  #plain: PlainSocket | undefined;
+  /** True while no service declares the destination, which the program may then reach directly. */
+  #isUndeclared = false;
   #early: EarlyDatagrams | undefined;
   #dial: { readonly of: MeshTarget; readonly as: MeshTarget } | undefined;
   /** Undefined before the first datagram. */
@@ -117,7 +113,9 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     plan: UdpPlan,
     ends: OutboundEnds,
   ) {
-    this.id = ends.id;
+    this.#idRecord = new FlowIdRecord(udp, ends.affinity.key);
+    this.id = sessions.newFlow(this.#idRecord.id);
+    this.#idRecord.set(this.id);
     this.affinity = ends.affinity;
     this.#udp = udp;
     this.#sessions = sessions;
@@ -143,8 +141,8 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     return isOpen ? SIP_IDLE_MS : 0;
   }
 
-  get isToMesh(): boolean {
-    return this.#target?.dialOpaque.is === "mesh";
+  get hasEndpoint(): boolean {
+    return this.#target !== undefined;
   }
   get mostlyReceives(): boolean {
     return this.#counters.sent > this.#counters.received;
@@ -152,22 +150,36 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
 
   /** See saved-flows.ts. */
   get saved() {
-    const { id, from, original: to, gatewayClient } = this.#ends;
+    const { from, original: to, gatewayClient } = this.#ends;
     const { identity, workloadName: workload } = this.#client;
     const sender = gatewayClient ? "gateway" : this.program ? "program" : "container";
-    return { id, from, to, identity, workload, sender } as const;
+    return { from, to, identity, workload, sender } as const;
   }
 
-  /** Continues a flow of the previous process, whose session ends in `afterMs`. */
-  restore(afterMs: number): void {
+  /** Continues a flow of the previous process. */
+  restore(): void {
     if (this.#target === undefined) this.#select();
     if (this.#target === undefined) return;
     this.#family ??= this.#countOpened(this.#target);
-    this.#resumeLater(afterMs);
+    if (this.#target.dialOpaque.is === "mesh") this.#resumeLater();
+    else this.#plain ??= this.#openPlain(this.#target);
+  }
+
+  renewRecords(): void {
+    for (const record of [this.affinity, this.#idRecord, this.#plain?.record]) record?.renew();
+  }
+
+  /** Lets the next process bind the source port, if the endpoint has no agent. */
+  sharePort(): void {
+    this.#plain?.sharePort();
   }
 
   /** Forwards a datagram from the program or the gateway's client. */
   take(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
+    if (this.#isUndeclared && !isSameEnd(this.#ends.original, this.#target?.dialOpaque)) {
+      this.#drop("not_declared");
+      return;
+    }
     this.lastMs = this.#udp.proxy.context.nowMs();
     this.#isSip ??= isSipMessage(bytes, start, end);
     if (this.#isSip && this.program !== undefined) {
@@ -368,6 +380,10 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     this.#ends.gatewayClient?.ingress?.addBytes(0, end - start);
   }
 
+  onRetired(): void {
+    this.#resumeLater();
+  }
+
   lost(code: string): void {
     if (this.#before?.state === "over") {
       this.#before = undefined;
@@ -402,7 +418,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     this.#resumeTimer = undefined;
     const dial = this.#target?.dialOpaque;
     if (dial?.is !== "mesh" || this.#sessions.isRetired) return;
-    const session = this.#session ?? this.#join(this.#fromProgram(dial));
+    const session = this.#join(this.#fromProgram(dial));
     this.#isResuming = session?.state !== "ready";
     if (session === undefined) this.#resumeLater();
     else session.reopens.add(this.id);
@@ -468,30 +484,30 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     this.#plain = undefined;
   }
 
+  #openPlain({ dialOpaque }: Target): PlainSocket {
+    return new PlainSocket(this.#udp, this.id, dialOpaque, {
+      onDatagram: (reply, from, to, fields) =>
+        this.#runProtected(() => this.onReply(reply, from, to, fields)),
+      onRefused: () => {
+        this.#drop("unreachable");
+        this.#runProtected(() => this.onRefused());
+      },
+      onNotSent: (lost) => this.#drop("not_sent", lost),
+    });
+  }
+
   #sendPlain(
-    { dialOpaque }: Target,
+    target: Target,
     bytes: Uint8Array,
     start: number,
     end: number,
     ipFields: IpFields,
   ): void {
-    const { datagrams } = this.#udp;
-    if (this.#plain === undefined) {
-      const opened = datagrams.connect(dialOpaque.address, dialOpaque.port, {
-        onDatagram: (reply, from, to, fields) =>
-          this.#runProtected(() => this.onReply(reply, from, to, fields)),
-        onRefused: () => {
-          this.#drop("unreachable");
-          this.#runProtected(() => this.onRefused());
-        },
-        onNotSent: (lost) => this.#drop("not_sent", lost),
-      });
-      if (typeof opened === "string") {
-        this.#fail();
-        this.#drop("unreachable");
-        return;
-      }
-      this.#plain = opened;
+    this.#plain ??= this.#openPlain(target);
+    if (this.#plain.hasFailed) {
+      this.#fail();
+      this.#drop("unreachable");
+      return;
     }
     if (this.#plain.send(bytes, start, end, ipFields)) this.#passed(bytes, start, end, ipFields);
     else this.#drop("not_sent");
@@ -540,7 +556,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   }
 
   /**
-   * Applies a new snapshot. Returns false if the destination is no longer declared, or if its new
+   * Applies a new snapshot. Returns false if the destination is no longer allowed, or if its new
    * cluster is at its limit. Also false if `workloadPort`, its listener, now has another identity.
    */
   refresh(workloadPort?: number): boolean {
@@ -552,24 +568,46 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     const plan = gatewayClient
       ? gatewayClient.replan(this.#client, this.#cluster)
       : udpPlanFor(this.#udp.proxy, this.#client, original, hostAddress);
-    if (plan === undefined) return false;
+    this.#isUndeclared = plan === undefined;
+    if (plan === undefined)
+      return (
+        !gatewayClient && this.#plain !== undefined && this.#client.outboundPolicy === "allow_any"
+      );
     this.#pinned = plan.pinned;
     this.#route = plan.route;
     if (plan.cluster !== this.#cluster) {
       if (!plan.cluster.claimConnection()) return false;
       this.#cluster.releaseConnection();
       this.#cluster = plan.cluster;
-      this.#leave();
-      return true;
-    }
-    this.#updateTarget();
+      this.#continueAt(this.#sameEndpoint);
+      this.#record(this.#target);
+    } else this.#updateTarget();
     return true;
   }
 
   #updateTarget(): void {
-    const target = this.#target?.current;
-    if (target === undefined || this.#belongsElsewhere(target)) this.#leave();
-    else this.#target = target;
+    this.#continueAt(this.#target?.current ?? this.#record(this.#sameEndpoint));
+  }
+
+  /** The flow's endpoint among the current choices, even if another resource now declares it. */
+  get #sameEndpoint(): Target | undefined {
+    const before = this.#target;
+    if (before === undefined) return undefined;
+    const choices = this.#pinned === undefined ? this.#cluster.view.targets : [this.#pinned];
+    return choices.find((choice) => isSameEndpoint(before, choice));
+  }
+
+  #continueAt(target: Target | undefined): void {
+    if (target === undefined || this.#belongsElsewhere(target)) {
+      this.#leave();
+      return;
+    }
+    const [before, now] = [this.#target?.dialOpaque, target.dialOpaque];
+    this.#target = target;
+    if (before === now || before?.is !== "mesh" || now.is !== "mesh") return;
+    // The flow's next session can bind the source port only if this one shares it.
+    if (this.#session?.state === "ready" && sessionKeyOf(before) !== sessionKeyOf(now))
+      this.#session.retire();
   }
 
   /**
@@ -601,7 +639,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     const target = this.#target;
     // The datagrams of a restored flow may reach another thread, whose flow then needs the record.
     const hasTakenDatagram = this.#isSip !== undefined;
-    if (hasTakenDatagram) this.affinity.clear();
+    if (hasTakenDatagram) for (const record of [this.affinity, this.#idRecord]) record.clear();
     this.#leave();
     this.#cluster.releaseConnection();
     this.#sessions.endFlow(this.id);
@@ -628,6 +666,17 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     const traffic = this.#family?.traffic ?? trafficOf(this.#client, this.#cluster, target);
     accessLog.ended(recordedCall(traffic, flags !== "-", record));
   }
+}
+
+const isSameEnd = (a: OriginalDestination, b: OriginalDestination | undefined): boolean =>
+  a.address === b?.address && a.port === b.port;
+
+function isSameEndpoint({ dialOpaque: a }: Target, { dialOpaque: b }: Target): boolean {
+  if (a.is !== b.is || !isSameEnd(a, b)) return false;
+  if (a.is !== "mesh" || b.is !== "mesh") return true;
+  return (
+    a.as === b.as && a.serverName === b.serverName && a.peers.some((id) => b.peers.includes(id))
+  );
 }
 
 function familyOf(

@@ -41,6 +41,8 @@ export interface SessionUser extends ProgramFlow {
   /** The start of its idle timeout. */
   lastMs: number;
   ready(): void;
+  /** Called when the flow needs another session soon. */
+  onRetired(): void;
   /** Called if the app's port is closed. */
   onRefused(): void;
   /** `port` is set if the app addressed the reply to that port of the program. */
@@ -237,6 +239,8 @@ export class OutboundSession extends ErrorBoundary {
     this.#closeRekey();
     this.#retiredMs = this.context.nowMs();
     this.#limit.set(this.#retiredMs + this.#udp.bounds.lingerMs);
+    this.#stream.write(Uint8Array.of(RETIRE), 0, 1);
+    for (const user of this.users.values()) user.onRetired();
   }
 
   close(): void {
@@ -288,13 +292,13 @@ export class OutboundSession extends ErrorBoundary {
   #becomeReady(): void {
     const secrets = { dialler: this.#secret, acceptor: this.#peerSecret.bytes };
     const handshake = handshakeOf(this.#udp, this.#stream, secrets);
-    this.id ??= sessionIdOf(this.#udp, handshake);
+    this.id = sessionIdOf(this.#udp, handshake);
     this.#keys = new KeyPhases(this.#udp, "dialler", handshake);
     // The first keys must not be recoverable after a rekey.
     for (const secret of Object.values(secrets)) secret.fill(0);
     this.state = "ready";
     this.#limit.cancel();
-    this.reopens.start(); // before queued datagrams, which would get new source ports
+    this.reopens.start();
     for (const user of [...this.users.values()]) user.ready();
     this.checkKeys();
   }

@@ -11,7 +11,6 @@ import type { UdpContext } from "./udp-context.ts";
 
 /** The format is shared between builds. */
 export interface SavedFlow {
-  readonly id: number;
   readonly flowKey: string;
   readonly from: OriginalDestination;
   readonly to: OriginalDestination;
@@ -23,14 +22,12 @@ export interface SavedFlow {
 }
 
 interface Checkpoint {
-  /** The wall time at which the writer's sessions end, and peers release the source ports. */
-  readonly endMs: number;
   readonly flows: readonly SavedFlow[];
 }
 
 interface SavedFlowsDeps {
   tables(): Iterable<readonly [listener: number, Iterable<readonly [string, OutboundFlow]>]>;
-  restore(flow: SavedFlow, afterMs: number): void;
+  restore(flow: SavedFlow): void;
 }
 
 const HEADER_BYTES = 8;
@@ -64,22 +61,22 @@ export class SavedFlows {
 
   /** Prepares for a crash. It omits flows whose clients keep sending, so that it stays cheap. */
   checkpoint(): void {
-    this.#write(0, ({ mostlyReceives }) => mostlyReceives);
+    this.#write(({ mostlyReceives }) => mostlyReceives);
   }
 
-  /** Call it when the thread stops. Its sessions end after `lingerMs`. */
-  saveAll(lingerMs: number): void {
-    this.#write(lingerMs, () => true);
+  /** Call it when the thread stops. */
+  saveAll(): void {
+    this.#write(() => true);
   }
 
-  #write(lingerMs: number, isWanted: (flow: OutboundFlow) => boolean): void {
-    const { flowFile, proxy } = this.#udp;
+  #write(isWanted: (flow: OutboundFlow) => boolean): void {
+    const { flowFile } = this.#udp;
     if (flowFile === undefined) return;
     this.#read();
     const flows = [...this.#deps.tables()]
       .flatMap(([listener, table]) =>
         [...table]
-          .filter(([, flow]) => flow.isToMesh && isWanted(flow))
+          .filter(([, flow]) => flow.hasEndpoint && isWanted(flow))
           .map(([flowKey, flow], rank) => ({ rank, saved: { ...flow.saved, flowKey, listener } })),
       )
       // At the limit, each listener keeps its oldest flows.
@@ -87,7 +84,7 @@ export class SavedFlows {
       .slice(0, FLOWS_MAX)
       .map(({ saved }) => saved);
     if (flows.length === 0 && this.#hash === 0) return;
-    const checkpoint: Checkpoint = { endMs: proxy.deps.clock.wallMs() + lingerMs, flows };
+    const checkpoint: Checkpoint = { flows };
     const text = JSON.stringify(checkpoint);
     const body = new TextEncoder().encode(text);
     if (body.length > BYTES_MAX) return;
@@ -98,7 +95,7 @@ export class SavedFlows {
   }
 
   #read(): void {
-    const { flowFile, proxy, bounds } = this.#udp;
+    const { flowFile, proxy } = this.#udp;
     const header = new Int32Array(2);
     flowFile?.read(new Uint8Array(header.buffer), this.#offset);
     const [length = 0, hash = 0] = header;
@@ -109,12 +106,11 @@ export class SavedFlows {
     if (keyHash(text) !== hash) return; // a write is in progress, or has failed
     this.#hash = hash;
     try {
-      const { endMs, flows } = JSON.parse(text) as Checkpoint;
-      const afterMs = Math.max(0, Math.min(endMs - proxy.deps.clock.wallMs(), bounds.lingerMs));
+      const { flows } = JSON.parse(text) as Checkpoint;
       // A flow without a record has ended or expired.
       for (const flow of flows)
         if (new FlowAffinity(this.#udp, flow.identity, flow.from, flow.to).isSet)
-          this.#deps.restore(flow, afterMs);
+          this.#deps.restore(flow);
     } catch (error) {
       proxy.deps.bug(error);
     }

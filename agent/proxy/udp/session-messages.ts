@@ -6,8 +6,8 @@
 // The dialler sends one greeting per connection: a type, its UDP port (2 bytes, big endian), and
 // its own secret. The connection's keys derive from both secrets.
 //   HELLO    opens a session. It does not wait for the acceptor's secret.
-//   RESUME   is a HELLO that is followed by the id of a session whose connection was lost. The new
-//            session takes over that id, and the source ports of the flows.
+//   RESUME   is a HELLO that is followed by the id of a session whose connection was lost. The
+//            acceptor ends that session, which frees the source ports of its flows.
 //   REKEY    gives the keys to the existing session with that port. It waits for the acceptor's
 //            secret, because the acceptor sends with the new keys at once.
 //
@@ -16,6 +16,8 @@
 //   REKEYED  confirms REKEY
 //   RENEW    requests a REKEY
 //   RETIRE   requests a new session, because another process has taken over
+//
+// The dialler sends RETIRE too, when its flows continue in another session.
 //
 // Any other message ends the session.
 

@@ -29,7 +29,7 @@ export class SessionPool {
     this.checks = new EndpointChecks(udp.proxy.context);
   }
 
-  /** Returns an unused 32-bit flow id. A restored flow prefers its `former` one. */
+  /** Returns an unused 32-bit flow id. A continued flow prefers its `former` one. */
   newFlow(former?: number): number {
     let id = former;
     while (id === undefined || this.#flowIds.has(id)) {
@@ -49,7 +49,7 @@ export class SessionPool {
    * just failed.
    */
   to(dial: MeshTarget): OutboundSession | undefined {
-    const key = keyOf(dial);
+    const key = sessionKeyOf(dial);
     const known = this.#sessions.get(key);
     known?.checkKeys();
     if (known !== undefined && known.state !== "retired") return known;
@@ -76,7 +76,7 @@ export class SessionPool {
 
   /** True if the endpoint's agent has rejected the last dial. See isRejectedByAgent(). */
   isRejected(dial: MeshTarget): boolean {
-    return isRejectedByAgent(dial, this.#failed.get(keyOf(dial))?.code ?? "");
+    return isRejectedByAgent(dial, this.#failed.get(sessionKeyOf(dial))?.code ?? "");
   }
 
   /** Replaces the keys of the sessions of identities that have new certificates. */
@@ -114,5 +114,5 @@ export class SessionPool {
   }
 }
 
-const keyOf = (dial: MeshTarget): string =>
+export const sessionKeyOf = (dial: MeshTarget): string =>
   `${dial.as} ${dial.source} ${dial.address} ${dial.port} ${dial.serverName} ${dial.peers.join(" ")}`;

@@ -1,76 +1,94 @@
-// Retains the source ports of ended sessions, so that the app sees no new port if the peer resumes
-// one (docs/design/mesh-protocol.md). The kernel chose each port, so a peer cannot ask for another.
-import { FairSet } from "#agent/base/fair-set.ts";
-import type { SessionName, SourcePorts } from "#agent/base/net/datagrams.ts";
-import { FileRecord } from "./file-record.ts";
-import type { UdpContext } from "./udp-context.ts";
+// Keeps the source port that an app sees when its flow continues in another session or process
+// (docs/design/upgrade.md#udp-flows). The kernel chose each port, so a peer cannot ask for another.
+import type { Timer } from "#agent/base/clock.ts";
+import type { DatagramSocket, FormerPort, QueuedDatagram } from "#agent/base/net/datagrams.ts";
+import { FileRecord, type FlowFileDeps } from "./file-record.ts";
+import { memoryOf, type UdpContext } from "./udp-context.ts";
 
-interface Retained {
-  readonly name: SessionName;
-  readonly ports: SourcePorts;
-  readonly untilMs: number;
-}
-
-export class RetainedPorts {
-  readonly #udp: UdpContext;
-  readonly #sessions: FairSet<Retained>;
-
-  constructor(udp: UdpContext) {
-    this.#udp = udp;
-    this.#sessions = new FairSet(udp.bounds.acceptedMax);
-  }
-
-  add(name: SessionName, ports: SourcePorts): void {
-    if (ports.flows.length === 0) return;
-    const capacity = this.#sessions.admit(name.peerAddress, () => true);
-    if (typeof capacity === "object") this.#delete(capacity.evict);
-    const untilMs = this.#udp.proxy.context.nowMs() + this.#udp.bounds.outageMs;
-    this.#sessions.add(name.peerAddress, { name, ports, untilMs });
-  }
-
-  /** Removes and returns the ports of the session that `next` resumes. */
-  take(next: SessionName): SourcePorts | undefined {
-    const found = [...this.#sessions.of(next.peerAddress)].find(
-      ({ name }) => name.key === next.key,
-    );
-    if (found !== undefined) this.#delete(found);
-    return found?.ports;
-  }
-
-  sweep(nowMs: number): void {
-    for (const one of this.#sessions.all()) if (one.untilMs <= nowMs) this.#delete(one);
-  }
-
-  #delete(one: Retained): void {
-    this.#sessions.delete(one.name.peerAddress, one);
-  }
-}
+/** A flag beside the port. */
+const SHARED = 1 << 16;
+/** By then the sharing socket is closed, and the kernel may give its port to another flow. */
+const SHARED_SECONDS = 5;
+const PAUSES_MS = [5, 20, 75, 150, 250, 250, 250, 500, 500];
 
 /** The source port of one flow. It outlasts the session and the process. */
 export class PortRecord extends FileRecord {
   readonly #flow: number;
 
-  /** `owner` names the verified peer, its address and its target. */
-  constructor(udp: UdpContext, owner: string, flow: number) {
-    super(udp, "ports", `${flow} ${owner}`);
+  /** `owner` names the verified sender and its target. */
+  constructor(deps: FlowFileDeps, owner: string, flow: number) {
+    super(deps, "ports", `${flow} ${owner}`);
     this.#flow = flow | 0;
   }
 
   /** The id must be equal too, because a peer could choose one whose hash collides. */
-  get port(): number | undefined {
-    const [flow, port] = this.value ?? [];
-    return flow === this.#flow ? port : undefined;
+  get former(): FormerPort | undefined {
+    const [flow, word = 0] = this.value ?? [];
+    if (flow !== this.#flow) return undefined;
+    return { port: word % SHARED, isShared: word >= SHARED && this.ageSeconds <= SHARED_SECONDS };
   }
 
   set(port: number): void {
     this.store([this.#flow, port]);
   }
+
+  /** Lets the flow's next socket bind the port while `socket` is open, so that no reply is lost. */
+  share(socket: DatagramSocket): void {
+    socket.sharePort();
+    this.store([this.#flow, socket.localPort + SHARED]);
+  }
 }
 
-export function sourcePortsOf(
-  open: Iterable<readonly [id: number, flow: { readonly sourcePort: number | undefined }]>,
-): SourcePorts {
-  const all = new Map<number, number>();
-  for (const [id, { sourcePort }] of open) if (sourcePort !== undefined) all.set(id, sourcePort);
-  return { flows: Uint32Array.from(all.keys()), ports: Uint16Array.from(all.values()) };
+interface WaitingFlow {
+  /** Returns false if the port is still in use. With `acceptsAnyPort`, it takes another instead. */
+  open(acceptsAnyPort: boolean): boolean;
+  send(datagram: QueuedDatagram): void;
+}
+
+/** Queues a flow's datagrams for up to 2 s, until its previous socket has shared or closed the port. */
+export class PortWait {
+  readonly #udp: UdpContext;
+  readonly #flow: WaitingFlow;
+  readonly #queue: QueuedDatagram[] = [];
+  #timer: Timer | undefined;
+
+  constructor(udp: UdpContext, flow: WaitingFlow) {
+    this.#udp = udp;
+    this.#flow = flow;
+  }
+
+  get isActive(): boolean {
+    return this.#queue.length > 0;
+  }
+
+  /** At the thread's limit, the flow takes another port. */
+  add(datagram: QueuedDatagram): void {
+    this.#queue.push(datagram);
+    this.#udp.portWaitBytes += memoryOf(datagram.bytes);
+    if (this.#udp.portWaitBytes > this.#udp.bounds.queueBytesMax) this.#retry(PAUSES_MS.length);
+    else if (this.#queue.length === 1) this.#retry(0);
+  }
+
+  cancel(): void {
+    if (this.isActive) this.#udp.drops.add("not_sent", this.#takeAll().length);
+  }
+
+  #retry(round: number): void {
+    const { deps } = this.#udp.proxy;
+    const pauseMs = PAUSES_MS[round];
+    try {
+      if (this.#flow.open(pauseMs === undefined) || pauseMs === undefined)
+        for (const datagram of this.#takeAll()) this.#flow.send(datagram);
+      else this.#timer = deps.wheel.after(pauseMs, () => this.#retry(round + 1));
+    } catch (error) {
+      deps.bug(error);
+      this.cancel();
+    }
+  }
+
+  #takeAll(): readonly QueuedDatagram[] {
+    this.#timer?.cancel();
+    for (const { bytes } of this.#queue) this.#udp.portWaitBytes -= memoryOf(bytes);
+    return this.#queue.splice(0);
+  }
 }

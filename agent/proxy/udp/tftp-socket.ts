@@ -67,6 +67,10 @@ export class TftpSocket implements DatagramSocket {
       : this.#others?.sendTo(this.#transfer, bytes, start, end) === true;
   }
 
+  sharePort(): void {
+    this.#declared.sharePort();
+  }
+
   close(): void {
     this.#declared.close();
     this.#others?.close();

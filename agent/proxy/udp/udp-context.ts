@@ -117,7 +117,12 @@ export interface UdpContext {
   readonly bounds: UdpBounds;
   /** See file-record.ts. Undefined once the records belong to the next process. */
   flowFile: SharedFile | undefined;
+  /** Bytes that all flows have queued in a PortWait. */
+  portWaitBytes: number;
 }
+
+/** An empty datagram needs memory too. */
+export const memoryOf = (queued: Uint8Array): number => queued.length + 256;
 
 /**
  * Counts a new flow against the agent's connection limit. A caller at its limit evicts one of its

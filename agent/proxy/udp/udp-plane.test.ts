@@ -107,6 +107,20 @@ describe("a UDP flow", () => {
     expect(mesh.server.records()).toHaveLength(2);
   });
 
+  test("keeps its pending reply and its port if its endpoint moves to another cluster", () => {
+    const mesh = new UdpMesh();
+    mesh.cable.fate = ({ path }) => (path.includes(":15008>") ? 900 : true);
+    mesh.send("question");
+    mesh.settle();
+    const { services = [], endpoints = [] } = mesh.client.plane.view?.snapshot ?? {};
+    mesh.swapClient({ services, endpoints, clusters: [cluster({ name: "another" })] });
+    mesh.caller.swap();
+    mesh.settle(1_000);
+    mesh.send("next");
+    mesh.settle(1_000);
+    expect([mesh.atClient.replies.length, mesh.callers.size]).toEqual([2, 1]);
+  });
+
   test("ends when its destination is no longer declared", () => {
     const mesh = new UdpMesh();
     mesh.send("last");
@@ -330,7 +344,7 @@ describe("a process that hands over to its successor", () => {
     expect(mesh.client.slots.read(10)).toBe(0);
   });
 
-  test("on the destination host serves no new session, so that a flow changes its port once", () => {
+  test("on the destination host serves no new session, and a flow keeps its port", () => {
     const mesh = new UdpMesh();
     mesh.send("first");
     mesh.settle();
@@ -345,7 +359,7 @@ describe("a process that hands over to its successor", () => {
       mesh.send("later");
       mesh.settle(20);
     }
-    expect(mesh.callers.size).toBe(2);
+    expect(mesh.callers.size).toBe(1);
   });
 
   test.each<[string, number, (mesh: UdpMesh, stream: Stream) => void]>([

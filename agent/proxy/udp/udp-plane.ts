@@ -12,7 +12,6 @@ import {
   type ReplySender,
   type SessionName,
   type SessionRekey,
-  type SourcePorts,
 } from "#agent/base/net/datagrams.ts";
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import type { Stream } from "#agent/base/net/net.ts";
@@ -35,7 +34,6 @@ import { OutboundFlow } from "./outbound-flow.ts";
 import { PlaintextFlows } from "./plaintext-flows.ts";
 import { type SavedFlow, SavedFlows } from "./saved-flows.ts";
 import { SessionPool } from "./session-pool.ts";
-import { RetainedPorts } from "./source-ports.ts";
 import {
   claimFlow,
   type DropReason,
@@ -65,8 +63,8 @@ export interface UdpPlaneConfig {
   readonly flowFile?: SharedFile;
   /** Passes keys to rekey() of the other threads. Absent: there are none. */
   readonly rekeyElsewhere?: (rekey: SessionRekey) => void;
-  /** Calls releasePorts() on all threads, then resume() on this one. Absent: there are no others. */
-  readonly requestPorts?: (name: SessionName) => void;
+  /** Calls endSession() of the other threads. Absent: there are none. */
+  readonly endElsewhere?: (name: SessionName) => void;
   /** Passes an addressed reply to the main thread, which selects its peer. */
   readonly routeReply?: (reply: CapturedDatagram) => void;
 }
@@ -78,7 +76,6 @@ export class UdpPlane {
   readonly #sessions: SessionPool;
   /** Accepted sessions, grouped by the peer's host. */
   readonly #accepted: FairSet<InboundSession>;
-  readonly #retained: RetainedPorts;
   /** One table per listener port, so that a workload's flows evict only its own. */
   readonly #flows = new Map<number, FlowTable<string, OutboundFlow>>();
   readonly #plaintextFlows: PlaintextFlows;
@@ -91,9 +88,15 @@ export class UdpPlane {
     const bounds = config.bounds ?? UDP_BOUNDS;
     this.#proxy = proxy;
     this.#config = config;
-    this.#udp = { proxy, datagrams, drops: new Drops(proxy), bounds, flowFile: config.flowFile };
+    this.#udp = {
+      proxy,
+      datagrams,
+      drops: new Drops(proxy),
+      bounds,
+      flowFile: config.flowFile,
+      portWaitBytes: 0,
+    };
     this.#accepted = new FairSet(bounds.acceptedMax);
-    this.#retained = new RetainedPorts(this.#udp);
     this.#sessions = new SessionPool(this.#udp);
     this.#plaintextFlows = new PlaintextFlows(this.#udp);
     this.#gateways = new GatewayFlows(this.#udp, this.#sessions, (reason, what) =>
@@ -111,12 +114,11 @@ export class UdpPlane {
       const nowMs = this.#proxy.context.nowMs();
       sweep.set(nowMs + flowIdleMs / SWEEPS);
       this.#sessions.sweep(nowMs);
-      this.#retained.sweep(nowMs);
       for (const table of this.#flows.values()) table.endIdle(nowMs - flowIdleMs);
       for (const session of this.#accepted.all()) session.sweep(nowMs);
       this.#plaintextFlows.endIdle(nowMs - flowIdleMs);
       this.#gateways.endIdle(nowMs - flowIdleMs);
-      for (const flow of this.#outboundFlows) flow.affinity.renew();
+      for (const flow of this.#outboundFlows) flow.renewRecords();
       this.#saved?.checkpoint();
     });
     sweep.set(this.#proxy.context.nowMs() + flowIdleMs / SWEEPS);
@@ -149,12 +151,12 @@ export class UdpPlane {
         ...[...this.#flows].map(([listener, table]) => [listener, table.entries()] as const),
         [NO_WORKLOAD, this.#gateways.entries()] as const,
       ],
-      restore: (saved, afterMs) => {
+      restore: (saved) => {
         const { view, containers } = this.#proxy;
-        const restoreLocal = (): void => this.#restoreLocal(saved)?.restore(afterMs);
+        const restoreLocal = (): void => this.#restoreLocal(saved)?.restore();
         if (saved.sender === "gateway") {
           const sender = gatewaySender(saved);
-          if (sender !== undefined) this.#gateways.restore(saved, sender)?.restore(afterMs);
+          if (sender !== undefined) this.#gateways.restore(saved, sender)?.restore();
         } else if (
           saved.sender === "container" &&
           view &&
@@ -219,16 +221,14 @@ export class UdpPlane {
       return this.#refuse("not_declared", about);
     }
     const caller = callerOfProgram(this.#proxy.context.shares, client);
-    const formerId = "id" in datagram ? datagram.id : undefined;
-    if (!claimFlow(this.#udp, caller, table, formerId !== undefined))
+    if (!claimFlow(this.#udp, caller, table, "sender" in datagram))
       return this.#refuse("connection_limit", about);
     if (!plan.cluster.claimConnection()) {
       releaseFlow(this.#udp, caller);
       return this.#refuse("overflow", about);
     }
     const affinity = new FlowAffinity(this.#udp, identity, from, original);
-    const id = this.#sessions.newFlow(formerId);
-    const ends = { id, from, original, caller, hostAddress, affinity };
+    const ends = { from, original, caller, hostAddress, affinity };
     const flow = new OutboundFlow(this.#udp, this.#sessions, client, plan, ends);
     table.add(datagram.flowKey, flow);
     this.#proxy.clientChanges.track(flow, client, {
@@ -387,11 +387,10 @@ export class UdpPlane {
       onRekey: (rekey) => {
         if (!this.rekey(rekey)) this.#config.rekeyElsewhere?.(rekey);
       },
-      onResume: this.#config.requestPorts ?? ((name) => this.resume(name, this.releasePorts(name))),
-      onOver: (over, ports) => {
-        this.#accepted.delete(peerAddress, over);
-        if (over.name !== undefined) this.#retained.add(over.name, ports);
+      onResume: (lost) => {
+        if (!this.endSession(lost)) this.#config.endElsewhere?.(lost);
       },
+      onOver: (over) => this.#accepted.delete(peerAddress, over),
     });
     this.#accepted.add(peerAddress, session);
     if (this.#isHandedOver)
@@ -406,22 +405,11 @@ export class UdpPlane {
     return false;
   }
 
-  /**
-   * Returns the source ports of the session that `next` resumes, if this thread had it. Ends that
-   * session first, because a reset may have reached only the dialler.
-   */
-  releasePorts(next: SessionName): SourcePorts | undefined {
-    for (const session of [...this.#accepted.of(next.peerAddress)])
-      if (session.name?.key === next.key && session.name.port !== next.port) session.end();
-    return this.#retained.take(next);
-  }
-
-  resume(next: SessionName, ports: SourcePorts | undefined): void {
-    const session = [...this.#accepted.of(next.peerAddress)].find(
-      ({ name }) => name?.key === next.key && name.port === next.port,
-    );
-    if (session !== undefined) session.resume(ports);
-    else if (ports !== undefined) this.#retained.add(next, ports);
+  /** Ends a session whose reset reached only the dialler. Returns false if this thread lacks it. */
+  endSession({ peerAddress, key }: SessionName): boolean {
+    const session = [...this.#accepted.of(peerAddress)].find(({ name }) => name?.key === key);
+    session?.end();
+    return session !== undefined;
   }
 
   /** Number of sessions accepted from peers. */
@@ -465,7 +453,8 @@ export class UdpPlane {
    */
   handOver(): void {
     const { context } = this.#proxy;
-    this.#saved?.saveAll(this.#udp.bounds.lingerMs);
+    for (const flow of this.#outboundFlows) flow.sharePort();
+    this.#saved?.saveAll();
     this.#udp.flowFile = undefined;
     this.#sessions.retireAll();
     this.#isHandedOver = true;
@@ -476,7 +465,7 @@ export class UdpPlane {
 
   /** Ends and logs all flows. Peers and programs start again with the process that serves next. */
   close(): void {
-    this.#saved?.saveAll(0);
+    this.#saved?.saveAll();
     this.#udp.flowFile = undefined;
     for (const table of this.#flows.values()) table.endAll();
     this.#plaintextFlows.endAll();

@@ -87,7 +87,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
 
     describe("an upgrade in place", () => {
       for (const host of ["a", "b"] as const)
-        test(`of the ${host === "b" ? "called" : "calling"} host's agent loses no datagram of an active socket, changes its source port once, keeps flows on their endpoints, and continues those that only receive`, async () => {
+        test(`of the ${host === "b" ? "called" : "calling"} host's agent loses no datagram of an active socket, keeps its source port, keeps flows on their endpoints, and continues those that only receive`, async () => {
           const flows = await flowsOfFirstApp();
           const untilPushed = await subscribe(on);
           const socket = `upgraded ${host}`;
@@ -100,13 +100,13 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           pids.push((await on.mesh.untilServing(host)).pid);
           const replies = await pending;
           expect(replies.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
-          expect(await on.sourceChanges()).toBeLessThanOrEqual(1);
+          expect(await on.sourceChanges()).toBe(0);
           expect(await flowsOfFirstApp()).toEqual(flows);
           await untilPushed();
         });
     });
 
-    test("an upgrade of a gateway's agent loses no client datagram, and changes the source port once", async () => {
+    test("an upgrade of a gateway's agent loses no client datagram, and keeps the source port", async () => {
       await on.mesh.meshctl("host", "grant", "add", "a", "default/edge");
       await on.mesh.apply(GATEWAY);
       const at = { host: ADDRESS.a, port: 5353, socket: "through the gateway" };
@@ -121,7 +121,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       if (replies.length < sizes.length)
         console.error(on.mesh.log("agent-a"), on.mesh.log("agent-b"));
       expect(replies.toSorted((x, y) => Number(x) - Number(y))).toEqual(sizes);
-      expect(await on.sourceChanges()).toBeLessThanOrEqual(1);
+      expect(await on.sourceChanges()).toBe(0);
     });
 
     describe("deleting a Workload", () => {

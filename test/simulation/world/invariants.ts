@@ -197,7 +197,7 @@ export class Invariants implements CallLog {
       this.#violate("affinity", call, `went to ${host.name} instead of ${server.name}`);
     if (last?.servedBy[0] !== host || last.sourcePort === port) return;
     if (this.#mayBeDenied(call, last.startMs)) return; // a denial ends the flow
-    const effects = ["datagrams", "moves", "restarts", "breaks"] as const;
+    const effects = ["moves", "breaks"] as const;
     const isNext = !this.failed.some(({ flow, id }) => flow === call.flow && id > last.id);
     if (isNext && this.#disruptionsOf(call, last.startMs, effects, [host]).length === 0)
       this.#violate("affinity", call, "reached the app from a new port");

@@ -38,6 +38,7 @@ export class UdpGateway {
   /** The apps' agent closes this many of the next dials. */
   dialsToClose = 0;
   #replies: string[] = [];
+  #isKilled = false;
   /**
    * Each app with the source address of the datagrams that it received. Another source port means
    * another flow.
@@ -48,7 +49,13 @@ export class UdpGateway {
     this.world = new GatewayMesh(SERVERS + yaml, []);
     const { client, server, clock } = this.world.mesh;
     const cable = new MemoryCable(clock);
-    const flowFile = memoryFlowFile();
+    const file = memoryFlowFile();
+    const flowFile: typeof file = {
+      read: file.read,
+      write: (bytes, offset) => {
+        if (!this.#isKilled) file.write(bytes, offset);
+      },
+    };
     const planeOf = ({ plane }: typeof client, datagrams: MemoryDatagrams): UdpPlane =>
       new UdpPlane(
         { meshPort: 15_008, flowFile, bounds: { ...UDP_BOUNDS, ...bounds } },
@@ -85,9 +92,12 @@ export class UdpGateway {
     this.#apps.swap();
   }
 
-  /** Replaces the gateway's UDP proxy, as the next process does. A killed one ends no flow. */
+  /** Replaces the gateway's UDP proxy, as the next process does. A killed one records nothing. */
   replace(how: "handOver" | "close" | "kill"): void {
-    if (how !== "kill") this.#gateway[how]();
+    // The kernel closes a killed process's connections, and its timers stop.
+    this.#isKilled = how === "kill";
+    this.#gateway[how === "kill" ? "close" : how]();
+    this.#isKilled = false;
     this.#gateway = this.#newGateway();
   }
 

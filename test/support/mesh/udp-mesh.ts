@@ -45,7 +45,7 @@ export class UdpMesh extends MeshFixture {
   /** Mesh connections that the server accepted, for sessions and for rekeys. */
   sessions = 0;
   lastAccepted: Stream | undefined;
-  /** The time that the main thread takes to query the server's threads. */
+  /** The time that the main thread takes to reach the server's threads. */
   queryMs = 10;
   /** Further data threads of the server. The last one accepts all new connections. */
   readonly otherThreads: UdpPlane[] = [];
@@ -98,16 +98,14 @@ export class UdpMesh extends MeshFixture {
   }
 
   planeOf(host: Host, datagrams: MemoryDatagrams): UdpPlane {
-    const config = { meshPort: 15_008, bounds: this.#bounds, requestPorts: this.#requestPorts };
+    const config = { meshPort: 15_008, bounds: this.#bounds, endElsewhere: this.#endElsewhere };
     const flowFile = this.flowFiles[host === this.client ? "client" : "server"];
     return new UdpPlane({ ...config, flowFile }, host.plane, datagrams);
   }
 
-  readonly #requestPorts = (name: SessionName): void =>
+  readonly #endElsewhere = (name: SessionName): void =>
     void this.clock.after(this.queryMs, () => {
-      const threads = [this.called, ...this.otherThreads];
-      const [ports] = threads.flatMap((thread) => thread.releasePorts(name) ?? []);
-      threads.at(-1)?.resume(name, ports);
+      for (const thread of [this.called, ...this.otherThreads]) thread.endSession(name);
     });
 
   addServerThread(): void {
@@ -115,8 +113,9 @@ export class UdpMesh extends MeshFixture {
     const config = {
       meshPort: 15_008,
       bounds: this.#bounds,
+      flowFile: this.flowFiles.server,
       rekeyElsewhere,
-      requestPorts: this.#requestPorts,
+      endElsewhere: this.#endElsewhere,
     };
     const datagrams = new MemoryDatagrams(this.cable, "10.0.0.2");
     this.otherThreads.push(new UdpPlane(config, this.server.plane, datagrams));

@@ -6,6 +6,7 @@ import type {
   DatagramEvents,
   DatagramNetwork,
   DatagramSocket,
+  FormerPort,
   ReplySender,
 } from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination, Scratch, Stream } from "#agent/base/net/net.ts";
@@ -26,6 +27,8 @@ interface Sent {
 export class MemoryCable {
   readonly clock: VirtualClock;
   readonly sockets = new Map<string, DatagramEvents>();
+  /** The sockets that have called sharePort(). */
+  readonly shared = new WeakSet<DatagramEvents>();
   /** Every datagram sent between hosts or to an app, in order. */
   readonly sent: Sent[] = [];
   /**
@@ -68,17 +71,30 @@ export class MemoryDatagrams implements DatagramNetwork {
     this.#address = address;
   }
 
-  connect(address: string, port: number, events: DatagramEvents): DatagramSocket {
-    return this.#open(0, `${address}:${port}`, events);
+  connect(
+    address: string,
+    port: number,
+    events: DatagramEvents,
+    formerPort?: FormerPort,
+  ): DatagramSocket | string {
+    const call = { address, port, from: this.#address, fromPort: undefined, formerPort };
+    return this.callApp({ ...call, needsFormerPort: true }, events);
   }
 
   callApp(
     { address, port, from, fromPort = 0, formerPort, needsFormerPort }: AppCall,
     events: DatagramEvents,
   ): DatagramSocket | string {
-    const isTaken = this.#cable.sockets.has(`${address}:${port}>${from}:${formerPort}`);
+    const holder = this.#cable.sockets.get(`${address}:${port}>${from}:${formerPort?.port}`);
+    const isTaken =
+      holder !== undefined && !(formerPort?.isShared && this.#cable.shared.has(holder));
     if (isTaken && needsFormerPort) return "EADDRINUSE";
-    return this.#open(isTaken ? 0 : (formerPort ?? fromPort), `${address}:${port}`, events, from);
+    return this.#open(
+      isTaken ? 0 : (formerPort?.port ?? fromPort),
+      `${address}:${port}`,
+      events,
+      from,
+    );
   }
 
   connectAlongside(
@@ -105,7 +121,11 @@ export class MemoryDatagrams implements DatagramNetwork {
         cable.send({ path: `${here}>${peer}`, bytes: bytes.slice(start, end) });
         return true;
       },
-      close: () => void cable.sockets.delete(`${peer}>${here}`),
+      sharePort: () => void cable.shared.add(events),
+      close: () => {
+        if (cable.sockets.get(`${peer}>${here}`) === events)
+          cable.sockets.delete(`${peer}>${here}`);
+      },
     };
   }
 

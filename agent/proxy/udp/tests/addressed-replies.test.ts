@@ -4,7 +4,11 @@ import { UdpReplies } from "#agent/control/supervisor/udp-replies.ts";
 import { SIP_IDLE_MS } from "#agent/proxy/udp/addressed-replies.ts";
 import { CLIENT_ID, VIP } from "#test/support/mesh/mesh-fixture.ts";
 import { DENIED, UdpMesh } from "#test/support/mesh/udp-mesh.ts";
-import { captured, MemoryDatagrams } from "#test/support/network/memory-datagrams.ts";
+import {
+  captured,
+  MemoryDatagrams,
+  memoryFlowFile,
+} from "#test/support/network/memory-datagrams.ts";
 
 const invite = (port: number): string =>
   `INVITE sip:b SIP/2.0\r\nVia: SIP/2.0/UDP a:${port};branch=1\r\n\r\n`;
@@ -96,6 +100,7 @@ test.each([
       { address: VIP, port: 80 },
       text,
     );
+    mesh.flowFiles.client = memoryFlowFile(); // or it would continue the first flow
     mesh.planeOf(mesh.client, second).takeOutbound(request, 15_101, 0);
     mesh.settle();
     expect(second.replies.splice(0)).toHaveLength(1);

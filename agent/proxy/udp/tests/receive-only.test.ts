@@ -94,6 +94,26 @@ describe.each([
   });
 });
 
+test.each([
+  ["caller", 0],
+  ["caller", 30],
+  ["called", 0],
+] as const)(
+  "an upgrade of the %s agent with %d early datagrams keeps all ports and replies",
+  (side, early) => {
+    const { mesh, push, start } = subscribed();
+    const old = mesh[side];
+    start(side);
+    for (let i = 0; i < 300; i++) {
+      if (i === early) old.handOver();
+      mesh.send("meanwhile", 1);
+      mesh.settle(20);
+    }
+    expect([mesh.callers.size, mesh.atClient.replies.length]).toEqual([FLOWS, FLOWS + 300]);
+    expect(push()).toBe(FLOWS);
+  },
+);
+
 test("flows that only receive survive an upgrade of both agents at once", () => {
   const { mesh, push, replace } = subscribed();
   replace("called", "handOver");
@@ -129,7 +149,7 @@ test.each(["a closed socket", "a deleted workload", "a damaged list", "an old li
     const { mesh, ownerOf, push, start } = subscribed();
     mesh.caller.close();
     if (what === "a closed socket") ownerOf.mockReturnValue(undefined);
-    else if (what === "an old list") mesh.settle(301_000);
+    else if (what === "an old list") mesh.settle(481_000);
     else if (what === "a damaged list")
       mesh.flowFiles.client.write(Uint8Array.of(0), FLOW_FILE.savedFlows + 100);
     else {

@@ -50,16 +50,17 @@ test.each([
   expect([mesh.called.accepted, mesh.callers.size]).toEqual([2, 4]);
 });
 
-test("a stalled main thread delays a resumed session by a second, and its late query ends nothing", () => {
+test("a stalled main thread delays a resumed flow by 2 s, and its late message ends only the lost session", () => {
   const { mesh, send, reset } = withFlows();
   mesh.queryMs = 3_000;
-  reset();
+  mesh.addServerThread();
+  reset(false);
   send(1);
-  mesh.settle(1_000);
+  mesh.settle(2_000);
   expect(mesh.texts()).toEqual(["1", "2", "1"]);
   mesh.settle(3_000);
   send(1, 2);
-  expect([mesh.sessions, mesh.callers.size]).toEqual([2, 2]);
+  expect([mesh.sessions, mesh.callers.size]).toEqual([2, 3]);
 });
 
 test.each([0, 20_000])(

@@ -1,0 +1,26 @@
+// Records the id of each outbound flow. Source ports are recorded by id (source-ports.ts), so the
+// next process needs the same one at the flow's first datagram.
+import { FileRecord } from "./file-record.ts";
+import type { UdpContext } from "./udp-context.ts";
+
+export class FlowIdRecord extends FileRecord {
+  readonly #check: number;
+
+  /**
+   * `key` names the sender's identity and both ends. Its hash is cryptographic, because a client
+   * with a colliding key could receive another's replies.
+   */
+  constructor(udp: UdpContext, key: string) {
+    const digest = udp.datagrams.crypto.hkdf(new TextEncoder().encode(key), "flow id", 16);
+    super(udp, "endpoints", digest.subarray(4).join());
+    this.#check = new DataView(digest.buffer, digest.byteOffset).getInt32(0);
+  }
+
+  get id(): number | undefined {
+    return this.value?.[0] === this.#check ? this.value[1] >>> 0 : undefined;
+  }
+
+  set(id: number): void {
+    this.store([this.#check, id | 0]);
+  }
+}
