@@ -62,6 +62,7 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
     shed: () => plane.shed(),
     udp_rekey: (message) => datagrams.proxy.value?.rekey(message.rekey),
     udp_resume: (message) => datagrams.proxy.value?.endSession(message.name),
+    udp_flow_moved: (message) => datagrams.proxy.value?.releaseRestored(message.key),
     udp_reply: (message) => datagrams.proxy.value?.sendAddressed(message.reply, message.peer),
     udp_reply_dropped: (message) => datagrams.proxy.value?.countDrop(message.reason),
     free_series: (message) => metrics.free(message.dropped),

@@ -26,6 +26,7 @@ interface UdpDeps {
   rekeyElsewhere(rekey: SessionRekey): void;
   /** As in UdpPlaneConfig. */
   endElsewhere(name: SessionName): void;
+  releaseElsewhere(key: string): void;
   /** Passes an addressed reply to the main thread. */
   routeReply(reply: CapturedDatagram): void;
   fail(error: unknown): void;
@@ -62,12 +63,12 @@ export class ThreadUdp {
     const { OsDatagrams } = await import("#agent/os/udp/datagram-network.ts");
     const { flowFileAt } = await import("#agent/os/udp/flow-file.ts");
     const { UdpGateways } = await import("./gateway/udp-gateways.ts");
-    const { loop, plane, rekeyElsewhere, endElsewhere, routeReply } = this.#deps;
+    const { loop, plane, rekeyElsewhere, endElsewhere, releaseElsewhere, routeReply } = this.#deps;
     const { meshPort, isRedirected, listensIpv6 } = this.#config;
     const network = new OsDatagrams(loop, new AppDials(loop, isRedirected));
     const flowFile = flowFileAt(this.#config.flowFileFd, this.#deps.log);
     const udp = new UdpPlane(
-      { meshPort, flowFile, rekeyElsewhere, endElsewhere, routeReply },
+      { meshPort, flowFile, rekeyElsewhere, endElsewhere, releaseElsewhere, routeReply },
       plane,
       network,
     );

@@ -153,6 +153,12 @@ interface UdpResume {
   readonly name: SessionName;
 }
 
+/** The main thread forwards it to the other threads. See UdpPlane.releaseRestored(). */
+interface UdpFlowMoved {
+  readonly type: "udp_flow_moved";
+  readonly key: string;
+}
+
 /** The main thread selects its peer (udp-replies.ts), and returns it to all threads. */
 interface UdpReply {
   readonly type: "udp_reply";
@@ -217,6 +223,7 @@ export type ToThread =
   | { readonly type: "shed" }
   | UdpRekey
   | UdpResume
+  | UdpFlowMoved
   | (UdpReply & { readonly peer: string })
   | { readonly type: "udp_reply_dropped"; readonly reason: "ambiguous_reply" | "no_flow" }
   /**
@@ -283,6 +290,7 @@ export type FromThread =
   | { readonly type: "shed" }
   | UdpRekey
   | UdpResume
+  | UdpFlowMoved
   | UdpReply
   /** Another program may have changed the host's configuration. */
   | { readonly type: "host_changed" }

@@ -67,6 +67,8 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   readonly #sessions: SessionPool;
   readonly #ends: OutboundEnds;
   readonly #idRecord: FlowIdRecord;
+  /** True if the flow began in another process or thread. */
+  readonly #isContinued: boolean;
   readonly #replySender: ReplySender;
   readonly #startMs: number;
   readonly #queue: QueuedDatagram[] = [];
@@ -115,6 +117,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   ) {
     this.#idRecord = new FlowIdRecord(udp, ends.affinity.key);
     this.id = sessions.newFlow(this.#idRecord.id);
+    this.#isContinued = this.id === this.#idRecord.id;
     this.#idRecord.set(this.id);
     this.affinity = ends.affinity;
     this.#udp = udp;
@@ -158,11 +161,19 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
 
   /** Continues a flow of the previous process. */
   restore(): void {
+    if (this.#isSip === undefined) this.#sessions.restored.set(this.affinity.key, this);
     if (this.#target === undefined) this.#select();
     if (this.#target === undefined) return;
     this.#family ??= this.#countOpened(this.#target);
     if (this.#target.dialOpaque.is === "mesh") this.#resumeLater();
     else this.#plain ??= this.#openPlain(this.#target);
+  }
+
+  /** Ends the flow, and leaves its source port to the thread that gets its datagrams. */
+  release(): void {
+    this.sharePort();
+    if (this.#session?.state === "ready") this.#session.retire();
+    this.end();
   }
 
   renewRecords(): void {
@@ -181,7 +192,11 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
       return;
     }
     this.lastMs = this.#udp.proxy.context.nowMs();
-    this.#isSip ??= isSipMessage(bytes, start, end);
+    if (this.#isSip === undefined) {
+      this.#isSip = isSipMessage(bytes, start, end);
+      this.#sessions.restored.delete(this.affinity.key);
+      if (this.#isContinued) this.#udp.releaseElsewhere?.(this.affinity.key);
+    }
     if (this.#isSip && this.program !== undefined) {
       this.sipPorts ??= new SipPorts();
       this.sipPorts.read(bytes, start, end);
@@ -474,6 +489,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     this.#early?.stop();
     this.#early = undefined;
     this.#session?.users.delete(this.id);
+    this.#session?.reopens.delete(this.id);
     this.#before?.users.delete(this.id);
     const queued = this.#queue.splice(0);
     if (this.#session !== undefined)
@@ -642,6 +658,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     if (hasTakenDatagram) for (const record of [this.affinity, this.#idRecord]) record.clear();
     this.#leave();
     this.#cluster.releaseConnection();
+    this.#sessions.restored.delete(this.affinity.key);
     this.#sessions.endFlow(this.id);
     releaseFlow(this.#udp, this.#ends.caller);
     const flags = limited !== undefined ? "RL" : this.#family === undefined ? "UF" : "-";

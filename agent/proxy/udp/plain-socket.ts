@@ -13,6 +13,7 @@ export class PlainSocket {
   readonly #to: OriginalDestination;
   readonly #events: DatagramEvents;
   #socket: DatagramSocket | undefined;
+  #isShared = false;
   #wait: PortWait | undefined;
 
   constructor(udp: UdpContext, flow: number, to: OriginalDestination, events: DatagramEvents) {
@@ -57,6 +58,7 @@ export class PlainSocket {
   }
 
   sharePort(): void {
+    this.#isShared = true;
     if (this.#socket !== undefined) this.record.share(this.#socket);
   }
 
@@ -64,6 +66,6 @@ export class PlainSocket {
     this.#wait?.cancel();
     if (this.#socket === undefined) return;
     this.#socket.close();
-    this.record.clear();
+    if (!this.#isShared) this.record.clear();
   }
 }

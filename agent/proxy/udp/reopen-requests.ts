@@ -26,6 +26,10 @@ export class ReopenRequests {
     if (this.#isStarted) this.#next.set(this.#udp.proxy.context.nowMs());
   }
 
+  delete(flow: number): void {
+    this.#flows.delete(flow);
+  }
+
   start(): void {
     this.#isStarted = true;
     if (this.#flows.size > 0) this.#sendAll();

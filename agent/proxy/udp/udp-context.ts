@@ -119,6 +119,8 @@ export interface UdpContext {
   flowFile: SharedFile | undefined;
   /** Bytes that all flows have queued in a PortWait. */
   portWaitBytes: number;
+  /** As in UdpPlaneConfig. */
+  readonly releaseElsewhere: ((key: string) => void) | undefined;
 }
 
 /** An empty datagram needs memory too. */

@@ -65,6 +65,8 @@ export interface UdpPlaneConfig {
   readonly rekeyElsewhere?: (rekey: SessionRekey) => void;
   /** Calls endSession() of the other threads. Absent: there are none. */
   readonly endElsewhere?: (name: SessionName) => void;
+  /** Calls releaseRestored() of the other threads. Absent: there are none. */
+  readonly releaseElsewhere?: (key: string) => void;
   /** Passes an addressed reply to the main thread, which selects its peer. */
   readonly routeReply?: (reply: CapturedDatagram) => void;
 }
@@ -95,6 +97,7 @@ export class UdpPlane {
       bounds,
       flowFile: config.flowFile,
       portWaitBytes: 0,
+      releaseElsewhere: config.releaseElsewhere,
     };
     this.#accepted = new FairSet(bounds.acceptedMax);
     this.#sessions = new SessionPool(this.#udp);
@@ -410,6 +413,11 @@ export class UdpPlane {
     const session = [...this.#accepted.of(peerAddress)].find(({ name }) => name?.key === key);
     session?.end();
     return session !== undefined;
+  }
+
+  /** Ends a restored flow whose datagrams reach another thread, as after a change of `--workers`. */
+  releaseRestored(key: string): void {
+    this.#sessions.restored.get(key)?.release();
   }
 
   /** Number of sessions accepted from peers. */
