@@ -21,6 +21,10 @@ if (suite !== undefined) {
     expect(suite("traffic/datagram-behavior", "IPv4.*same DSCP")).toBe(1);
   });
 
+  test("datagrams that fill a packet need no IP fragments", () => {
+    expect(suite("traffic/datagram-sizes", "IPv4.*1460")).toBe(1);
+  });
+
   test("an agent checks requests with a rate limit service", () => {
     expect(suite("traffic/rate-limit-service", "^concurrent")).toBe(1);
   });

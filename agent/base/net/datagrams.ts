@@ -51,6 +51,12 @@ export interface FormerPort {
   readonly isShared: boolean;
 }
 
+/** A socket between two agents. */
+export interface SessionSocket extends DatagramSocket {
+  /** The longest UDP payload that the kernel now sends unfragmented, or 0 without a route. */
+  pathBytes(): number;
+}
+
 export interface AppSocket extends DatagramSocket {
   /** Opens a socket on the same address and port, for all other senders. Undefined: it failed. */
   openUnconnected?(onDatagram: OnDatagramFrom): UnconnectedSocket | undefined;
@@ -209,7 +215,7 @@ export interface DatagramNetwork {
     stream: Stream,
     ports: { readonly from: number | undefined; readonly to: number },
     events: DatagramEvents,
-  ): DatagramSocket | string;
+  ): SessionSocket | string;
   readonly crypto: DatagramCrypto;
   replySender(from: OriginalDestination, to: OriginalDestination): ReplySender;
   /** Tells the local program at `client` that `port` is closed, by ICMP. It gets ECONNREFUSED. */

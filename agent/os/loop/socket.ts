@@ -15,7 +15,9 @@ import {
   EINPROGRESS,
   errnoName,
   IP_BIND_ADDRESS_NO_PORT,
+  IP_MTU,
   IP_TRANSPARENT,
+  IPV6_MTU,
   IPV6_TRANSPARENT,
   IPV6_V6ONLY,
   SO_BINDTODEVICE,
@@ -323,6 +325,14 @@ export function originalDestination(
   if (got !== 0) return undefined;
   const bytes = loop.arena.bytes;
   return { address: readAddress(bytes, SOCKADDR_AT), port: readPort(bytes, SOCKADDR_AT) };
+}
+
+/** The kernel's path MTU for a connected socket, or 0 if it has no route. */
+export function pathMtu(loop: Loop, fd: number, isIpv6: boolean): number {
+  const [level, name] = isIpv6 ? [SOL_IPV6, IPV6_MTU] : [SOL_IP, IP_MTU];
+  loop.arena.words[LENGTH_AT >> 2] = 4;
+  const result = loop.libc.getsockopt(fd, level, name, loop.at(VALUE_AT), loop.at(LENGTH_AT));
+  return result === 0 ? (loop.arena.words[VALUE_AT >> 2] as number) : 0;
 }
 
 /** Our own address and port on this socket. */

@@ -7,6 +7,7 @@ import type {
   DatagramSocket,
   FormerPort,
   ReplySender,
+  SessionSocket,
 } from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination, Scratch, Stream } from "#agent/base/net/net.ts";
 import { type Loop, SCRATCH_AT, SCRATCH_BYTES } from "#agent/os/loop/loop.ts";
@@ -55,7 +56,7 @@ export class OsDatagrams implements DatagramNetwork {
     stream: Stream,
     ports: { readonly from: number | undefined; readonly to: number },
     events: DatagramEvents,
-  ): DatagramSocket | string {
+  ): SessionSocket | string {
     const tls = meshStream(stream);
     const to = { address: tls.peerAddress, port: ports.to };
     // Each end accepts datagrams only from the other address of that connection.

@@ -1,7 +1,12 @@
 // A connected UDP socket on our epoll loop, with segmentation offload for sends (UDP_SEGMENT) and
 // receives (UDP_GRO).
 
-import type { DatagramEvents, DatagramSocket, IpFields } from "#agent/base/net/datagrams.ts";
+import {
+  DATAGRAM_BYTES_MAX,
+  type DatagramEvents,
+  type IpFields,
+  type SessionSocket,
+} from "#agent/base/net/datagrams.ts";
 import { writeSockaddr } from "#agent/os/loop/address.ts";
 import {
   ARGUMENTS_AT,
@@ -12,7 +17,7 @@ import {
   SCRATCH_BYTES,
   type Watcher,
 } from "#agent/os/loop/loop.ts";
-import { localEnd, setOption, setTransparent } from "#agent/os/loop/socket.ts";
+import { localEnd, pathMtu, setOption, setTransparent } from "#agent/os/loop/socket.ts";
 import {
   AF_INET,
   AF_INET6,
@@ -42,6 +47,10 @@ export const COPY_AT = SCRATCH_AT + SCRATCH_BYTES - 65_536;
 /** Maximum reads per socket and loop iteration. */
 const READS_MAX = 64;
 const UDP_SEGMENT = 103;
+/** Also reports ICMP's "packet too big" for an earlier datagram, such as a path MTU probe. */
+const EMSGSIZE = 90;
+/** The IP and UDP headers. */
+const HEADERS_BYTES = { ipv4: 28, ipv6: 48 };
 /**
  * Longer datagrams are sent individually. Segments must fit the path MTU, or the kernel rejects the
  * batch.
@@ -107,7 +116,7 @@ export interface UdpPath {
   readonly mark?: number | undefined;
 }
 
-export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
+export class UdpSocket implements SessionSocket, Watcher, BatchedSocket {
   readonly localPort: number;
   readonly #loop: Loop;
   readonly #fd: number;
@@ -122,6 +131,7 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
   #lastBytes = 0;
   #isSegmenting = true;
   readonly #isIpv6: boolean;
+  readonly #to: UdpPath["to"];
   readonly #received = new ControlMessages();
   /** The current socket options. They rarely change, so most datagrams cost nothing extra. */
   #ipFields: IpFields = 0;
@@ -130,10 +140,11 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
   private constructor(
     loop: Loop,
     batch: DatagramBatch,
-    { fd, isIpv6 }: { readonly fd: number; readonly isIpv6: boolean },
+    { fd, to }: { readonly fd: number; readonly to: UdpPath["to"] },
     events: DatagramEvents,
   ) {
-    this.#isIpv6 = isIpv6;
+    this.#isIpv6 = to.address.includes(":");
+    this.#to = to;
     this.#loop = loop;
     this.#batch = batch;
     this.#fd = fd;
@@ -157,7 +168,7 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
     setSendBuffer(loop, fd);
     receiveIpFields(loop, fd, isIpv6);
     if (path.usesGro === true) setOption(loop, fd, SOL_UDP, UDP_GRO, 1);
-    if (connect(loop, fd, path)) return new UdpSocket(loop, batch, { fd, isIpv6 }, events);
+    if (connect(loop, fd, path)) return new UdpSocket(loop, batch, { fd, to: path.to }, events);
     const reason = errnoName(loop.errno());
     libc.close(fd);
     return reason;
@@ -166,6 +177,14 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
   /** Lets another socket of this user bind the port that the kernel chose for this one. */
   sharePort(): void {
     setOption(this.#loop, this.#fd, SOL_SOCKET, SO_REUSEPORT, 1);
+  }
+
+  pathBytes(): number {
+    // IP_MTU reads the socket's cached route, which connect() refreshes.
+    if (this.#isClosed || !connect(this.#loop, this.#fd, { to: this.#to })) return 0;
+    const mtu = pathMtu(this.#loop, this.#fd, this.#isIpv6);
+    const headers = this.#isIpv6 ? HEADERS_BYTES.ipv6 : HEADERS_BYTES.ipv4;
+    return Math.max(0, Math.min(mtu - headers, DATAGRAM_BYTES_MAX));
   }
 
   onReady(): void {
@@ -177,8 +196,7 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
         const errno = this.#loop.errno();
         if (errno === EAGAIN) return;
         reads++;
-        if (errno === ECONNREFUSED) this.#events.onRefused();
-        else this.#events.onNotSent(1);
+        this.#onIcmpError(errno);
         continue;
       }
       this.#received.read(this.#loop, CONTROL_AT, arena.words[(MESSAGE_AT + 40) >> 2] as number);
@@ -186,6 +204,11 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
       if (isPoisoned) arena.bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + count);
     }
     this.#loop.again(this);
+  }
+
+  #onIcmpError(errno: number): void {
+    if (errno === ECONNREFUSED) this.#events.onRefused();
+    else if (errno !== EMSGSIZE) this.#events.onNotSent(1);
   }
 
   /**
@@ -265,9 +288,10 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
   #sendOne(at: number, length: number): boolean {
     const { libc } = this.#loop;
     if (libc.send(this.#fd, this.#loop.at(at), length, 0) >= 0) return true;
-    // ECONNREFUSED refers to an earlier datagram, so this one is retried.
-    if (this.#loop.errno() !== ECONNREFUSED) return false;
-    this.#reportRefusal();
+    // Both errors refer to an earlier datagram, so this one is retried.
+    const errno = this.#loop.errno();
+    if (errno === ECONNREFUSED) this.#reportRefusal();
+    else if (errno !== EMSGSIZE) return false;
     return libc.send(this.#fd, this.#loop.at(at), length, 0) >= 0;
   }
 
@@ -289,7 +313,7 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
   }
 
   /** Returns false if nothing was sent. */
-  #sendTogether(): boolean {
+  #sendTogether(isRetry = false): boolean {
     const queued = this.#queued;
     const { words } = this.#loop.arena;
     for (let i = 0; i < queued.length; i++) {
@@ -308,6 +332,7 @@ export class UdpSocket implements DatagramSocket, Watcher, BatchedSocket {
     if (this.#loop.libc.sendmsg(this.#fd, this.#loop.at(MESSAGE_AT), 0) >= 0) return true;
     const errno = this.#loop.errno();
     if (errno === ECONNREFUSED) this.#reportRefusal();
+    if (errno === EMSGSIZE && !isRetry) return this.#sendTogether(true);
     if (CANNOT_SEGMENT.includes(errno)) this.#isSegmenting = false;
     return false;
   }

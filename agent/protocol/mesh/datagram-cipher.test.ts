@@ -95,6 +95,13 @@ describe("sealed datagrams", () => {
     expect(opened(acceptor, good)).toEqual({ flow: 5, payload: Uint8Array.of(1, 2, 3) });
   });
 
+  test("are rejected if their type is changed", () => {
+    const { dialler, acceptor } = pair();
+    const good = sealed(dialler, 5, Uint8Array.of(1));
+    for (const bits of [0x20, 0x40, 0x60])
+      expect(opened(acceptor, good.with(0, bits))).toBe("forged");
+  });
+
   test("are rejected if reflected to their sender", () => {
     const { dialler } = pair();
     expect(opened(dialler, sealed(dialler, 1, new Uint8Array(4)))).toBe("forged");

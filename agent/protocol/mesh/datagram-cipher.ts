@@ -1,6 +1,6 @@
 // Encrypts and authenticates the datagrams of one mesh session (docs/design/mesh-protocol.md):
 //
-//   | key phase, 1 bit | counter, 63 bits | AEAD( flow, 4 bytes | payload ) | tag, 16 bytes |
+//   | key phase, 1 bit | type, 2 bits | counter, 61 bits | AEAD( flow, 4 bytes | payload ) | tag |
 //
 // Numbers are big endian. The first 8 bytes are the associated data. XORed into the last bytes of
 // the direction's salt, they are also the nonce, as in TLS 1.3 (RFC 8446 5.3). The counter
@@ -60,6 +60,15 @@ export type KeyPhase = 0 | 1;
 /** The key phase's value in the first 32 bits. */
 const PHASE_BIT = 0x8000_0000;
 
+/** A datagram holds a whole payload, one of its two parts, or a path MTU probe. */
+export type DatagramType = typeof WHOLE | typeof HEAD | typeof TAIL | typeof PROBE;
+export const WHOLE = 0;
+export const HEAD = 1;
+export const TAIL = 2;
+export const PROBE = 3;
+const TYPE_SHIFT = 29;
+const TYPE_BITS = 3 << TYPE_SHIFT;
+
 /** The key phase that the datagram at `start` claims. open() authenticates it. */
 export const keyPhaseOf = (bytes: Uint8Array, start: number): KeyPhase =>
   ((bytes[start] as number) >> 7) as KeyPhase;
@@ -74,8 +83,10 @@ export class SealedDatagrams {
   #sealed = 0;
   #blocks = 0;
   #forged = 0;
-  /** The flow id of the datagram last opened. */
+  /** The flow id, type and counter of the datagram last opened. */
   flow = 0;
+  type: DatagramType = WHOLE;
+  counter = 0;
 
   constructor(keys: SessionKeys, phase: KeyPhase = 0) {
     this.phase = phase;
@@ -106,6 +117,7 @@ export class SealedDatagrams {
     payload: { readonly bytes: Uint8Array; readonly start: number; readonly end: number },
     out: Uint8Array,
     at: number,
+    type: DatagramType = WHOLE,
   ): number {
     const { aead, salt } = this.#keys.seal;
     const { bytes, start, end } = payload;
@@ -114,7 +126,7 @@ export class SealedDatagrams {
     if (bytes === out) out.copyWithin(plainAt + FLOW_BYTES, start, end);
     else out.set(bytes.subarray(start, end), plainAt + FLOW_BYTES);
     writeWord(out, plainAt, flow);
-    this.#setCounter(this.#sealed++, salt);
+    this.#setHeader(type, this.#sealed++, salt);
     this.#blocks += Math.ceil((plainEnd - plainAt) / BLOCK_BYTES) + 1;
     out.set(this.#aad, at);
     aead.seal(this.#nonce, this.#aad, out, plainAt, plainEnd);
@@ -128,16 +140,20 @@ export class SealedDatagrams {
   open(bytes: Uint8Array, start: number, end: number): "opened" | OpenRefusal {
     if (end - start < SEALED_OVERHEAD) return this.#forgedOne();
     const { aead, salt } = this.#keys.open;
-    const high = (readWord(bytes, start) ^ (this.phase * PHASE_BIT)) >>> 0;
+    const first = readWord(bytes, start);
+    const type = ((first & TYPE_BITS) >> TYPE_SHIFT) as DatagramType;
+    const high = ((first & ~TYPE_BITS) ^ (this.phase * PHASE_BIT)) >>> 0;
     const counter = high * 0x1_0000_0000 + readWord(bytes, start + 4);
     // The other phase, or a counter beyond the safe integers and SEALED_MAX.
     if (high >= 1 << 21) return this.#forgedOne();
     if (!this.#window.isNew(counter)) return "replayed";
-    this.#setCounter(counter, salt);
+    this.#setHeader(type, counter, salt);
     if (!aead.open(this.#nonce, this.#aad, bytes, start + COUNTER_BYTES, end))
       return this.#forgedOne();
     this.#window.note(counter);
     this.flow = readWord(bytes, start + COUNTER_BYTES);
+    this.type = type;
+    this.counter = counter;
     return "opened";
   }
 
@@ -146,8 +162,9 @@ export class SealedDatagrams {
     return "forged";
   }
 
-  #setCounter(counter: number, salt: Uint8Array): void {
-    this.#aadView.setUint32(0, this.phase * PHASE_BIT + Math.floor(counter / 0x1_0000_0000));
+  #setHeader(type: DatagramType, counter: number, salt: Uint8Array): void {
+    const flags = this.phase * PHASE_BIT + (type << TYPE_SHIFT);
+    this.#aadView.setUint32(0, flags + Math.floor(counter / 0x1_0000_0000));
     this.#aadView.setUint32(4, counter >>> 0);
     this.#nonce.set(salt);
     for (let i = 0; i < COUNTER_BYTES; i++) {

@@ -3,22 +3,20 @@
 //
 //   fresh --HELLO or RESUME, READY--> ready --closed, protocol error, certificate expired--> over
 //     \--REKEY, whose keys go to another session--> over
-import {
-  type CapturedDatagram,
-  type DatagramSocket,
-  type IpFields,
-  type ReplyCandidate,
-  type ReplyEnds,
-  type SessionName,
-  type SessionRekey,
-  TAG_BYTES,
+import type {
+  CapturedDatagram,
+  DatagramSocket,
+  IpFields,
+  ReplyCandidate,
+  ReplyEnds,
+  SessionName,
+  SessionRekey,
 } from "#agent/base/net/datagrams.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { PeerExpiry } from "#agent/base/net/peer-expiry.ts";
 import { MEMBERSHIP_ID_CHARS } from "#agent/base/net/revoked-serials.ts";
 import { UDP_RULES_SLOT } from "#agent/base/slots.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
-import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "#agent/protocol/mesh/datagram-cipher.ts";
 import { callerOfPeer } from "#agent/proxy/connection/callers.ts";
 import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
 import type { Arrival, Inbound } from "#agent/proxy/context/arrival.ts";
@@ -45,6 +43,7 @@ import {
   SECRET_BYTES,
   SESSION_ID_BYTES,
 } from "./session-messages.ts";
+import { SessionTransport } from "./session-transport.ts";
 import { PortRecord } from "./source-ports.ts";
 import { claimFlow, type UdpContext } from "./udp-context.ts";
 
@@ -78,6 +77,7 @@ export class InboundSession extends ErrorBoundary {
   #inbound: Inbound;
   #socket: DatagramSocket | undefined;
   #keys: KeyPhases | undefined;
+  #transport: SessionTransport | undefined;
   #peerUdpPort: number | undefined;
   #isRetired = false;
   #hasRequestedRenewal = false;
@@ -167,7 +167,8 @@ export class InboundSession extends ErrorBoundary {
   }
 
   #begin(stream: Stream, port: number): void {
-    if (this.#isOver) return;
+    const keys = this.#keys;
+    if (this.#isOver || keys === undefined) return;
     const { slots, wheel } = this.context.deps;
     if (slots.read(UDP_RULES_SLOT) === 1) {
       wheel.after(RULES_POLL_MS, () => this.#runProtected(() => this.#begin(stream, port)));
@@ -189,6 +190,7 @@ export class InboundSession extends ErrorBoundary {
       return;
     }
     this.#socket = socket;
+    this.#transport = new SessionTransport(this.#udp, keys, socket, this.#onPayload.bind(this));
     this.#limit.cancel();
     stream.setUserTimeout?.(this.#udp.bounds.outageMs);
     stream.watchSilence?.();
@@ -215,15 +217,18 @@ export class InboundSession extends ErrorBoundary {
       if (outcome === "denied" && this.#keys?.peerExpiry?.isExpired === true) this.end();
       return;
     }
-    const id = this.#keys?.flow ?? 0;
+    this.#transport?.receive(bytes, start, end, ipFields);
+  }
+
+  #onPayload(id: number, bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     if (id === CONTROL_FLOW) {
-      this.#reopenRecorded(bytes.slice(start + PAYLOAD_AT, end - TAG_BYTES));
+      this.#reopenRecorded(bytes.slice(start, end));
       this.#reply(CONTROL_FLOW, bytes, start, start, 0);
       return;
     }
     const flow = this.flows.get(id) ?? this.#newFlow(id);
     if (flow === undefined) this.#udp.drops.add("connection_limit");
-    else flow.take(bytes, start + PAYLOAD_AT, end - TAG_BYTES, ipFields);
+    else flow.take(bytes, start, end, ipFields);
   }
 
   /** Reopens flows of an earlier session, because the app may send before its client does. */
@@ -301,19 +306,8 @@ export class InboundSession extends ErrorBoundary {
   }
 
   #reply(flow: number, bytes: Uint8Array, start: number, end: number, ipFields: IpFields): boolean {
-    const { drops, datagrams } = this.#udp;
-    if (this.#keys === undefined || this.#socket === undefined) return false;
-    if (end - start > SEALED_PAYLOAD_MAX) {
-      drops.add("too_long");
-      return false;
-    }
-    const { scratch } = datagrams;
-    const payload = { bytes, start, end };
-    const { cipher } = this.#keys;
-    const sealedEnd = cipher.seal(flow, payload, scratch.bytes, scratch.start);
-    if (cipher.isHalfSpent && !this.#hasRequestedRenewal) this.renew();
-    const isSent = this.#socket.send(scratch.bytes, scratch.start, sealedEnd, ipFields);
-    if (!isSent) drops.add("not_sent");
+    const isSent = this.#transport?.send(flow, bytes, start, end, ipFields) === true;
+    if (this.#keys?.cipher.isHalfSpent === true && !this.#hasRequestedRenewal) this.renew();
     return isSent;
   }
 

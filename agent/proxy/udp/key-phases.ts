@@ -12,6 +12,7 @@ import {
   SealedDatagrams,
   sessionKeys,
 } from "#agent/protocol/mesh/datagram-cipher.ts";
+import { Reassembly } from "#agent/protocol/mesh/datagram-reassembly.ts";
 import { SESSION_ID_BYTES } from "./session-messages.ts";
 import type { UdpContext } from "./udp-context.ts";
 
@@ -42,12 +43,13 @@ export const sessionIdOf = ({ datagrams }: UdpContext, { keyMaterial }: Handshak
 
 interface Keys {
   readonly cipher: SealedDatagrams;
+  readonly reassembly: Reassembly;
   readonly peerExpiry: PeerExpiry | undefined;
 }
 
 export class KeyPhases {
-  /** The flow id of the datagram last opened. */
-  flow = 0;
+  /** The keys of the datagram last opened. */
+  lastUsed: Keys;
   readonly #udp: UdpContext;
   readonly #side: "dialler" | "acceptor";
   readonly #discard: Deadline;
@@ -59,8 +61,10 @@ export class KeyPhases {
     this.#udp = udp;
     this.#side = side;
     this.#current = this.#keysOf(first, 0);
+    this.lastUsed = this.#current;
     this.#discard = udp.proxy.context.deadline(() => {
       this.#other = undefined;
+      this.lastUsed = this.#current;
     });
   }
 
@@ -68,7 +72,7 @@ export class KeyPhases {
     const keys = sessionKeys(keyMaterial, this.#side, (key) =>
       this.#udp.datagrams.crypto.aead(key),
     );
-    return { cipher: new SealedDatagrams(keys, phase), peerExpiry };
+    return { cipher: new SealedDatagrams(keys, phase), reassembly: new Reassembly(), peerExpiry };
   }
 
   /** The cipher for outgoing datagrams. */
@@ -97,10 +101,10 @@ export class KeyPhases {
   /** As SealedDatagrams.open(). `denied`: the certificate behind its keys has ended. */
   open(bytes: Uint8Array, start: number, end: number): "opened" | "denied" | OpenRefusal {
     const isCurrent = keyPhaseOf(bytes, start) === this.cipher.phase;
-    const { cipher, peerExpiry } = isCurrent ? this.#current : (this.#other ?? this.#current);
-    const outcome = cipher.open(bytes, start, end);
+    const keys = isCurrent ? this.#current : (this.#other ?? this.#current);
+    const outcome = keys.cipher.open(bytes, start, end);
     if (outcome !== "opened") return outcome;
-    this.flow = cipher.flow;
-    return peerExpiry?.isExpired === true ? "denied" : "opened";
+    this.lastUsed = keys;
+    return keys.peerExpiry?.isExpired === true ? "denied" : "opened";
   }
 }

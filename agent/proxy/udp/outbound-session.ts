@@ -6,12 +6,10 @@
 //
 // A ready session replaces its keys in place, so that the app sees no new source port
 // (docs/design/mesh-protocol.md). For the same reason it outlasts an outage of up to outageMs.
-import type { DatagramSocket, IpFields } from "#agent/base/net/datagrams.ts";
-import { TAG_BYTES } from "#agent/base/net/datagrams.ts";
+import type { IpFields, SessionSocket } from "#agent/base/net/datagrams.ts";
 import { handshakeGraceMs, type MeshTarget, type Stream } from "#agent/base/net/net.ts";
 import { probeHost } from "#agent/base/net/peer-waits.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
-import { PAYLOAD_AT, SEALED_PAYLOAD_MAX } from "#agent/protocol/mesh/datagram-cipher.ts";
 import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
 import { flowForPort, type ProgramFlow } from "./addressed-replies.ts";
 import { handshakeOf, KeyPhases, sessionIdOf } from "./key-phases.ts";
@@ -33,6 +31,7 @@ import {
   RETIRE,
   SECRET_BYTES,
 } from "./session-messages.ts";
+import { SessionTransport } from "./session-transport.ts";
 import type { UdpContext } from "./udp-context.ts";
 
 export interface SessionUser extends ProgramFlow {
@@ -73,8 +72,9 @@ export class OutboundSession extends ErrorBoundary {
   readonly #peerSecret = new MessageBuffer(SECRET_BYTES);
   #stream: Stream;
   #isExtended = false;
-  #socket: DatagramSocket | undefined;
+  #socket: SessionSocket | undefined;
   #keys: KeyPhases | undefined;
+  #transport: SessionTransport | undefined;
   #rekey: RekeyConnection | undefined;
   #isRenewalDue = false;
   #retiredMs = 0;
@@ -211,17 +211,7 @@ export class OutboundSession extends ErrorBoundary {
    * counted.
    */
   send(flow: number, bytes: Uint8Array, start: number, end: number, ipFields: IpFields): boolean {
-    const { drops, datagrams } = this.#udp;
-    if (end - start > SEALED_PAYLOAD_MAX) {
-      drops.add("too_long");
-      return false;
-    }
-    if (this.#keys === undefined || this.#socket === undefined) return false;
-    const { scratch } = datagrams;
-    const payload = { bytes, start, end };
-    const sealedEnd = this.#keys.cipher.seal(flow, payload, scratch.bytes, scratch.start);
-    const isSent = this.#socket.send(scratch.bytes, scratch.start, sealedEnd, ipFields);
-    if (!isSent) drops.add("not_sent");
+    const isSent = this.#transport?.send(flow, bytes, start, end, ipFields) === true;
     if (this.state === "ready") this.#path.sent();
     return isSent;
   }
@@ -290,10 +280,18 @@ export class OutboundSession extends ErrorBoundary {
   }
 
   #becomeReady(): void {
+    const socket = this.#socket;
+    if (socket === undefined) throw new Error("the session has no socket");
     const secrets = { dialler: this.#secret, acceptor: this.#peerSecret.bytes };
     const handshake = handshakeOf(this.#udp, this.#stream, secrets);
     this.id = sessionIdOf(this.#udp, handshake);
     this.#keys = new KeyPhases(this.#udp, "dialler", handshake);
+    this.#transport = new SessionTransport(
+      this.#udp,
+      this.#keys,
+      socket,
+      this.#onPayload.bind(this),
+    );
     // The first keys must not be recoverable after a rekey.
     for (const secret of Object.values(secrets)) secret.fill(0);
     this.state = "ready";
@@ -310,19 +308,23 @@ export class OutboundSession extends ErrorBoundary {
       return;
     }
     this.#path.received();
-    if (this.#keys?.flow === CONTROL_FLOW) {
-      if (end - TAG_BYTES - start !== PAYLOAD_AT + FLOW_ID_BYTES) return; // the answer to a ping
-      const flow = new DataView(bytes.buffer, bytes.byteOffset).getUint32(start + PAYLOAD_AT);
+    this.#transport?.receive(bytes, start, end, ipFields);
+  }
+
+  #onPayload(id: number, bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
+    if (id === CONTROL_FLOW) {
+      if (end - start !== FLOW_ID_BYTES) return; // the answer to a ping
+      const flow = new DataView(bytes.buffer, bytes.byteOffset).getUint32(start);
       this.users.get(flow)?.onRefused();
       return;
     }
-    if (this.#keys?.flow === ADDRESSED_FLOW) {
-      this.#onAddressed(bytes, start + PAYLOAD_AT, end - TAG_BYTES, ipFields);
+    if (id === ADDRESSED_FLOW) {
+      this.#onAddressed(bytes, start, end, ipFields);
       return;
     }
-    const user = this.users.get(this.#keys?.flow ?? 0);
+    const user = this.users.get(id);
     if (user === undefined) this.#udp.drops.add("no_flow");
-    else user.onReply(bytes, start + PAYLOAD_AT, end - TAG_BYTES, ipFields);
+    else user.onReply(bytes, start, end, ipFields);
   }
 
   /** Each thread's session of this identity gets a copy, so a missing flow is no loss. */

@@ -8,6 +8,7 @@ import type {
   DatagramSocket,
   FormerPort,
   ReplySender,
+  SessionSocket,
 } from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination, Scratch, Stream } from "#agent/base/net/net.ts";
 import type { SharedFile } from "#agent/base/shared-file.ts";
@@ -35,6 +36,8 @@ export class MemoryCable {
    * Decides each datagram's fate: false drops it, and a number delays it by that many milliseconds.
    */
   fate: (sent: Sent) => boolean | number = () => true;
+  /** The longest unfragmented payload, as the kernels report it. */
+  pathBytes = 1_472;
   nextPort = 40_000;
 
   constructor(clock: VirtualClock) {
@@ -101,7 +104,7 @@ export class MemoryDatagrams implements DatagramNetwork {
     stream: Stream,
     ports: { readonly from: number | undefined; readonly to: number },
     events: DatagramEvents,
-  ): DatagramSocket {
+  ): SessionSocket {
     return this.#open(ports.from ?? 0, `${stream.peerAddress}:${ports.to}`, events);
   }
 
@@ -110,13 +113,14 @@ export class MemoryDatagrams implements DatagramNetwork {
     peer: string,
     events: DatagramEvents,
     address = this.#address,
-  ): DatagramSocket {
+  ): SessionSocket {
     const cable = this.#cable;
     const localPort = requestedPort === 0 ? cable.nextPort++ : requestedPort;
     const here = `${address}:${localPort}`;
     cable.sockets.set(`${peer}>${here}`, events);
     return {
       localPort,
+      pathBytes: () => cable.pathBytes,
       send: (bytes, start, end) => {
         cable.send({ path: `${here}>${peer}`, bytes: bytes.slice(start, end) });
         return true;

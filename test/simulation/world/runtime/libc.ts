@@ -179,6 +179,7 @@ function getsockopt(
     return writeEnd(at, socket.originalDestination);
   if (isTcp && level === C.SOL_TCP && name === C.TCP_INFO)
     return write(lengthAt, tcpInfo(socket).copy(view(at, read(lengthAt))));
+  if (level === C.SOL_IP && name === C.IP_MTU) return write(at, 1_500);
   if (level === C.SOL_SOCKET && name === C.SO_ERROR) return write(at, socket.takeError());
   if (level === C.SOL_SOCKET && name === SO_TYPE)
     return write(at, isTcp ? C.SOCK_STREAM : C.SOCK_DGRAM);
