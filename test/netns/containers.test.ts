@@ -1,6 +1,7 @@
 // Tests the redirect for containers with their own network, routed by the host. Their mesh traffic
 // reaches the agent, and all other traffic passes untouched.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { REFUSED_MARK } from "#agent/os/sys/marks.ts";
 import { applyRedirect } from "#agent/redirect/backends/apply.ts";
 import { applyGuarded, removeGuarded } from "#agent/redirect/guard/apply.ts";
 import { applyGuard } from "#agent/redirect/guard/guard.ts";
@@ -23,6 +24,8 @@ const ENDPOINT = 7_000;
 const UNDECLARED = 7_001;
 const ORDINARY = "192.0.2.53";
 const PUBLISHED = 7_002;
+/** Exceeds the time for which each backend waits for a probe. */
+const PROBE_MS = 1_100;
 const GUARDS = [
   { name: "nft", backend: BACKENDS[2], hasNft: true, flush: "nft delete table inet ironmesh" },
   { name: "iptables", backend: BACKENDS[0], hasNft: false, flush: "iptables-nft -t nat -F" },
@@ -159,21 +162,21 @@ function suite(backend: Backend): void {
   });
 
   const resolveName = (question: string): Promise<string> =>
-    container.send({ act: "query", server: PEER.ip, question, withinMs: 500 });
+    container.send({ act: "query", server: PEER.ip, question, withinMs: PROBE_MS });
 
   test("containers resolve mesh names and ordinary names", async () => {
     const order = { backend: backend.backend, resolvers: [PEER.ip], vip4: VIP4, vip6: VIP6 };
     expect(await agent.send<unknown>({ act: "capture", ...order })).toBe("capturing");
     if (backend.backend === "iptables") {
-      // With br_netfilter and without the guard, queries cannot reach the agent. After the first
-      // one they go to the resolver, which can reply only to masqueraded ones.
+      // With br_netfilter and without the guard, queries cannot reach the agent. After the probe
+      // they go to the resolver, which can reply only to masqueraded ones.
       const by = `iptables-${backend.variant}` as const;
       const route = (verb: string) =>
         lab.runner.run(`ip -n ${lab.peer} route ${verb} 172.17.0.0/24 via ${HOST.ip}`.split(" "));
       await lab.masquerade("add", CONTAINER.ip, by);
       await route("del");
       const query = { act: "query", socket: "kept", server: PEER.ip, question: "example.org" };
-      await container.send(query);
+      await container.send({ ...query, withinMs: PROBE_MS });
       const retried = await container.send<string>({ ...query, withinMs: 5_000 });
       await route("add");
       await lab.masquerade("delete", CONTAINER.ip, by);
@@ -185,21 +188,49 @@ function suite(backend: Backend): void {
     expect(await resolveName("example.org")).toBe(ORDINARY);
   });
 
-  test("containers work as without a mesh when a firewall drops their input to the host", async () => {
-    const firewall = (text: string) => lab.runner.run(["nft", "-f", "-"], `${text}\n`);
-    const drop = 'type filter hook input priority 0; iifname "bridge0" drop;';
-    expect((await firewall(`table ip firewall { chain input { ${drop} }; }`)).code).toBe(0);
-    // Flushes the sets that remember for some seconds that packets reached the agent.
-    for (const protocol of ["tcp", "udp"])
+  const nft = async (text: string): Promise<void> =>
+    expect(await lab.runner.run(["nft", "-f", "-"], `${text}\n`)).toMatchObject({ code: 0 });
+  /** Replaces the host's firewall, and forgets all earlier probes. */
+  const dropInput = async (match: string): Promise<void> => {
+    await nft(`table ip firewall; delete table ip firewall
+      table ip firewall { chain input { type filter hook input priority 0; iifname "bridge0" ${match} drop; }; }`);
+    for (const set of ["probe_ok_tcp", "probed_tcp", "probe_ok_udp"])
       await lab.runner.run(
         backend.backend === "nft"
-          ? ["nft", "flush", "set", "inet", "ironmesh", `probe_ok_${protocol}_ip`]
-          : ["ipset", "flush", `ironmesh_probe_ok_${protocol}_ip`],
+          ? ["nft", "flush", "set", "inet", "ironmesh", `${set}_ip`]
+          : ["ipset", "flush", `ironmesh_${set}_ip`],
       );
+  };
+
+  test("a SYN does not bypass the mesh while another one probes the firewall", async () => {
+    // To the second SYN, a dropped probe looks like one that another CPU still has.
+    await dropInput(`ct original ip daddr ${VIP4}`);
+    await peer.send({ act: "forget" });
+    const targets = [
+      [VIP4, 80],
+      [PEER.ip, ENDPOINT],
+    ];
+    const outcomes = await container.send<string[]>({ act: "dialEach", targets });
+    expect(await peer.send<unknown>({ act: "seen" })).toEqual({});
+    expect(outcomes).toEqual(["timeout", "connected"]);
+  });
+
+  test("a firewall that allows only the container port passes refusals and virtual IPs", async () => {
+    await dropInput("tcp dport != 15007");
+    const refuse = `type filter hook prerouting priority -140; tcp dport 81 meta mark set ${REFUSED_MARK};`;
+    await nft(`table ip firewall { chain check { ${refuse} }; }`);
+    const outcomes = await container.send<unknown>({ act: "dial", address: VIP4, port: 81 });
+    await expectRedirected(container, PEER.ip, ENDPOINT, 15_007);
+    expect(outcomes).toEqual({ ECONNREFUSED: 1 });
+    await expectRedirected(container, VIP4, 80, 15_007);
+  });
+
+  test("containers work as without a mesh when a firewall drops their input to the host", async () => {
+    await dropInput("");
     const results = [await resolveName("example.org"), await resolveName("example.org")];
     expect(results[1]).toBe(ORDINARY);
     for (let i = 0; i < 3; i++) await reaches(container, PEER.ip, ENDPOINT);
-    await firewall("delete table ip firewall");
+    await nft("delete table ip firewall");
   });
 
   test("containers reach endpoints directly after the redirect is removed", async () => {

@@ -167,6 +167,8 @@ function matchText(match: Match, family: Family): string {
       return `-m set --match-set ${setName(match.set, family)} ${match.side === "from" ? "src,src" : "dst,dst"}`;
     case "from_remembered":
       return `-m set --match-set ${memorySet(match.set, family)} src`;
+    case "not_from_remembered":
+      return `-m set ! --match-set ${memorySet(match.set, family)} src`;
     case "out_loopback":
       return "-o lo";
     case "in_loopback":
@@ -286,8 +288,8 @@ export const createSets = (plan: RedirectPlan, family: Family): string[] => {
   const dns = `create ${setName("dns", family)} hash:ip,port family ${inet} timeout 1`;
   const callers = `create ${setName("clients", family)} hash:ip,port family ${inet} timeout ${CALLERS_SECONDS} ${dynamicSize(CALLERS_MAX)}`;
   const memories = dynamicSetsOf(plan).map(
-    ({ set, seconds }) =>
-      `create ${memorySet(set, family)} hash:ip family ${inet} netmask ${family === "ip" ? 24 : 64} ${dynamicSize(4_096)} timeout ${seconds}`,
+    ({ set, timeoutMs }) =>
+      `create ${memorySet(set, family)} hash:ip family ${inet} netmask ${family === "ip" ? 24 : 64} ${dynamicSize(4_096)} timeout ${Math.ceil(timeoutMs / 1_000)}`,
   );
   return [
     endpoints,

@@ -164,6 +164,8 @@ function matchText(match: Match, family: Family): string {
       return `${endText(family, match.side ?? "to")} @${nftSet(match.set, family)}`;
     case "from_remembered":
       return `${networkText(family)} @${nftSet(match.set, family)}`;
+    case "not_from_remembered":
+      return `${networkText(family)} != @${nftSet(match.set, family)}`;
     case "out_loopback":
       return 'oif "lo"';
     case "in_loopback":
@@ -280,8 +282,8 @@ function memoryTexts(plan: RedirectPlan): string[] {
   const sets = dynamicSetsOf(plan);
   return plan.families.flatMap((family) =>
     sets.map(
-      ({ set, seconds }) =>
-        `  set ${nftSet(set, family)} { type ${family === "ip" ? "ipv4_addr" : "ipv6_addr"}; size 4096; flags dynamic,timeout; timeout ${seconds}s; }`,
+      ({ set, timeoutMs }) =>
+        `  set ${nftSet(set, family)} { type ${family === "ip" ? "ipv4_addr" : "ipv6_addr"}; size 4096; flags dynamic,timeout; timeout ${timeoutMs}ms; }`,
     ),
   );
 }

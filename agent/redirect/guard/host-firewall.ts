@@ -1,7 +1,9 @@
 // Presents redirected connections to the host's own firewall with their original destination
 // (docs/design/redirect.md).
 
+import { REFUSED_MARK } from "#agent/os/sys/marks.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { hex } from "#agent/redirect/plan/rules.ts";
 import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
 import { admit } from "./firewalld.ts";
 
@@ -57,15 +59,23 @@ export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardCha
     ),
   );
   // Firewalls drop packets for another machine's address. ufw does so before it evaluates any user
-  // rule.
+  // rule. Virtual IPs are local, but stand for other machines too.
   const containersToOriginal = ["ip", "ip6"].flatMap((ip) => {
     const called = `${ip} version ${ip === "ip" ? 4 : 6} tcp dport ${containerPort}`;
+    const vips = ip === "ip" ? guard.vip4 : guard.vip6;
     return [
+      rule(`${called} ct original ${ip} daddr ${vips} return`, "virtual IPs"),
       rule(`${called} ${ip} daddr set ct original ${ip} daddr`, "containers"),
       rule(`${called} fib daddr type != local ${ip} daddr set ct reply ${ip} saddr return`, ""),
       rule(`${called} tcp dport set ct original proto-dst`, ""),
     ];
   });
+  // A firewall that dropped only refused SYNs would fail the probe, and the network would
+  // bypass the mesh.
+  const refusedToContainerPort = rule(
+    `meta mark ${hex(REFUSED_MARK)} iifname @bridges tcp dport ${all} tcp dport set ${containerPort}`,
+    "like an accepted SYN",
+  );
   const restore = [
     rule("ct status & dnat == 0 return", "all other packets"),
     rule("ct direction reply return", ""),
@@ -74,7 +84,11 @@ export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardCha
   const end = (hook: string): string =>
     `type filter hook ${hook} priority ${ORIG_DST_END_PRIORITY}; policy accept;`;
   return [
-    { name: "orig_dst_in", hook: "", rules: [...toOriginal, ...containersToOriginal] },
+    {
+      name: "orig_dst_in",
+      hook: "",
+      rules: [refusedToContainerPort, ...toOriginal, ...containersToOriginal],
+    },
     { name: "orig_dst_out", hook: "", rules: toOriginal },
     { name: "redirected_dst", hook: "", rules: toRedirected },
     { name: "admit", hook: "", rules: admit(rule) },

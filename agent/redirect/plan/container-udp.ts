@@ -4,7 +4,7 @@
 // handshake proves that address, so it must at least belong to the bridge's network.
 
 import { CONTAINER_MARK } from "#agent/os/sys/marks.ts";
-import { arrivalRules, markBypass, probeRules } from "./containers.ts";
+import { arrivalRules, fromBlocked, markBypass, probeRules } from "./containers.ts";
 import type { RedirectInput } from "./input.ts";
 import { dnsPorts, local, rangesOf, udp, vipDatagrams } from "./parts.ts";
 import type { Chain, Match, Rule, Verdict } from "./rules.ts";
@@ -78,10 +78,8 @@ export function planContainerDatagrams(input: RedirectInput, withDns: boolean): 
       table: "mangle",
       entry: { hook: "forward", matches: [udp] },
       rules: [
-        markBypass(udp, { is: "from_remembered", set: "probed_datagrams" }),
-        ...(withDns
-          ? [markBypass(...names.matches, { is: "from_remembered", set: "probed_udp" })]
-          : []),
+        markBypass(udp, ...fromBlocked("datagrams")),
+        ...(withDns ? [markBypass(...names.matches, ...fromBlocked("udp"))] : []),
       ],
     },
     {

@@ -2,9 +2,12 @@
 // therefore pass `prerouting` and have no owner here. The client is identified by its address. The
 // handshake proves that address, because replies follow the host's route to that container.
 //
-// Traffic that used to be forwarded is now input, which a firewall may drop (ufw does). So one
-// packet per network is redirected as a probe. If it does not arrive, the retransmission and all
-// other traffic of that network bypass the mesh until the next probe.
+// Traffic that used to be forwarded is now input, which a firewall may drop (ufw does). So a
+// network's first packets are redirected as probes. If none arrives in time, their retransmissions
+// and all other traffic of that network bypass the mesh until the next probe.
+//
+//   unknown --new flow--> probing --a packet arrives--> passed --idle--> unknown
+//                            \--timeout--> blocked --timeout--> unknown
 
 import { BYPASS_MARK, CONTAINER_MARK, DNS_MARK, REFUSED_MARK } from "#agent/os/sys/marks.ts";
 import { holdPeerRanges, toDynamicPorts } from "./dynamic-ports.ts";
@@ -38,7 +41,9 @@ export const holdContainers = (input: RedirectInput): Rule[] =>
  * too.
  */
 export const probeRefusals = (input: RedirectInput): Rule[] =>
-  ofBridges(input, { is: "learn", set: "probed_tcp" }, { is: "marked", mark: REFUSED_MARK });
+  startProbe("tcp").flatMap(({ matches, verdict }) =>
+    ofBridges(input, verdict, { is: "marked", mark: REFUSED_MARK }, ...matches),
+  );
 
 /**
  * Captures the same destinations for containers as `out` does for the host's own programs. Other
@@ -71,28 +76,13 @@ export function planContainers(input: RedirectInput, withDns: boolean): Chain[] 
       name: "nfqueue_containers",
       table: "mangle",
       entry: undefined,
-      rules: [
-        // As in probeRules(), a passed probe comes first: each refusal in flight is a probe too.
-        ...held.map(
-          (rule): Rule => ({
-            ...rule,
-            matches: [...rule.matches, { is: "from_remembered", set: "probe_ok_tcp" }],
-          }),
-        ),
-        {
-          // These networks bypass the mesh.
-          matches: [tcp, { is: "from_remembered", set: "probed_tcp" }],
-          verdict: { is: "return" },
-          why: "a firewall drops it",
-        },
-        ...held,
-      ],
+      rules: [skipBlocked("tcp"), ...held],
     },
     {
       name: "containers_bypass",
       table: "mangle",
       entry: { hook: "forward", matches: [tcp, { is: "syn" }] },
-      rules: [markBypass(tcp, { is: "from_remembered", set: "probed_tcp" })],
+      rules: [markBypass(tcp, ...fromBlocked("tcp"))],
     },
     ...planUnknownFlows(input, apps),
     ...(withDns ? planDns(input) : []),
@@ -215,28 +205,49 @@ const planDns = (input: RedirectInput): Chain[] => [
 /** `udp` stands for DNS. Firewalls may accept DNS but no other datagrams. */
 type ProbeKind = "tcp" | "udp" | "datagrams";
 
+const from = (set: DynamicSetName): Match => ({ is: "from_remembered", set });
+const notFrom = (set: DynamicSetName): Match => ({ is: "not_from_remembered", set });
+const protocolOf = (of: ProbeKind): Match => (of === "tcp" ? tcp : udp);
+
 /**
- * Applies `take` to networks whose packets are known to arrive, and to one probe
- * packet of each unknown network.
+ * Matches the networks whose probes did not arrive. Another CPU may be starting a probe, so the
+ * sets are read in the reverse order of startProbe().
  */
-export function probeRules(of: ProbeKind, take: Verdict): Rule[] {
-  const leave = { is: "return" } as const;
-  const any = of === "tcp" ? tcp : udp;
-  const from = (set: DynamicSetName): Match[] => [any, { is: "from_remembered", set }];
+export const fromBlocked = (of: ProbeKind): Match[] => [
+  from(`probed_${of}`),
+  notFrom(`probing_${of}`),
+  notFrom(`probe_ok_${of}`),
+];
+
+const skipBlocked = (of: ProbeKind): Rule => ({
+  matches: [protocolOf(of), ...fromBlocked(of)],
+  verdict: { is: "return" },
+  why: "a firewall drops it",
+});
+
+function startProbe(of: ProbeKind): Rule[] {
+  // For a known flow, conntrack and therefore every firewall has already decided.
+  const isProbe: readonly Match[] = [{ is: "new" }, notFrom(`probe_ok_${of}`)];
   return [
-    { matches: from(`probe_ok_${of}`), verdict: take, why: "network passed the probe" },
-    { matches: from(`probe_ok_${of}`), verdict: leave, why: "" },
-    { matches: from(`probed_${of}`), verdict: leave, why: "a firewall drops it" },
     {
-      // Only a new flow is a probe. For a known flow, conntrack and therefore every firewall has
-      // already decided.
-      matches: [any, { is: "new" }],
-      verdict: { is: "learn", set: `probed_${of}` },
-      why: "send one probe",
+      matches: [...isProbe, notFrom(`probed_${of}`)],
+      verdict: { is: "learn", set: `probing_${of}` },
+      why: "start a probe",
     },
-    { matches: [any], verdict: take, why: "" },
+    {
+      matches: [...isProbe, from(`probing_${of}`)],
+      verdict: { is: "learn", set: `probed_${of}` },
+      why: "",
+    },
   ];
 }
+
+/** Applies `take` unless the network is blocked, and probes an unknown network. */
+export const probeRules = (of: ProbeKind, take: Verdict): Rule[] => [
+  skipBlocked(of),
+  ...startProbe(of),
+  { matches: [protocolOf(of)], verdict: take, why: "" },
+];
 
 /**
  * Records that a probe arrived. Only probed networks are recorded, not every client that dials the
@@ -245,7 +256,7 @@ export function probeRules(of: ProbeKind, take: Verdict): Rule[] {
 export const arrivalRules = (of: ProbeKind, matches: readonly Match[]): Rule[] => [
   ...(["probed", "probe_ok"] as const).map(
     (known): Rule => ({
-      matches: [...matches, { is: "from_remembered", set: `${known}_${of}` }],
+      matches: [...matches, from(`${known}_${of}`)],
       verdict: { is: "learn", set: `probe_ok_${of}` },
       why: "probe arrived",
     }),

@@ -17,14 +17,14 @@ export type SetName = "endpoints" | "dns" | "clients";
 
 /**
  * Kernel sets of source networks (/24 for IPv4, /64 for IPv6), filled by the rules. They record
- * that a network's packets are known to arrive, or that a probe was sent.
+ * that a network's packets are known to arrive, that a probe was sent, or that it may still arrive.
  */
-export type DynamicSetName = `${"probe_ok" | "probed"}_${"tcp" | "udp" | "datagrams"}`;
+export type DynamicSetName = `${keyof typeof REMEMBERED_MS}_${"tcp" | "udp" | "datagrams"}`;
 /**
  * Lifetime of an entry after its last packet. A firewall that was opened or closed is detected
- * within that time.
+ * within that time. `probing` covers a probe's way through the kernel on a CPU that stalls.
  */
-export const REMEMBERED_SECONDS = { probe_ok: 10, probed: 600 } as const;
+const REMEMBERED_MS = { probe_ok: 10_000, probed: 600_000, probing: 250 } as const;
 
 export type Match =
   | { readonly is: "protocol"; readonly protocol: "tcp" | "udp" }
@@ -63,7 +63,7 @@ export type Match =
   | { readonly is: "redirected_to"; readonly range: PortRange }
   /** The destination is in the set; or the source, with `side`. */
   | { readonly is: "in_set"; readonly set: SetName; readonly side?: "from" }
-  | { readonly is: "from_remembered"; readonly set: DynamicSetName }
+  | { readonly is: "from_remembered" | "not_from_remembered"; readonly set: DynamicSetName }
   | { readonly is: "out_loopback" }
   | { readonly is: "in_loopback" }
   | { readonly is: "not_in_loopback" }
@@ -201,13 +201,13 @@ export type ChainName =
 /** The dynamic sets that these chains fill. */
 export function dynamicSetsOf({ chains }: { readonly chains: readonly Chain[] }): {
   readonly set: DynamicSetName;
-  readonly seconds: number;
+  readonly timeoutMs: number;
 }[] {
   const verdicts = chains.flatMap(({ rules }) => rules.map(({ verdict }) => verdict));
   const sets = verdicts.flatMap((verdict) => (verdict.is === "learn" ? [verdict.set] : []));
   return [...new Set(sets)].map((set) => ({
     set,
-    seconds: REMEMBERED_SECONDS[set.startsWith("probed") ? "probed" : "probe_ok"],
+    timeoutMs: REMEMBERED_MS[set.slice(0, set.lastIndexOf("_")) as keyof typeof REMEMBERED_MS],
   }));
 }
 
