@@ -3,9 +3,10 @@ import { MESH_ALPN_DATAGRAMS, MESH_ALPN_HBONE } from "#agent/api/session/mesh-wi
 import { Lazy } from "#agent/base/lazy.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { FIRST_RULES_SLOT } from "#agent/base/slots.ts";
+import { BACKLOG } from "#agent/os/loop/socket.ts";
 import { storedTcpListeners, storedToAdopt, threadOf } from "#agent/os/tcp/listener-names.ts";
 import { ListenerRepair } from "#agent/os/tcp/listener-repair.ts";
-import { ListenerStore } from "#agent/os/tcp/listener-store.ts";
+import { ListenerStore, notifierOf } from "#agent/os/tcp/listener-store.ts";
 import type { Acceptors } from "#agent/os/thread-listeners.ts";
 import { ThreadListeners } from "#agent/os/thread-listeners.ts";
 import type { DataPlane } from "#agent/proxy/data-plane.ts";
@@ -53,10 +54,19 @@ export function openListeners(path: DataPath) {
   const { dns } = config;
   const names = dns && startDns(loop, store, network, Object.assign(config, { dns }));
   const demoPorts = config.demo && new DemoPorts(config.demo, loop, plane);
-  const repair = new ListenerRepair(config, {
-    ...path,
-    sockets: () => [...sets.sockets, ...(names?.sockets() ?? [])],
-  });
+  const repair = new ListenerRepair(
+    { backlog: BACKLOG, scratch: loop.scratch },
+    {
+      log: path.log,
+      timers: loop.wheel,
+      onReopened({ fd, name }) {
+        // systemd has dropped its copy.
+        if (config.notifySocket !== undefined)
+          notifierOf(loop, config.notifySocket).notify(["FDSTORE=1", `FDNAME=${name}`], fd);
+      },
+      sockets: () => [...sets.sockets, ...(names?.sockets() ?? [])],
+    },
+  );
   return { ...path, repair, datagrams, sets, connectCheck, names, demoPorts };
 }
 

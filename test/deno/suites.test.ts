@@ -105,6 +105,7 @@ function underDeno(deno: string): void {
       "netlink/route",
       "sys/file-pages",
       "tcp/accept-in-batches",
+      "tcp/listener-repair",
       "tcp/local-http",
       "tcp/listener-store",
       "tcp/fd-passing",

@@ -11,6 +11,7 @@ import { setGroupOfFile } from "#agent/os/files/file-group.ts";
 import { gidOf } from "#agent/os/host/host-facts.ts";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
 import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import { ListenerRepair } from "#agent/os/tcp/listener-repair.ts";
 import { closeListener, listenLocally, listenOn } from "#agent/os/tcp/listening-socket.ts";
 import type { LocalHandler, LocalServer } from "#agent/os/tcp/local-http.ts";
 import type { ExplainHandler } from "./explain.ts";
@@ -52,6 +53,7 @@ export class AdminListeners implements Subsystem {
   readonly #config: AdminListenersConfig;
   readonly #deps: AdminListenersDeps;
   #retry: Timer | undefined;
+  #repair: ListenerRepair | undefined;
   /** Listening sockets that have no HTTP server yet. Clients wait in the backlog. */
   readonly #listening = new Map<Name, number>();
   readonly #servers = new Map<Name, LocalServer>();
@@ -75,6 +77,14 @@ export class AdminListeners implements Subsystem {
     const admin = fdOf("admin");
     this.#listening.set("admin", admin ?? listenLocally(adminSocket));
     if (adminGroup !== undefined || admin !== undefined) this.#setSocketGroup();
+    this.#repair = new ListenerRepair(
+      {},
+      {
+        ...this.#deps,
+        sockets: () => this.sockets,
+        onReopened: () => this.#servers.get("metrics")?.restart(),
+      },
+    );
   }
 
   /**
@@ -145,6 +155,7 @@ export class AdminListeners implements Subsystem {
   /** Stops accepting, because a successor has the sockets. */
   handOver(): void {
     this.#retry?.cancel();
+    this.#repair?.stop();
     for (const server of this.#servers.values()) server.close();
     for (const fd of this.#listening.values()) closeListener(fd);
     this.#servers.clear();

@@ -15,6 +15,7 @@ import { Keyring } from "#agent/membership/keyring.ts";
 import type { MemberView } from "#agent/membership/member.ts";
 import type { HeartbeatEndpoint } from "#agent/membership/neighbours.ts";
 import { Swim } from "#agent/membership/swim.ts";
+import { ListenerRepair } from "#agent/os/tcp/listener-repair.ts";
 import { GossipSocket } from "#agent/os/udp/gossip-socket.ts";
 import type { HostHealth } from "./host-health.ts";
 import type { Pool } from "./member-list.ts";
@@ -67,6 +68,7 @@ export class GossipSession {
   readonly #swim: Swim;
   readonly #sync: RevocationSync | undefined;
   readonly #readiness: ReadinessSync | undefined;
+  readonly #repair: ListenerRepair;
   #socket: GossipSocket | undefined;
   #isStarted = false;
   #isStopped = false;
@@ -90,6 +92,14 @@ export class GossipSession {
   private constructor(config: GossipConfig, deps: GossipDeps) {
     this.#config = config;
     this.#deps = deps;
+    this.#repair = new ListenerRepair(
+      {},
+      {
+        ...deps,
+        sockets: () => this.#socket?.listeners ?? [],
+        onReopened: ({ fd }) => this.#socket?.restart(fd),
+      },
+    );
     const net: GossipNet = {
       send: ({ address, port }, bytes) => this.#socket?.send(address, port, bytes),
       request: ({ address, port }, bytes, onReply) =>
@@ -275,6 +285,7 @@ export class GossipSession {
   stop(): void {
     this.#isStopped = true;
     this.#retry?.cancel();
+    this.#repair.stop();
     this.#swim.stop();
     this.#sync?.stop();
     this.#readiness?.stop();

@@ -37,7 +37,6 @@ import {
   SOL_IPV6,
   SOL_SOCKET,
   SOL_TCP,
-  TCP_INFO,
   TCP_KEEPCNT,
   TCP_KEEPIDLE,
   TCP_KEEPINTVL,
@@ -56,8 +55,7 @@ const SOCKADDR_AT = ARGUMENTS_AT;
 const LENGTH_AT = ARGUMENTS_AT + 64;
 const VALUE_AT = ARGUMENTS_AT + 128;
 /** Connections wait here while all threads are busy; the kernel caps it at net.core.somaxconn. */
-const BACKLOG = 4096;
-const TCP_CLOSE = 7;
+export const BACKLOG = 4096;
 
 export function setOption(
   loop: Loop,
@@ -140,22 +138,6 @@ export function listenTcp(loop: Loop, address: string, port: number): Result<num
   const reason = errnoName(loop.errno());
   loop.libc.close(fd);
   return err(reason);
-}
-
-/** True for a TCP socket that neither listens nor has a connection. */
-export function isTcpClosed(loop: Loop, fd: number): boolean {
-  loop.arena.words[LENGTH_AT >> 2] = 1; // tcpi_state
-  const result = loop.libc.getsockopt(fd, SOL_TCP, TCP_INFO, loop.at(VALUE_AT), loop.at(LENGTH_AT));
-  return result === 0 && loop.arena.bytes[VALUE_AT] === TCP_CLOSE;
-}
-
-/** Returns false, and sets errno, if another socket has taken the port. */
-export function listenAgain(loop: Loop, fd: number): boolean {
-  // AF_UNSPEC clears the socket's shutdown flags, which accepted sockets would inherit.
-  loop.arena.bytes.fill(0, SOCKADDR_AT, SOCKADDR_AT + 16);
-  loop.libc.connect(fd, loop.at(SOCKADDR_AT), 16);
-  takeError(loop, fd);
-  return loop.libc.listen(fd, BACKLOG) === 0;
 }
 
 /** The source of a dialled socket. */

@@ -16,7 +16,7 @@ test("timers run between batches, and no connection is lost", async () => {
     accepted++;
     socket.destroy();
   });
-  const close = acceptInBatches(server, fd, 10);
+  const { close } = acceptInBatches(server, fd, 10);
   try {
     while (accepted < total) {
       const before = accepted;

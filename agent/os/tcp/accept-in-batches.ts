@@ -8,8 +8,15 @@ import { closeListener } from "./listening-socket.ts";
 const F_DUPFD_CLOEXEC = 1030;
 export const BATCH_MAX = 32;
 
-/** Makes `server` accept on the listening socket `fd`. The returned function closes both, but no connection. */
-export function acceptInBatches(server: Server, fd: number, pauseMs = 1): () => void {
+export interface Accepting {
+  /** Closes the server and the socket, but no connection. */
+  close(): void;
+  /** Call it after a repair of the socket, because Deno has stopped accepting. */
+  restart(): void;
+}
+
+/** Makes `server` accept on the listening socket `fd`. */
+export function acceptInBatches(server: Server, fd: number, pauseMs = 1): Accepting {
   let count = 0;
   let state: "paused" | "accepting" | "closed" = "paused";
   let timer: ReturnType<typeof setTimeout> | undefined;
@@ -35,9 +42,16 @@ export function acceptInBatches(server: Server, fd: number, pauseMs = 1): () => 
     if (count === 1 || count === BATCH_MAX) timer = setTimeout(startBatch, pauseMs);
   });
   startBatch();
-  return () => {
-    if (state !== "closed") closeListener(fd);
-    stop("closed");
+  return {
+    close() {
+      if (state !== "closed") closeListener(fd);
+      stop("closed");
+    },
+    restart() {
+      if (state !== "accepting") return;
+      stop("paused");
+      timer = setTimeout(startBatch, pauseMs);
+    },
   };
 }
 
@@ -47,5 +61,5 @@ export function continueInBatches(server: Server): () => void {
   const fd = isBun ? openLibc().fcntl(own, F_DUPFD_CLOEXEC, 0) : -1;
   if (fd < 0) return () => {};
   server.close();
-  return acceptInBatches(server, fd);
+  return acceptInBatches(server, fd).close;
 }

@@ -7,6 +7,7 @@ import { SMALL_MSS } from "#agent/base/net/small-mss.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { readPort, SOCKADDR_BYTES, writeSockaddr } from "#agent/os/loop/address.ts";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
+import type { Scratch } from "#agent/os/loop/shared-socket.ts";
 import { type Arena, errnoReader, mapArena } from "#agent/os/sys/ffi.ts";
 import {
   AF_INET,
@@ -33,6 +34,12 @@ const VALUE_AT = 256;
 
 /** One page, for sockaddrs. */
 let memory: Arena | undefined;
+
+/** Argument memory for the main thread, which has no Loop. */
+export function mainScratch(): Scratch {
+  memory ??= mapArena(4_096);
+  return { arena: memory, at: 0 };
+}
 
 /**
  * Listens on a unix socket with mode 0660, so that only its owner and group can connect. Throws on

@@ -6,7 +6,7 @@ import { createServer as createListener, type Server, type Socket } from "node:n
 import { pipeline } from "node:stream/promises";
 import { FairSet } from "#agent/base/fair-set.ts";
 import { networkOf } from "#agent/base/net/ip-text.ts";
-import { acceptInBatches } from "./accept-in-batches.ts";
+import { type Accepting, acceptInBatches } from "./accept-in-batches.ts";
 import { BACKLOG } from "./listening-socket.ts";
 
 export interface LocalResponse {
@@ -24,7 +24,7 @@ export type LocalHandler = (
 /** Creates the listener, which calls `accept` for each connection that may send requests. */
 export type MakeListener = (accept: (socket: Socket) => void) => Server;
 
-export interface LocalServer {
+export interface LocalServer extends Accepting {
   /** The listening socket. */
   readonly fd: number;
   /**
@@ -118,12 +118,13 @@ export function serveLocally(
     limit(socket);
     http.emit("connection", socket);
   });
-  const stopAccepting = acceptInBatches(listener, fd);
+  const accepting = acceptInBatches(listener, fd);
   return {
     fd,
+    restart: accepting.restart,
     close: () => {
       isClosed = true;
-      stopAccepting();
+      accepting.close();
       for (const socket of deadlines.keys()) if (served.has(socket)) socket.end();
     },
   };

@@ -6,7 +6,8 @@ import { FairSet } from "#agent/base/fair-set.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import { networkOf } from "#agent/base/net/ip-text.ts";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
-import { acceptInBatches } from "#agent/os/tcp/accept-in-batches.ts";
+import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import { type Accepting, acceptInBatches } from "#agent/os/tcp/accept-in-batches.ts";
 import { clampMss, listenOn } from "#agent/os/tcp/listening-socket.ts";
 import { type MainDatagrams, openMainDatagrams } from "./main-datagrams.ts";
 
@@ -57,7 +58,7 @@ export class GossipSocket {
   readonly #events: GossipSocketEvents;
   /** Set once listening. */
   readonly #udp: { [family in "4" | "6"]?: MainDatagrams } = {};
-  readonly #closeListeners: (() => void)[] = [];
+  readonly #listeners: (NamedDescriptor & Accepting)[] = [];
   readonly #own = new Set<Socket>();
   readonly #others = new FairSet<Socket>(STREAMS_MAX);
   #isClosed = false;
@@ -70,6 +71,15 @@ export class GossipSocket {
   constructor(config: GossipSocketConfig, events: GossipSocketEvents) {
     this.#config = config;
     this.#events = events;
+  }
+
+  get listeners(): readonly NamedDescriptor[] {
+    return this.#listeners;
+  }
+
+  /** See Accepting.restart(). */
+  restart(fd: number): void {
+    this.#listeners.find((one) => one.fd === fd)?.restart();
   }
 
   /** Throws CannotListen when the port is taken. */
@@ -129,7 +139,7 @@ export class GossipSocket {
   close(): void {
     this.#isClosed = true;
     for (const socket of Object.values(this.#udp)) socket.close();
-    for (const close of this.#closeListeners) close();
+    for (const { close } of this.#listeners.splice(0)) close();
     for (const socket of this.#own) socket.destroy();
   }
 
@@ -146,7 +156,7 @@ export class GossipSocket {
       // We open this socket ourselves, because Deno ignores ipv6Only and would bind IPv4 too.
       const fd = listenOn(address, port);
       clampMss(fd);
-      this.#closeListeners.push(acceptInBatches(server, fd));
+      this.#listeners.push({ name: "gossip", fd, ...acceptInBatches(server, fd) });
     } catch (error) {
       if (error instanceof CannotListen) throw error;
       throw new CannotListen(address, port, (error as { code?: string }).code ?? String(error));

@@ -34,7 +34,7 @@ export class UnixListener {
     }
     const server = createServer({ pauseOnConnect: true }, (socket) => this.#accept(socket));
     server.on("error", ({ message }) => onError(message));
-    this.close = acceptInBatches(server, fd, PAUSE_MS);
+    this.close = acceptInBatches(server, fd, PAUSE_MS).close;
   }
 
   #accept(socket: Socket): void {

@@ -185,7 +185,7 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
 
     test("the agents reopen their destroyed listeners", async () => {
       const ports =
-        "( sport >= :15001 and sport <= :15008 ) or ( sport > :15100 and sport < :15200 )";
+        "( sport >= :15001 and sport <= :15020 ) or sport = :15946 or ( sport > :15100 and sport < :15200 )";
       const ss = async (host: "a" | "b", flags: string) =>
         (await lab.mesh.hosts.run(host, ["ss", flags, ports], { uid: 0 })).stdout.split("\n")
           .length;
@@ -200,6 +200,8 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
       const to = { host: ADDRESS.b, port: BACKEND.echo };
       expect(await talkTo(client, to, "reopened", "one")).toBe("one");
       expect(lab.mesh.log("agent-b")).toMatch(/reopened a listener.*15008/);
+      for (const port of [15_020, 15_946])
+        expect(lab.mesh.log("agent-b")).toMatch(new RegExp(`reopened a listener.*${port}`));
     });
 
     for (const dialled of ["an endpoint", "a virtual IP"])
