@@ -22,6 +22,7 @@ const plan = {
     vip4: "240.240.0.0/16",
     vip6: "2001:2::/48",
     containerPort: 15_007,
+    dnsPort: 15_053,
     broadcastPorts: [],
     strictUdpPorts: [],
     tproxyPorts: [],

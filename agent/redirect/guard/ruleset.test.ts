@@ -28,6 +28,7 @@ const planOf = (endpoints: readonly AddressPort[], tcpPorts: readonly number[]):
       [15_006, 15_006],
     ],
     containerPort: 15_007,
+    dnsPort: 15_053,
     broadcastPorts: [],
     strictUdpPorts: [],
     tproxyPorts: [],
