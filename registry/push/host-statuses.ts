@@ -68,9 +68,16 @@ export function connectedHosts(epoch: number, deps: HostStatusDeps) {
         taskProblems: facts.taskProblems?.slice(0, LISTED_MAX),
         failClosed: failClosed?.slice(0, LISTED_MAX),
       };
-      return isConnected ? { name, sinceMs: hub.sessionOf(name)?.sinceMs ?? 0, status } : [];
+      const sinceMs = hub.sessionOf(name)?.sinceMs ?? 0;
+      return isConnected ? { name, sinceMs, isOriginal: isOriginalAt(hub, name), status } : [];
     },
   );
+}
+
+/** True if the host's session at this server responds, and comes from the host's stored address. */
+export function isOriginalAt(hub: HostStatusDeps["hub"], host: string): boolean {
+  const session = hub.sessionOf(host);
+  return session?.isSilent === false && session.remoteAddress === hub.recordOf(host)?.addresses[0];
 }
 
 /**

@@ -18,7 +18,13 @@ import {
 import type { MeshState } from "#registry/store/store.ts";
 import { SILENCE_WHEN_LOST_MAX_MS } from "./clone-detector.ts";
 import { type HostRefusal, hostRefusal, REFUSALS_MAX } from "./host-refusals.ts";
-import { connectedHosts, type HostStatusDeps, hostStatuses, withSession } from "./host-statuses.ts";
+import {
+  connectedHosts,
+  type HostStatusDeps,
+  hostStatuses,
+  isOriginalAt,
+  withSession,
+} from "./host-statuses.ts";
 import { type Hub, SESSIONS_MAX } from "./hub.ts";
 
 /** `apply --wait` polls the statuses, so this is the delay that other servers add to it. */
@@ -31,7 +37,14 @@ const hostName = z.string().min(1).max(253);
 export const statusesQuery = z.strictObject({ epoch: z.int().nonnegative() });
 const statusesShare = z.strictObject({
   hosts: z
-    .array(z.strictObject({ name: hostName, sinceMs: wallTime, status: sessionStatus }))
+    .array(
+      z.strictObject({
+        name: hostName,
+        sinceMs: wallTime,
+        isOriginal: z.boolean(),
+        status: sessionStatus,
+      }),
+    )
     .max(SESSIONS_MAX),
   refusals: z.array(hostRefusal).max(REFUSALS_MAX),
   isCut: z.boolean(),
@@ -81,7 +94,8 @@ export class MeshSessions {
 
   /**
    * The status of each host. If `missing` has a sentence, a host that appears disconnected may be
-   * connected. Of two sessions this server's own wins unless it is silent, or else the newest.
+   * connected. Of two sessions the original's wins, because a clone is rejected only after some
+   * seconds. Otherwise this server's own wins unless it is silent, or else the newest.
    */
   async statuses(state: Pick<MeshState, "epoch" | "hosts">): Promise<{
     readonly hosts: readonly HostStatus[];
@@ -98,11 +112,12 @@ export class MeshSessions {
     const remote = new Map(
       response.shares
         .flatMap(({ share }) => share.hosts)
-        .filter(({ name, sinceMs }) => {
+        .filter(({ name, sinceMs, isOriginal }) => {
+          if (isOriginal) return !isOriginalAt(this.#deps.hub, name);
           const own = this.#deps.hub.sessionOf(name);
           return own === undefined || (own.isSilent && own.sinceMs <= sinceMs);
         })
-        .sort((a, b) => a.sinceMs - b.sinceMs)
+        .sort((a, b) => Number(a.isOriginal) - Number(b.isOriginal) || a.sinceMs - b.sinceMs)
         .map(({ name, status }) => [name, status]),
     );
     const hosts = hostStatuses(state, this.#deps).map((own) =>

@@ -186,3 +186,14 @@ test.each([
     expect(hosts[1]?.certificateExpiresAtMs === 7 ? "b" : "a").toBe(used);
   },
 );
+
+test("a clone at server a does not hide the status of its original at server b", async () => {
+  const { a, b, sessions } = await twoServers();
+  new PushedAgent("vm2").connect(a.hub);
+  await a.settle();
+  Object.assign(a.hub.sessionOf("vm2") ?? {}, { remoteAddress: "10.0.0.9" });
+  Object.assign(b.hub.sessionOf("vm2") ?? {}, { remoteAddress: "10.0.0.2" });
+  b.hub.noteIssued("vm2", 7);
+  const { hosts } = await sessions.statuses({ epoch: 1, hosts: a.hub.latest?.hosts ?? [] });
+  expect(hosts[1]?.certificateExpiresAtMs).toBe(7);
+});
