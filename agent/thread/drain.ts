@@ -21,7 +21,9 @@ export class Drain {
     plane.drain(sparesMovable);
     sets.close();
     datagrams.end("close");
-    if (sparesMovable) mover.whenOnlyMovable(() => send({ type: "only_movable" }));
+    if (!sparesMovable) return;
+    streams.onRestart();
+    mover.whenOnlyMovable(() => send({ type: "only_movable" }));
   }
 
   /** Leaves the listeners to the successor. Connections may stay for `limitMs`. */

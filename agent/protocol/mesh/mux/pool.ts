@@ -49,6 +49,7 @@ type OwnDeps =
   | "freeChunks"
   | "lingering"
   | "detached"
+  | "isRestarting"
   | "onWindowLowered"
   | "waits"
   | "dialResume"
@@ -86,6 +87,7 @@ export class MuxPool implements Network {
   #waitUntilMs: number | undefined;
   /** True while draining on a host that keeps serving. */
   #isSuperseded = false;
+  #isRestarting = false;
   /** Makes an idle loop call pollDrained() at that time. */
   #wakeup: Timer | undefined;
   #windowUpdate: Timer | undefined;
@@ -110,6 +112,7 @@ export class MuxPool implements Network {
       freeChunks: [],
       lingering: { count: 0 },
       detached: new Map(),
+      isRestarting: () => this.#isRestarting,
       onWindowLowered: () => this.#updateWindows(),
       waits,
       preconnect: (target, onOpen) => this.#dialler.preconnect(target, onOpen),
@@ -255,6 +258,12 @@ export class MuxPool implements Network {
     this.#wakeup = this.#deps.timers.after(waitMs, () => {});
     this.spread(1);
     for (const accepted of this.#accepted.all()) this.#awaitIfSilent(accepted);
+  }
+
+  /** Call it when the listener has closed for a restart. */
+  onRestart(): void {
+    this.#isRestarting = true;
+    for (const stream of this.#deps.detached.values()) stream.onRestart();
   }
 
   /** Undoes drain(). */

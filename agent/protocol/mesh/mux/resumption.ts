@@ -43,6 +43,8 @@ export interface ResumptionDeps<Request extends ResumeStream> extends RedialDeps
   readonly budget: WindowBudget;
   /** The thread's accepted streams that wait for their peer to resume or confirm, by claimKey(). */
   readonly detached: Map<string, Resumption<Request>>;
+  /** True once no peer can reach this thread, and the next process will take its relays. */
+  isRestarting(): boolean;
   /** Runs the task after the current events, before the thread sleeps. */
   soon(task: () => void): void;
   /** Opens a session for TCP streams. `onOpen` is not called if that fails. */
@@ -189,6 +191,13 @@ export class Resumption<Request extends ResumeStream> implements Movable {
     if (!this.#canPark) return false;
     this.#park();
     return true;
+  }
+
+  /** A relay waits for the next process. Any other stream would only delay that process. */
+  onRestart(): void {
+    if (this.#state !== "detached") return;
+    if (this.#canPark) this.#wait?.cancel();
+    else this.#giveUp("timeout");
   }
 
   /** Fails the stream if the certificate of its last session is revoked. */
@@ -386,6 +395,7 @@ export class Resumption<Request extends ResumeStream> implements Movable {
       const outlastsOutage = (): boolean => this.#outlastsOutage();
       const wait = { address: stream.peerAddress, isAnnounced: false, outlastsOutage };
       this.#wait = stream.deps.waits.start(wait, () => this.#giveUp("timeout"));
+      if (stream.deps.isRestarting()) stream.deps.soon(() => this.onRestart());
     }
   }
 
