@@ -183,6 +183,7 @@ async function freshServer(world: PushedMesh): Promise<PushedMesh> {
   const store = {
     state: async () => state,
     secret: async () => undefined,
+    access: () => world.store.access(),
     onForeignWrite: () => () => {},
   };
   const fresh = new PushedMesh(store as unknown as Store);
