@@ -34,7 +34,8 @@ export const PRODUCT = {
 /** These modules' variables belong to a thread. All others are caches, which threads can share. */
 const WITH_THREAD_STATE =
   /^agent\/(os\/|thread\/|control\/|io\/own-command|plugin\/lua\/interpreter)/;
-const VARIABLE = /^(export )?(?:let|const(?= OWN_FILE)) (\w+)(?::.*?)?(?: = (.*))?;$/gm;
+const VARIABLE =
+  /^(export )?(?:let|const(?= OWN_FILE| \w+ = new Serial)) (\w+)(?::.*?)?(?: = (.*))?;$/gm;
 
 function transform(source: string, path: string, isEntryPoint: boolean): string {
   const standIn = STAND_INS[path];
