@@ -418,11 +418,10 @@ export class HttpConnection
 
   get closesAfterThis(): boolean {
     const settings = this.#connectionSettings;
-    if (settings && hasReachedLimit(this, settings, this.#requests, this.#activeMs)) return true;
-    // Clients stop their upload at a close (RFC 9112 9.5), so a drain waits for the next response.
-    const isLast =
-      this.#state === "body" ? this.#exchange?.isFullDuplex !== true : this.context.isDraining;
-    return isLast || this.#hasEnded || this.#isObsolete;
+    const isAtLimit = settings && hasReachedLimit(this, settings, this.#requests, this.#activeMs);
+    // Clients stop their upload at a close (RFC 9112 9.5), so other reasons wait for the next response.
+    if (this.#state === "body") return this.#hasEnded || this.#exchange?.isFullDuplex !== true;
+    return isAtLimit || this.context.isDraining || this.#hasEnded || this.#isObsolete;
   }
 
   /** True if the client should reconnect, because a new connection would be served differently. */

@@ -104,6 +104,18 @@ test.each(["maxRequestsPerConnection: 3", "maxConnectionDuration: 3s"])(
   },
 );
 
+test("a limit announces no close during an upload, which the client would stop", () => {
+  const mesh = new DocumentMesh(everywhere("maxRequestsPerConnection: 1"));
+  serve(mesh, 8080, (app) => (app.text.endsWith("\r\n\r\n") ? OK : undefined), "10.0.0.2");
+  const client = mesh.dial("server.default.mesh", 80);
+  client.send("POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\n");
+  mesh.clock.pass(100);
+  expect(client.take()).toBe(OK);
+  client.send(`body${GET}`);
+  mesh.clock.pass(100);
+  expect(client.take()).toContain("connection: close");
+});
+
 test("an HTTP/2 connection refuses excess streams, and gets GOAWAY when it is idle", () => {
   const { client, clock } = withHttp2("maxConcurrentStreams: 1, idleTimeout: 3s");
   client.headers(1, GET_FIELDS);
