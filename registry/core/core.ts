@@ -73,14 +73,6 @@ export async function openCore(
   const members = () => gossip?.members ?? [];
   const peers = createPeers(config, { ...base, hub }, stack);
   const { others, presence } = peers;
-  const addresses: HostAddresses = new HostAddresses({
-    ...deps,
-    activeSessions: () => hub.activeSessions,
-    recordOf: (host) => hub.recordOf(host),
-    move: (host, address) => mesh.moveHost(host, address),
-    isElsewhere: peers.isElsewhere,
-    isSilent,
-  });
   const sessionFacts = {
     hub,
     members,
@@ -93,6 +85,15 @@ export async function openCore(
       presence.others.length > 0 && presence.storeFailure === undefined
         ? peers.seenByOthers()
         : new Set(),
+  });
+  const addresses: HostAddresses = new HostAddresses({
+    ...deps,
+    meshSessions,
+    activeSessions: () => hub.activeSessions,
+    recordOf: (host) => hub.recordOf(host),
+    move: (host, address) => mesh.moveHost(host, address),
+    isElsewhere: peers.isElsewhere,
+    isSilent,
   });
   const library = new ModuleLibrary({ bytesMax: STORED_BYTES_MAX }, state);
   stack.defer(() => library.stop());

@@ -2,6 +2,7 @@
 // clone detection.
 import { beforeEach, expect, test } from "bun:test";
 import { SILENT_LOG } from "#agent/base/log.ts";
+import { RESERVATION_MS } from "#registry/push/clone-detector.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import {
   type ActiveSession,
@@ -14,6 +15,7 @@ import {
 } from "./host-addresses.ts";
 
 const [A, B] = ["10.0.0.1", "10.0.0.2"] as const;
+const sessionFrom = (remoteAddress?: string) => ({ remoteAddress, ownAddresses: [], sinceMs: 0 });
 
 let clock: VirtualClock;
 let addresses: HostAddresses;
@@ -22,6 +24,8 @@ let stored: { addresses: readonly string[]; areAddressesPinned: boolean };
 let versions: string[];
 let isElsewhere: boolean;
 let isSilent: boolean;
+/** Which of the active session, a session at another server, and that server respond. */
+let responds: { active: boolean; original: boolean; server: boolean };
 /** If set, the store rejects the next address change with this error and writes nothing. */
 let storeError: Error | undefined;
 
@@ -31,7 +35,15 @@ beforeEach(() => {
   stored = { addresses: [A], areAddressesPinned: false };
   [versions, storeError] = [[], undefined];
   [isElsewhere, isSilent] = [false, false];
+  responds = { active: true, original: false, server: true };
   addresses = new HostAddresses({
+    meshSessions: {
+      liveHere: async () => (responds.active ? sessionFrom(active?.remoteAddress) : undefined),
+      liveElsewhere: async () => ({
+        sessions: responds.original ? [sessionFrom(A)] : [],
+        isComplete: responds.server,
+      }),
+    },
     clock,
     timers: clock,
     log: SILENT_LOG,
@@ -142,6 +154,30 @@ test("the address of a clone that connects to another server is never stored", a
   await connect(B);
   await pass(60_000);
   expect(versions).toEqual([]);
+});
+
+test.each([
+  ["its original responds at another server", { original: true }],
+  ["the original's server does not respond", { server: false }],
+  ["it has lost power", { active: false }],
+])("silence in gossip does not move a host to its clone if %s", async (_, change) => {
+  await pass(RETURN_MS);
+  [isElsewhere, isSilent] = [true, true];
+  Object.assign(responds, change);
+  await connect(B);
+  await pass(60_000);
+  expect(versions).toEqual([]);
+});
+
+test("a clone at another server does not take the address while its original restarts", async () => {
+  await pass(RETURN_MS);
+  [isElsewhere, responds.original] = [true, true];
+  await connect(B);
+  [isElsewhere, responds.original, isSilent] = [false, false, true];
+  await pass(RESERVATION_MS - CHECK_EVERY_MS);
+  expect(versions).toEqual([]);
+  await pass(2 * CHECK_EVERY_MS);
+  expect(versions).toEqual([B]);
 });
 
 test("a host that moved from another server gets its new address once that server drops the old session", async () => {

@@ -10,7 +10,8 @@ import { messageOf } from "#agent/base/errors.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
-import type { Candidate } from "#registry/push/clone-detector.ts";
+import { type Candidate, RESERVATION_MS } from "#registry/push/clone-detector.ts";
+import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 
 /**
@@ -38,6 +39,7 @@ export interface ActiveSession extends Candidate {
 }
 
 export interface HostAddressesDeps extends RuntimeDeps {
+  readonly meshSessions: Pick<MeshSessions, "liveHere" | "liveElsewhere">;
   /** The sessions that currently represent their hosts. */
   activeSessions(): Iterable<ActiveSession>;
   recordOf(host: string): Pick<HostRecord, "addresses" | "areAddressesPinned"> | undefined;
@@ -54,6 +56,8 @@ interface PendingMove {
   readonly to: string;
   /** Monotonic. */
   readonly sinceMs: number;
+  /** Set once another machine has responded as this host. Monotonic. */
+  reservedUntilMs?: number;
   isFailureLogged: boolean;
 }
 
@@ -143,7 +147,7 @@ export class HostAddresses {
   async #settle(moving: PendingMove): Promise<void> {
     const { host } = moving.session;
     const stored = this.#storedAddress(host);
-    if (stored !== undefined && !(await this.#hasLeft(moving))) return;
+    if (stored !== undefined && !(await this.#hasMoved(moving))) return;
     // The state may have changed during the await.
     if (this.#moving.get(host) !== moving || this.#storedAddress(host) !== stored) return;
     const flappingAddress = this.#flapping.get(host);
@@ -157,11 +161,21 @@ export class HostAddresses {
     this.#flapping.delete(host);
   }
 
-  /** Whether no other machine is running as this host at the stored address. */
-  async #hasLeft({ session }: PendingMove): Promise<boolean> {
-    if (this.#deps.isSilent(session.host)) return true;
-    if (this.#nowMs - this.#startedMs < RETURN_MS) return false;
-    return !(await this.#deps.isElsewhere(session.host));
+  /**
+   * Whether the session's machine, and no other, runs as this host. Silence in gossip only shortens
+   * the waits, because an agent sends its replies to the server that has its session.
+   */
+  async #hasMoved(moving: PendingMove): Promise<boolean> {
+    const { meshSessions, isSilent, isElsewhere } = this.#deps;
+    const { host } = moving.session;
+    const { sessions, isComplete } = await meshSessions.liveElsewhere(host);
+    if (sessions.some(({ remoteAddress }) => remoteAddress !== moving.to))
+      moving.reservedUntilMs = this.#nowMs + RESERVATION_MS;
+    if (this.#nowMs < (moving.reservedUntilMs ?? 0)) return false;
+    if (!isSilent(host) && this.#nowMs - this.#startedMs < RETURN_MS) return false;
+    if (!(isSilent(host) && isComplete) && (await isElsewhere(host))) return false;
+    // A session outlasts a machine that has lost power.
+    return (await meshSessions.liveHere(host))?.remoteAddress === moving.to;
   }
 
   #markFlapping(
