@@ -233,6 +233,7 @@ describe("between hosts", () => {
     const unseen = mesh.cable.sent.at(-1)?.bytes ?? first.bytes;
     mesh.cable.fate = () => true;
     mesh.called.close();
+    mesh.called = mesh.planeOf(mesh.server, mesh.atServer);
     mesh.settle();
     for (const text of ["anew", "newer"]) {
       mesh.send(text);
@@ -304,6 +305,7 @@ describe("between hosts", () => {
     mesh.send("before");
     mesh.settle();
     mesh.called.close();
+    mesh.called = mesh.planeOf(mesh.server, mesh.atServer);
     mesh.settle();
     mesh.send("after");
     mesh.settle();

@@ -83,7 +83,7 @@ export class UdpPlane {
   readonly #plaintextFlows: PlaintextFlows;
   readonly #gateways: GatewayFlows;
   #saved: SavedFlows | undefined;
-  #isHandedOver = false;
+  #isStopped = false;
   #relayed = { second: 0, bytes: 0 };
 
   constructor(config: UdpPlaneConfig, proxy: ProxyContext, datagrams: DatagramNetwork) {
@@ -396,8 +396,8 @@ export class UdpPlane {
       onOver: (over) => this.#accepted.delete(peerAddress, over),
     });
     this.#accepted.add(peerAddress, session);
-    if (this.#isHandedOver)
-      session.handOver(); // its handshake began before the hand-over
+    if (this.#isStopped)
+      session.handOver(); // its handshake began before handOver() or close()
     else session.start();
   }
 
@@ -465,7 +465,7 @@ export class UdpPlane {
     this.#saved?.saveAll();
     this.#udp.flowFile = undefined;
     this.#sessions.retireAll();
-    this.#isHandedOver = true;
+    this.#isStopped = true;
     for (const session of [...this.#accepted.all()]) session.handOver();
     const end = context.deadline(() => this.close());
     end.set(context.nowMs() + this.#udp.bounds.lingerMs * HAND_OVER_LINGERS);
@@ -473,6 +473,7 @@ export class UdpPlane {
 
   /** Ends and logs all flows. Peers and programs start again with the process that serves next. */
   close(): void {
+    this.#isStopped = true;
     this.#saved?.saveAll();
     this.#udp.flowFile = undefined;
     for (const table of this.#flows.values()) table.endAll();

@@ -33,7 +33,8 @@ export class UdpGateway {
   readonly world: GatewayMesh;
   #gateway: UdpPlane;
   readonly #newGateway: () => UdpPlane;
-  readonly #apps: UdpPlane;
+  #apps: UdpPlane;
+  readonly #newApps: () => UdpPlane;
   readonly #atGateway: MemoryDatagrams;
   /** The apps' agent closes this many of the next dials. */
   dialsToClose = 0;
@@ -65,7 +66,8 @@ export class UdpGateway {
     this.#atGateway = new MemoryDatagrams(cable, "10.0.0.1");
     this.#newGateway = () => planeOf(client, this.#atGateway);
     this.#gateway = this.#newGateway();
-    this.#apps = planeOf(server, new MemoryDatagrams(cable, "10.0.0.2"));
+    this.#newApps = () => planeOf(server, new MemoryDatagrams(cable, "10.0.0.2"));
+    this.#apps = this.#newApps();
     server.network.listenMesh(15_008, {
       accept: (stream) =>
         this.dialsToClose-- > 0 ? stream.close() : this.#apps.acceptMesh(stream),
@@ -104,6 +106,7 @@ export class UdpGateway {
   /** Ends the sessions at the apps' agent. */
   endSessions(): void {
     this.#apps.close();
+    this.#apps = this.#newApps();
     this.pass(50);
   }
 
