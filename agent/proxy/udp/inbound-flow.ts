@@ -62,6 +62,7 @@ export class InboundFlow implements Flow {
   ownsRecord = false;
   #wait: PortWait | undefined;
   #needsFormerPort: boolean;
+  #isShared = false;
   #isUnreachable = false;
   isOver = false;
 
@@ -95,8 +96,10 @@ export class InboundFlow implements Flow {
     if (this.ownsRecord) this.#ends.record?.renew();
   }
 
+  /** Also applies to a port that the flow binds later. */
   sharePort(): void {
-    if (this.#app !== undefined) this.#ends.record?.share(this.#app);
+    this.#isShared = true;
+    if (this.ownsRecord && this.#app !== undefined) this.#ends.record?.share(this.#app);
     this.ownsRecord = false;
   }
 
@@ -165,8 +168,7 @@ export class InboundFlow implements Flow {
     else {
       this.#app = opened;
       this.#needsFormerPort = false;
-      this.ownsRecord = true;
-      record?.set(opened.localPort);
+      this.#recordPort(opened.localPort);
       this.#family.opened();
       if (arrival.is !== "mesh") return;
       this.#detectProtocol = (bytes, start, end) => {
@@ -177,6 +179,15 @@ export class InboundFlow implements Flow {
           this.sipPorts ??= new SipPorts();
       };
     }
+  }
+
+  #recordPort(port: number): void {
+    const { record } = this.#ends;
+    // A later session has the recorded port.
+    if (this.#isShared && port !== (record?.former?.port ?? port)) return;
+    this.ownsRecord = true;
+    if (this.#isShared) this.sharePort();
+    else record?.set(port);
   }
 
   /** A server may bind its port as root, and open further sockets as the workload's user. */

@@ -20,3 +20,16 @@ test("a stopping agent leaves a late session to the next process", () => {
   send(1_000);
   expect([mesh.called.accepted, mesh.callers.size]).toEqual([1, 1]);
 });
+
+test("a flow that gets its port after its session has retired shares it at once", () => {
+  const { mesh, send } = withFlow();
+  const first = mesh.caller;
+  mesh.caller = mesh.planeOf(mesh.client, mesh.atClient);
+  send(50);
+  mesh.caller.handOver();
+  first.handOver();
+  mesh.settle(300);
+  mesh.caller = mesh.planeOf(mesh.client, mesh.atClient);
+  send();
+  expect([mesh.atApp.length, mesh.callers.size]).toEqual([3, 1]);
+});
