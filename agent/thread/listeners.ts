@@ -32,7 +32,7 @@ export function openListeners(path: DataPath) {
     store,
     rekeyElsewhere: (rekey) => send({ type: "udp_rekey", rekey }),
     endElsewhere: (name) => send({ type: "udp_resume", name }),
-    releaseElsewhere: (key) => send({ type: "udp_flow_moved", key }),
+    announceFlow: (flow) => send({ type: "udp_flow_continued", flow }),
     routeReply: (reply) => send({ type: "udp_reply", reply }),
   });
   const acceptors = makeAcceptors(path, datagrams);

@@ -2,7 +2,12 @@
 // port, or at the first datagram to an undeclared port. Until then only the listeners exist.
 
 import type { Log } from "#agent/base/log.ts";
-import type { CapturedDatagram, SessionName, SessionRekey } from "#agent/base/net/datagrams.ts";
+import type {
+  CapturedDatagram,
+  ContinuedFlow,
+  SessionName,
+  SessionRekey,
+} from "#agent/base/net/datagrams.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { LazySubsystem } from "#agent/control/state/subsystem.ts";
 import type { ThreadConfig } from "#agent/control/supervisor/thread-messages.ts";
@@ -26,7 +31,7 @@ interface UdpDeps {
   rekeyElsewhere(rekey: SessionRekey): void;
   /** As in UdpPlaneConfig. */
   endElsewhere(name: SessionName): void;
-  releaseElsewhere(key: string): void;
+  announceFlow(flow: ContinuedFlow): void;
   /** Passes an addressed reply to the main thread. */
   routeReply(reply: CapturedDatagram): void;
   fail(error: unknown): void;
@@ -63,12 +68,12 @@ export class ThreadUdp {
     const { OsDatagrams } = await import("#agent/os/udp/datagram-network.ts");
     const { flowFileAt } = await import("#agent/os/udp/flow-file.ts");
     const { UdpGateways } = await import("./gateway/udp-gateways.ts");
-    const { loop, plane, rekeyElsewhere, endElsewhere, releaseElsewhere, routeReply } = this.#deps;
+    const { loop, plane, rekeyElsewhere, endElsewhere, announceFlow, routeReply } = this.#deps;
     const { meshPort, isRedirected, listensIpv6 } = this.#config;
     const network = new OsDatagrams(loop, new AppDials(loop, isRedirected));
     const flowFile = flowFileAt(this.#config.flowFileFd, this.#deps.log);
     const udp = new UdpPlane(
-      { meshPort, flowFile, rekeyElsewhere, endElsewhere, releaseElsewhere, routeReply },
+      { meshPort, flowFile, rekeyElsewhere, endElsewhere, announceFlow, routeReply },
       plane,
       network,
     );

@@ -221,3 +221,11 @@ export interface DatagramNetwork {
   /** Tells the local program at `client` that `port` is closed, by ICMP. It gets ECONNREFUSED. */
   refuse(port: OriginalDestination, client: OriginalDestination): void;
 }
+
+/** A thread's announcement that it continues an outbound flow. */
+export interface ContinuedFlow {
+  /** Names the sender's identity and both ends. */
+  readonly key: string;
+  /** False if the thread has only restored the flow. */
+  readonly hasDatagram: boolean;
+}

@@ -292,7 +292,7 @@ export class DataThreads {
       case "shed":
       case "udp_rekey":
       case "udp_resume":
-      case "udp_flow_moved":
+      case "udp_flow_continued":
         for (const other of this.#threads) if (other !== thread) other.handle.send(message);
         return;
       case "udp_reply":

@@ -5,7 +5,12 @@ import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { HttpOptions } from "#agent/api/options/agent-options.ts";
 import type { SessionRevocation } from "#agent/api/session/oidc.ts";
 import type { LogFields } from "#agent/base/log.ts";
-import type { CapturedDatagram, SessionName, SessionRekey } from "#agent/base/net/datagrams.ts";
+import type {
+  CapturedDatagram,
+  ContinuedFlow,
+  SessionName,
+  SessionRekey,
+} from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import type { Query, Reply } from "#agent/base/pending-queries.ts";
 import type { FileContent } from "#agent/io/state-files.ts";
@@ -153,10 +158,10 @@ interface UdpResume {
   readonly name: SessionName;
 }
 
-/** The main thread forwards it to the other threads. See UdpPlane.releaseRestored(). */
-interface UdpFlowMoved {
-  readonly type: "udp_flow_moved";
-  readonly key: string;
+/** The main thread forwards it to the other threads. See UdpPlane.onContinuedElsewhere(). */
+interface UdpFlowContinued {
+  readonly type: "udp_flow_continued";
+  readonly flow: ContinuedFlow;
 }
 
 /** The main thread selects its peer (udp-replies.ts), and returns it to all threads. */
@@ -223,7 +228,7 @@ export type ToThread =
   | { readonly type: "shed" }
   | UdpRekey
   | UdpResume
-  | UdpFlowMoved
+  | UdpFlowContinued
   | (UdpReply & { readonly peer: string })
   | { readonly type: "udp_reply_dropped"; readonly reason: "ambiguous_reply" | "no_flow" }
   /**
@@ -290,7 +295,7 @@ export type FromThread =
   | { readonly type: "shed" }
   | UdpRekey
   | UdpResume
-  | UdpFlowMoved
+  | UdpFlowContinued
   | UdpReply
   /** Another program may have changed the host's configuration. */
   | { readonly type: "host_changed" }

@@ -102,6 +102,8 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   #isUndeclared = false;
   #early: EarlyDatagrams | undefined;
   #dial: { readonly of: MeshTarget; readonly as: MeshTarget } | undefined;
+  /** False for a flow that is only restored, or that another thread has taken. */
+  #getsDatagrams = false;
   /** Undefined before the first datagram. */
   #isSip: boolean | undefined;
   sipPorts: SipPorts | undefined;
@@ -120,6 +122,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     this.#isContinued = this.id === this.#idRecord.id;
     this.#idRecord.set(this.id);
     this.affinity = ends.affinity;
+    sessions.flows.set(this.affinity.key, this);
     this.#udp = udp;
     this.#sessions = sessions;
     this.#client = client;
@@ -161,7 +164,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
 
   /** Continues a flow of the previous process. */
   restore(): void {
-    if (this.#isSip === undefined) this.#sessions.restored.set(this.affinity.key, this);
+    if (!this.#getsDatagrams) this.#announce();
     if (this.#target === undefined) this.#select();
     if (this.#target === undefined) return;
     this.#family ??= this.#countOpened(this.#target);
@@ -169,8 +172,18 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     else this.#plain ??= this.#openPlain(this.#target);
   }
 
-  /** Ends the flow, and leaves its source port to the thread that gets its datagrams. */
-  release(): void {
+  #announce(): void {
+    this.#udp.announceFlow?.({ key: this.affinity.key, hasDatagram: this.#getsDatagrams });
+  }
+
+  /** The flow, its records and its source port belong to the thread that gets its datagrams. */
+  onContinuedElsewhere(hasDatagram: boolean): void {
+    if (hasDatagram) this.#release();
+    else if (this.#getsDatagrams) this.#announce();
+  }
+
+  #release(): void {
+    this.#getsDatagrams = false;
     this.sharePort();
     if (this.#session?.state === "ready") this.#session.retire();
     this.end();
@@ -194,8 +207,8 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     this.lastMs = this.#udp.proxy.context.nowMs();
     if (this.#isSip === undefined) {
       this.#isSip = isSipMessage(bytes, start, end);
-      this.#sessions.restored.delete(this.affinity.key);
-      if (this.#isContinued) this.#udp.releaseElsewhere?.(this.affinity.key);
+      this.#getsDatagrams = true;
+      if (this.#isContinued) this.#announce();
     }
     if (this.#isSip && this.program !== undefined) {
       this.sipPorts ??= new SipPorts();
@@ -653,12 +666,11 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     if (this.isOver) return;
     this.isOver = true;
     const target = this.#target;
-    // The datagrams of a restored flow may reach another thread, whose flow then needs the record.
-    const hasTakenDatagram = this.#isSip !== undefined;
-    if (hasTakenDatagram) for (const record of [this.affinity, this.#idRecord]) record.clear();
+    if (this.#getsDatagrams) for (const record of [this.affinity, this.#idRecord]) record.clear();
     this.#leave();
     this.#cluster.releaseConnection();
-    this.#sessions.restored.delete(this.affinity.key);
+    const { flows } = this.#sessions;
+    if (flows.get(this.affinity.key) === this) flows.delete(this.affinity.key);
     this.#sessions.endFlow(this.id);
     releaseFlow(this.#udp, this.#ends.caller);
     const flags = limited !== undefined ? "RL" : this.#family === undefined ? "UF" : "-";

@@ -9,8 +9,8 @@ import type { UdpContext } from "./udp-context.ts";
 
 export class SessionPool {
   readonly checks: EndpointChecks;
-  /** The restored flows that have taken no datagram, by FlowAffinity.key. */
-  readonly restored = new Map<string, { release(): void }>();
+  /** The thread's outbound flows, by FlowAffinity.key. */
+  readonly flows = new Map<string, { onContinuedElsewhere(hasDatagram: boolean): void }>();
   readonly #udp: UdpContext;
   readonly #sessions = new Map<string, OutboundSession>();
   /** For each failed target, the error, and the time before which it is not dialled again. */

@@ -1,5 +1,5 @@
 // Shared state, limits and drop counters of a thread's UDP proxy.
-import type { DatagramNetwork } from "#agent/base/net/datagrams.ts";
+import type { ContinuedFlow, DatagramNetwork } from "#agent/base/net/datagrams.ts";
 import type { SharedFile } from "#agent/base/shared-file.ts";
 import type { Counter } from "#agent/observe/metrics/series.ts";
 import type { Share } from "#agent/proxy/connection/caller-shares.ts";
@@ -120,7 +120,7 @@ export interface UdpContext {
   /** Bytes that all flows have queued in a PortWait. */
   portWaitBytes: number;
   /** As in UdpPlaneConfig. */
-  readonly releaseElsewhere: ((key: string) => void) | undefined;
+  readonly announceFlow: ((flow: ContinuedFlow) => void) | undefined;
 }
 
 /** An empty datagram needs memory too. */

@@ -4,6 +4,7 @@
 import { FairSet } from "#agent/base/fair-set.ts";
 import {
   type CapturedDatagram,
+  type ContinuedFlow,
   copyOf,
   type DatagramNetwork,
   type DirectDatagram,
@@ -65,8 +66,8 @@ export interface UdpPlaneConfig {
   readonly rekeyElsewhere?: (rekey: SessionRekey) => void;
   /** Calls endSession() of the other threads. Absent: there are none. */
   readonly endElsewhere?: (name: SessionName) => void;
-  /** Calls releaseRestored() of the other threads. Absent: there are none. */
-  readonly releaseElsewhere?: (key: string) => void;
+  /** Calls onContinuedElsewhere() of the other threads. Absent: there are none. */
+  readonly announceFlow?: (flow: ContinuedFlow) => void;
   /** Passes an addressed reply to the main thread, which selects its peer. */
   readonly routeReply?: (reply: CapturedDatagram) => void;
 }
@@ -97,7 +98,7 @@ export class UdpPlane {
       bounds,
       flowFile: config.flowFile,
       portWaitBytes: 0,
-      releaseElsewhere: config.releaseElsewhere,
+      announceFlow: config.announceFlow,
     };
     this.#accepted = new FairSet(bounds.acceptedMax);
     this.#sessions = new SessionPool(this.#udp);
@@ -415,9 +416,9 @@ export class UdpPlane {
     return session !== undefined;
   }
 
-  /** Ends a restored flow whose datagrams reach another thread, as after a change of `--workers`. */
-  releaseRestored(key: string): void {
-    this.#sessions.restored.get(key)?.release();
+  /** The kernel redistributes flows when a thread's listener opens or closes. */
+  onContinuedElsewhere({ key, hasDatagram }: ContinuedFlow): void {
+    this.#sessions.flows.get(key)?.onContinuedElsewhere(hasDatagram);
   }
 
   /** Number of sessions accepted from peers. */

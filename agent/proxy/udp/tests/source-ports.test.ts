@@ -1,8 +1,11 @@
 // Tests that an app sees one source port while its flow changes between threads and processes.
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
+import type { ContinuedFlow } from "#agent/base/net/datagrams.ts";
+import { UdpPlane } from "#agent/proxy/udp/udp-plane.ts";
 import { UdpMesh } from "#test/support/mesh/udp-mesh.ts";
 
-function withFlow(mesh = new UdpMesh()) {
+function withFlow() {
+  const mesh = new UdpMesh();
   const send = (ms = 200): void => {
     mesh.send("text");
     mesh.settle(ms);
@@ -32,4 +35,39 @@ test("a flow that gets its port after its session has retired shares it at once"
   mesh.caller = mesh.planeOf(mesh.client, mesh.atClient);
   send();
   expect([mesh.atApp.length, mesh.callers.size]).toEqual([3, 1]);
+});
+
+function clientThreads(mesh: UdpMesh): readonly [UdpPlane, UdpPlane] {
+  const beside = (other: 0 | 1): UdpPlane => {
+    const announceFlow = (flow: ContinuedFlow): void =>
+      void mesh.clock.after(mesh.queryMs, () => threads[other].onContinuedElsewhere(flow));
+    const config = { meshPort: 15_008, flowFile: mesh.flowFiles.client, announceFlow };
+    return new UdpPlane(config, mesh.client.plane, mesh.atClient);
+  };
+  const threads = [beside(1), beside(0)] as const;
+  return threads;
+}
+
+test("a flow keeps its port while its datagrams change between running threads", () => {
+  const mesh = new UdpMesh();
+  const threads = clientThreads(mesh);
+  for (const thread of [...threads, ...threads]) {
+    mesh.caller = thread;
+    mesh.send("text");
+    mesh.settle(500);
+  }
+  expect([mesh.atClient.replies.length, mesh.callers.size]).toEqual([4, 1]);
+});
+
+test("a thread gives up a restored flow that another thread has continued before", () => {
+  const { mesh, send } = withFlow();
+  spyOn(mesh.client.plane.deps, "ownerOf").mockReturnValue({ uid: 1_000 });
+  mesh.caller.continueFlows(0, () => undefined);
+  mesh.caller.close();
+  const [restoring, receiving] = clientThreads(mesh);
+  mesh.caller = receiving;
+  send();
+  restoring.continueFlows(0, () => undefined);
+  send(1_000);
+  expect([mesh.called.accepted, mesh.atClient.replies.length]).toEqual([1, 3]);
 });
