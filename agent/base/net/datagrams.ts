@@ -222,9 +222,9 @@ export interface DatagramNetwork {
   refuse(port: OriginalDestination, client: OriginalDestination): void;
 }
 
-/** A thread's announcement that it continues an outbound flow. */
+/** A thread's announcement that it continues a flow. */
 export interface ContinuedFlow {
-  /** Names the sender's identity and both ends. */
+  /** An outbound flow's FlowAffinity.key, or a plaintext flow's `flowKey`. */
   readonly key: string;
   /** False if the thread has only restored the flow. */
   readonly hasDatagram: boolean;

@@ -6,14 +6,11 @@ import type { UdpContext } from "./udp-context.ts";
 export class FlowIdRecord extends FileRecord {
   readonly #check: number;
 
-  /**
-   * `key` names the sender's identity and both ends. Its hash is cryptographic, because a client
-   * with a colliding key could receive another's replies.
-   */
+  /** `key` names the sender's identity and both ends. */
   constructor(udp: UdpContext, key: string) {
-    const digest = udp.datagrams.crypto.hkdf(new TextEncoder().encode(key), "flow id", 16);
-    super(udp, "endpoints", digest.subarray(4).join());
-    this.#check = new DataView(digest.buffer, digest.byteOffset).getInt32(0);
+    const { name, check } = digestOf(udp, key);
+    super(udp, "endpoints", name);
+    this.#check = check;
   }
 
   get id(): number | undefined {
@@ -23,4 +20,11 @@ export class FlowIdRecord extends FileRecord {
   set(id: number): void {
     this.store([this.#check, id | 0]);
   }
+}
+
+/** The hash is cryptographic, because a client with a colliding key could receive another's replies. */
+export function digestOf(udp: UdpContext, key: string) {
+  const digest = udp.datagrams.crypto.hkdf(new TextEncoder().encode(key), "flow id", 16);
+  const check = new DataView(digest.buffer, digest.byteOffset).getInt32(0);
+  return { name: digest.subarray(4).join(), check };
 }

@@ -33,7 +33,7 @@ export interface InboundEnds {
   readonly arrival: Arrival;
   /** The source port of the client's agent, or of a client without an agent. */
   readonly peerPort: number;
-  readonly record?: PortRecord;
+  readonly record: PortRecord;
   /** Tells a mesh client that the app's port is closed. */
   refuse?(): void;
   reply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): boolean;
@@ -58,7 +58,7 @@ export class InboundFlow implements Flow {
   /** Set until the first datagram, which shows the protocol. */
   #detectProtocol: ((bytes: Uint8Array, start: number, end: number) => void) | undefined;
   sipPorts: SipPorts | undefined;
-  /** False before the flow has its port, and once the record belongs to a later session. */
+  /** False without a port, with the client's own port, and once a later session has the record. */
   ownsRecord = false;
   #wait: PortWait | undefined;
   #needsFormerPort: boolean;
@@ -71,7 +71,7 @@ export class InboundFlow implements Flow {
     this.#udp = udp;
     this.#inbound = inbound;
     this.#ends = ends;
-    this.#needsFormerPort = ends.record?.former !== undefined;
+    this.#needsFormerPort = ends.record.former !== undefined;
     this.#startMs = udp.proxy.context.nowMs();
     this.lastMs = this.#startMs;
     this.#family = inbound.view.flowFamily(
@@ -93,20 +93,20 @@ export class InboundFlow implements Flow {
   }
 
   renewRecord(): void {
-    if (this.ownsRecord) this.#ends.record?.renew();
+    if (this.ownsRecord) this.#ends.record.renew();
   }
 
   /** Also applies to a port that the flow binds later. */
   sharePort(): void {
     this.#isShared = true;
-    if (this.ownsRecord && this.#app !== undefined) this.#ends.record?.share(this.#app);
+    if (this.ownsRecord && this.#app !== undefined) this.#ends.record.share(this.#app);
     this.ownsRecord = false;
   }
 
   /** True if a later session has bound the port since sharePort(). */
   isTakenOver(): boolean {
-    this.#ends.record?.load();
-    return !this.ownsRecord && this.#ends.record?.former?.isShared === false;
+    this.#ends.record.load();
+    return !this.ownsRecord && this.#ends.record.former?.isShared === false;
   }
 
   get extraIdleMs(): number {
@@ -129,7 +129,7 @@ export class InboundFlow implements Flow {
   #reopen(acceptsAnyPort: boolean): boolean {
     if (!this.#needsFormerPort || !this.isAllowed) return true;
     this.#needsFormerPort = !acceptsAnyPort;
-    this.#ends.record?.load();
+    this.#ends.record.load();
     this.#openApp();
     return !this.#needsFormerPort;
   }
@@ -141,14 +141,14 @@ export class InboundFlow implements Flow {
       arrival,
       caller,
     );
-    const fromPort = arrival.is === "plain" ? peerPort : undefined;
+    const fromPort = arrival.is === "plain" && record.former === undefined ? peerPort : undefined;
     const needsFormerPort = this.#needsFormerPort;
     const call = {
       address,
       port,
       from,
       fromPort,
-      formerPort: record?.former,
+      formerPort: record.former,
       needsFormerPort,
       isPublished,
       isNeighbour,
@@ -168,7 +168,7 @@ export class InboundFlow implements Flow {
     else {
       this.#app = opened;
       this.#needsFormerPort = false;
-      this.#recordPort(opened.localPort);
+      if (opened.localPort !== fromPort) this.#recordPort(opened.localPort);
       this.#family.opened();
       if (arrival.is !== "mesh") return;
       this.#detectProtocol = (bytes, start, end) => {
@@ -184,10 +184,10 @@ export class InboundFlow implements Flow {
   #recordPort(port: number): void {
     const { record } = this.#ends;
     // A later session has the recorded port.
-    if (this.#isShared && port !== (record?.former?.port ?? port)) return;
+    if (this.#isShared && port !== (record.former?.port ?? port)) return;
     this.ownsRecord = true;
     if (this.#isShared) this.sharePort();
-    else record?.set(port);
+    else record.set(port);
   }
 
   /** A server may bind its port as root, and open further sockets as the workload's user. */
@@ -280,7 +280,7 @@ export class InboundFlow implements Flow {
     if (this.isOver) return;
     this.isOver = true;
     this.#wait?.cancel();
-    if (this.ownsRecord) this.#ends.record?.clear();
+    if (this.ownsRecord) this.#ends.record.clear();
     releaseFlow(this.#udp, this.#ends.share);
     if (this.#refusal === undefined) this.#finish();
   }

@@ -6,8 +6,10 @@ import { externalCaller } from "#agent/proxy/connection/callers.ts";
 import type { Inbound } from "#agent/proxy/context/arrival.ts";
 import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
 import { udpInboundFor } from "./destination.ts";
+import { digestOf } from "./flow-id.ts";
 import { FlowTable } from "./flow-table.ts";
 import { InboundFlow } from "./inbound-flow.ts";
+import { PortRecord } from "./source-ports.ts";
 import { claimFlow, type UdpContext } from "./udp-context.ts";
 
 export class PlaintextFlows extends FlowTable<string, InboundFlow> {
@@ -28,15 +30,27 @@ export class PlaintextFlows extends FlowTable<string, InboundFlow> {
     const share = externalCaller(proxy.context.shares, { peerAddress: from.address });
     if (!claimFlow(this.#udp, share, this)) return undefined;
     const replySender = datagrams.replySender(to, from);
+    const key = `${from.port} ${from.address} ${to.port} ${to.address} ${identity}`;
+    const { name, check } = digestOf(this.#udp, key);
+    const record = new PortRecord(this.#udp, name, check);
+    if (record.former !== undefined) this.#udp.announceFlow?.({ key: flowKey, hasDatagram: true });
     const flow = new InboundFlow(this.#udp, inbound, {
       caller: { identity, address: from.address },
       share,
       arrival: { is: "plain", ...to, ...(identity === undefined ? {} : { caller: identity }) },
       peerPort: from.port,
+      record,
       reply: (bytes, start, end, ipFields) => replySender.send(bytes, start, end, ipFields),
     });
     this.add(flowKey, flow);
     return flow;
+  }
+
+  /** Leaves the flow's port and its record to another thread. */
+  release(flowKey: string): void {
+    const flow = this.get(flowKey);
+    flow?.sharePort();
+    flow?.end();
   }
 
   /** Applies a new snapshot. */

@@ -123,6 +123,7 @@ export class UdpPlane {
       this.#plaintextFlows.endIdle(nowMs - flowIdleMs);
       this.#gateways.endIdle(nowMs - flowIdleMs);
       for (const flow of this.#outboundFlows) flow.renewRecords();
+      for (const flow of this.#plaintextFlows.all()) flow.renewRecord();
       this.#saved?.checkpoint();
     });
     sweep.set(this.#proxy.context.nowMs() + flowIdleMs / SWEEPS);
@@ -419,6 +420,7 @@ export class UdpPlane {
   /** The kernel redistributes flows when a thread's listener opens or closes. */
   onContinuedElsewhere({ key, hasDatagram }: ContinuedFlow): void {
     this.#sessions.flows.get(key)?.onContinuedElsewhere(hasDatagram);
+    this.#plaintextFlows.release(key);
   }
 
   /** Number of sessions accepted from peers. */
@@ -462,7 +464,7 @@ export class UdpPlane {
    */
   handOver(): void {
     const { context } = this.#proxy;
-    for (const flow of this.#outboundFlows) flow.sharePort();
+    for (const flow of [...this.#outboundFlows, ...this.#plaintextFlows.all()]) flow.sharePort();
     this.#saved?.saveAll();
     this.#udp.flowFile = undefined;
     this.#sessions.retireAll();

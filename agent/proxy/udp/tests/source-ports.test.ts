@@ -37,12 +37,16 @@ test("a flow that gets its port after its session has retired shares it at once"
   expect([mesh.atApp.length, mesh.callers.size]).toEqual([3, 1]);
 });
 
-function clientThreads(mesh: UdpMesh): readonly [UdpPlane, UdpPlane] {
+function threadsOf(mesh: UdpMesh, host: "client" | "server"): readonly [UdpPlane, UdpPlane] {
   const beside = (other: 0 | 1): UdpPlane => {
     const announceFlow = (flow: ContinuedFlow): void =>
       void mesh.clock.after(mesh.queryMs, () => threads[other].onContinuedElsewhere(flow));
-    const config = { meshPort: 15_008, flowFile: mesh.flowFiles.client, announceFlow };
-    return new UdpPlane(config, mesh.client.plane, mesh.atClient);
+    const config = { meshPort: 15_008, flowFile: mesh.flowFiles[host], announceFlow };
+    return new UdpPlane(
+      config,
+      mesh[host].plane,
+      host === "client" ? mesh.atClient : mesh.atServer,
+    );
   };
   const threads = [beside(1), beside(0)] as const;
   return threads;
@@ -50,7 +54,7 @@ function clientThreads(mesh: UdpMesh): readonly [UdpPlane, UdpPlane] {
 
 test("a flow keeps its port while its datagrams change between running threads", () => {
   const mesh = new UdpMesh();
-  const threads = clientThreads(mesh);
+  const threads = threadsOf(mesh, "client");
   for (const thread of [...threads, ...threads]) {
     mesh.caller = thread;
     mesh.send("text");
@@ -64,10 +68,34 @@ test("a thread gives up a restored flow that another thread has continued before
   spyOn(mesh.client.plane.deps, "ownerOf").mockReturnValue({ uid: 1_000 });
   mesh.caller.continueFlows(0, () => undefined);
   mesh.caller.close();
-  const [restoring, receiving] = clientThreads(mesh);
+  const [restoring, receiving] = threadsOf(mesh, "client");
   mesh.caller = receiving;
   send();
   restoring.continueFlows(0, () => undefined);
   send(1_000);
   expect([mesh.called.accepted, mesh.atClient.replies.length]).toEqual([1, 3]);
 });
+
+test.each(["handOver", "close", "a change of thread"] as const)(
+  "a plaintext flow that could not get its client's port keeps the other one after %s",
+  (how) => {
+    const mesh = new UdpMesh();
+    mesh.declare(undefined, undefined, "permissive");
+    const [first, next] = threadsOf(mesh, "server");
+    mesh.called = first;
+    const callApp = spyOn(mesh.atServer, "callApp").mockImplementationOnce((call, events) =>
+      mesh.atServer.callApp({ ...call, fromPort: undefined }, events),
+    );
+    for (let i = 0; i < 12; i++) {
+      mesh.sendPlain("before");
+      mesh.settle(50_000);
+    }
+    if (how !== "a change of thread") first[how]();
+    mesh.called = next;
+    mesh.sendPlain("after");
+    if (how === "a change of thread") mesh.settle();
+    expect([mesh.texts().at(-1), mesh.callers.size]).toEqual(["after", 1]);
+    // With `fromPort`, the app's replies would bypass the agent.
+    expect(callApp.mock.lastCall?.[0].fromPort).toBeUndefined();
+  },
+);
