@@ -166,6 +166,9 @@ export class Swim {
   leave(): void {
     this.#hasLeft = true;
     this.#broadcast(this.#own);
+    // An idle agent may stop before any timer runs.
+    this.#news?.timer.cancel();
+    this.#spread(NEWS_EVERY_MS);
   }
 
   /** Returns the names of the members that were removed. */

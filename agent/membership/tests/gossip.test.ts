@@ -213,6 +213,16 @@ test("a member accuses no others after a freeze, and a member that leaves is mar
   for (const other of others) expect([...other.markedDown.keys()]).toEqual(["vm-1"]);
 });
 
+test("a member that stops right after its leave is known to have left", () => {
+  const pool = sixMembers(8);
+  const [leaver, ...others] = pool.nodes;
+  leaver?.swim?.leave();
+  leaver?.swim?.stop();
+  pool.clock.pass(2_000);
+  for (const other of others)
+    expect(other.swim?.members.find(({ name }) => name === "vm-0")?.status).toBe("left");
+});
+
 test("a host whose clock is ten minutes off is marked down within 2 s, and recovers once its clock is set", () => {
   for (const aheadMs of [-600_000, 600_000]) {
     for (let seed = 1; seed <= sampleSize(10); seed++) {
