@@ -1,6 +1,7 @@
 // The faults that a seed can choose. They overlap with each other, and with the operator's actions.
 import fc from "fast-check";
 import { MESH_PORT } from "#agent/api/schema/constants.ts";
+import { insist } from "./actions.ts";
 import { GATEWAY_PORT_OFFSET, PORTS } from "./calls.ts";
 import type { Machine } from "./kernel/machine.ts";
 import type { PacketLoss } from "./kernel/network.ts";
@@ -35,6 +36,8 @@ const SCANNED_PORTS = [
 /** An agent notices a silent connection within this time. */
 const SILENCE_MS = 5_000;
 const DAY_MS = 86_400_000;
+/** From then on, commands warn that the operator's token expires (docs/operations/operators.md). */
+const TOKEN_WARNING_MS = 76 * DAY_MS;
 /** systemd's watchdog can kill an agent that pauses for longer. */
 const PAUSE_MS_MAX = 2_000;
 /** Certificates are backdated by five minutes. */
@@ -284,6 +287,8 @@ export const BLACKOUT = stepKind(
   { days: fc.constantFrom(0, 0.6, 2, 9, 40) },
   async (world, { days }) => {
     const { network, scheduler } = world.mesh;
+    if (world.nowMs + days * DAY_MS > TOKEN_WARNING_MS)
+      await insist(world, "auth operator extend admin");
     const machines = [...network.machines.values()];
     using _ = world.model.disrupt("breaks", machines);
     for (const machine of machines) world.powerOff(machine);
