@@ -6,6 +6,7 @@ import { uidOf } from "#agent/os/host/host-facts.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { ConnectQueue } from "#agent/os/netlink/nfqueue.ts";
 import { ConnectChecker } from "#agent/proxy/connect-check/checker.ts";
+import { DroppedSyns } from "#agent/proxy/connect-check/dropped-syns.ts";
 import { checkDynamicPort } from "#agent/proxy/connect-check/dynamic-ports.ts";
 import { reportFailedConnect } from "#agent/proxy/connect-check/failed-connect.ts";
 import type { DataPlane } from "#agent/proxy/data-plane.ts";
@@ -22,19 +23,24 @@ export function startConnectCheck(
   threads: ConntrackRestorerDeps,
 ): ThreadConnectCheck {
   const checker = new ConnectChecker(plane);
-  const failed = (result: string) =>
-    plane.deps.metrics.counter("ironmesh_connect_failures_total", { reason: result });
+  const dropped = new DroppedSyns({
+    clock: plane.context,
+    timers: plane.deps.wheel,
+    onFailure: (call, result) => {
+      plane.deps.metrics.counter("ironmesh_connect_failures_total", { reason: result }).add();
+      reportFailedConnect(plane, call, result, localUid);
+    },
+  });
   const forgotten = new ConntrackRestorer(loop, containerPort, threads);
   const newTasks = makeNewTasks(loop, plane);
   const check: ConstructorParameters<typeof ConnectQueue>[1] = (call, reply) => {
     if (checkDynamicPort(plane, call, reply)) return;
+    const arrivedMs = plane.context.nowMs();
     if (isToUndeclaredPort(plane, call)) reply("up");
     else
       checker.check(call, (result) => {
         reply(result);
-        if (result === "up") return;
-        failed(result).add();
-        reportFailedConnect(plane, call, result, localUid);
+        dropped.onResult(call, result, arrivedMs);
       });
   };
   const calls = new ConnectQueue(
@@ -56,6 +62,7 @@ export function startConnectCheck(
     close: () => {
       newTasks.close();
       calls.close();
+      dropped.close();
     },
   };
 }
