@@ -314,7 +314,7 @@ export class AgentSession {
     if (position === this.#offered?.position || (this.#isCatchingUp && this.#isAhead)) return false;
     const view = publication.viewFor(this.host);
     const edit = feed.editTo(view);
-    const isNeeded = this.#isNeeded(position) || !edit.isEmpty;
+    const isNeeded = this.#isNeeded(publication) || !edit.isEmpty;
     this.#offered = { position, view };
     if (!isNeeded) {
       feed.settle(view);
@@ -336,7 +336,7 @@ export class AgentSession {
    * Whether the agent needs this version even if it has all its units. Also resets the flags that
    * force a push.
    */
-  #isNeeded({ epoch, version }: Position): boolean {
+  #isNeeded({ position: { epoch, version }, overlay }: Publication): boolean {
     const record = this.#deps.recordOf(this.host);
     const fingerprint = JSON.stringify([
       record?.addresses,
@@ -348,10 +348,12 @@ export class AgentSession {
     this.#hostFingerprint = fingerprint;
     this.#isVersionOwed = false;
     const acked = this.#acked;
+    if (acked !== undefined) return isOwed || hasMoved || epoch !== acked.epoch;
     // An agent that has the newest version needs no push, so a server restart causes no push storm.
-    if (acked === undefined)
-      return this.#hasInvalidReceipt || epoch !== this.#ran.epoch || version !== this.#ran.version;
-    return isOwed || hasMoved || epoch !== acked.epoch;
+    const isNewest = epoch === this.#ran.epoch && version === this.#ran.version;
+    // But a new process joins a staged change only at a push, because its stored stage may be over.
+    const unit = overlay?.change.unitFor(this.host);
+    return this.#hasInvalidReceipt || !isNewest || (unit !== undefined && "stage" in unit);
   }
 
   offerRevocations(): void {
