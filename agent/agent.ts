@@ -5,6 +5,7 @@
 // and only then connect to the config server. The first three steps work without any server.
 
 import { availableParallelism } from "node:os";
+import { stageFileOf } from "#agent/api/session/admin.ts";
 import type { AgentOptions } from "./api/options/agent-options.ts";
 import { within } from "./base/clock.ts";
 import { stackOf } from "./base/errors.ts";
@@ -115,7 +116,7 @@ async function startThreads({ workers }: AgentOptions, agent: AgentComponents): 
 }
 
 /** Connects the config server's messages and queries to the components. */
-function controlDeps({ demo }: AgentOptions, agent: AgentComponents): ControlDeps {
+function controlDeps({ demo, adminSocket }: AgentOptions, agent: AgentComponents): ControlDeps {
   const { clock, timers, random, log, files, slots, threads, host, pool, revocations } = agent;
   const { upgrade, queries, audit, workloadApi, activator } = agent;
   return {
@@ -127,6 +128,7 @@ function controlDeps({ demo }: AgentOptions, agent: AgentComponents): ControlDep
     hostAddresses: demo === undefined ? hostAddresses : () => [demo.address],
     portConflicts: () => host.portConflicts.portConflicts,
     redirect: host.redirect,
+    stageFile: stageFileOf(adminSocket),
     hostChecks: {
       warnings: () => agent.subsystems.warnings,
       probe: async (services) =>

@@ -85,6 +85,8 @@ export interface ControlDeps extends RuntimeDeps {
   readonly redirect?: RedirectView | undefined;
   /** Absent without data threads. */
   readonly hostChecks?: HostChecks | undefined;
+  /** See stageFileOf(). */
+  readonly stageFile?: string | undefined;
   readonly onRemoved?: SessionDeps["onRemoved"];
   readonly queries?: SessionDeps["queries"];
   /** Called before the first snapshot. The access stays usable after stop(). */
@@ -290,7 +292,8 @@ export class Control implements Subsystem {
         threadCompiler: new CompilerThreads({ log: deps.log, start: startCompilerThread }),
         steps: {
           evaluate: async (step) => (await this.#steps.load()).evaluate(step),
-          update: (step) => this.#steps.value?.update(step),
+          // A version can become active after stop(). Its step then belongs to the next process.
+          update: (step) => this.#steps.value?.update(this.#isStopped ? undefined : step),
         },
         onWritten: () => this.session.reportStorage(),
         onSnapshot: (snapshot) => {

@@ -51,7 +51,7 @@ export interface WriteOptions {
    * What reaches the disk before the call returns. With `file`, a power loss can restore the old
    * content. Default: `file_and_directory`.
    */
-  readonly fsync?: "file_and_directory" | "file";
+  readonly fsync?: "file_and_directory" | "file" | "nothing";
 }
 
 /**
@@ -69,7 +69,7 @@ export function writeAtomicSync(
       if (typeof mode === "number") fchmodSync(fd, mode);
       if (uid !== undefined) fchownSync(fd, uid, -1);
       writeFileSync(fd, data);
-      fsyncSync(fd);
+      if (fsync !== "nothing") fsyncSync(fd);
     } finally {
       closeSync(fd);
     }

@@ -5,7 +5,12 @@ import { existsSync, readdirSync, rmdirSync, rmSync, statSync } from "node:fs";
 import { dirname } from "node:path";
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { WORKLOAD_API_DIR } from "#agent/api/security/svid.ts";
-import { flowFileOf, GATEWAY_SHUTDOWN_DELAY_MS, LOG_DIR } from "#agent/api/session/admin.ts";
+import {
+  flowFileOf,
+  GATEWAY_SHUTDOWN_DELAY_MS,
+  LOG_DIR,
+  stageFileOf,
+} from "#agent/api/session/admin.ts";
 import { isRunning } from "#agent/io/host-files.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
@@ -108,6 +113,7 @@ export function removeFiles(options: AgentOptions, isPurged: boolean): readonly 
   }
   remove(options.adminSocket);
   remove(flowFileOf(options.adminSocket));
+  remove(stageFileOf(options.adminSocket));
   removeIfEmpty(dirname(options.adminSocket));
   for (const path of stagingOf(options.stateDir)) remove(path);
   if (!isPurged) return removed;

@@ -65,7 +65,7 @@ test("a prune is stored only after its last stage, is audited, and can be undone
   mesh.agent("a").send({ type: "stage", id, overMs: { baseline: 4_000, canary: 4_000 }, edges });
   await until("all");
   expect([await isStored("old"), await isStored("new")]).toEqual([true, false]);
-  mesh.agent("a").send({ type: "stage", id, overMs: { all: 4_000 }, edges });
+  mesh.agent("a").send({ type: "stage", id, overMs: { baseline: 4_000, all: 4_000 }, edges });
   await until("promoted");
   expect([await isStored("old"), await isStored("new")]).toEqual([false, true]);
   expect((await latest()).assessment).toBe("verified");

@@ -146,6 +146,24 @@ test.each<[Call, string]>([
   expect(result).toMatch(new RegExp(`^canary: .* ${text}.*by c1\\)`));
 });
 
+test("a change is not verified if a host with traffic has lost its baseline", () => {
+  const rebooted = (report: HostReport): HostReport =>
+    report.host === "c1" ? { ...report, overMs: { canary: 4_000, all: 4_000 }, edges: [] } : report;
+  expect(
+    run(
+      ROUTE,
+      () => false,
+      (all) => all.map(rebooted),
+    ),
+  ).toBe("promoted: not verified: c1 lost its baseline in a restart");
+});
+
+test("no call counts as slow without a baseline", () => {
+  const traffic = new StageTraffic(ROUTE.scope);
+  traffic.add("all", seriesOf("c1", { ms: 250 }), 0);
+  expect(traffic.edges[0]?.counts.all?.outcomes).toEqual({ "to v1": [1, 1] });
+});
+
 test("harm that needs all hosts is found in the last stage", () => {
   expect(run(ROUTE, ({ stage, call }) => stage === 2 && call === 0 && { status: 503 })).toStartWith(
     "all:",

@@ -89,6 +89,9 @@ export function verdictOf(
   return promotion(samples, silent, [
     ...doubts.map(({ text }) => `${text}. That may be chance: ${DETECTS_MORE}`),
     ...outages.map(({ text }) => text),
+    ...reports
+      .filter(({ host, overMs }) => awaited.includes(host) && overMs.baseline === undefined)
+      .map(({ host }) => `${host} lost its baseline in a restart`),
     ...missingEvidence(samples, checks),
   ]);
 }

@@ -8,6 +8,8 @@ import type { FailClosedResource } from "./session.ts";
 export const ADMIN_SOCKET = "/run/ironmesh/admin.sock";
 /** The endpoints of UDP flows are beside the socket, because /run never waits for a disk. */
 export const flowFileOf = (adminSocket: string): string => `${adminSocket}.flows`;
+/** The measurements of a staged change, for the agent's next process. */
+export const stageFileOf = (adminSocket: string): string => `${adminSocket}.stage`;
 /**
  * Owned by the agent's user, and therefore separate from /var/log/ironmesh, where operators export
  * the audit log.

@@ -5,7 +5,7 @@ import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { PendingStage } from "#agent/api/staging/stage-report.ts";
 import type { ConnectResult } from "#agent/base/net/pending-connect.ts";
 import type { LocalWorkload, ProcessSelector } from "#agent/policy/local-workload.ts";
-import { StageOutages } from "./stage-outages.ts";
+import { type HostChecks, StageOutages } from "./stage-outages.ts";
 
 const POOL: StageEdge = {
   reporter: "source",
@@ -22,14 +22,20 @@ interface State {
   readonly warnings?: readonly AgentWarning[];
 }
 
-async function lastingOutages(before: State, after: State, samples = 8): Promise<string[]> {
+async function lastingOutages(
+  before: State,
+  after: State,
+  samples = 8,
+  restarts = false,
+): Promise<string[]> {
   let state = before;
-  const outages = new StageOutages({
+  const checks: HostChecks = {
     warnings: () => state.warnings ?? [],
     probe: async (services) =>
       services.map((service) => ({ service, port: 5432, result: state.result ?? "up" })),
     uidOf: (user) => (user === "shop" ? 1_000 : undefined),
-  });
+  };
+  let outages = new StageOutages(checks);
   const sample = async (stage: PendingStage["stage"], phase: PendingStage["phase"]) => {
     const { selector = { is: "uid", uid: 1_000 } } = state;
     const workload = { namespace: "default", name: "shop", identity: "shop", selector, ports: [] };
@@ -40,6 +46,7 @@ async function lastingOutages(before: State, after: State, samples = 8): Promise
   };
   let found = await sample("baseline", "preparing");
   state = after;
+  if (restarts) outages = new StageOutages(checks, JSON.parse(JSON.stringify(outages.baseline)));
   for (let i = 0; i < samples; i++) found = await sample("all", "watching");
   return found.flatMap(({ subject, isPersistent }) => (isPersistent ? subject : []));
 }
@@ -61,6 +68,7 @@ test.each<[string, State, State, string[]]>([
   ["an old warning", NO_CERTIFICATE, NO_CERTIFICATE, []],
 ])("%s", async (_, before, after, subjects) => {
   expect(await lastingOutages(before, after)).toEqual(subjects);
+  expect(await lastingOutages(before, after, 8, true)).toEqual(subjects);
 });
 
 test("a failure is no outage while hosts may still differ in their versions", async () => {

@@ -25,39 +25,63 @@ export interface HostChecks {
 
 type Host = Pick<Snapshot, "workloads" | "services">;
 
+/** The state before this host ran the change. */
+export interface OutageBaseline {
+  /** Without tasks. */
+  readonly workloads: readonly Pick<
+    LocalWorkload,
+    "namespace" | "name" | "identity" | "selector"
+  >[];
+  readonly warnings: readonly string[];
+  readonly listening: PortProbe[];
+}
+
 export class StageOutages {
   readonly #deps: HostChecks;
-  /** The state before this host ran the change. */
-  #workloads: readonly LocalWorkload[] = [];
-  readonly #warnings = new Set<string>();
-  readonly #services = new Set<string>();
-  readonly #listening = new Set<string>();
+  #baseline: OutageBaseline | undefined;
+  readonly #services: Set<string>;
   #failed: readonly PortProbe[] = [];
   #isProbing = false;
   readonly #samplesByStage = new Map<string, number>();
   #samplesBySubject = new Map<string, number>();
 
-  constructor(deps: HostChecks) {
+  constructor(deps: HostChecks, baseline?: OutageBaseline) {
     this.#deps = deps;
+    this.#baseline = baseline;
+    this.#services = new Set(baseline?.listening.map(({ service }) => service));
+  }
+
+  /** Undefined before the first sample. */
+  get baseline(): OutageBaseline | undefined {
+    return this.#baseline;
   }
 
   /** Call it once for each sample. Returns the lasting outages that began with the change. */
   sample(step: PendingStage, host: Host, edges: readonly StageEdge[]): StageOutage[] {
     const samples = (this.#samplesByStage.get(step.stage) ?? 0) + 1;
     // A version is served before its step is updated, so a later sample may already show the change.
-    if (this.#samplesByStage.size === 0) {
-      this.#workloads = host.workloads;
-      for (const warning of this.#deps.warnings()) this.#warnings.add(warningKey(warning));
-    }
+    this.#baseline ??= {
+      workloads: host.workloads
+        .filter(({ task }) => task === undefined)
+        .map(({ namespace, name, identity, selector }) => ({
+          namespace,
+          name,
+          identity,
+          selector,
+        })),
+      warnings: this.#deps.warnings().map(warningKey),
+      listening: [],
+    };
+    const before = this.#baseline;
     this.#samplesByStage.set(step.stage, samples);
     if (step.stage === "baseline") {
-      void this.#probeBaseline(servicesToProbe(step, host, edges));
+      void this.#probeBaseline(before, servicesToProbe(step, host, edges));
       return [];
     }
-    if (samples <= PROBED_SAMPLES || this.#failed.length > 0) void this.#probe();
+    if (samples <= PROBED_SAMPLES || this.#failed.length > 0) void this.#probe(before);
     const found = [
-      ...(runsForOwnWorkload(step, host) ? this.#newWarnings() : []),
-      ...this.#lostIdentities(host, edges),
+      ...(runsForOwnWorkload(step, host) ? this.#newWarnings(before) : []),
+      ...this.#lostIdentities(before, host, edges),
       ...this.#failed.map(({ service, port, result }) => ({
         cause: "port" as const,
         subject: service,
@@ -75,29 +99,31 @@ export class StageOutages {
     }));
   }
 
-  async #probeBaseline(services: ReadonlySet<string>): Promise<void> {
+  async #probeBaseline(
+    { listening }: OutageBaseline,
+    services: ReadonlySet<string>,
+  ): Promise<void> {
     const room = SERVICES_MAX - this.#services.size;
     const added = [...services.difference(this.#services)].slice(0, room);
     if (added.length === 0) return;
     for (const service of added) this.#services.add(service);
     for (const probe of await this.#deps.probe(added))
-      if (probe.result === "up") this.#listening.add(keyOf(probe));
+      if (probe.result === "up") listening.push(probe);
   }
 
-  async #probe(): Promise<void> {
-    if (this.#isProbing || this.#listening.size === 0) return;
+  async #probe({ listening }: OutageBaseline): Promise<void> {
+    if (this.#isProbing || listening.length === 0) return;
     this.#isProbing = true;
     const probes = await this.#deps.probe([...this.#services]);
     this.#isProbing = false;
-    this.#failed = probes.filter(
-      (probe) => probe.result !== "up" && this.#listening.has(keyOf(probe)),
-    );
+    const wasUp = new Set(listening.map(keyOf));
+    this.#failed = probes.filter((probe) => probe.result !== "up" && wasUp.has(keyOf(probe)));
   }
 
-  #newWarnings() {
+  #newWarnings({ warnings }: OutageBaseline) {
     return this.#deps
       .warnings()
-      .filter((warning) => warning.unavailable && !this.#warnings.has(warningKey(warning)))
+      .filter((warning) => warning.unavailable && !warnings.includes(warningKey(warning)))
       .map(({ code, unavailable = "", message }) => ({
         cause: code.startsWith("gateway_no_") ? ("unconfigured" as const) : ("warning" as const),
         subject: unavailable,
@@ -106,15 +132,15 @@ export class StageOutages {
   }
 
   /** The processes that called in the baseline would open their next connections as another client. */
-  #lostIdentities({ workloads }: Host, edges: readonly StageEdge[]) {
+  #lostIdentities(before: OutageBaseline, { workloads }: Host, edges: readonly StageEdge[]) {
     const clients = edges.filter(
       ({ reporter, counts }) => reporter === "source" && (counts.baseline?.active ?? 0) > 0,
     );
-    return this.#workloads.flatMap(({ namespace, name, identity, selector, task }) => {
+    return before.workloads.flatMap(({ namespace, name, identity, selector }) => {
       const isClient = clients.some(({ workload }) => workload === `${namespace}/${name}`);
       const successors = workloads.filter((workload) => workload.identity === identity);
       // Replay predicts the effect of a deleted Workload, and of another account.
-      if (task !== undefined || !isClient || successors.length === 0) return [];
+      if (!isClient || successors.length === 0) return [];
       if (!successors.every((next) => this.#areDisjoint(selector, next.selector))) return [];
       const text = `Workload ${namespace}/${name} no longer selects the processes that make its calls, so their new connections lose its identity`;
       return [{ cause: "identity" as const, subject: identity, text }];

@@ -1,22 +1,26 @@
 // This agent's checks of a staged change: it samples its traffic, and reports the totals.
 import { type PendingStage, SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
-import type { Stage } from "#agent/api/staging/staged-change.ts";
 import { SeriesGrowth } from "#agent/observe/metrics/series-growth.ts";
+import { loadStage, saveStage } from "./saved-stage.ts";
 import { StageOutages } from "./stage-outages.ts";
 import { StageTraffic } from "./stage-traffic.ts";
 import type { StepDeps, StepRun } from "./step-run.ts";
 
 /** Every host of the mesh reports its baseline, so it does that only at its end, and repeats it rarely. */
 const BASELINE_REPEAT_MS = 2_000;
+/** A new process first runs without the change, and old processes report those calls a second later. */
+const RESUME_DELAY_MS = 1_500;
 
 /** Resolves when the servers need no more reports. Rejects with StepOver when the change ends. */
 export async function reportStages(run: StepRun<PendingStage>, deps: StepDeps): Promise<void> {
   const { id, scope, stageMs } = run.step;
   if (scope === undefined) return;
-  const [growth, traffic] = [new SeriesGrowth(), new StageTraffic(scope)];
-  const watcher = deps.hostChecks && new StageOutages(deps.hostChecks);
-  const overMs: Partial<Record<Stage, number>> = {};
+  const saved = loadStage(id, deps);
+  const [growth, traffic] = [new SeriesGrowth(), new StageTraffic(scope, saved?.traffic)];
+  const watcher = deps.hostChecks && new StageOutages(deps.hostChecks, saved?.outages);
+  const overMs = saved?.overMs ?? {};
   let baselineDueMs = stageMs;
+  if (saved !== undefined && run.step.phase !== "preparing") await run.pause(RESUME_DELAY_MS);
   growth.take(deps.series());
   while (run.step.scope !== undefined) {
     const startMs = deps.clock.nowMs();
@@ -29,6 +33,7 @@ export async function reportStages(run: StepRun<PendingStage>, deps: StepDeps): 
     overMs[stage] = totalMs;
     const [{ edges }, snapshot] = [traffic, deps.snapshot()];
     const outages = snapshot && watcher?.sample(run.step, snapshot, edges);
+    saveStage({ id, overMs, traffic: traffic.totals, outages: watcher?.baseline }, deps);
     if (stage === "baseline" && totalMs < baselineDueMs) continue;
     baselineDueMs = totalMs + BASELINE_REPEAT_MS;
     deps.reportStage({ type: "stage", id, overMs, edges, outages });

@@ -63,14 +63,25 @@ interface Edge {
   readonly latencies: number[];
 }
 
+export interface TrafficTotals {
+  readonly edges: readonly Edge[];
+  readonly intervals: readonly (readonly [Stage, number])[];
+}
+
 export class StageTraffic {
   readonly #scope: ChangeScope;
   /** Bounded by the number of series. */
-  readonly #edges = new Map<string, Edge>();
-  readonly #intervals = new Map<Stage, number>();
+  readonly #edges: Map<string, Edge>;
+  readonly #intervals: Map<Stage, number>;
 
-  constructor(scope: ChangeScope) {
+  constructor(scope: ChangeScope, earlier?: TrafficTotals) {
     this.#scope = scope;
+    this.#edges = new Map(earlier?.edges.map((edge) => [JSON.stringify(edge.name), edge]));
+    this.#intervals = new Map(earlier?.intervals);
+  }
+
+  get totals(): TrafficTotals {
+    return { edges: [...this.#edges.values()], intervals: [...this.#intervals] };
   }
 
   /** The busiest edges. */
@@ -111,6 +122,7 @@ export class StageTraffic {
 
   /** The first slow bucket. An edge without a baseline uses that of the host's slowest edge. */
   #slowFrom(edge: Edge, lateMs: number): number {
+    if (!this.#intervals.has("baseline")) return Number.POSITIVE_INFINITY;
     const known = edge.latencies.length > 0 ? [edge] : [...this.#edges.values()];
     const usualMs = Math.max(lateMs, ...known.map(({ latencies }) => p90Of(latencies)));
     const slowMs = roundUp(Math.max(SLOW_MIN_MS, SLOW_FACTOR * usualMs));

@@ -37,6 +37,7 @@ export interface StepDeps extends RuntimeDeps {
   readonly client: ServerClient;
   readonly redirect?: RedirectView | undefined;
   readonly hostChecks?: HostChecks | undefined;
+  readonly stageFile?: string | undefined;
   snapshot(): Snapshot | undefined;
   identities(): readonly IssuedIdentity[];
   hostAddresses(): readonly string[];

@@ -29,6 +29,8 @@ const anyHarmfulVariant = fc.constantFrom(
 /** docs/tasks/safe-changes.md#exit-codes */
 const STORED: readonly unknown[] = [0, 4, 5];
 const ROLLED_BACK = 3;
+/** A confirmation of broken calls would prevent the rollback. */
+const STAGED = "--staged --confirm unpredicted,weaker-security,prune";
 /** A checked change must notice this many failed calls. */
 const FAILURES_MIN = 15;
 const ATTEMPTS_MAX = 20;
@@ -118,6 +120,12 @@ function installBuild(world: World, status: number): string {
   return build;
 }
 
+async function upgrade(world: World, host: Machine): Promise<void> {
+  installBuild(world, 200);
+  using _ = world.model.disrupt("datagrams", [host]);
+  await attempt(world, "upgrade", host);
+}
+
 const INSPECTIONS = ["host list", "server list", "stat", "describe workload web", "policy quota"];
 
 const status = fc.constantFrom(200, 200, 404, 503);
@@ -192,12 +200,7 @@ export const ACTIONS = {
     async (world, { variant }) => {
       const { model, invariants, nowMs } = world;
       const failedBefore = invariants.failed.length;
-      // A confirmation of broken calls would prevent the rollback.
-      const result = await apply(
-        world,
-        variant,
-        "--staged --confirm unpredicted,weaker-security,prune",
-      );
+      const result = await apply(world, variant, STAGED);
       const failures = invariants.failed.filter((call) =>
         VARIANTS.get(variant)?.breaks?.(call),
       ).length;
@@ -206,6 +209,31 @@ export const ACTIONS = {
         world.fail(
           "false-success",
           `${variant} counts as verified, although ${failures} calls failed`,
+        );
+    },
+  ),
+
+  /** For handwritten scenarios: an agent is replaced `ms` into a staged change, which must not alter the result. */
+  "stage-and-replace": stepKind(
+    0,
+    {
+      document: fc.object(),
+      isHarmful: fc.boolean(),
+      how: fc.constantFrom("upgrade", "restart"),
+      on: anyHost,
+      ms: fc.nat(),
+    },
+    async (world, { document, isHarmful, how, on, ms }) => {
+      const { mesh, model } = world;
+      using _ = isHarmful ? model.disrupt("breaks", mesh.hosts) : undefined;
+      const [{ status }] = await Promise.all([
+        mesh.meshctl(`apply -f ${world.write("staged", [document])} ${STAGED}`),
+        world.sleep(ms).then(() => ({ upgrade, restart })[how](world, world.machine(on))),
+      ]);
+      if (status !== (isHarmful ? ROLLED_BACK : 0))
+        world.fail(
+          isHarmful ? "false-success" : "healing",
+          `a staged change exited with ${status} after the ${how} of ${on}`,
         );
     },
   ),
@@ -229,11 +257,7 @@ export const ACTIONS = {
     await insist(world, `host undrain ${host.name} --skip-check`);
   }),
 
-  upgrade: stepKind(4, { on: anyHost }, async (world, { on }) => {
-    installBuild(world, 200);
-    using _ = world.model.disrupt("datagrams", [world.machine(on)]);
-    await attempt(world, "upgrade", world.machine(on));
-  }),
+  upgrade: stepKind(4, { on: anyHost }, (world, { on }) => upgrade(world, world.machine(on))),
 
   /** The new process dies. If it had accepted connections, they are lost. */
   "failed-upgrade": stepKind(2, { on: anyHost, ms: fc.nat(500) }, async (world, { on, ms }) => {
@@ -242,10 +266,10 @@ export const ACTIONS = {
     const before = processes();
     installBuild(world, 200);
     using _ = world.model.disrupt("breaks", [host]);
-    const upgrade = world.mesh.meshctl("upgrade", host);
+    const command = world.mesh.meshctl("upgrade", host);
     await world.sleep(100 + ms);
     for (const one of processes()) if (!before.includes(one)) one.kill("SIGKILL");
-    await upgrade;
+    await command;
   }),
 
   "roll-back": stepKind(1, { on: anyHost }, async (world, { on }) => {
