@@ -350,9 +350,11 @@ export class TcpSocket extends Socket {
     const leftMs = this.#waitingSinceMs + userMs - this.#nowMs;
     const ms = Math.min(firstMs * 2 ** backoffs, RTO_MS.max, leftMs);
     this.#retransmission = this.machine.scheduler.after(ms, () => {
-      const { retransmits, probes } = this.info;
+      const { retransmits, probes, sent, acked } = this.info;
+      // Probes, even those of keepalive, count only against data that cannot leave (tcp_probe_timer).
+      const attempts = retransmits + (sent > acked && this.machine.isLinkUp ? 0 : probes);
       const retries = this.state === "open" ? RETRIES.data : RETRIES.syn;
-      if (ms === leftMs || retransmits + probes >= retries) this.#fail(E.ETIMEDOUT);
+      if (ms === leftMs || attempts >= retries) this.#fail(E.ETIMEDOUT);
       else {
         this.#startTimer(backoffs + 1);
         this.#retransmit();
