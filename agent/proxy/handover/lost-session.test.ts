@@ -198,6 +198,22 @@ test("a connection whose reset only its client's agent sees outlasts a following
   expect([app.text, client.closed]).toEqual(["in flight", undefined]);
 });
 
+test.each([
+  [20_000, "in flight", undefined],
+  [900_000, "", RESET],
+])("if the kernel ends a session after %d ms of silence, the app gets %j", (ms, text, closed) => {
+  const mesh = new MovingMesh();
+  const { client, app } = mesh.connect("mesh");
+  const endOutage = beginOutage(mesh);
+  client.send("in flight");
+  mesh.pass(ms);
+  mesh.caller.sessions[0]?.die({ is: "failed", code: "ETIMEDOUT" });
+  mesh.pass(30_000);
+  endOutage();
+  mesh.pass(7_000);
+  expect([app.text, client.closed]).toEqual([text, closed]);
+});
+
 test("a client's abort during an outage reaches the app when its session is replaced", () => {
   const mesh = new MovingMesh();
   const { client, app } = mesh.connect("mesh");

@@ -13,6 +13,7 @@ import {
   type MeshTarget,
   type Stream,
   type StreamHandler,
+  UNREACHABLE,
 } from "#agent/base/net/net.ts";
 import { USER_TIMEOUT_MS_MAX, userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
 import {
@@ -54,6 +55,8 @@ const ACK_BYTES_MAX = 131_072;
 const LINGERING_MAX = 16_384;
 /** The errors of a connection that the network, or a tool such as `ss -K`, may have reset. */
 const RESETS = ["ECONNRESET", "EPIPE", "ECONNABORTED"];
+/** A connection reports its peer's silence within this time. */
+const SILENCE_DELAY_MS_MAX = 10_000;
 
 /** A stream that has left its session after its `end` or `reset`, which precedes `endOffset` in the output. */
 interface Lingering {
@@ -128,12 +131,16 @@ export class MuxSession implements StreamHandler, FrameEvents {
   readonly #lingering: Lingering[] = [];
   /** Set while the peer is silent. */
   #stopReplacing: (() => void) | undefined;
+  #userTimeoutMs: number;
+  /** The earliest time at which the latest silence reaches the user timeout. */
+  #timeoutDueMs = Number.NEGATIVE_INFINITY;
 
   /** For an accepted connection, omit `target` and call onOpen(). */
   constructor(deps: MuxSessionDeps, events: MuxSessionEvents, target?: MeshTarget) {
     this.#deps = deps;
     this.#events = events;
     this.target = target;
+    this.#userTimeoutMs = userTimeoutMsOf(target ?? {});
     this.#reader = new FrameReader(target === undefined ? "dialler" : "acceptor", this);
     this.writer = new FrameWriter({
       clock: deps.clock,
@@ -336,6 +343,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   /** Streams that have not opened go elsewhere. The owners of the others decide for themselves. */
   onSilence(): void {
     const { target, secret } = this;
+    this.#timeoutDueMs = this.#deps.clock.nowMs() + this.#userTimeoutMs - SILENCE_DELAY_MS_MAX;
     this.#events.onSilence?.();
     if (target === undefined || secret === undefined || this.#stopReplacing !== undefined) return;
     this.retire();
@@ -375,7 +383,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     this.secret = readSecret(secret, 0);
     this.writer.writeControl(FRAME.secret, 0, secret);
     if (this.target.keepalive !== undefined)
-      this.writer.writeControl(FRAME.userTimeout, 0, userTimeoutMsOf(this.target) / 1_000);
+      this.writer.writeControl(FRAME.userTimeout, 0, this.#userTimeoutMs / 1_000);
     for (const stream of [...this.#streams.values()]) stream.begin(this);
     if (this.#state === "open") this.#events.onOpen?.(this);
   }
@@ -405,7 +413,16 @@ export class MuxSession implements StreamHandler, FrameEvents {
 
   onClose(_connection: Stream, reason: CloseReason): void {
     if (reason.is === "ended") this.#over("ECONNRESET", "closed");
-    else this.#over(reason.code, RESETS.includes(reason.code) ? "lost" : undefined);
+    else this.#over(reason.code, this.#isLostBy(reason.code) ? "lost" : undefined);
+  }
+
+  /**
+   * If data cannot leave the host, Linux gives up after tcp_retries2 probes, despite the user timeout
+   * (tcp_probe_timer). Keepalive probes count too, so 15 s without a route can suffice.
+   */
+  #isLostBy(code: string): boolean {
+    if (UNREACHABLE.includes(code)) return this.#deps.clock.nowMs() < this.#timeoutDueMs;
+    return RESETS.includes(code);
   }
 
   // ---- frames
@@ -500,6 +517,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
 
   #onUserTimeout(ms: number): boolean {
     if (ms === 0 || ms > USER_TIMEOUT_MS_MAX || this.lastId > 0) return false;
+    this.#userTimeoutMs = ms;
     this.connection?.setUserTimeout?.(ms);
     return true;
   }
