@@ -4,7 +4,7 @@ import { Lazy } from "#agent/base/lazy.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { FIRST_RULES_SLOT } from "#agent/base/slots.ts";
 import { BACKLOG } from "#agent/os/loop/socket.ts";
-import { storedTcpListeners, storedToAdopt, threadOf } from "#agent/os/tcp/listener-names.ts";
+import { setsIn, storedTcpListeners, storedToAdopt } from "#agent/os/tcp/listener-names.ts";
 import { ListenerRepair } from "#agent/os/tcp/listener-repair.ts";
 import { ListenerStore, notifierOf } from "#agent/os/tcp/listener-store.ts";
 import type { Acceptors } from "#agent/os/thread-listeners.ts";
@@ -42,7 +42,7 @@ export function openListeners(path: DataPath) {
     open: (store) => new ThreadListeners(loop, store, meshTls, config, calls, acceptors),
   });
   if (config.opensListeners) sets.begin(index, store);
-  for (const set of new Set(config.kept.map(({ name }) => threadOf(name))))
+  for (const set of setsIn(config.kept))
     if (set !== index) sets.take(set, storedTcpListeners(set, config.kept));
   const connectCheck = new Lazy(async () => {
     const { startConnectCheck } = await loop.waitFor(import("./connect-check.ts"));

@@ -16,7 +16,7 @@ import {
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import type { ThreadConfig, ThreadNamesConfig } from "#agent/control/supervisor/thread-messages.ts";
 import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
-import { endListeners, storedOfThread, threadOf } from "#agent/os/tcp/listener-names.ts";
+import { endListeners, isOfThread, storedOfThread } from "#agent/os/tcp/listener-names.ts";
 import { openFlowFile } from "#agent/os/udp/flow-file.ts";
 import { SLOTS_PER_CALLER } from "#agent/proxy/connection/caller-shares.ts";
 import { bucketMemory } from "#agent/resilience/keyed-buckets.ts";
@@ -87,16 +87,16 @@ export class ThreadSetup {
   ): void {
     const { workers, quietMs } = this.#options;
     const autoscales = workers === 0 && threadsMax > 1;
-    const kept = inherited.filter(({ name }) => threadOf(name) >= 0 && threadOf(name) < threadsMax);
+    const count = autoscales ? 1 : threadsMax;
     const configOf = (index: number, own: readonly NamedDescriptor[] = []) =>
       this.#configOf(index, { ...facts(), kept: own }, autoscales);
-    const configs = Array.from({ length: autoscales ? 1 : threadsMax }, (_, index) =>
-      configOf(index, kept),
+    const configs = Array.from({ length: count }, (_, index) =>
+      configOf(index, storedOfThread(index, count, inherited)),
     );
     threads.start(configs, autoscales ? { threadsMax, quietMs, configOf } : undefined);
-    // Close the rest: the earlier process had more threads, or the sockets are not ours.
+    // Close the sockets that are not ours.
     // That ends a predecessor's copies too, which it needs if this start fails.
-    void takenOver.then(() => endListeners(inherited.filter((socket) => !kept.includes(socket))));
+    void takenOver.then(() => endListeners(inherited.filter(({ name }) => !isOfThread(name))));
   }
 
   /**
@@ -141,7 +141,7 @@ export class ThreadSetup {
       opensListeners: isOwn,
       receivesDatagrams: isOwn,
       flowFileFd: this.#flowFileFd,
-      kept: autoscales ? (index === 0 ? kept : []) : storedOfThread(index, kept),
+      kept,
       challengeDir: `${this.#options.stateDir}/${GIVEN_CHALLENGES}`,
       credentialDirs: [
         "/etc/ironmesh/credentials",

@@ -14,7 +14,7 @@ import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 import { RetiredTables } from "#agent/observe/metrics/retired-tables.ts";
 import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import { threadActivity, threadTimeMs } from "#agent/os/sys/thread-time.ts";
-import { threadOf } from "#agent/os/tcp/listener-names.ts";
+import { setsIn } from "#agent/os/tcp/listener-names.ts";
 import type { ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
 import type { AppliedSelectors } from "#agent/policy/lookup/applied-selectors.ts";
@@ -119,10 +119,7 @@ export class DataThreads {
     for (const config of configs) {
       const thread = this.#spawn(config);
       this.#threads.push(thread);
-      this.#autoscaler?.assignInherited(
-        thread,
-        new Set(config.kept.map(({ name }) => threadOf(name))),
-      );
+      this.#autoscaler?.assignInherited(thread, setsIn(config.kept));
     }
     this.#schedulePoll();
   }
@@ -253,7 +250,7 @@ export class DataThreads {
     this.#deps.accessLines.onThreadExit(thread.serial);
     const sets = [
       ...(config.opensListeners ? [config.index] : []),
-      ...(this.#autoscaler?.setsOf(thread) ?? []),
+      ...(this.#autoscaler?.setsOf(thread) ?? setsIn(config.kept)),
     ];
     if (descriptors !== undefined) this.#deps.closeLeftBehind({ descriptors, resources }, sets);
     new Int32Array(config.beat).fill(0);

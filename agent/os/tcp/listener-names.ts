@@ -10,11 +10,16 @@ import { endListener } from "./listening-socket.ts";
  * all.
  */
 export const storedName = (thread: number): string => `t${thread}`;
-/** The stored descriptors whose names belong to `thread`. */
+/**
+ * The stored descriptors that `thread` inherits. The previous process may have had more threads, and
+ * closing their listeners would reset the queued connections.
+ */
 export const storedOfThread = (
   thread: number,
+  threadCount: number,
   stored: readonly NamedDescriptor[],
-): readonly NamedDescriptor[] => stored.filter(({ name }) => threadOf(name) === thread);
+): readonly NamedDescriptor[] =>
+  stored.filter(({ name }) => isOfThread(name) && threadOf(name) % threadCount === thread);
 /**
  * The stored descriptors that `thread` adopts. Threads come and go, so the first one also reads the
  * datagram sockets of the others.
@@ -29,7 +34,11 @@ export const storedTcpListeners = (
   thread: number,
   stored: readonly NamedDescriptor[],
 ): readonly NamedDescriptor[] =>
-  storedOfThread(thread, stored).filter(({ name }) => !isDatagrams(name));
+  stored.filter(({ name }) => threadOf(name) === thread && !isDatagrams(name));
+/** The listener sets that these descriptors belong to. */
+export const setsIn = (stored: readonly NamedDescriptor[]): ReadonlySet<number> =>
+  new Set(stored.map(({ name }) => threadOf(name)));
+export const isOfThread = (name: string): boolean => threadOf(name) >= 0;
 export const DATAGRAMS = ".udp";
 const isDatagrams = (name: string): boolean => name.endsWith(DATAGRAMS);
 export const threadOf = (name: string): number =>

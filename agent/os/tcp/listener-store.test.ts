@@ -115,15 +115,17 @@ test("a stored listener is closed if its thread dies before using it", async () 
   expect(listens(port)).toBe(0);
 });
 
-test("stored listeners go to the thread that they were stored for", () => {
+test("stored listeners go to their own thread, or to another if there are fewer threads", () => {
   const kept = [
     { fd: 3, name: "t0" },
     { fd: 4, name: "t1.12345678" },
     { fd: 5, name: "t12" },
     { fd: 6, name: "stranger" },
   ];
-  expect(storedOfThread(1, kept).map(({ fd }) => fd)).toEqual([4]);
-  expect(storedOfThread(0, kept).map(({ fd }) => fd)).toEqual([3]);
+  expect(storedOfThread(1, 16, kept).map(({ fd }) => fd)).toEqual([4]);
+  expect(storedOfThread(0, 16, kept).map(({ fd }) => fd)).toEqual([3]);
+  expect(storedOfThread(0, 2, kept).map(({ fd }) => fd)).toEqual([3, 5]);
+  expect(storedOfThread(0, 1, kept).map(({ fd }) => fd)).toEqual([3, 4, 5]);
 });
 
 const datagramsOf = { datagramsOf: "default/client 15101" };
