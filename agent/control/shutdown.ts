@@ -41,6 +41,7 @@ export async function shutDown(options: AgentOptions, deps: ShutdownDeps): Promi
   const stalled = sleep(timers, drainMaxMs);
   const drain = () => Promise.race([threads.drain(store && { sparesMovable: true }), stalled]);
   await Promise.all([store === undefined ? drain() : moves.store(drain, store), stopped]);
+  if (deps.upgrade.isReplaced) await Promise.race([moves.untilPassedOn(), stalled]);
   systemd.end();
   deps.adminListeners.close();
   await generations.own.close();

@@ -21,6 +21,7 @@ export class Drain {
     plane.drain(sparesMovable);
     sets.close();
     datagrams.end("close");
+    mover.onStop();
     if (!sparesMovable) return;
     streams.onRestart();
     mover.whenOnlyMovable(() => send({ type: "only_movable" }));

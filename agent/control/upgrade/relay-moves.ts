@@ -289,7 +289,12 @@ export class RelayMoves {
       );
     }
     await drained;
-    await this.#until(() => this.isEmpty);
+    await this.untilPassedOn();
+  }
+
+  /** After handOver(): resolves when no relay waits to be sent. */
+  untilPassedOn(): Promise<void> {
+    return this.#until(() => this.isEmpty);
   }
 
   /**
@@ -299,6 +304,7 @@ export class RelayMoves {
   async store(drain: () => Promise<unknown>, notifier: Pick<Notifier, "notify">): Promise<void> {
     this.#hasServed = true;
     this.#parked.hold();
+    this.#receivedAtMs = this.#deps.clock.nowMs(); // old processes now send their last relays
     const drained = drain();
     const isReady = (thread: HandoverThread): boolean =>
       thread.isDrained || this.#ready.has(thread);

@@ -45,6 +45,8 @@ const SLOW_POLL_MS = 250;
  * Relays moved per poll during an upgrade. Each is paused until the successor has restored it.
  */
 const MOVES_PER_POLL = 32;
+/** Below the time for which a restarting agent waits for an old process's relays (relay-moves.ts). */
+const LAST_PAUSE_MS = 2_000;
 /** Further requests are declined, and their peers retry. */
 const REQUESTS_MAX = 4_096;
 
@@ -57,6 +59,7 @@ export class RelayMover implements RelayMoves {
   /** Requests to resume that wait for the main thread, by the peer's host. */
   readonly #requests = new FairSet<MuxStream>(REQUESTS_MAX);
   #poll: Timer | undefined;
+  #isMovingOut = false;
 
   constructor(proxy: ProxyContext, deps: RelayMoverDeps) {
     this.#proxy = proxy;
@@ -94,6 +97,7 @@ export class RelayMover implements RelayMoves {
    * connections that remain after that time are reset.
    */
   moveOut(limitMs?: number): void {
+    this.#isMovingOut = true;
     this.#checkpointer?.stop();
     this.#poll?.cancel();
     this.#moveSome(limitMs === undefined ? MOVES_PER_POLL : Number.POSITIVE_INFINITY);
@@ -103,6 +107,12 @@ export class RelayMover implements RelayMoves {
     deps.wheel.after(limitMs, () => {
       for (const connection of context.open.all()) connection.cut();
     });
+  }
+
+  /** An old process that must stop can no longer wait for its peers to pause. */
+  onStop(): void {
+    if (!this.#isMovingOut) return;
+    this.#proxy.deps.wheel.after(LAST_PAUSE_MS, () => this.#deps.streams.abandonUnresponsive());
   }
 
   /** Keeps relays here until they close. Peers' requests to pause one are declined. */
