@@ -89,7 +89,16 @@ async function play(world: World, scenario: Scenario): Promise<void> {
   // That closes the pooled connections.
   const all = [...workloads(), documentOf("Workload/base"), documentOf("ServiceEntry/other")];
   await mesh.require(`delete -f ${world.write("all", all)} --ignore-not-found --now --yes`);
+  resetPoolsOfRemovedHosts(world);
   await eventually(world, "leak", async () => findHeldSlot(world));
+}
+
+/** A removed host gets no deletion, so it keeps its idle connections to the external app. */
+function resetPoolsOfRemovedHosts({ mesh, model }: World): void {
+  for (const { address } of model.removed.keys())
+    for (const port of [PORTS.http, PORTS.grpc])
+      for (const socket of [...(mesh.outside.sockets.get(port) ?? [])])
+        if (socket instanceof TcpSocket && socket.remote?.address === address) socket.reset();
 }
 
 async function runSteps(world: World, { steps }: Scenario): Promise<void> {
