@@ -75,7 +75,13 @@ export function writeResponse(call: Call, output: Output, begin = ignore): void 
   call.isAppError ||= aborts;
   if (half > 0) {
     begin();
-    output.stream.write(message.subarray(0, half));
+    try {
+      output.stream.write(message.subarray(0, half));
+    } catch (error) {
+      // Bun's node:http2 throws if it has read a reset of the stream, and has not emitted it yet.
+      if ((error as Error).message !== "Invalid stream id") throw error;
+      return;
+    }
   }
   thread.after(behavior === "long-poll" ? call.pauseMs : usualMs, () => {
     if (output.stream.destroyed || output.stream.writableEnded) return;
