@@ -136,15 +136,16 @@ export const socketsAt = (machine: Machine, protocol: string, { address, port }:
       (one.local.address === address || one.local.address === ANY || address === ANY),
   );
 
-/** The most specific listener. `hash` chooses among those with SO_REUSEPORT. */
-export function findListener(machine: Machine, protocol: string, at: End, hash = 0) {
+/** The most specific listener. `sourcePort` chooses among those with SO_REUSEPORT. */
+export function findListener(machine: Machine, protocol: string, at: End, sourcePort = 0) {
   const all = at.address.startsWith("/")
     ? [machine.disk.find(at.address)?.socket]
     : socketsAt(machine, protocol, at);
   const listeners = all.filter((one) => one?.isListening);
   const specific = listeners.filter((one) => one?.local.address !== ANY);
   const best = specific.length > 0 ? specific : listeners;
-  return best[hash % best.length];
+  // Like the kernel's hash, this spreads ports that rise in equal steps.
+  return best[Bun.hash.murmur32v3(`${sourcePort}`) % best.length];
 }
 
 export const findConnected = (machine: Machine, protocol: string, local: End, remote: End) =>
