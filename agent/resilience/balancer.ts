@@ -124,14 +124,21 @@ export class Balancer {
     if (this.#outlier !== undefined) {
       for (let i = 0; i < count; i++) if (this.#isEjected(this.#up[i] as number, nowMs)) healthy--;
     }
-    // Below minHealthPercent the ejections are assumed to be wrong, and all endpoints are used
-    // (Envoy's panic mode).
-    const panics =
-      this.#outlier !== undefined && (healthy * 100) / count < this.#outlier.minHealthPercent;
+    const panics = this.#panics((healthy * 100) / count);
     if (healthy === 0 && !panics) return NONE;
     const untried = this.#collect(nowMs, tried, panics);
     if (untried > 0) return this.#choose(this.#available, untried, hash);
     return this.#choose(this.#available, this.#collect(nowMs, NOTHING_TRIED, panics), hash);
+  }
+
+  /**
+   * True if ejections are ignored (Envoy's panic mode). maxEjectionPercent is checked only at an
+   * ejection. The other endpoints can go down or leave afterwards, or belong to another subset.
+   */
+  #panics(healthPercent: number): boolean {
+    if (this.#outlier === undefined) return false;
+    const { minHealthPercent, maxEjectionPercent } = this.#outlier;
+    return healthPercent < minHealthPercent || (healthPercent === 0 && maxEjectionPercent < 100);
   }
 
   #collect(nowMs: number, tried: readonly number[], panics: boolean): number {

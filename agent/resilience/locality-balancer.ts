@@ -36,17 +36,16 @@ export class LocalityBalancer {
   /** See Balancer.pick(). */
   pick(nowMs: number, tried: readonly number[] = [], hash?: number): number {
     const share = hash === undefined ? this.#deps.random.unit() : (hash >>> 0) / 2 ** 32;
-    const healthy = this.#localities.map((locality) =>
-      healthOf(locality, this.#deps.slots, nowMs, tried),
-    );
-    const locality = this.#choose(healthy, share) ?? this.#localities[0];
+    const locality =
+      this.#choose(share, nowMs, tried) ?? this.#choose(share, nowMs, []) ?? this.#localities[0];
     if (locality === undefined) return NONE;
     const own = tried.map((at) => locality.positions.indexOf(at)).filter((at) => at >= 0);
     return locality.positions[locality.balancer.pick(nowMs, own, hash)] ?? NONE;
   }
 
   /** Picks a locality by its healthy capacity, nearest first. Returns undefined if none has any. */
-  #choose(healthy: readonly number[], share: number): Locality | undefined {
+  #choose(share: number, nowMs: number, tried: readonly number[]): Locality | undefined {
+    const healthy = this.#localities.map((one) => healthOf(one, this.#deps.slots, nowMs, tried));
     const loads = this.#localities.map(() => 0);
     let left = 1;
     for (const priority of new Set(this.#localities.map((one) => one.priority))) {

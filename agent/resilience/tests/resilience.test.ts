@@ -5,6 +5,7 @@ import { SharedSlots } from "#agent/base/slots.ts";
 import type { Cluster, Endpoint, OutlierPolicy } from "#agent/policy/clusters.ts";
 import type { RetryPolicy } from "#agent/policy/routing.ts";
 import { Balancer, NONE } from "#agent/resilience/balancer.ts";
+import { LocalityBalancer } from "#agent/resilience/locality-balancer.ts";
 import {
   type Ejection,
   isEjected,
@@ -127,8 +128,28 @@ describe("balancer", () => {
     }
   });
 
+  test("an ejected endpoint that is the last one is used, if maxEjectionPercent is below 100", () => {
+    const { balancer, eject } = fixture({ weights: [1], outlier: { maxEjectionPercent: 99 } });
+    eject(0, 1000);
+    expect(balancer.pick(0)).toBe(0);
+  });
+
+  test("a retry returns to a tried endpoint rather than to a nearer locality that is ejected", () => {
+    const { slots, eject } = fixture({ weights: [] });
+    const balancer = new LocalityBalancer(
+      { balancer: "round_robin", endpoints: [endpoint(0), endpoint(1)], outlier: OUTLIER },
+      [0, 1].map((at) => ({ priority: at, weight: 1, positions: [at] })),
+      { slots, random: new SeededRandom(7) },
+    );
+    eject(0, 1000);
+    expect(balancer.pick(0, [1])).toBe(1);
+  });
+
   test("ejected endpoints are skipped, and none is picked when all are ejected", () => {
-    const { balancer, eject } = fixture({ weights: [1, 1, 1], outlier: {} });
+    const { balancer, eject } = fixture({
+      weights: [1, 1, 1],
+      outlier: { maxEjectionPercent: 100 },
+    });
     eject(0, 1000);
     expect(share(balancer, 300)[0]).toBe(0);
     eject(1, 1000);
