@@ -324,7 +324,16 @@ export class Invariants implements CallLog {
     if (isExternal)
       return this.#disruptionsOf(call, sinceMs, [...effects, "delays"], []).length > 0;
     const [first, ...more] = this.#disruptionsOf(call, sinceMs, effects, endpoints);
-    return first !== undefined && (more.length > 0 || !this.#mustFailOver(call, first));
+    if (first === undefined) return false;
+    return more.length > 0 || !this.#mustFailOver(call, first) || !this.#hasEndpointUp(call);
+  }
+
+  #hasEndpointUp({ startMs }: Call): boolean {
+    const { model, endpoints } = this.#deps;
+    const outages = model.disruptions.filter(
+      ({ isOutage, untilMs }) => isOutage && startMs <= untilMs + DETECTION_MS,
+    );
+    return endpoints.some((one) => !outages.some(({ machines }) => machines.includes(one)));
   }
 
   /** New work avoids a host that is out, if another endpoint can take it. */
