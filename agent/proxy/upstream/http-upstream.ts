@@ -220,8 +220,7 @@ export class HttpUpstream extends ErrorBoundary {
 
   /**
    * True if the connection may have been dead before the request was sent: a pooled connection, or
-   * a multiplexed one. The latter also opens for us before the peer's agent has verified our
-   * certificate (RFC 8446 2).
+   * a multiplexed one.
    */
   get wasInUse(): boolean {
     return this.requests > 1 || this.stream.isSessionGone === true;

@@ -8,6 +8,7 @@ import {
   type Frame,
   readFrameHeader,
   FRAME as STREAM_FRAME,
+  WORD_BYTES,
   writeFrameHeader,
 } from "#agent/protocol/mesh/mux/frame.ts";
 import { serveGateway } from "#agent/proxy/gateway/gateway.ts";
@@ -89,6 +90,14 @@ function answerAll(end: End, out: Uint8Array): number {
   for (let at = 0; at < end.length; at += FRAME_HEADER_BYTES + frame.length) {
     if (!readFrameHeader(end.bytes, at, frame, "dialler") || frame.kind === STREAM_FRAME.reset)
       throw new Error("a stream was reset");
+    if (frame.kind === STREAM_FRAME.secret) {
+      writeFrameHeader(out, to, { kind: STREAM_FRAME.ack, stream: 0, length: WORD_BYTES });
+      new DataView(out.buffer).setUint32(
+        to + FRAME_HEADER_BYTES,
+        FRAME_HEADER_BYTES + frame.length,
+      );
+      to += FRAME_HEADER_BYTES + WORD_BYTES;
+    }
     if (frame.kind !== STREAM_FRAME.data) continue;
     writeFrameHeader(out, to, { ...frame, length: ANSWER.length });
     out.set(ANSWER, to + FRAME_HEADER_BYTES);

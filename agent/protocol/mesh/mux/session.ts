@@ -167,11 +167,9 @@ export class MuxSession implements StreamHandler, FrameEvents {
   get isDelivering(): boolean {
     return this.#stopReplacing !== undefined && this.#lingering.length > 0;
   }
-  /** The secret, once both ends have it. A peer that rejects our certificate never confirms it. */
-  get #sharedSecret(): string | undefined {
-    return this.target === undefined || this.writer.output.ackedOffset > 0
-      ? this.secret
-      : undefined;
+  /** True once the peer has acknowledged the secret. One that rejects our certificate never does. */
+  get isSecretAcked(): boolean {
+    return this.writer.output.ackedOffset > 0;
   }
   get hasSuspendedStream(): boolean {
     return [...this.#streams.values()].some(({ isSuspended }) => isSuspended);
@@ -293,7 +291,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   /** Without a `cause`, all streams fail. */
   #over(code: string, cause?: SessionEnd["cause"]): void {
     if (this.#state === "over") return;
-    const secret = this.#sharedSecret;
+    const { secret } = this;
     const end = cause !== undefined && secret !== undefined ? { cause, secret } : undefined;
     const unacked = end && this.writer.output.unackedPayloads();
     this.#state = "over";
@@ -354,7 +352,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
         this.#drop(stream, "ETIMEDOUT");
       }
     }
-    if (this.#state === "over" || this.#sharedSecret === undefined) return;
+    if (this.#state === "over" || !this.isSecretAcked) return;
     const [first] = this.#streams.values(); // its type selects the kind of session
     const request = replaceRequest(secret, first?.type);
     this.#stopReplacing = requestReplacement(target, request, this.#deps, () => this.abandon());
@@ -502,7 +500,9 @@ export class MuxSession implements StreamHandler, FrameEvents {
   }
 
   #onAck(bytes: number): boolean {
+    const wasSecretAcked = this.isSecretAcked;
     if (!this.writer.onAck(bytes)) return false;
+    if (!wasSecretAcked) for (const stream of [...this.#streams.values()]) stream.openIfReady();
     if (this.#lingering.length > 0) this.#takeLingering(this.writer.output.ackedOffset);
     return true;
   }

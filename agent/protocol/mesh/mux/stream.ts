@@ -1,9 +1,9 @@
 // One stream of a mux session, with credit-based flow control. The data plane uses it like any
 // other Stream.
 //
-//   queued --`open` sent--> awaiting `accept` (TCP only) --> open --> closed
+//   queued --`open` sent--> awaiting `accept` (TCP) or the secret's `ack` (HTTP) --> open --> closed
 //
-// A TCP stream sends nothing before `accept`, so it can still fail over if the peer is gone.
+// A stream sends nothing while it awaits, so it can still fail over if the peer is gone.
 // An open stream leaves its session when both directions have ended, or to continue in another
 // session (resumption.ts).
 import type { PhaseDurations } from "#agent/base/format/phases.ts";
@@ -56,6 +56,7 @@ interface ParentSession
   readonly window: SessionWindow;
   readonly lateResets: Map<number, () => void>;
   readonly secret: string | undefined;
+  readonly isSecretAcked: boolean;
   /** Undefined at the accepting end. */
   readonly target: MeshTarget | undefined;
   peerFor(type: StreamType): MeshPeer | undefined;
@@ -438,7 +439,15 @@ export class MuxStream implements Stream {
     if (request === undefined) this.sendFrame(FRAME.open, STREAM_TYPES.indexOf(this.type) | flags);
     else if (request.id !== undefined) this.sendFrame(FRAME.resume, writeResume(request));
     else this.sendFrame(FRAME.replace, Buffer.from(request.lostSession ?? "", "hex"));
-    if (this.type !== "tcp") this.#opened();
+    this.openIfReady();
+  }
+
+  /** A request that preceded the secret's `ack` could neither resume nor be repeated elsewhere. */
+  openIfReady(): void {
+    const isReady =
+      this.type === "connectCheck" ||
+      (this.type !== "tcp" && this.#session?.isSecretAcked === true);
+    if (this.#state === "awaiting" && isReady) this.#opened();
   }
 
   writable(): void {

@@ -111,6 +111,18 @@ test("a silent session retires the others to its host, but not those that replac
   expect([fresh.isOpen, fresh.isRetiring]).toEqual([true, false]);
 });
 
+test("a request fails unsent if its session falls silent before the peer has its secret", () => {
+  const w = streamWorld(19);
+  w.server.unlisten(15008);
+  w.server.listenMesh(15008, { accept: (one) => one.pause(), identityOf: () => "spiffe://mesh/b" });
+  const { outcome } = talk(w, 1, 1_000);
+  w.clock.pass(2_000);
+  const [connection] = w.dialled;
+  expect(connection?.isOpen).toBe(true);
+  connection?.handler.onSilence?.(connection);
+  expect(outcome.reason).toEqual({ is: "connect_failed", code: "ETIMEDOUT" });
+});
+
 test("a replacement connection that never opens is abandoned after 5 s", () => {
   const w = streamWorld(16);
   w.serve(echo);
