@@ -54,6 +54,23 @@ export function udpPlanFor(
 }
 
 /**
+ * The redirect follows a version after the threads, so it briefly captures a deleted destination.
+ * Returns undefined unless the program may then reach that directly.
+ */
+export function undeclaredPlanFor(
+  proxy: ProxyContext,
+  client: ClientView,
+  to: OriginalDestination,
+): UdpPlan | undefined {
+  const { tables } = client.mesh;
+  const { address, port } = to;
+  const declared = tables.udpServiceAt(address, port) ?? tables.udpEndpointAt(address, port);
+  if (declared !== undefined || client.outboundPolicy !== "allow_any") return undefined;
+  if (isVirtual(address) || proxy.deps.isLocalAddress(address)) return undefined;
+  return { cluster: proxy.passThrough(client, to, undefined, true), pinned: undefined };
+}
+
+/**
  * A declared port is protected on every address of the host, including addresses that no snapshot
  * lists.
  */

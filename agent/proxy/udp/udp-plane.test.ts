@@ -121,6 +121,19 @@ describe("a UDP flow", () => {
     expect([mesh.atClient.replies.length, mesh.callers.size]).toEqual([2, 1]);
   });
 
+  test.each([
+    ["allow_any", ["late"]],
+    ["registry_only", []],
+  ] as const)("to an address that is only still captured follows %s", (outboundPolicy, texts) => {
+    const mesh = new UdpMesh();
+    mesh.swapClient({ outboundPolicy });
+    mesh.caller.swap();
+    const to = { address: "10.0.0.2", port: 8_080 };
+    mesh.caller.takeOutbound(captured({ address: "10.0.0.1", port: 5_000 }, to, "late"), 15_101, 0);
+    mesh.settle();
+    expect(mesh.texts()).toEqual([...texts]);
+  });
+
   test("ends when its destination is no longer declared", () => {
     const mesh = new UdpMesh();
     mesh.send("last");

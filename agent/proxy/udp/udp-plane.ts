@@ -25,7 +25,7 @@ import {
   endpointConnection,
   outboundConnection,
 } from "#agent/proxy/context/recorded-connection.ts";
-import { arrivalOf, udpInboundFor, udpPlanFor } from "./destination.ts";
+import { arrivalOf, udpInboundFor, udpPlanFor, undeclaredPlanFor } from "./destination.ts";
 import { FlowAffinity } from "./flow-affinity.ts";
 import { FlowTable } from "./flow-table.ts";
 import { GatewayFlows } from "./gateway-flows.ts";
@@ -219,7 +219,9 @@ export class UdpPlane {
       this.#proxy.calls.addConnection(outboundConnection(client, service, original, "udp"));
     else if (endpoint !== undefined)
       this.#proxy.calls.addConnection(endpointConnection(client, endpoint, original, "udp"));
-    const plan = udpPlanFor(this.#proxy, client, original, hostAddress);
+    const plan =
+      udpPlanFor(this.#proxy, client, original, hostAddress) ??
+      undeclaredPlanFor(this.#proxy, client, original);
     const about = { destination: original, identity, address: from.address };
     if (plan === undefined) {
       if (isVirtual(original.address)) this.#udp.datagrams.refuse(original, from);
