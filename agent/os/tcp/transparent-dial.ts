@@ -51,9 +51,11 @@ export class AppDials {
   /** Returns undefined if no source address works, so the app cannot be dialled now. */
   from(caller: string, port: number, app: string, mark = APP_MARK): DialFrom | undefined {
     const from = this.#source(caller, port, app, mark);
-    // APP_MARK keeps a connection on this host. Any other would follow an address that has moved.
+    // APP_MARK's route keeps a connection on this host, and only a non-local source implies that route.
     const staysLocal =
-      from?.mark === APP_MARK || isLoopback(app) || isLocalAddress(this.#loop, app);
+      (from?.isNonLocal && from.mark === APP_MARK) ||
+      isLoopback(app) ||
+      isLocalAddress(this.#loop, app);
     return staysLocal ? from : undefined;
   }
 
@@ -73,7 +75,7 @@ export class AppDials {
     const family = isIpv6Text(app) ? "ip6" : "ip";
     const isSameFamily = isIpv6Text(caller) === isIpv6Text(app);
     const isPublished = mark !== APP_MARK;
-    if (isSameFamily && this.#isOwn(caller)) return { address: caller };
+    if (isSameFamily && this.#isOwn(caller)) return ownSource(caller, app, mark);
     if (caller === app && !isPublished) {
       // The host has lost the app's address, for example while a network manager reconfigures. Used
       // as a non-local source, it would get no reply even after the address returns.
@@ -114,6 +116,10 @@ export class AppDials {
     return isOwn;
   }
 }
+
+/** If only the app's address moves to another host, unmarked packets would follow it in plaintext. */
+const ownSource = (address: string, app: string, mark: number): DialFrom =>
+  address !== app && !isLoopback(app) && mark === APP_MARK ? { address, mark } : { address };
 
 /** A sysctl that this kernel lacks counts as on. */
 function isOn(sysctl: string): boolean {

@@ -43,7 +43,11 @@ function openFlow(
   // loopback to other hosts. The same holds for a container: it is reached by NAT, which conntrack
   // has already decided for the client's own datagrams.
   const repliesDirectly =
-    fromPort !== undefined && mark !== undefined && !isLoopback(address) && !isPublished;
+    isNonLocal &&
+    fromPort !== undefined &&
+    mark !== undefined &&
+    !isLoopback(address) &&
+    !isPublished;
   const to = { address, port };
   const path = {
     to,

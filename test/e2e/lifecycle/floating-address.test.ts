@@ -32,6 +32,13 @@ const CLIENT = `for (const port of [${ALL}, ${BARE_PORT}]) (async () => {
     await new Promise((resolve) => setTimeout(resolve, 200));
   }
 })()`;
+const UDP_PORT = 7100;
+/** Keeps sending on one connection and in one flow, and prints the protocol of each reply. */
+const OPEN_CLIENT = `const tcp = net.connect(${PORT.tcp}, "${FLOATING}").on("data", () => console.log("tcp")).on("error", () => {});
+const udp = dgram.createSocket("udp4").on("message", () => console.log("udp"));
+setInterval(() => { tcp.write("GET / HTTP/1.1\\r\\nhost: a\\r\\n\\r\\n"); udp.send("secret", ${UDP_PORT}, "${FLOATING}"); }, 50)`;
+const UDP_APP = `const udp = dgram.createSocket("udp4", (bytes, { port, address }) => udp.send(bytes, port, address)).bind(${UDP_PORT})`;
+const PROTOCOLS: Record<number, string> = { [PORT.tcp]: "TCP", [UDP_PORT]: "UDP" };
 const DROP_VRRP =
   "nft 'table ip split { chain in { type filter hook input priority 0; ip protocol 112 drop; }; }'";
 const ADDED = { d: "10.79.1.4", e: "10.79.1.5" } as const;
@@ -54,7 +61,7 @@ spec:
   process: { uid: ${uid} }
   services:
     - name: ${service}
-      ports: [${ports.map((port) => `{ port: ${port}, protocol: ${port === PORT.tcp ? "TCP" : "HTTP"} }`)}]
+      ports: [${ports.map((port) => `{ port: ${port}, protocol: ${PROTOCOLS[port] ?? "HTTP"} }`)}]
 ---`;
 
 let mesh: Mesh;
@@ -188,7 +195,7 @@ async function untilHeldBy(...names: readonly Host[]): Promise<void> {
 }
 
 const WORKLOADS = [
-  workload("pair", "b, d", "backend", UID.versionOne, "pair", SHARED),
+  workload("pair", "b, d", "backend", UID.versionOne, "pair", [...SHARED, UDP_PORT]),
   workload("apart-b", "b", "backend", UID.versionTwo, "apart", [PORT.apart]),
   workload("apart-d", "d", "backend", UID.versionTwo, "apart", [PORT.apart]),
   workload("hostile", "e", "hostile", UID.versionOne, "hostile", ALL),
@@ -200,13 +207,13 @@ describe.skipIf(!can)("a floating address", () => {
     await Promise.all([addHost("d", "default/backend"), addHost("e", "default/hostile")]);
     for (const host of ["b", "d", "e"] as const) {
       const app = `for (const port of [${ALL}, ${BARE_PORT}]) http.createServer((_, response) => response.setHeader("by", "${host}").end()).listen(port)`;
-      spawn(host, ["node", "-e", app], { uid: UID.versionOne }, "apps");
+      spawn(host, ["node", "-e", `${app}; ${UDP_APP}`], { uid: UID.versionOne }, "apps");
     }
     await mesh.apply(WORKLOADS);
     startKeepalived("b");
     await untilHeldBy("b");
     startKeepalived("d");
-    const filter = `tcp dst portrange ${PORT.http}-${PORT.apart}`;
+    const filter = `dst portrange ${UDP_PORT}-${PORT.apart}`;
     spawn("c", ["tcpdump", "--immediate-mode", "-lni", "eth0", filter], { uid: 0 }, "plaintext");
     await eventually("tcpdump listens", () => mesh.log("plaintext").includes("listening on"));
     for (const host of ["a", "b", "d"] as const)
@@ -219,12 +226,18 @@ describe.skipIf(!can)("a floating address", () => {
   });
 
   describe("gets no plaintext", () => {
-    afterEach(() => expect(mesh.log("plaintext")).not.toContain("Flags"));
+    afterEach(() => expect(mesh.log("plaintext")).not.toContain(" > "));
 
     test("and is served after its first move, while the server is down", async () => {
       await mesh.kill("server");
+      const local = spawn("b", ["node", "-e", OPEN_CLIENT], { uid: UID.client }, "open");
+      for (const protocol of ["tcp", "udp"])
+        await eventually(`b's own app replies by ${protocol}`, () =>
+          mesh.log("open").includes(protocol),
+        );
       await stopKeepalived("b");
       await untilServedBy("d", ALL);
+      local.kill();
       mesh.startServer();
       await eventually("the config server responds", () =>
         mesh.meshctl("host", "list").then(
