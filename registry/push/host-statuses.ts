@@ -1,7 +1,13 @@
 // Builds each host's status from this server's sessions, and merges those of other servers
 // (docs/design/config-server.md).
 
-import type { SeenAt, SessionStatus } from "#agent/api/messages/session-status.ts";
+import * as z from "zod";
+import {
+  type SeenAt,
+  type SessionStatus,
+  sessionStatus,
+  wallTime,
+} from "#agent/api/messages/session-status.ts";
 import type { HostStatus } from "#agent/api/operator/operator-api.ts";
 import { type MemberReport, wrongClockOf } from "#agent/api/session/gossip.ts";
 import type { MeshState } from "#registry/store/store.ts";
@@ -57,6 +63,14 @@ function closedAt({ latest }: Hub, host: string): Pick<HostStatus, "failClosed">
 
 /** A host can fail closed on every policy, or fail to match every task. It must not fill a response. */
 const LISTED_MAX = 10;
+
+/** An item of connectedHosts(), as other servers receive it. */
+export const connectedHost = z.strictObject({
+  name: z.string().min(1).max(253),
+  sinceMs: wallTime,
+  isOriginal: z.boolean(),
+  status: sessionStatus,
+});
 
 /** The hosts that are connected to this server. `ackedVersion` is absent in another epoch. */
 export function connectedHosts(epoch: number, deps: HostStatusDeps) {

@@ -3,7 +3,7 @@
 // lacks.
 import * as z from "zod";
 import { CAPABILITIES_MAX } from "#agent/api/messages/agent-messages.ts";
-import { sessionStatus, wallTime } from "#agent/api/messages/session-status.ts";
+import { wallTime } from "#agent/api/messages/session-status.ts";
 import type { HostStatus } from "#agent/api/operator/operator-api.ts";
 import { ADDRESSES_MAX } from "#agent/api/session/session.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
@@ -19,6 +19,7 @@ import type { MeshState } from "#registry/store/store.ts";
 import { SILENCE_WHEN_LOST_MAX_MS } from "./clone-detector.ts";
 import { type HostRefusal, hostRefusal, REFUSALS_MAX } from "./host-refusals.ts";
 import {
+  connectedHost,
   connectedHosts,
   type HostStatusDeps,
   hostStatuses,
@@ -36,16 +37,7 @@ const HOSTS_LISTED_MAX = 10;
 const hostName = z.string().min(1).max(253);
 export const statusesQuery = z.strictObject({ epoch: z.int().nonnegative() });
 const statusesShare = z.strictObject({
-  hosts: z
-    .array(
-      z.strictObject({
-        name: hostName,
-        sinceMs: wallTime,
-        isOriginal: z.boolean(),
-        status: sessionStatus,
-      }),
-    )
-    .max(SESSIONS_MAX),
+  hosts: z.array(connectedHost).max(SESSIONS_MAX),
   refusals: z.array(hostRefusal).max(REFUSALS_MAX),
   isCut: z.boolean(),
 });

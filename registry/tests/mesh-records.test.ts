@@ -7,7 +7,7 @@ import type { Role } from "#agent/api/operator/roles.ts";
 import { err, ok } from "#agent/base/result.ts";
 import { type RecorderDeps, recorderTopics } from "#registry/dashboard/recorder-routes.ts";
 import { AgentReports } from "#registry/dashboard/views/agent-reports.ts";
-import { meshReports } from "#registry/dashboard/views/host-share.ts";
+import { hostShareOf, meshReports } from "#registry/dashboard/views/host-share.ts";
 import { recordingPage } from "#registry/dashboard/views/recording-view.ts";
 import { refusalRows } from "#registry/diagnose/denial-view.ts";
 import { DenialCollector, type Refusal, summed } from "#registry/diagnose/denials.ts";
@@ -25,7 +25,9 @@ import { ENDS_AFTER_MS, type Recording } from "#registry/diagnose/recordings.ts"
 import { hostQueryTopics, topic } from "#registry/http/peers.ts";
 import { AGENTS_WITHIN_MS } from "#registry/peers/other-servers.ts";
 import type { Hub } from "#registry/push/hub.ts";
+import { SqliteStore } from "#registry/store/sqlite.ts";
 import { LinkedServers } from "#test/support/server/linked-servers.ts";
+import { PushedAgent, PushedMesh } from "#test/support/server/pushed-mesh.ts";
 import { identityOf, RecordedMesh, refusalOf } from "#test/support/server/recorded-mesh.ts";
 
 let mesh: RecordedMesh;
@@ -39,10 +41,31 @@ beforeEach(() => {
 
 const always = (share: unknown) => topic(z.unknown(), () => share);
 
+test("a server accepts the list of hosts that another server builds from its sessions", async () => {
+  const b = new PushedMesh(new SqliteStore({ path: ":memory:", epoch: 1 }));
+  await b.mesh.open();
+  await b.join("vm1", [], "10.0.0.1");
+  new PushedAgent("vm1").connect(b.hub);
+  await b.settle();
+  const reports = new Map([["vm1", err("busy")]]);
+  const deps = {
+    hub: b.hub,
+    members: () => [],
+    flappingAddress: () => undefined,
+    reports: { read: async () => reports },
+  };
+  link.serve("b", { hosts: () => hostShareOf(deps, undefined) });
+  const own = { read: async () => new Map() };
+  const merged = await meshReports({ reports: own, others: link.othersOf("a") });
+  expect(merged.missing).toEqual([]);
+  expect(merged.reports).toEqual(reports);
+});
+
 test("for a host with two sessions, this server's own report wins, or else the newest", async () => {
   const host = (name: string, sinceMs: number) => ({
     name,
     sinceMs,
+    isOriginal: true,
     status: {},
     report: `${sinceMs}`,
   });

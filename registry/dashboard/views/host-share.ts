@@ -3,20 +3,20 @@
 
 import * as z from "zod";
 import { hostReport } from "#agent/api/messages/host-report.ts";
-import { sessionStatus, wallTime } from "#agent/api/messages/session-status.ts";
 import { err, ok } from "#agent/base/result.ts";
 import { AGENTS_WITHIN_MS, fitting, type OtherServers } from "#registry/peers/other-servers.ts";
-import { connectedHosts, type HostStatusDeps } from "#registry/push/host-statuses.ts";
+import {
+  connectedHost,
+  connectedHosts,
+  type HostStatusDeps,
+} from "#registry/push/host-statuses.ts";
 import { missingIn } from "#registry/push/mesh-sessions.ts";
 import { hostName, SHARED_HOSTS_MAX } from "#registry/traffic/traffic-share.ts";
 import type { AgentReports, Reported } from "./agent-reports.ts";
 
 const ERROR_CHARS_MAX = 1_024;
 
-const sharedHost = z.strictObject({
-  name: hostName,
-  sinceMs: wallTime,
-  status: sessionStatus,
+const sharedHost = connectedHost.extend({
   /** A string is the reason why there is no report. */
   report: z.union([hostReport, z.string().max(ERROR_CHARS_MAX)]),
 });
@@ -60,7 +60,7 @@ export async function meshReports(
 }
 
 export async function hostShareOf(
-  deps: HostStatusDeps & { readonly reports: AgentReports },
+  deps: HostStatusDeps & { readonly reports: Pick<AgentReports, "read"> },
   only: string | undefined,
 ) {
   const reports = await deps.reports.read(only, AGENTS_WITHIN_MS);

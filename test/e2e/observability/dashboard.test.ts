@@ -69,14 +69,18 @@ test("real agents report their redirect, load and certificates to their own serv
 
 test("a server without agents shows the other server's hosts, traffic, recordings and denials", async () => {
   const second = await viewsAt(SECOND_PORT);
+  let last: HostsPage | undefined;
   await eventually(
     "the hosts' reports arrive",
     async () => {
-      const { hosts, missing } = await second<HostsPage>("hosts");
+      last = await second<HostsPage>("hosts");
+      const { hosts, missing } = last;
       return missing.length === 0 && hosts.every(({ report }) => report?.redirect.isApplied);
     },
     30_000,
-  );
+  ).catch((cause) => {
+    throw new Error(`${cause}; the last response: ${JSON.stringify(last)}`);
+  });
   await mesh.apply(`
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
