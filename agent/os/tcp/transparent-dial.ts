@@ -75,7 +75,7 @@ export class AppDials {
     const family = isIpv6Text(app) ? "ip6" : "ip";
     const isSameFamily = isIpv6Text(caller) === isIpv6Text(app);
     const isPublished = mark !== APP_MARK;
-    if (isSameFamily && this.#isOwn(caller)) return ownSource(caller, app, mark);
+    if (isSameFamily && this.#isOwn(caller)) return this.#ownSource(caller, app, mark);
     if (caller === app && !isPublished) {
       // The host has lost the app's address, for example while a network manager reconfigures. Used
       // as a non-local source, it would get no reply even after the address returns.
@@ -90,6 +90,12 @@ export class AppDials {
     if (mode !== "none") return { address: RESERVED_CALLER[family], isNonLocal: true, isPublished };
     if (this.#isRedirected) return undefined;
     return { address: isLoopback(app) ? outwardAddress(family, app) : app };
+  }
+
+  /** If only the app's address moves to another host, unmarked packets would follow it in plaintext. */
+  #ownSource(address: string, app: string, mark: number): DialFrom {
+    const mayFollow = address !== app && !isLoopback(app) && mark === APP_MARK;
+    return mayFollow && this.#isRedirected ? { address, mark } : { address };
   }
 
   #refresh(nowMs: number): void {
@@ -116,10 +122,6 @@ export class AppDials {
     return isOwn;
   }
 }
-
-/** If only the app's address moves to another host, unmarked packets would follow it in plaintext. */
-const ownSource = (address: string, app: string, mark: number): DialFrom =>
-  address !== app && !isLoopback(app) && mark === APP_MARK ? { address, mark } : { address };
 
 /** A sysctl that this kernel lacks counts as on. */
 function isOn(sysctl: string): boolean {

@@ -56,6 +56,8 @@ export function otherPortsChain(
   const divert = (mark: number): string =>
     action === "drop" ? "drop" : `meta mark set ${hex(mark)} ct mark set meta mark accept`;
   const rules = [
+    // Replies to this host's own clients cannot leave it.
+    `${ofApp} fib saddr type local return`,
     ...families.flatMap((ip) => [
       `${byAgent} udp dport @strict_udp_ports update @member_hosts_${ip} { ${ip} saddr . th dport }`,
       // An app on loopback also sees clients without an agent this way, at their own ports. A forged

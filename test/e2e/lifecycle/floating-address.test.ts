@@ -64,6 +64,12 @@ spec:
       ports: [${ports.map((port) => `{ port: ${port}, protocol: ${PROTOCOLS[port] ?? "HTTP"} }`)}]
 ---`;
 
+const mtls = (mode: string) => `
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: { name: default }
+spec: { mtls: { mode: ${mode} } }`;
+
 let mesh: Mesh;
 const routers = new Map<Host, ChildProcess>();
 const namespaceOf = (host: Host): string => mesh.hosts.namespaceOf("a").replace(/a$/, host);
@@ -246,6 +252,18 @@ describe.skipIf(!can)("a floating address", () => {
         ),
       );
       await untilServedBy("d", ALL);
+    });
+
+    test("and a STRICT UDP port replies to local clients there and at the primary address", async () => {
+      await untilHeldBy("d");
+      await mesh.apply(mtls("STRICT"));
+      for (const address of [FLOATING, ADDED.d]) {
+        const client = OPEN_CLIENT.replaceAll(FLOATING, address);
+        const local = spawn("d", ["node", "-e", client], { uid: UID.client }, address);
+        await eventually(`${address} replies`, () => mesh.log(address).includes("udp"));
+        local.kill();
+      }
+      await mesh.apply(mtls("PERMISSIVE"));
     });
 
     test("and is served after each move", async () => {
