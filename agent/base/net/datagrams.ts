@@ -224,8 +224,10 @@ export interface DatagramNetwork {
 
 /** A thread's announcement that it continues a flow. */
 export interface ContinuedFlow {
-  /** An outbound flow's FlowAffinity.key, or a plaintext flow's `flowKey`. */
+  /** An outbound flow's FlowAffinity.key, a plaintext flow's `flowKey`, or a session's two ends. */
   readonly key: string;
+  /** Set for a flow in an accepted session. */
+  readonly inbound?: { readonly peerAddress: string; readonly id: number };
   /** False if the thread has only restored the flow. */
   readonly hasDatagram: boolean;
 }

@@ -34,6 +34,8 @@ export interface InboundEnds {
   /** The source port of the client's agent, or of a client without an agent. */
   readonly peerPort: number;
   readonly record: PortRecord;
+  /** Called once, if a datagram must wait for the flow's former port. */
+  onPortInUse?(): void;
   /** Tells a mesh client that the app's port is closed. */
   refuse?(): void;
   reply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): boolean;
@@ -208,6 +210,7 @@ export class InboundFlow implements Flow {
   take(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
     if ((this.#needsFormerPort && this.isAllowed) || this.#wait?.isActive === true) {
+      if (this.#wait === undefined) this.#ends.onPortInUse?.();
       this.#wait ??= new PortWait(this.#udp, {
         open: (acceptsAnyPort) => this.#reopen(acceptsAnyPort),
         send: (queued) => this.take(queued.bytes, 0, queued.bytes.length, queued.ipFields),

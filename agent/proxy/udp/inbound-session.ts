@@ -5,6 +5,7 @@
 //     \--REKEY, whose keys go to another session--> over
 import type {
   CapturedDatagram,
+  ContinuedFlow,
   DatagramSocket,
   IpFields,
   ReplyCandidate,
@@ -57,6 +58,8 @@ export interface InboundSessionFacts {
   onRekey(rekey: SessionRekey): void;
   /** Called with the session that this one replaces. */
   onResume(lost: SessionName): void;
+  /** Called with a flow whose port another session may hold. */
+  onContinued(flow: ContinuedFlow): void;
   /** Called when the session has ended. */
   onOver(session: InboundSession): void;
 }
@@ -244,8 +247,18 @@ export class InboundSession extends ErrorBoundary {
   }
 
   #recordOf(flow: number): PortRecord {
+    return new PortRecord(this.#records, this.#ends, flow);
+  }
+
+  /** The verified sender and its target. */
+  get #ends(): string {
     const { peerAddress, mesh } = this.#stream;
-    return new PortRecord(this.#records, `${peerAddress} ${this.peer} ${mesh?.serverName}`, flow);
+    return `${peerAddress} ${this.peer} ${mesh?.serverName}`;
+  }
+
+  /** Retires if it holds that flow's port. A firewall may have dropped the peer's RETIRE. */
+  onContinuedElsewhere(ends: string, id: number): void {
+    if (this.flows.get(id)?.ownsRecord === true && ends === this.#ends) this.handOver();
   }
 
   #newFlow(id: number, isReopened = false): InboundFlow | undefined {
@@ -259,6 +272,11 @@ export class InboundSession extends ErrorBoundary {
       arrival: this.arrival,
       peerPort,
       record: this.#recordOf(id),
+      onPortInUse: () => {
+        const inbound = { peerAddress: address, id };
+        if (!this.#isRetired)
+          this.#facts.onContinued({ key: this.#ends, inbound, hasDatagram: true });
+      },
       refuse: () => this.#refuse(id),
       reply: (bytes, start, end, ipFields) => this.#reply(id, bytes, start, end, ipFields),
     });

@@ -397,6 +397,10 @@ export class UdpPlane {
       onResume: (lost) => {
         if (!this.endSession(lost)) this.#config.endElsewhere?.(lost);
       },
+      onContinued: (flow) => {
+        this.onContinuedElsewhere(flow);
+        this.#config.announceFlow?.(flow);
+      },
       onOver: (over) => this.#accepted.delete(peerAddress, over),
     });
     this.#accepted.add(peerAddress, session);
@@ -420,7 +424,12 @@ export class UdpPlane {
   }
 
   /** The kernel redistributes flows when a thread's listener opens or closes. */
-  onContinuedElsewhere({ key, hasDatagram }: ContinuedFlow): void {
+  onContinuedElsewhere({ key, inbound, hasDatagram }: ContinuedFlow): void {
+    if (inbound !== undefined) {
+      for (const session of [...this.#accepted.of(inbound.peerAddress)])
+        session.onContinuedElsewhere(key, inbound.id);
+      return;
+    }
     this.#sessions.flows.get(key)?.onContinuedElsewhere(hasDatagram);
     this.#plaintextFlows.release(key);
   }

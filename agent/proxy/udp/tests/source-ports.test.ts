@@ -37,6 +37,15 @@ test("a flow that gets its port after its session has retired shares it at once"
   expect([mesh.atApp.length, mesh.callers.size]).toEqual([3, 1]);
 });
 
+test("a flow takes its port from a session whose end never arrives", () => {
+  const { mesh, send } = withFlow();
+  mesh.lastAccepted?.pause();
+  mesh.caller.handOver();
+  mesh.caller = mesh.planeOf(mesh.client, mesh.atClient);
+  send();
+  expect([mesh.atApp.length, mesh.callers.size]).toEqual([2, 1]);
+});
+
 function threadsOf(mesh: UdpMesh, host: "client" | "server"): readonly [UdpPlane, UdpPlane] {
   const beside = (other: 0 | 1): UdpPlane => {
     const announceFlow = (flow: ContinuedFlow): void =>
