@@ -36,6 +36,8 @@ const FAILURES_MIN = 15;
 const ATTEMPTS_MAX = 20;
 /** A harmful change, or one whose review a concurrent change has outdated. */
 const RIGHT_REFUSAL = /--confirm broken-calls|differ from the dry run/;
+/** `--wait` is right to name the hosts that `scale-in` has just powered off. */
+const ONLY_POWERED_OFF = /not on version \d+:(?:,? spare-temporary\d+)+$/m;
 
 async function attempt(world: World, line: string, machine?: Machine): Promise<CommandResult> {
   const { mesh, model, nowMs } = world;
@@ -43,6 +45,7 @@ async function attempt(world: World, line: string, machine?: Machine): Promise<C
   if (
     result.status === 1 &&
     !RIGHT_REFUSAL.test(result.err) &&
+    !ONLY_POWERED_OFF.test(result.err) &&
     model.isHealthySince(nowMs) &&
     !model.removed.has(machine ?? mesh.outside)
   )
