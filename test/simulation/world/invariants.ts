@@ -89,8 +89,9 @@ export class Invariants implements CallLog {
 
   /** Call it regularly. */
   checkDelays(): void {
+    // The app pauses again in each retry.
     for (const call of this.open)
-      if (this.#isOverdue(call, call.startMs + call.pauseMs))
+      if (this.#isOverdue(call, call.startMs + call.pauseMs * Math.max(1, call.servedBy.length)))
         this.#violate("availability", call, "hangs");
     for (const [call, { sinceMs, isWaiting }] of this.#unfinished)
       if (
