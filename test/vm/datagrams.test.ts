@@ -142,7 +142,7 @@ async function dig(user: string): Promise<string> {
 test.skipIf(!isHere)(
   "dig and logger work, and their payloads are encrypted on the wire",
   async () => {
-    const args = "tcpdump -i any -n -A -U --immediate-mode -s 4096 -B 32768 udp".split(" ");
+    const args = "tcpdump -i any -n -A -U --immediate-mode -s 65535 -B 65536 udp".split(" ");
     const tap = hosts.spawn("c", args, { uid: 0, log: "wire" });
     await eventually("tcpdump listens", () => wireLog().includes("listening on"));
     expect(await dig("shop")).toBe(RESOLVED_ADDRESS);

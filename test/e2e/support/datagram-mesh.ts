@@ -132,7 +132,7 @@ export class DatagramMesh {
    */
   async wireDuring(work: () => Promise<void>, isWhole: (wire: string) => boolean): Promise<string> {
     // Each packet takes a whole snapshot length, so the default buffer would hold only eight.
-    const args = "tcpdump -i any -n -x -U --immediate-mode -s 4096 -B 32768 udp".split(" ");
+    const args = "tcpdump -i any -n -x -U --immediate-mode -s 65535 -B 65536 udp".split(" ");
     const log = `wire-${++this.#taps}`;
     const tap = this.mesh.hosts.spawn("c", args, { uid: 0, log });
     await eventually("tcpdump listens", () => this.mesh.log(log).includes("listening on"));
