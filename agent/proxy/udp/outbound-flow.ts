@@ -27,6 +27,7 @@ import { datagramRecord, type FlowCounters } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";
 import type { OutboundSession, SessionUser } from "./outbound-session.ts";
 import { PlainSocket } from "./plain-socket.ts";
+import { PreviousEndpoint } from "./previous-endpoint.ts";
 import { NORMAL_CLOSE_CODES } from "./session-messages.ts";
 import { type SessionPool, sessionKeyOf } from "./session-pool.ts";
 import { isSipMessage, SipPorts } from "./sip-ports.ts";
@@ -98,6 +99,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   /** The previous session, usable while the next one is dialled. */
   #before: OutboundSession | undefined;
   #plain: PlainSocket | undefined;
+  #previous: PreviousEndpoint | undefined;
   /** True while no service declares the destination, which the program may then reach directly. */
   #isUndeclared = false;
   #early: EarlyDatagrams | undefined;
@@ -387,12 +389,16 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   }
 
   onReply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields, port?: number): void {
-    this.lastMs = this.#udp.proxy.context.nowMs();
-    this.#replyMs = this.lastMs;
+    this.#replyMs = this.#udp.proxy.context.nowMs();
     this.#isEstablished = true;
     if (this.#counters.sent === 0) this.#reportSuccess();
     this.#first = undefined;
     this.#tried = undefined;
+    this.#deliver(bytes, start, end, ipFields, port);
+  }
+
+  #deliver(bytes: Uint8Array, start: number, end: number, ipFields: IpFields, port?: number): void {
+    this.lastMs = this.#udp.proxy.context.nowMs();
     const { from, original } = this.#ends;
     const sender =
       port === undefined
@@ -491,6 +497,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   }
 
   #leave(): void {
+    const awaitsReplies = this.#isEstablished && !this.isOver;
     this.#target = undefined;
     this.#isEstablished = false;
     this.#isFallback = false;
@@ -507,22 +514,34 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     const queued = this.#queue.splice(0);
     if (this.#session !== undefined)
       this.#session.queuedBytes -= queued.reduce((sum, { bytes }) => sum + memoryOf(bytes), 0);
+    if (awaitsReplies) this.#awaitReplies();
+    else this.#plain?.close();
     this.#session = undefined;
     this.#before = undefined;
-    this.#plain?.close();
     this.#plain = undefined;
   }
 
+  #awaitReplies(): void {
+    const flow = { id: this.id, onReply: this.#deliver.bind(this) };
+    const sessions = [this.#session, this.#before].filter((session) => session !== undefined);
+    this.#previous?.close();
+    this.#previous = new PreviousEndpoint(this.#udp, flow, sessions, this.#plain);
+  }
+
   #openPlain({ dialOpaque }: Target): PlainSocket {
-    return new PlainSocket(this.#udp, this.id, dialOpaque, {
+    const socket: PlainSocket = new PlainSocket(this.#udp, this.id, dialOpaque, {
       onDatagram: (reply, from, to, fields) =>
-        this.#runProtected(() => this.onReply(reply, from, to, fields)),
+        this.#runProtected(() => {
+          if (socket === this.#plain) this.onReply(reply, from, to, fields);
+          else this.#deliver(reply, from, to, fields);
+        }),
       onRefused: () => {
         this.#drop("unreachable");
-        this.#runProtected(() => this.onRefused());
+        if (socket === this.#plain) this.#runProtected(() => this.onRefused());
       },
       onNotSent: (lost) => this.#drop("not_sent", lost),
     });
+    return socket;
   }
 
   #sendPlain(
@@ -668,6 +687,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     const target = this.#target;
     if (this.#getsDatagrams) for (const record of [this.affinity, this.#idRecord]) record.clear();
     this.#leave();
+    this.#previous?.close();
     this.#cluster.releaseConnection();
     const { flows } = this.#sessions;
     if (flows.get(this.affinity.key) === this) flows.delete(this.affinity.key);

@@ -62,10 +62,15 @@ export class PlainSocket {
     if (this.#socket !== undefined) this.record.share(this.#socket);
   }
 
-  close(): void {
+  /** Replies still arrive. The flow's next socket to this endpoint gets another port. */
+  stopSending(): void {
     this.#wait?.cancel();
-    if (this.#socket === undefined) return;
-    this.#socket.close();
-    if (!this.#isShared) this.record.clear();
+    if (this.#socket !== undefined && !this.#isShared) this.record.clear();
+  }
+
+  close(): void {
+    this.stopSending();
+    this.#socket?.close();
+    this.#socket = undefined;
   }
 }

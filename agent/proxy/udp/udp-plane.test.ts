@@ -122,6 +122,25 @@ describe("a UDP flow", () => {
   });
 
   test.each([
+    [900, 1],
+    [UDP_BOUNDS.flowIdleMs + 1_000, 0],
+  ])("that leaves its endpoint %d ms before a reply receives %d", (delayMs, replies) => {
+    const mesh = new UdpMesh();
+    mesh.send("first");
+    mesh.settle();
+    mesh.cable.fate = ({ path }) => (path.includes(":15008>") ? delayMs : true);
+    mesh.send("question");
+    mesh.settle();
+    const { services = [] } = mesh.client.plane.view?.snapshot ?? {};
+    mesh.swapClient({ services, endpoints: [endpoint(1, { isUdp: true })] });
+    mesh.caller.swap();
+    mesh.settle(delayMs / 2);
+    mesh.send("keeps the flow open");
+    mesh.settle(delayMs / 2 + 100);
+    expect(mesh.atClient.replies.slice(1)).toHaveLength(replies);
+  });
+
+  test.each([
     ["allow_any", ["late"]],
     ["registry_only", []],
   ] as const)("to an address that is only still captured follows %s", (outboundPolicy, texts) => {
