@@ -13,8 +13,8 @@ import { isVerified, SUCCESSES_MIN } from "#agent/base/statistics/health.ts";
 import { bucketIndex, histogramQuantile } from "#agent/base/statistics/quantile.ts";
 
 /**
- * Request counts by index: failures, rejections (4xx), then one count per latency bucket. The
- * latency buckets together include every request.
+ * Request counts by index: harmful calls, neutral calls (call-outcome.ts), then one count per latency
+ * bucket. The latency buckets together include every request.
  */
 export type Group = readonly number[];
 

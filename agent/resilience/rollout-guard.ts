@@ -1,6 +1,7 @@
 // The agent's local circuit breaker for a rollout. It stops sending to a new version that performs
 // worse than the old one, before the server can notice. Threads share the counts, so they stop
 // together. Only a later step of the rollout lets requests through again.
+import { type Outcome, weightOf } from "#agent/api/session/call-outcome.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import {
   evaluateCanary,
@@ -121,9 +122,9 @@ export class VersionCount {
   }
 
   /** Call once, after responded(). */
-  ended(outcome: "good" | "refused" | "failed"): void {
-    if (outcome !== "good")
-      this.#guard.add(this.#group + (outcome === "failed" ? FAILED : REFUSED));
+  ended(outcome: Outcome): void {
+    const weight = weightOf(outcome, "rollout");
+    if (weight !== "success") this.#guard.add(this.#group + (weight === "harm" ? FAILED : REFUSED));
     if (this.#isNew) this.#guard.evaluate();
   }
 }

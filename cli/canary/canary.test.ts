@@ -46,7 +46,7 @@ const callers = (calls: number, errors: number): TrafficRow => ({
 const OTHERS = undefined;
 
 test("a 404 does not verify a wave", () => {
-  const rows = [{ ...row("a", 1_000, 3), rejected: 990 }];
+  const rows = [{ ...row("a", 1_000, 3), neutral: 990 }];
   expect(evidenceOfWave({ windowSeconds: 20, rows })).toEqual({ succeeded: 7, failed: 3 });
 });
 
@@ -56,13 +56,13 @@ test.each<[string, TrafficRow[], TrafficRow[], string | undefined]>([
   [
     "only 404 on the canary",
     [row("a", 500, 0)],
-    [{ ...row("a", 1_000, 0), rejected: 1_000 }],
+    [{ ...row("a", 1_000, 0), neutral: 1_000 }],
     "a: inbound calls to web",
   ],
   [
     "a few more 404",
-    [{ ...row("a", 500, 0), rejected: 200 }],
-    [{ ...row("a", 1_000, 0), rejected: 450 }],
+    [{ ...row("a", 500, 0), neutral: 200 }],
+    [{ ...row("a", 1_000, 0), neutral: 450 }],
     undefined,
   ],
   ["two errors", [row("a", 50, 0)], [row("a", 50, 2)], undefined],

@@ -26,12 +26,14 @@ export interface Comparison {
 const CALLS_MIN = 20;
 /** Chance reaches it in 1 of 250 tests. A wave often has few calls, and is cheap to repeat. */
 const WAVE_CONFIDENCE = 7;
-const REJECTED_INCREASE_PERCENT = 10;
+const NEUTRAL_INCREASE_PERCENT = 10;
 
 /** Returns one sentence per regression. Empty if the wave is as healthy as before. */
 export const findRegressions = (comparison: Comparison): readonly string[] => [
   ...risesOfErrors(comparison),
-  ...risesOfErrors(ofRejections(comparison)).map((rise) => `${rise}, counting 4xx responses`),
+  ...risesOfErrors(ofNeutralCalls(comparison)).map(
+    (rise) => `${rise}, counting 4xx responses and abandoned requests`,
+  ),
   ...hostsWithoutTraffic(comparison),
   ...vanishedTraffic(comparison),
 ];
@@ -41,33 +43,34 @@ const risesOfErrors = (comparison: Comparison): string[] => [
   ...clientRegressions(comparison),
 ];
 
-/** Clients cause most 4xx responses, so only a large rise counts, as in a Rollout. */
-function ofRejections({ wave, before, during, increasePercentMax }: Comparison): Comparison {
+/** Clients cause most neutral calls, so only a large rise counts, as in a Rollout. */
+function ofNeutralCalls({ wave, before, during, increasePercentMax }: Comparison): Comparison {
   const convert = (traffic: HostTraffic): HostTraffic => ({
     ...traffic,
-    rows: traffic.rows.map((row) => ({ ...row, errors: row.rejected ?? 0 })),
+    rows: traffic.rows.map((row) => ({ ...row, errors: row.neutral ?? 0 })),
   });
   return {
     wave,
     before: convert(before),
     during: convert(during),
-    increasePercentMax: Math.max(increasePercentMax, REJECTED_INCREASE_PERCENT),
+    increasePercentMax: Math.max(increasePercentMax, NEUTRAL_INCREASE_PERCENT),
   };
 }
 
 /** The wave's requests and new connections. Old connections do not show that the build can open one. */
 export function evidenceOfWave({ rows }: HostTraffic) {
   const { calls, bad } = sum(rows, ({ host }) => host !== undefined);
-  const rejected = rows.reduce(
-    (total, row) => total + (row.host === undefined ? 0 : (row.rejected ?? 0)),
+  const neutral = rows.reduce(
+    (total, row) => total + (row.host === undefined ? 0 : (row.neutral ?? 0)),
     0,
   );
-  return { succeeded: Math.round(Math.max(0, calls - bad - rejected)), failed: Math.round(bad) };
+  return { succeeded: Math.round(Math.max(0, calls - bad - neutral)), failed: Math.round(bad) };
 }
 
 const successesOf = (rows: readonly TrafficRow[]): number =>
   rows.reduce(
-    (total, { calls, errors, responses = 0 }) => total + Math.max(0, calls - errors) + responses,
+    (total, { calls, errors, neutral = 0, responses = 0 }) =>
+      total + Math.max(0, calls - errors - neutral) + responses,
     0,
   );
 

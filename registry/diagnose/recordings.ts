@@ -1,10 +1,12 @@
 // Server side of the flight recorder (docs/design/telemetry.md). When an edge turns red, it fetches
 // the last failed requests from hosts at both ends and stores them in bounded memory. Without
 // failures it costs one comparison per reported edge, and no timer.
+
 import { randomBytes } from "node:crypto";
 import type { EdgeReport } from "#agent/api/messages/edge-report.ts";
 import type { FailedCall } from "#agent/api/messages/failed-call.ts";
-import { DENIAL_STATUSES, EDGE_REPORT_INTERVAL_MS, UNKNOWN } from "#agent/api/session/edges.ts";
+import { DENIALS } from "#agent/api/session/call-outcome.ts";
+import { EDGE_REPORT_INTERVAL_MS, UNKNOWN } from "#agent/api/session/edges.ts";
 import { edgeKeyOf } from "#agent/api/session/recordings.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
@@ -100,9 +102,9 @@ export class Recordings {
    * is red.
    */
   onReport({ edges }: EdgeReport): void {
-    for (const { failed, broken, failedResponses: answers, service } of edges) {
-      if (failed + broken === 0 && !answers.some(({ status }) => DENIAL_STATUSES.includes(status)))
-        continue;
+    for (const edge of edges) {
+      const { failed = 0, broken, service } = edge;
+      if (failed + broken === 0 && !DENIALS.some((outcome) => edge[outcome])) continue;
       if (service !== UNKNOWN && this.#deps.hub.latest?.facts.services.has(service) !== true)
         continue;
       this.#suspects.set(service, this.#deps.clock.nowMs() + SUSPECT_MS);

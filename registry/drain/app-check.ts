@@ -89,7 +89,7 @@ function isFailingNow({ succeeded, faults, rejected }: Calls, usual?: TrafficRow
   const calls = succeeded + faults + rejected;
   if (isFailing({ calls, bad: faults }, usual, CONFIDENCE.likely)) return true;
   if (usual === undefined) return false;
-  const before = countsOf(usual, usual.errors + (usual.rejected ?? 0));
+  const before = countsOf(usual, usual.errors + (usual.neutral ?? 0));
   return isWorse(before, { calls, bad: rejected }, REJECTED_RISE, CONFIDENCE.possible);
 }
 

@@ -2,6 +2,7 @@
 // its problem.
 
 import type { FailedResponse } from "#agent/api/messages/edge-report.ts";
+import { classifyCall } from "#agent/api/session/call-outcome.ts";
 import {
   type ConnectionFigures,
   type Figures,
@@ -11,7 +12,7 @@ import {
 import { DEGRADED_RATIO, healthOf } from "#agent/base/statistics/health.ts";
 import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
 import { hasSuccess } from "./edge-outcomes.ts";
-import { FIELD } from "./edge-record.ts";
+import { countDenials, FIELD } from "./edge-record.ts";
 
 const at = (sum: Float64Array, field: number): number => sum[field] ?? 0;
 /** Attempted connections. One that never opened is counted only when it ends. */
@@ -74,7 +75,7 @@ function successRatioOf(sum: Float64Array): number | undefined {
   )
     return undefined;
   const all = callsOf(sum);
-  const served = all - at(sum, FIELD.refused);
+  const served = all - countDenials(sum);
   // Sums have 32 bits, so the difference of two equal ones may not be 0.
   if (served < Math.max(EPSILON, all * 1e-5)) return undefined;
   const failed = at(sum, FIELD.failed) + at(sum, FIELD.broken);
@@ -84,7 +85,7 @@ function successRatioOf(sum: Float64Array): number | undefined {
 
 export function refusedRatioOf(sum: Float64Array): number | undefined {
   const all = callsOf(sum);
-  return all < EPSILON ? undefined : Math.min(1, at(sum, FIELD.refused) / all);
+  return all < EPSILON ? undefined : Math.min(1, countDenials(sum) / all);
 }
 
 /** A latency quantile in milliseconds. */
@@ -95,7 +96,7 @@ export const quantileOf = (sum: Float64Array, q: number): number | undefined =>
 export function rateHealth(sum: Float64Array): Health {
   if (isIdle(sum)) return "idle";
   const failed = at(sum, FIELD.failed) + at(sum, FIELD.broken);
-  const denied = at(sum, FIELD.refused);
+  const denied = countDenials(sum);
   const succeeded = Math.max(EPSILON, callsOf(sum) - failed - denied);
   const health = healthOf({ succeeded, failed, denied });
   return health === "ok" && !hasSuccess(sum) ? "idle" : health;
@@ -110,7 +111,7 @@ export function problemOf(
   if (health === "ok" || health === "idle") return undefined;
   const broken = at(sum, FIELD.broken);
   const isTcp = at(sum, FIELD.requests) < EPSILON;
-  if (isTcp && at(sum, FIELD.refused) >= broken)
+  if (isTcp && countDenials(sum) >= broken)
     return `${percent(refusedRatioOf(sum) ?? 0)} of connections refused by policy`;
   if (isTcp) {
     return `${percent(broken / connectionsOf(sum))} of connections failed to open or were reset`;
@@ -127,7 +128,10 @@ export function describeMostFrequent(
   responses: readonly FailedResponse[],
   isFailure: boolean,
 ): string {
-  const most = mostFrequent(responses, (status) => isFailure === (status >= 500 || status < 400));
+  const most = mostFrequent(
+    responses,
+    ({ status, flags }) => isFailure === (classifyCall(status, flags) === "failed"),
+  );
   return most === undefined ? "" : `, most by ${describeResponse(most)}`;
 }
 
@@ -135,11 +139,10 @@ export const percent = (ratio: number): string => `${Math.round(ratio * 1_000) /
 
 function mostFrequent(
   responses: readonly FailedResponse[],
-  wanted: (status: number) => boolean,
+  isWanted: (response: FailedResponse) => boolean,
 ): FailedResponse | undefined {
   const counts = new Map<string, FailedResponse>();
-  for (const { status, flags, count } of responses) {
-    if (!wanted(status)) continue;
+  for (const { status, flags, count } of responses.filter(isWanted)) {
     const key = `${status} ${flags}`;
     counts.set(key, { status, flags, count: (counts.get(key)?.count ?? 0) + count });
   }

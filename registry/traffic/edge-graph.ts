@@ -19,7 +19,14 @@ import { DENIED_RATIO } from "#agent/base/statistics/health.ts";
 import { PLAINTEXT } from "#agent/policy/explain/directory.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { figuresOf, isIdle, problemOf, rateHealth, refusedRatioOf } from "./edge-figures.ts";
-import { FIELD, FIELDS, type SummedEdge, type Window, windowBefore } from "./edge-record.ts";
+import {
+  countDenials,
+  FIELD,
+  FIELDS,
+  type SummedEdge,
+  type Window,
+  windowBefore,
+} from "./edge-record.ts";
 import type { LatencyBaselines } from "./latency-baselines.ts";
 import { hasStalled, type SlowEdge, slowViews } from "./slow-edges.ts";
 
@@ -114,7 +121,7 @@ export function redEdges(history: History, facts: MeshIndex, nowMs: number): Red
     by: "service",
   }).filter(({ record }) => !isIngress(record.facts));
   const bad = ({ sum }: WindowSum): number =>
-    (sum[FIELD.failed] ?? 0) + (sum[FIELD.broken] ?? 0) + (sum[FIELD.refused] ?? 0);
+    (sum[FIELD.failed] ?? 0) + (sum[FIELD.broken] ?? 0) + countDenials(sum);
   const witnesses = Map.groupBy(
     sums.filter((one) => bad(one) > 0).sort((a, b) => bad(b) - bad(a)),
     ({ record: { facts: one } }) =>
@@ -241,12 +248,12 @@ function withDenials(
   const sum = first.sum.slice();
   const responses = [...first.responses];
   for (const reported of byDestination) {
-    const denied = reported.sum[FIELD.refused] ?? 0;
-    sum[FIELD.refused] = (sum[FIELD.refused] ?? 0) + denied;
+    const denied = reported.sum[FIELD.denied] ?? 0;
+    sum[FIELD.denied] = (sum[FIELD.denied] ?? 0) + denied;
     for (const field of [FIELD.broken, FIELD.failedDials, FIELD.resets])
       sum[field] = Math.max(0, (sum[field] ?? 0) - denied);
     // The two ends do not always count at the same moment.
-    sum[FIELD.opened] = Math.max(sum[FIELD.opened] ?? 0, sum[FIELD.refused] ?? 0);
+    sum[FIELD.opened] = Math.max(sum[FIELD.opened] ?? 0, sum[FIELD.denied] ?? 0);
     responses.push(...reported.responses);
   }
   const failedDials = (sums: readonly Pick<WindowSum, "sum">[]): number =>

@@ -125,7 +125,7 @@ export class EdgeHistory {
   }
 
   /** False: all edges are live. A sample with failures also replaces a live edge, so that its outage is found. */
-  #evictFor({ failed, failedDials = 0, stalls = 0 }: EdgeSample, nowMs: number): boolean {
+  #evictFor({ failed = 0, failedDials = 0, stalls = 0 }: EdgeSample, nowMs: number): boolean {
     if (!this.#forgetFirst(failed + failedDials + stalls > 0 ? nowMs : nowMs - LIVE_MS))
       return false;
     this.#evicted++;

@@ -1,13 +1,11 @@
 // Classifies an edge's sums as evidence for the model of health.
 
+import { remainder, weighCalls } from "#agent/api/session/call-outcome.ts";
 import type { EdgeProtocol } from "#agent/api/session/edges.ts";
-import { FIELD } from "./edge-record.ts";
+import { countDenials, FIELD, requestCounts } from "./edge-record.ts";
 import { NO_OUTCOMES, type Outcomes } from "./outage-detector.ts";
 
 const at = (sum: Float64Array, name: keyof typeof FIELD): number => sum[FIELD[name]] ?? 0;
-
-/** Sums have 32 bits, so the difference of two equal ones may not be 0. */
-const remainder = (all: number, part: number): number => (all - part > all * 1e-5 ? all - part : 0);
 
 /** The server's replies. A stream and UDP have no count of them, so all their bytes count as one. */
 export function replyOutcomes(sum: Float64Array, protocol: EdgeProtocol): Outcomes {
@@ -20,18 +18,21 @@ export function replyOutcomes(sum: Float64Array, protocol: EdgeProtocol): Outcom
 }
 
 function requestOutcomes(sum: Float64Array): Outcomes {
-  const failed = at(sum, "failed");
-  const denied = at(sum, "refused");
-  const rejected = at(sum, "rejected");
-  const unanswered = at(sum, "cancelled");
-  const succeeded = remainder(at(sum, "requests"), failed + denied + rejected + unanswered);
-  return { succeeded, failed, denied, limited: at(sum, "limited"), rejected, unanswered };
+  const { success, harm } = weighCalls(requestCounts(sum), "status");
+  return {
+    succeeded: success,
+    failed: harm,
+    denied: countDenials(sum),
+    limited: at(sum, "limited"),
+    rejected: at(sum, "rejected"),
+    unanswered: at(sum, "unanswered"),
+  };
 }
 
 /** New connections. A later reset or idle timeout is the usual end of some, and does not count. */
 export function connectionOutcomes(sum: Float64Array): Outcomes {
   const failed = at(sum, "failedDials");
-  const denied = at(sum, "requests") > 0 ? 0 : at(sum, "refused");
+  const denied = at(sum, "requests") > 0 ? 0 : at(sum, "denied");
   return {
     ...NO_OUTCOMES,
     succeeded: remainder(at(sum, "opened"), failed + denied),

@@ -3,7 +3,8 @@
 // overlaps, so a steady rate appears steady however reports and slots align.
 
 import type { EdgeSample, FailedResponse, TrafficCounts } from "#agent/api/messages/edge-report.ts";
-import { DENIAL_STATUSES, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
+import { COUNTED_OUTCOMES, DENIALS, type RequestCounts } from "#agent/api/session/call-outcome.ts";
+import { LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 
 export const SLOT_MS = 5_000;
 const SLOTS = 64;
@@ -15,32 +16,35 @@ export const MINUTES = 62;
 /** How many of the latest failed response kinds (status and flags) are retained. */
 export const FAILED_RESPONSES_MAX = 48;
 
-/** The index of each number in a slot. The latency buckets follow. */
-export const FIELD = {
-  requests: 0,
-  failed: 1,
-  /** Denied with 401, 403 or 429. */
-  refused: 2,
-  /** The part of `refused` that got 429. */
-  limited: 3,
-  /** Other responses with a 4xx status. */
-  rejected: 4,
-  /** Requests whose client left before the response. */
-  cancelled: 5,
-  opened: 6,
-  broken: 7,
-  sentBytes: 8,
-  receivedBytes: 9,
-  /** See TrafficCounts for these five. */
-  failedDials: 10,
-  resets: 11,
-  responses: 12,
-  blockingReads: 13,
-  stalls: 14,
-  failedHandshakes: 15,
-  latencies: 16,
-} as const;
+/** The numbers of a slot, as TrafficCounts defines them. The latency buckets follow. */
+const COUNTS = [
+  "requests",
+  ...COUNTED_OUTCOMES,
+  "opened",
+  "broken",
+  "sentBytes",
+  "receivedBytes",
+  "failedDials",
+  "resets",
+  "responses",
+  "blockingReads",
+  "stalls",
+  "failedHandshakes",
+] as const;
+/** The index of each number in a slot. */
+export const FIELD = Object.fromEntries(
+  [...COUNTS, "latencies"].map((name, index) => [name, index]),
+) as Readonly<Record<(typeof COUNTS)[number] | "latencies", number>>;
 export const FIELDS = FIELD.latencies + LATENCY_BOUNDS.length + 1;
+
+export function requestCounts(sum: Float64Array): RequestCounts {
+  const outcomes = COUNTED_OUTCOMES.map((outcome) => [outcome, sum[FIELD[outcome]]]);
+  return { requests: sum[FIELD.requests] ?? 0, ...Object.fromEntries(outcomes) };
+}
+
+/** The requests and connections that got a denial of any kind. */
+export const countDenials = (sum: Float64Array): number =>
+  DENIALS.reduce((total, outcome) => total + (sum[FIELD[outcome]] ?? 0), 0);
 
 interface TimedResponse extends FailedResponse {
   readonly atMs: number;
@@ -170,31 +174,7 @@ export type SummedEdge = Pick<EdgeRecord, "host" | "facts" | "sum" | "failedResp
 
 function amountsOf(sample: TrafficCounts): Float64Array {
   const amounts = new Float64Array(FIELDS);
-  for (const name of [
-    "requests",
-    "failed",
-    "opened",
-    "broken",
-    "sentBytes",
-    "receivedBytes",
-    "failedDials",
-    "resets",
-    "responses",
-    "blockingReads",
-    "stalls",
-    "failedHandshakes",
-  ] as const) {
-    amounts[FIELD[name]] = sample[name] ?? 0;
-  }
-  const countIf = (matches: (response: FailedResponse) => boolean): number =>
-    sample.failedResponses.filter(matches).reduce((sum, { count }) => sum + count, 0);
-  const denied = countIf(({ status }) => DENIAL_STATUSES.includes(status));
-  amounts[FIELD.refused] = denied;
-  amounts[FIELD.limited] = countIf(({ status }) => status === 429);
-  amounts[FIELD.rejected] = countIf(({ status }) => status >= 400 && status < 500) - denied;
-  amounts[FIELD.cancelled] = countIf(
-    ({ status, flags }) => status === 0 && ["DC", "-"].includes(flags),
-  );
+  for (const name of COUNTS) amounts[FIELD[name]] = sample[name] ?? 0;
   for (const [bucket, count] of sample.latencies) {
     const at = FIELD.latencies + bucket;
     amounts[at] = (amounts[at] as number) + count;

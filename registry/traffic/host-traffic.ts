@@ -6,12 +6,20 @@ import {
   type TrafficRow,
   trafficRow,
 } from "#agent/api/messages/upgrade-report.ts";
+import { weighCalls } from "#agent/api/session/call-outcome.ts";
 import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
 import type { HostTrafficRequest } from "#agent/api/session/upgrades.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { BULK_BYTES_MAX, type OtherServers } from "#registry/peers/other-servers.ts";
-import { type EdgeRecord, FIELD, FIELDS, type Window, windowBefore } from "./edge-record.ts";
+import {
+  type EdgeRecord,
+  FIELD,
+  FIELDS,
+  requestCounts,
+  type Window,
+  windowBefore,
+} from "./edge-record.ts";
 
 /** A wave reverts if a server misses it, so it is longer than a dashboard's. */
 const DEADLINE_MS = 5_000;
@@ -49,35 +57,28 @@ export function hostTraffic(
   for (const record of edges.records) {
     record.sum(sum.fill(0), window);
     const calls = field("requests") + field("opened");
-    const errors = field("failed") + field("refused") + field("broken");
+    const { harm, neutral } = weighCalls(requestCounts(sum), "upgrade");
+    const errors = harm + field("broken");
     const responses = field("responses");
-    const faults = field("failed") + field("failedDials") + field("cancelled") + field("stalls");
+    const faults =
+      weighCalls(requestCounts(sum), "drain").harm + field("failedDials") + field("stalls");
     if (calls + errors + responses + faults === 0) continue;
     const { reporter, service } = record.facts;
     const host = named.has(record.host)
       ? { host: record.host, activeSlots: activeSlots(record, window) }
       : {};
-    rows.push({
-      ...host,
-      reporter,
-      service,
-      calls,
-      errors,
-      rejected: field("rejected"),
-      responses,
-      faults,
-    });
+    rows.push({ ...host, reporter, service, calls, errors, neutral, responses, faults });
   }
   return sumRows(rows);
 }
 
 function activeSlots(record: EdgeRecord, window: Window): number {
   const sum = new Float64Array(FIELDS);
-  const field = (name: keyof typeof FIELD): number => sum[FIELD[name]] ?? 0;
   let active = 0;
   for (let slot = window.firstSlot; slot < window.endSlot; slot++) {
     record.sum(sum.fill(0), { ...window, firstSlot: slot, endSlot: slot + 1 });
-    const successes = field("requests") + field("responses") - field("failed") - field("refused");
+    const successes =
+      weighCalls(requestCounts(sum), "upgrade").success + (sum[FIELD.responses] ?? 0);
     active = successes >= 1 ? active + 1 : 0;
   }
   return active;
@@ -90,7 +91,7 @@ function sumRows(rows: readonly TrafficRow[]): TrafficRow[] {
       ...a,
       calls: a.calls + b.calls,
       errors: a.errors + b.errors,
-      rejected: (a.rejected ?? 0) + (b.rejected ?? 0),
+      neutral: (a.neutral ?? 0) + (b.neutral ?? 0),
       responses: (a.responses ?? 0) + (b.responses ?? 0),
       faults: (a.faults ?? 0) + (b.faults ?? 0),
       activeSlots: Math.max(a.activeSlots ?? 0, b.activeSlots ?? 0),

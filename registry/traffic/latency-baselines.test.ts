@@ -20,7 +20,7 @@ function newEdge(protocol = "http") {
     let slow = 0;
     for (let minute = 0; minute < minutes; minute++) {
       const sum = new Float64Array(FIELDS);
-      sum[FIELD.refused] = refused;
+      sum[FIELD.denied] = refused;
       sum[FIELD.responses] = protocol === "tcp" ? requests : 0;
       sum[FIELD.blockingReads] = blockingReads;
       for (let i = 0; i < requests; i++) {

@@ -2,10 +2,11 @@
 // (docs/design/telemetry.md). A baseline is a histogram that decays over about an hour of traffic.
 // It skips slow minutes, so a lasting slowness does not become its own baseline. It is empty after
 // a restart.
+
 import { HISTOGRAM_BOUNDS, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import { SLOW_RESPONSE_MIN_MS } from "#agent/base/statistics/quantile.ts";
 import { quantileOf } from "./edge-figures.ts";
-import { FIELD, FIELDS } from "./edge-record.ts";
+import { countDenials, FIELD, FIELDS } from "./edge-record.ts";
 
 /** At about 1 KB each. */
 export const BASELINES_MAX = 20_000;
@@ -48,7 +49,7 @@ export class LatencyBaselines {
     for (const [id, reported] of sums) {
       const sum = withoutBlockingReads(reported);
       // Errors and denials are often immediate, so the recovery would look like a slowdown.
-      const errors = (sum[FIELD.failed] ?? 0) + (sum[FIELD.refused] ?? 0);
+      const errors = (sum[FIELD.failed] ?? 0) + countDenials(sum);
       if (errors >= countFrom(sum, 0) / 2) continue;
       const baseline = this.#edges.get(id);
       if (baseline !== undefined) update(baseline, sum, minute);

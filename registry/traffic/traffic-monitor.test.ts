@@ -148,7 +148,6 @@ async function startMesh({ isAlone = false } = {}) {
 const http = (good: number, status = 500, count = 0): Traffic => [
   sample("web", "shop", {
     requests: good + count,
-    failed: status >= 500 ? count : 0,
     failedResponses: [{ status, flags: status === 0 ? "DC" : "-", count }],
   }),
 ];

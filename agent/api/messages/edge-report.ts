@@ -2,6 +2,7 @@
 // are rejected.
 
 import * as z from "zod";
+import { COUNTED_OUTCOMES, type CountedOutcome } from "#agent/api/session/call-outcome.ts";
 import {
   BREAKDOWN_NAME_CHARS_MAX,
   DIMENSIONS,
@@ -35,9 +36,12 @@ export type EdgeEnd = Parsed<typeof end>;
 
 const trafficCounts = z.strictObject({
   requests: count,
-  /** Requests that got a 5xx, or no response although the client waited. */
-  failed: count,
-  /** Responses with status 400 or above, or no response (status 0), with Envoy's response flags. */
+  /** The requests by outcome (call-outcome.ts). `denied` also counts connections. Absent: none. */
+  ...(Object.fromEntries(COUNTED_OUTCOMES.map((outcome) => [outcome, count.optional()])) as Record<
+    CountedOutcome,
+    z.ZodOptional<typeof count>
+  >),
+  /** For messages only: the most frequent statuses that are no success, with Envoy's response flags. */
   failedResponses: z
     .array(
       z.strictObject({

@@ -48,11 +48,11 @@ export const trafficRow = z.object({
   service: z.string(),
   /** Requests and opaque connections. Fractional, because a report is spread over the time that it covers. */
   calls: z.number(),
-  /** Calls that ended with 5xx, 401, 403 or 429, got no response, or were reset. */
+  /** Calls that are harm for an upgrade (call-outcome.ts), and broken connections. */
   errors: z.number(),
-  /** Responses with another 4xx status. Absent: none. */
-  rejected: z.number().optional(),
-  /** Server errors, failed dials, requests that their clients gave up, and seconds of stalls. */
+  /** Calls that are neutral for an upgrade. Absent: none. */
+  neutral: z.number().optional(),
+  /** Calls that are harm for a drain, failed dials, and seconds of stalls. */
   faults: z.number().optional(),
   /** Responses on TCP connections. Absent: none. */
   responses: z.number().optional(),

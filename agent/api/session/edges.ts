@@ -52,31 +52,6 @@ export const isIngress = ({
   readonly source: { readonly namespace: string };
 }): boolean => source.namespace === INGRESS_CLIENTS.namespace;
 
-/** These statuses are neither a success nor a failure. */
-export const DENIAL_STATUSES: readonly number[] = [401, 403, 429];
-
-const TRUNCATION_FLAGS = ["UC", "UPE", "UT"];
-
-/** True if a response began as a success, and its upstream or its timeout then broke it off. */
-export const isTruncated = (status: number, flags: string): boolean =>
-  flags !== "-" && status >= 200 && status < 400 && TRUNCATION_FLAGS.includes(flags);
-
-/**
- * Maps gRPC statuses to HTTP statuses, because gRPC always responds with 200. Lists only server
- * errors, denials and unknown methods.
- */
-export const GRPC_AS_HTTP: { readonly [status: string]: number } = {
-  2: 500, // UNKNOWN
-  4: 504, // DEADLINE_EXCEEDED
-  7: 403, // PERMISSION_DENIED
-  8: 429, // RESOURCE_EXHAUSTED
-  12: 404, // UNIMPLEMENTED, which a gRPC client also derives from 404
-  13: 500, // INTERNAL
-  14: 503, // UNAVAILABLE
-  15: 500, // DATA_LOSS
-  16: 401, // UNAUTHENTICATED
-};
-
 /** For `tcp` and `udp`, connections are counted. A UDP flow counts as one connection. */
 export type EdgeProtocol = "http" | "tcp" | "udp";
 

@@ -2,7 +2,8 @@
 // the evidence that each app can serve.
 
 import type { AppHealth, DrainReport, RecentCalls } from "#agent/api/messages/drain-reports.ts";
-import type { EdgeSample, FailedResponse } from "#agent/api/messages/edge-report.ts";
+import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
+import { weighCalls } from "#agent/api/session/call-outcome.ts";
 import { REPORT_TEXT_CHARS_MAX } from "#agent/api/session/host-report.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Lazy } from "#agent/base/lazy.ts";
@@ -73,7 +74,7 @@ export async function reportApps(deps: DrainReportDeps): Promise<Result<AppHealt
       return protocol === "udp" || count === undefined ? [] : { port: appPort, count };
     });
     const byService = Map.groupBy(served.get(workload) ?? [], ({ service }) => service);
-    const recentCalls = [...byService].map(([service, edges]) => callsOf(service, edges));
+    const recentCalls = [...byService].map(([service, edges]) => sumRecentCalls(service, edges));
     return {
       workload,
       isTask: local.task !== undefined,
@@ -86,17 +87,14 @@ export async function reportApps(deps: DrainReportDeps): Promise<Result<AppHealt
   return ok(reports);
 }
 
-function callsOf(service: string, edges: readonly EdgeSample[]): RecentCalls {
+export function sumRecentCalls(service: string, edges: readonly EdgeSample[]): RecentCalls {
   const calls = { service, succeeded: 0, faults: 0, rejected: 0, sentBytes: 0 };
   for (const edge of edges) {
-    const { requests, failed, responses = 0, failedDials = 0, stalls = 0 } = edge;
-    const countIf = (matches: (response: FailedResponse) => boolean): number =>
-      edge.failedResponses.filter(matches).reduce((sum, { count }) => sum + count, 0);
-    const cancelled = countIf(({ status, flags }) => status === 0 && ["DC", "-"].includes(flags));
-    const rejected = countIf(({ status }) => status >= 400 && status < 500);
-    calls.succeeded += Math.max(0, requests - failed - cancelled - rejected) + responses;
-    calls.faults += failed + failedDials + cancelled + stalls;
-    calls.rejected += rejected;
+    const { responses = 0, failedDials = 0, stalls = 0 } = edge;
+    const { success, neutral, harm } = weighCalls(edge, "drain");
+    calls.succeeded += success + responses;
+    calls.faults += harm + failedDials + stalls;
+    calls.rejected += neutral;
     calls.sentBytes += edge.sentBytes;
   }
   return calls;

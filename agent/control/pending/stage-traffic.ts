@@ -2,13 +2,8 @@
 // servers compare the counts (registry/staging/harm.ts).
 
 import type { EdgeName, StageCounts, StageEdge } from "#agent/api/messages/stage-report.ts";
-import {
-  GRPC_AS_HTTP,
-  HISTOGRAM_BOUNDS,
-  isTruncated,
-  LATENCY_BOUNDS,
-  UNKNOWN,
-} from "#agent/api/session/edges.ts";
+import { classifyCall, equivalentStatus, weightOf } from "#agent/api/session/call-outcome.ts";
+import { HISTOGRAM_BOUNDS, LATENCY_BOUNDS, UNKNOWN } from "#agent/api/session/edges.ts";
 import {
   type ChangeScope,
   isError,
@@ -237,15 +232,16 @@ function outcomesOf({ name, labels }: GrownSeries): readonly string[] | undefine
   }
 }
 
+/** Names a harmful call by its status, so that a prediction can announce it. */
 function errorOf(
   { grpc_response_status: grpc = "", response_code }: SeriesLabels,
   flags: string,
 ): string[] {
-  // The remaining gRPC errors, such as UNIMPLEMENTED for a missing route, count as 400.
-  const status = GRPC_AS_HTTP[grpc] ?? (Number(grpc) > 0 ? 400 : Number(response_code));
+  const status = equivalentStatus(Number(response_code), flags, grpc);
+  const outcome = classifyCall(status, flags);
+  if (weightOf(outcome, "stage") !== "harm") return [];
   if (status === 0) return [OUTCOME.reset];
-  if (isTruncated(status, flags)) return [OUTCOME.failed];
-  return status >= 300 && status !== 304 ? [`${status}`] : [];
+  return [outcome === "failed" && status < 400 ? OUTCOME.failed : `${status}`];
 }
 
 const sum = (counts: readonly number[]): number => counts.reduce((a, b) => a + b, 0);

@@ -3,7 +3,8 @@
 
 import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
-import { isTruncated, UNKNOWN } from "#agent/api/session/edges.ts";
+import { classifyCall, weighCalls, weightOf } from "#agent/api/session/call-outcome.ts";
+import { UNKNOWN } from "#agent/api/session/edges.ts";
 import { ASSUMED_BASELINE, compareSamples } from "#agent/base/statistics/compare-samples.ts";
 import { isVerified } from "#agent/base/statistics/health.ts";
 import { EdgeSummary } from "#agent/observe/metrics/edges.ts";
@@ -17,6 +18,7 @@ export class StepTraffic {
   readonly #edges = new Map<string, { calls: number; failures: number }>();
   readonly #deniedBefore: number;
   #deniedConnections = 0;
+  #successes = 0;
 
   /** Counts from now on. */
   constructor(step: PendingStep, series: () => readonly TableView[]) {
@@ -34,7 +36,7 @@ export class StepTraffic {
   /** One new connection is enough, because a pool opens few. */
   get isVerified(): boolean {
     const failed = [...this.#edges.values()].reduce((sum, { failures }) => sum + failures, 0);
-    return isVerified(this.calls - failed, failed, 1);
+    return isVerified(this.#successes, failed, 1);
   }
 
   /** Returns one line for each sign that traffic is worse than before the step. */
@@ -73,14 +75,15 @@ export class StepTraffic {
     const counts = this.#edges.get(name) ?? { calls: 0, failures: 0 };
     this.#edges.set(name, counts);
     counts.calls += edge.requests + edge.opened;
-    counts.failures += edge.broken;
-    // Probes arrive by mTLS and compare the app's responses themselves. A 403 or 500 may be the
-    // app's normal response to a probe.
-    const mayBeProbe = edge.reporter === "destination" && edge.security === "mutual_tls";
-    for (const { status, flags, count } of edge.failedResponses) {
-      const isBad = status === 403 || status >= 500 || isTruncated(status, flags);
-      if (edge.protocol !== "http") this.#deniedConnections += count;
-      else if (isBad && (flags !== "-" || !mayBeProbe)) counts.failures += count;
+    if (edge.protocol === "http") {
+      const { success, harm } = weighCalls(edge, "adopt");
+      this.#successes += success;
+      counts.failures += harm - harmOfProbes(edge);
+    } else {
+      const { opened, broken, denied = 0 } = edge;
+      this.#successes += opened - broken - denied;
+      this.#deniedConnections += denied;
+      counts.failures += broken;
     }
   }
 
@@ -100,4 +103,15 @@ export class StepTraffic {
     }
     return sum;
   }
+}
+
+/** Probes arrive by mTLS, and compare the app's responses themselves. A 403 or 500 may be normal for them. */
+function harmOfProbes({ reporter, security, failedResponses }: EdgeSample): number {
+  if (reporter !== "destination" || security !== "mutual_tls") return 0;
+  return failedResponses
+    .filter(
+      ({ status, flags }) =>
+        flags === "-" && weightOf(classifyCall(status, flags), "adopt") === "harm",
+    )
+    .reduce((sum, { count }) => sum + count, 0);
 }

@@ -2,7 +2,7 @@
 // and the last rejected calls of each edge. Successful calls never reach it, and it has no timer.
 import type { DecisionRecord } from "#agent/api/messages/decision.ts";
 import type { FailedCall } from "#agent/api/messages/failed-call.ts";
-import { DENIAL_STATUSES, GRPC_AS_HTTP } from "#agent/api/session/edges.ts";
+import { classifyCall, isDenied } from "#agent/api/session/call-outcome.ts";
 import {
   edgeKeyOf,
   RECORDED_CHARS_MAX,
@@ -52,13 +52,13 @@ export class FlightRecorder {
    * mark an edge as failing.
    */
   record(call: LoggedCall): void {
-    const { flags, grpcStatus = "" } = call;
-    const status = GRPC_AS_HTTP[grpcStatus] ?? call.status ?? 0;
-    const isRefused = DENIAL_STATUSES.includes(status);
+    const { status = 0, flags, grpcStatus } = call;
+    const outcome = classifyCall(status, flags, grpcStatus);
     // A call with neither flag nor status is a denied connection.
     const isHarmless = flags === "-" ? status > 0 : HARMLESS_FLAGS.includes(flags);
-    if (isHarmless && status < 500 && !isRefused) return;
-    const key = this.#keysOf(call.traffic)[isRefused ? 1 : 0];
+    const hasFailed = outcome === "failed" && status > 0;
+    if (isHarmless && !hasFailed && !isDenied(outcome)) return;
+    const key = this.#keysOf(call.traffic)[isDenied(outcome) ? 1 : 0];
     const ring = this.#rings.get(key) ?? [];
     const atMs = this.#clock.nowMs();
     if (atMs - (ring[CALLS_PER_RING - 1]?.atMs ?? -SAMPLE_EVERY_MS) < SAMPLE_EVERY_MS) return;

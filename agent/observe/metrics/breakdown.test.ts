@@ -1,6 +1,7 @@
 // Tests the series by endpoint and route, from the data thread's table to the edge report.
 import { expect, test } from "bun:test";
-import { Breakdown, outcomeOf } from "./breakdown.ts";
+import { classifyCall } from "#agent/api/session/call-outcome.ts";
+import { Breakdown } from "./breakdown.ts";
 import { EdgeSummary } from "./edges.ts";
 import { renderPrometheus } from "./prometheus.ts";
 import {
@@ -22,7 +23,7 @@ function newTable() {
 
 test("an endpoint's outcomes reach the report, and neither an edge nor a metrics export", () => {
   const { breakdown, view } = newTable();
-  for (const grpc of ["0", "14", "7"]) breakdown.countAttempt(outcomeOf(200, "-", grpc), 7);
+  for (const grpc of ["0", "14", "7"]) breakdown.countAttempt(classifyCall(200, "-", grpc), 7);
   breakdown.countConnection("broken");
   expect(new EdgeSummary().take([view])).toMatchObject({
     edges: [],
@@ -34,7 +35,7 @@ test("an endpoint's outcomes reach the report, and neither an edge nor a metrics
 
 test("routes beyond the limit share one series", () => {
   const { breakdown, view } = newTable();
-  for (let i = 0; i < BREAKDOWN_SERIES_MAX + 500; i++) breakdown.countRoute(`${i}`, "ok", 1);
+  for (let i = 0; i < BREAKDOWN_SERIES_MAX + 500; i++) breakdown.countRoute(`${i}`, "succeeded", 1);
   expect(view.series).toHaveLength(BREAKDOWN_SERIES_MAX + 1);
   expect(new EdgeSummary().take([view]).breakdown[0]).toMatchObject({
     name: "(other)",

@@ -1,14 +1,10 @@
 // Counts outbound traffic by endpoint and by route, for `meshctl stat` and the dashboard
 // (docs/design/telemetry.md). Istio's metrics have neither label. These series reach the config
 // server in edge reports, and no metrics export has them.
+
 import { LOCAL_REPLY } from "#agent/api/session/breakdown.ts";
-import {
-  DENIAL_STATUSES,
-  type Dimension,
-  GRPC_AS_HTTP,
-  isTruncated,
-  LATENCY_BOUNDS,
-} from "#agent/api/session/edges.ts";
+import { NORMAL_END_FLAGS, type Outcome } from "#agent/api/session/call-outcome.ts";
+import { type Dimension, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import {
   BREAKDOWN_SERIES,
   type Counter,
@@ -17,8 +13,6 @@ import {
   type SeriesTable,
 } from "./series.ts";
 
-/** Response flags that are not failures: a normal close, and a close by the downstream. */
-const NORMAL_END_FLAGS = ["-", "DC"];
 const FAILED_DIAL_FLAGS = ["UF", "UH", "UO"];
 
 export const CONNECTION_OUTCOMES = ["opened", "broken", "failedDials", "resets"] as const;
@@ -30,25 +24,14 @@ export function closeOutcomeOf(flags: string): ConnectionOutcome | undefined {
   return FAILED_DIAL_FLAGS.includes(flags) ? "failedDials" : "broken";
 }
 
-type Outcome = "ok" | "failed" | "refused";
-type Histograms = Record<Outcome, Histogram | undefined>;
-
-/** `httpStatus` is 0 if the client got no response. */
-export function outcomeOf(httpStatus: number, flags: string, grpcStatus?: string): Outcome {
-  const status = grpcStatus === undefined ? httpStatus : (GRPC_AS_HTTP[grpcStatus] ?? httpStatus);
-  if (status >= 500 || (status === 0 && !NORMAL_END_FLAGS.includes(flags))) return "failed";
-  if (isTruncated(status, flags)) return "failed";
-  return status >= 400 && DENIAL_STATUSES.includes(status) ? "refused" : "ok";
-}
-
-const noHistograms = (): Histograms => ({ ok: undefined, failed: undefined, refused: undefined });
+type Histograms = Partial<Record<Outcome, Histogram>>;
 
 /** The series of one endpoint, and of the routes that lead to it. Each is registered at its first use. */
 export class Breakdown {
   readonly #table: SeriesTable;
   readonly #service: string;
   readonly #endpoint: string | undefined;
-  readonly #attempts = noHistograms();
+  readonly #attempts: Histograms = {};
   readonly #routes = new Map<string, Histograms>();
   readonly #connections: Partial<Record<ConnectionOutcome, Counter>> = {};
   #responses: Histogram | undefined;
@@ -70,7 +53,7 @@ export class Breakdown {
     const name = route ?? LOCAL_REPLY;
     let histograms = this.#routes.get(name);
     if (histograms === undefined) {
-      histograms = noHistograms();
+      histograms = {};
       this.#routes.set(name, histograms);
     }
     histograms[outcome] ??= this.#histogram("route", name, outcome);

@@ -124,8 +124,11 @@ describe("edges", () => {
     expect(new EdgeSummary().take([view]).edges).toMatchObject([
       {
         requests: 4,
+        rejected: 1,
+        denied: 1,
         failed: 1,
         failedResponses: [
+          { status: 404, count: 1 },
           { status: 403, count: 1 },
           { status: 503, count: 1 },
         ],

@@ -4,12 +4,8 @@
 
 import type { BreakdownSample, EdgeEnd, EdgeSample } from "#agent/api/messages/edge-report.ts";
 import { OTHER } from "#agent/api/session/breakdown.ts";
-import {
-  BREAKDOWN_NAME_CHARS_MAX,
-  DIMENSIONS,
-  GRPC_AS_HTTP,
-  UNKNOWN,
-} from "#agent/api/session/edges.ts";
+import { COUNTED_OUTCOMES, equivalentStatus } from "#agent/api/session/call-outcome.ts";
+import { BREAKDOWN_NAME_CHARS_MAX, DIMENSIONS, UNKNOWN } from "#agent/api/session/edges.ts";
 import { CONNECTION_OUTCOMES, closeOutcomeOf } from "./breakdown.ts";
 import { addToIngress, ingressEdge } from "./ingress-edges.ts";
 import type { TableView } from "./prometheus.ts";
@@ -183,14 +179,13 @@ const addTcpResponses: Adder = (edge, grown) => {
   edge.addLatencies(grown);
 };
 
-/** These series have outcomes instead of statuses, so one status stands for each outcome. */
 function breakdownAdder({ outcome }: SeriesLabels): Adder {
   if (outcome === "response") return addTcpResponses;
   const ofConnection = CONNECTION_OUTCOMES.find((known) => known === outcome);
   if (ofConnection !== undefined) return countAs(ofConnection);
-  const status = outcome === "failed" ? 500 : outcome === "refused" ? 403 : 200;
+  const ofRequest = COUNTED_OUTCOMES.find((known) => known === outcome) ?? "succeeded";
   return (row, grown) => {
-    row.addResponses(status, "-", samplesIn(grown));
+    row.addRequests(ofRequest, samplesIn(grown));
     row.addLatencies(grown);
   };
 }
@@ -206,9 +201,8 @@ function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
   if (isBreakdown(name)) return breakdownAdder(labels);
   switch (name) {
     case "istio_requests_total": {
-      const grpc = GRPC_AS_HTTP[labels["grpc_response_status"] ?? ""];
-      const status = grpc ?? Number(labels["response_code"] ?? 0);
-      const flags = labels["response_flags"] ?? "-";
+      const { response_code: code = 0, response_flags: flags = "-" } = labels;
+      const status = equivalentStatus(Number(code), flags, labels["grpc_response_status"]);
       return (edge, grown) => edge.addResponses(status, flags, grown[0] ?? 0);
     }
     case "ironmesh_requests_abandoned_total":

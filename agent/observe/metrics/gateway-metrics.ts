@@ -1,8 +1,8 @@
 // Counts the traffic that enters the mesh at a gateway port (docs/design/gateways.md). No label
 // comes from a client.
 
+import { equivalentStatus } from "#agent/api/session/call-outcome.ts";
 import type { EdgeProtocol } from "#agent/api/session/edges.ts";
-import { GRPC_AS_HTTP } from "#agent/api/session/edges.ts";
 import type { Counter, SeriesLabels, SeriesTable } from "./series.ts";
 
 export const GATEWAY_HANDSHAKES = "ironmesh_gateway_handshakes_total";
@@ -52,7 +52,7 @@ export class GatewayMetrics {
 
   /** A gRPC error counts as its HTTP equivalent. */
   countRequest(httpStatus: number, flags: string, grpcStatus: string | undefined): void {
-    let status = grpcStatus === undefined ? httpStatus : (GRPC_AS_HTTP[grpcStatus] ?? httpStatus);
+    let status = equivalentStatus(httpStatus, flags, grpcStatus);
     if (this.#requests.size >= STATUSES_MAX && !this.#requests.has(status)) status -= status % 100;
     const byFlags = this.#requests.get(status) ?? new Map<string, Counter>();
     let counter = byFlags.get(flags);

@@ -24,7 +24,7 @@ test("scanners cause no failure on an ingress edge", () => {
     metrics.countHandshake(result);
   metrics.countRequest(505, "DPE", undefined);
   metrics.countRequest(404, "NR", undefined);
-  expect(edges()).toMatchObject([{ requests: 1, failed: 0, broken: 0, failedHandshakes: 4 }]);
+  expect(edges()).toMatchObject([{ requests: 1, rejected: 1, broken: 0, failedHandshakes: 4 }]);
 });
 
 test("a missing certificate fails a connection, and a policy denies it", () => {

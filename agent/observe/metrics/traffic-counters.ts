@@ -2,13 +2,17 @@
 
 import type { FailedResponse, TrafficCounts } from "#agent/api/messages/edge-report.ts";
 import {
+  type CountedOutcome,
+  classifyCall,
+  type Outcome,
+  weightOf,
+} from "#agent/api/session/call-outcome.ts";
+import {
   BUCKETS_PER_REPORT_MAX,
   EDGES_PER_REPORT_MAX,
   FAILURES_PER_EDGE_MAX,
-  isTruncated,
   LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
-import { outcomeOf } from "./breakdown.ts";
 
 /** One TrafficCounters for each distinct value of `Facts`, such as an edge. */
 export class CounterSet<Facts> {
@@ -55,7 +59,7 @@ export class CounterSet<Facts> {
 /** The counts of TCP and UDP traffic. */
 export type ConnectionCount = Exclude<
   keyof TrafficCounts,
-  "requests" | "failed" | "failedResponses" | "latencies"
+  "requests" | CountedOutcome | "failedResponses" | "latencies"
 >;
 const NO_CONNECTIONS = { opened: 0, broken: 0, sentBytes: 0, receivedBytes: 0 };
 
@@ -64,7 +68,7 @@ export class TrafficCounters {
   readonly #latencies = new Float64Array(LATENCY_BOUNDS.length + 1);
   readonly #failedResponses = new Map<string, FailedResponse>();
   #requests = 0;
-  #failed = 0;
+  #outcomes: Partial<Record<CountedOutcome, number>> = {};
   #connections: { -readonly [name in keyof Pick<TrafficCounts, ConnectionCount>]: number } = {
     ...NO_CONNECTIONS,
   };
@@ -83,17 +87,27 @@ export class TrafficCounters {
     if (name === "failedDials") this.add("broken", count);
   }
 
+  /** `status` is the HTTP equivalent of a gRPC status. */
   addResponses(status: number, flags: string, count: number): void {
-    this.#requests += count;
-    if (outcomeOf(status, flags) === "failed") this.#failed += count;
-    if (status >= 400 || status === 0 || isTruncated(status, flags))
-      this.#addFailedResponse(status, flags, count);
+    const outcome = classifyCall(status, flags);
+    this.addRequests(outcome, count);
+    if (weightOf(outcome, "status") !== "success") this.#addFailedResponse(status, flags, count);
   }
 
-  /** Reports denied connections as 403, because connections have no status code of their own. */
+  addRequests(outcome: Outcome, count: number): void {
+    this.#requests += count;
+    if (outcome !== "succeeded") this.#addOutcome(outcome, count);
+  }
+
+  /** Describes denied connections as 403, because connections have no status code of their own. */
   denied(count: number): void {
     this.add("opened", count);
+    this.#addOutcome("denied", count);
     this.#addFailedResponse(403, "-", count);
+  }
+
+  #addOutcome(outcome: CountedOutcome, count: number): void {
+    this.#outcomes[outcome] = (this.#outcomes[outcome] ?? 0) + count;
   }
 
   #addFailedResponse(status: number, flags: string, count: number): void {
@@ -118,13 +132,12 @@ export class TrafficCounters {
       .sort((a, b) => b.count - a.count)
       .slice(0, FAILURES_PER_EDGE_MAX);
     const requests = this.#requests;
-    const failed = this.#failed;
-    return { requests, failed, failedResponses, latencies, ...this.#connections };
+    return { requests, ...this.#outcomes, failedResponses, latencies, ...this.#connections };
   }
 
   clear(): void {
     this.#requests = 0;
-    this.#failed = 0;
+    this.#outcomes = {};
     this.#latencies.fill(0);
     this.#failedResponses.clear();
     this.#connections = { ...NO_CONNECTIONS };

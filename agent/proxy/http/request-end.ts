@@ -1,8 +1,8 @@
 // Records every finished request, inbound and outbound. Only this file reports requests to metrics,
 // traces, the access log and the flight recorder.
 
+import { classifyCall } from "#agent/api/session/call-outcome.ts";
 import type { Stream } from "#agent/base/net/net.ts";
-import { outcomeOf } from "#agent/observe/metrics/breakdown.ts";
 import type { Exchange, StallEvent } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
@@ -34,7 +34,7 @@ export function endRequest(
   handler.ingress?.countRequest(exchange.status, exchange.flags, exchange.grpc.label);
   const { breakdown } = family;
   if (breakdown !== undefined) {
-    const outcome = outcomeOf(exchange.status, exchange.flags, exchange.grpc.label);
+    const outcome = classifyCall(exchange.status, exchange.flags, exchange.grpc.label);
     breakdown.countRoute(exchange.plan?.name, outcome, nowMs - exchange.startMs);
     // A request that ends during a backoff has no attempt left to count.
     if (nowMs >= exchange.attemptStartMs)

@@ -9,6 +9,7 @@ import type { HostReport } from "#agent/api/messages/host-report.ts";
 import type { DiscoveredService, DiscoveredTask } from "#agent/api/operator/discovered.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import { classifyCall } from "#agent/api/session/call-outcome.ts";
 import { EDGES_FORMAT, LATENCY_BOUNDS, UNKNOWN } from "#agent/api/session/edges.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinResponse } from "#agent/api/session/session.ts";
@@ -319,6 +320,11 @@ export function sample(
     identity: workload === UNKNOWN ? UNKNOWN : identityOf(workload),
   });
   const requests = parts.requests ?? 600;
+  const outcomes: Record<string, number> = {};
+  for (const { status, flags, count } of parts.failedResponses ?? []) {
+    const outcome = classifyCall(status, flags);
+    outcomes[outcome] = (outcomes[outcome] ?? 0) + count;
+  }
   return {
     reporter: "source",
     source: end(source),
@@ -327,7 +333,7 @@ export function sample(
     protocol: "http",
     security: "mutual_tls",
     requests,
-    failed: 0,
+    ...outcomes,
     failedResponses: [],
     latencies: requests === 0 ? [] : [[bucketOf(7), requests]],
     opened: 0,
