@@ -1,7 +1,7 @@
 // Decides whether a failed attempt may be retried, by Istio's retryOn conditions with Envoy's
 // semantics (router_filter.html#x-envoy-retry-on, #x-envoy-retry-grpc-on). A gRPC status counts
 // only in a trailers-only response, before any message.
-import { type DialTarget, LOCAL_DIAL_ERRORS } from "#agent/base/net/net.ts";
+import type { DialTarget } from "#agent/base/net/net.ts";
 import type { ClusterLimits } from "#agent/policy/clusters.ts";
 import type { RetryPolicy } from "#agent/policy/routing.ts";
 
@@ -18,17 +18,6 @@ export const FAILOVERS_MAX = 7;
  */
 export const isRejectedByAgent = (target: DialTarget | undefined, code: string): boolean =>
   target?.is === "mesh" && (code === "ECONNRESET" || code === "tls_error");
-
-/** True if this host could not begin a dial to another agent. The client's own connection would not notice. */
-export const isLocalDialError = (target: DialTarget | undefined, code: string): boolean =>
-  target?.is === "mesh" && LOCAL_DIAL_ERRORS.includes(code);
-
-/** False for the default policy, which must not repeat a call that an app may have run before it crashed. */
-export const isStated = ({ countsResends, retriesAppFailures }: RetryPolicy): boolean =>
-  countsResends === true || retriesAppFailures === true;
-
-/** A denial concerns one client, so outlier detection must not eject the endpoint for all. */
-export const isDenial = (code: string | undefined): boolean => code === "tunnel_denied";
 
 /** Maximum concurrent retries for `active` requests, which include those being retried. */
 export function retriesMax(
@@ -50,7 +39,33 @@ export type AttemptFailure =
   | "refused"
   | "per_try_timeout";
 
-export function retriesFailure(policy: RetryPolicy, failure: AttemptFailure): boolean {
+/** A response that a policy may retry. */
+export interface FailedResponse {
+  readonly status: number;
+  /** Decimal text, or "" if the head has none. */
+  readonly grpcStatus: string;
+  /** A rate limit has sent it. */
+  readonly isLimited: boolean;
+  /** Set if the destination's agent has sent it, because its app refused or reset the connection. */
+  readonly appFailure: "refused" | "reset" | undefined;
+}
+
+export type RetryRules = Pick<
+  RetryPolicy,
+  "attempts" | "on" | "statusCodes" | "countsResends" | "retriesAppFailures"
+>;
+
+export function retriesFault(policy: RetryRules, cause: AttemptFailure | FailedResponse): boolean {
+  if (typeof cause === "string") return retriesFailure(policy, cause);
+  const { status, grpcStatus, isLimited, appFailure } = cause;
+  if (isLimited) return policy.on.includes("envoy-ratelimited");
+  if (appFailure !== undefined && policy.retriesAppFailures === true) return true;
+  // The default policy must not repeat a call that an app may have run before it crashed.
+  if (appFailure === "reset" && policy.countsResends !== true) return false;
+  return retriesStatus(policy, status) || retriesGrpcStatus(policy, grpcStatus);
+}
+
+export function retriesFailure(policy: RetryRules, failure: AttemptFailure): boolean {
   for (const condition of policy.on) {
     if (condition === "5xx" || condition === "gateway-error") return true;
     if (condition === "reset") return true;
@@ -61,7 +76,7 @@ export function retriesFailure(policy: RetryPolicy, failure: AttemptFailure): bo
   return false;
 }
 
-export function retriesStatus(policy: RetryPolicy, status: number): boolean {
+export function retriesStatus(policy: RetryRules, status: number): boolean {
   if (status < 400 && policy.statusCodes.length === 0) return false;
   for (const condition of policy.on) {
     if (condition === "5xx" && status >= 500) return true;
@@ -82,7 +97,7 @@ const GRPC_STATUS: { readonly [condition: string]: string } = {
 };
 
 /** `status` is the gRPC status as decimal text, or "" if there is none. */
-export function retriesGrpcStatus(policy: RetryPolicy, status: string): boolean {
+export function retriesGrpcStatus(policy: RetryRules, status: string): boolean {
   if (status === "") return false;
   for (const condition of policy.on) if (GRPC_STATUS[condition] === status) return true;
   return false;

@@ -79,7 +79,7 @@ describe("edges", () => {
     const [again] = summary.take([one.view, two.view]).edges;
     expect(again).toMatchObject({
       requests: 1,
-      failed: 0,
+      rejected: 1,
       failedResponses: [{ status: 404, count: 1 }],
     });
   });

@@ -25,7 +25,8 @@ import type {
   UpstreamListener,
 } from "#agent/proxy/upstream/http-upstream.ts";
 import { isIdempotent } from "#agent/resilience/retry.ts";
-import { Attempts, type Requester } from "./attempts.ts";
+import type { Requester } from "./attempted-request.ts";
+import { Attempts } from "./attempts.ts";
 import { CountedRequest } from "./counted-request.ts";
 import { offersLogin, requestsLogin } from "./ntlm-pinning.ts";
 import type { PausedRequest } from "./paused-request.ts";

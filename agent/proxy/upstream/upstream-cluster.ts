@@ -100,6 +100,30 @@ export class UpstreamCluster {
   }
 
   /**
+   * Calls `onEnd` when the names are resolved, or at the connect timeout. Returns the function that
+   * cancels the wait, or undefined if the queue is full.
+   */
+  awaitNames(onEnd: () => void): (() => void) | undefined {
+    const cancel = (): void => {
+      deadline.cancel();
+      this.leave(waiter);
+    };
+    const end = (): void => {
+      cancel();
+      onEnd();
+    };
+    const deadline = this.#context.deadline(end);
+    const waiter: Waiter = {
+      onAvailable: () => {
+        if (!this.isAwaitingNames || !this.wait(waiter)) end();
+      },
+    };
+    if (!this.wait(waiter)) return undefined;
+    deadline.set(this.#context.nowMs() + this.view.limits.connectTimeoutMs);
+    return cancel;
+  }
+
+  /**
    * Called when the cluster leaves the snapshot. Connections in use close after their current
    * request.
    */

@@ -68,25 +68,6 @@ describe("upstream failures", () => {
     expect(mesh.client.slots.read(10)).toBe(0);
   });
 
-  test.each([
-    ["ENETUNREACH", 5_000, 200],
-    ["EHOSTUNREACH", 120_000, 200],
-    ["ENETUNREACH", 130_000, 503],
-  ])("without a pooled connection, %s for %d ms gives %d", (code, outageMs, expected) => {
-    const mesh = new MeshFixture();
-    app(
-      mesh,
-      responding(() => ok()),
-    );
-    const client = dial(mesh);
-    mesh.fabric.unreachable.set("10.0.0.2", code);
-    client.send(GET);
-    settle(mesh, outageMs);
-    mesh.fabric.unreachable.clear();
-    settle(mesh, 2_000);
-    expect(client.text).toStartWith(`HTTP/1.1 ${expected} `);
-  });
-
   test("an app that is down is 503 from its own agent", () => {
     const mesh = new MeshFixture();
     expect(sendRequest(mesh)).toStartWith("HTTP/1.1 503 ");

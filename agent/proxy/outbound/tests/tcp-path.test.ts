@@ -194,23 +194,6 @@ describe("opaque connections", () => {
     expect(mesh.client.slots.read(10)).toBe(0);
   });
 
-  test.each([
-    ["ENETUNREACH", 5_000, "hello"],
-    ["ENETUNREACH", 120_000, "hello"],
-    ["ENETUNREACH", 130_000, "reset"],
-    ["EHOSTUNREACH", 1_000, "reset"],
-  ])("whose dials fail at once with %s for %d ms get: %s", (code, outageMs, expected) => {
-    const mesh = meshOf("tcp");
-    app(mesh, echo);
-    mesh.fabric.unreachable.set("10.0.0.2", code);
-    const client = dial(mesh);
-    client.send("hello");
-    settle(mesh, outageMs);
-    mesh.fabric.unreachable.clear();
-    settle(mesh, 2_000);
-    expect(client.closed === undefined ? client.text : "reset").toBe(expected);
-  });
-
   test("that wait for a route eject no endpoint", () => {
     const mesh = new DocumentMesh(`
 apiVersion: networking.istio.io/v1

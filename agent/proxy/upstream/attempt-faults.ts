@@ -1,0 +1,66 @@
+// Describes failed attempts for nextAttempt(). HTTP and TCP share the faults of a dial.
+import { LOCAL_DIAL_ERRORS, UNPROCESSED, UNREACHABLE } from "#agent/base/net/net.ts";
+import { isIstioPeer } from "#agent/policy/clusters.ts";
+import type { ResponseHead } from "#agent/protocol/http1/head.ts";
+import type { AttemptFault } from "#agent/resilience/next-attempt.ts";
+import { verdictOfDial } from "#agent/resilience/outlier.ts";
+import { type FailedResponse, isRejectedByAgent } from "#agent/resilience/retry.ts";
+import type { HttpUpstream, Target } from "./http-upstream.ts";
+import { isReplyOfUpdate, istioDialFault, pauseAfterClose } from "./istio-faults.ts";
+
+/** A handshake that is reset after this time has met an overloaded agent. */
+const OVERLOADED_DIAL_MS = 1_500;
+
+export const FAULTS = {
+  /** The destination's agent reports that it could not reach its app. */
+  unprocessed: { reachedApp: "no", unusable: "endpoint", verdict: "no_response" },
+  /** The upstream did not process the request (RFC 9113 8.7). */
+  refused: { cause: "refused", reachedApp: "no", unusable: "connection", verdict: "no_response" },
+  /** The endpoint's host has stopped responding, before or after the request was sent. */
+  silentDial: { reachedApp: "no", unusable: "endpoint" },
+  silentHost: { reachedApp: "maybe", unusable: "endpoint" },
+  perTryTimeout: { cause: "per_try_timeout", reachedApp: "maybe" },
+} as const satisfies Record<string, AttemptFault>;
+
+/** `code` is an errno name, a MeshRefusal, a tunnel's error, UNPROCESSED or "host_down". */
+export function dialFault(
+  { endpoint, dialOpaque }: Target,
+  code: string,
+  dialMs: number,
+): AttemptFault {
+  const isRejected = isRejectedByAgent(dialOpaque, code);
+  const isOutage =
+    UNREACHABLE.includes(code) ||
+    code === "host_down" ||
+    // Without the mesh, the client's own connection would need no second socket.
+    (dialOpaque.is === "mesh" && LOCAL_DIAL_ERRORS.includes(code)) ||
+    (isRejected && dialMs >= OVERLOADED_DIAL_MS);
+  const fault: AttemptFault = {
+    cause: "connect_failure",
+    reachedApp: "no",
+    unusable: isRejected || code === UNPROCESSED || code === "host_down" ? "endpoint" : undefined,
+    transient: isOutage ? "outage" : undefined,
+    verdict: verdictOfDial(code),
+    dialMs,
+  };
+  return isIstioPeer(endpoint) ? istioDialFault(fault, endpoint, code) : fault;
+}
+
+/** For a connection that closed before a complete response head. It may pause the dials to its target. */
+export function resetFault(upstream: HttpUpstream, nowMs: number): AttemptFault {
+  const fault = { cause: "reset", reachedApp: "maybe", verdict: "no_response" } as const;
+  if (upstream.hasResponse) return fault;
+  // A server may close a pooled connection while a request is in transit (RFC 9112 9.3.1).
+  if (upstream.wasInUse) return { ...fault, unusable: "connection" };
+  return pauseAfterClose(upstream.target, nowMs) ? { ...fault, transient: "update" } : fault;
+}
+
+export const responseFault = (
+  { endpoint }: Target,
+  head: ResponseHead,
+  cause: FailedResponse,
+): AttemptFault => ({
+  cause,
+  reachedApp: "maybe",
+  transient: !cause.isLimited && isReplyOfUpdate(endpoint, head) ? "update" : undefined,
+});
