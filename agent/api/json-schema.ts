@@ -3,9 +3,8 @@
 // only `meshctl resource validate` runs. Draft 7 is the version that all common editors support.
 import * as z from "zod";
 import { KIND_SCHEMAS } from "./kind-schemas.ts";
-import { apiVersionsOf, KIND_NAMES, type Kind, typeOf } from "./kinds.ts";
+import { apiVersionsOf, KIND_NAMES, KINDS, type Kind, typeOf } from "./kinds.ts";
 import { BOOKKEEPING_FIELDS } from "./schema/metadata.ts";
-import { KINDS_WITH_TARGET_REF } from "./schema/target-refs.ts";
 
 type Schema = z.core.JSONSchema.BaseSchema;
 
@@ -75,10 +74,10 @@ function specSchema(kind: Kind): Schema {
     override: ({ jsonSchema }) => {
       // fields() rejects unknown fields with a refinement, which zod cannot translate.
       if ("notYet" in jsonSchema) jsonSchema.additionalProperties = false;
-      for (const name of ["notYet", "named"]) delete jsonSchema[name];
+      for (const name of ["notYet", "named", "refersTo"]) delete jsonSchema[name];
     },
   });
-  if (!KINDS_WITH_TARGET_REF.includes(kind)) return { ...schema, description };
+  if (KINDS[kind].hasTargetRef !== true) return { ...schema, description };
   const { properties = {} } = schema;
   const targetRef = (properties["targetRefs"] as Schema).items as Schema;
   return { ...schema, description, properties: { ...properties, targetRef } };

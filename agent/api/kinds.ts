@@ -2,7 +2,7 @@
 // from it. It imports no schema, so an agent that starts from disk does not load zod.
 // docs/development/adding-a-kind.md shows how to add a row.
 
-interface KindInfo {
+interface KindInfo extends Partial<PolicyInfo> {
   /** Empty for the Kubernetes core group. */
   readonly group: string;
   /** The served versions, which all share one schema. We write the first. */
@@ -33,11 +33,6 @@ interface KindInfo {
     | "egress"
     | "changes"
     | "mesh";
-  /**
-   * Only for `workloads`: the effect of a policy in the root namespace that has a selector. It
-   * selects in the whole `mesh`, selects only in that `namespace`, or is `ignored`.
-   */
-  readonly rootSelector?: "mesh" | "namespace" | "ignored";
   /** Whether routing rules refer to a resource by its name, as a parent or a delegate. */
   readonly isReferenced: boolean;
   /**
@@ -74,11 +69,26 @@ interface KindInfo {
   readonly ifFieldUnsupported?: "drop" | "custom";
 }
 
+/** The further columns of the kinds that apply to `workloads`. */
+interface PolicyInfo {
+  /**
+   * The effect of a policy in the root namespace that has a selector. It selects in the whole `mesh`,
+   * selects only in that `namespace`, or is `ignored`.
+   */
+  readonly rootSelector: "mesh" | "namespace" | "ignored";
+  /** Whether `targetRef` may stand for a list of one in `targetRefs`. */
+  readonly hasTargetRef: boolean;
+  /** Whether agents match its values against each request. They then count against a namespace's quota. */
+  readonly matchesRequests: boolean;
+  /**
+   * Whether successful calls verify a staged change. False for a policy that may act too rarely for
+   * the stages, or whose failure looks like a success.
+   */
+  readonly isVerifiable: boolean;
+}
+
 type Row = KindInfo &
-  (
-    | Required<Pick<KindInfo, "rootSelector">>
-    | { appliesTo: Exclude<KindInfo["appliesTo"], "workloads"> }
-  ) &
+  (PolicyInfo | { appliesTo: Exclude<KindInfo["appliesTo"], "workloads"> }) &
   (Required<Pick<KindInfo, "ifFieldUnsupported">> | { sentTo: "none" });
 
 const NETWORKING = { group: "networking.istio.io", versions: ["v1", "v1beta1", "v1alpha3"] };
@@ -102,6 +112,9 @@ const PLUGIN = {
   shortNames: [],
   appliesTo: "workloads",
   rootSelector: "mesh",
+  hasTargetRef: false,
+  matchesRequests: false,
+  isVerifiable: true,
   isReferenced: false,
   sentTo: "namespace",
   role: "admin", // its code runs in agents that serve other namespaces too
@@ -203,6 +216,9 @@ const TABLE = {
     shortNames: ["pc"],
     appliesTo: "workloads",
     rootSelector: "namespace",
+    hasTargetRef: false,
+    matchesRequests: false,
+    isVerifiable: true,
     isReferenced: false,
     sentTo: "namespace",
     role: "admin",
@@ -216,6 +232,9 @@ const TABLE = {
     shortNames: ["pa"],
     appliesTo: "workloads",
     rootSelector: "ignored",
+    hasTargetRef: false,
+    matchesRequests: false,
+    isVerifiable: true,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -229,6 +248,9 @@ const TABLE = {
     shortNames: ["ra"],
     appliesTo: "workloads",
     rootSelector: "mesh",
+    hasTargetRef: true,
+    matchesRequests: false,
+    isVerifiable: true,
     isReferenced: false,
     sentTo: "all",
     role: "writer",
@@ -242,6 +264,9 @@ const TABLE = {
     shortNames: ["oidc"],
     appliesTo: "workloads",
     rootSelector: "namespace",
+    hasTargetRef: true,
+    matchesRequests: true,
+    isVerifiable: false, // a redirect to a login that cannot succeed counts as a success
     isReferenced: false,
     sentTo: "namespace",
     role: "admin", // agents send a secret of the mesh to the URL that it names
@@ -255,6 +280,9 @@ const TABLE = {
     shortNames: ["ap"],
     appliesTo: "workloads",
     rootSelector: "mesh",
+    hasTargetRef: true,
+    matchesRequests: true,
+    isVerifiable: true,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -269,6 +297,9 @@ const TABLE = {
     shortNames: [],
     appliesTo: "workloads",
     rootSelector: "namespace",
+    hasTargetRef: true,
+    matchesRequests: false,
+    isVerifiable: true,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -277,7 +308,7 @@ const TABLE = {
     ifFieldUnsupported: "drop",
   },
   TrafficExtension: { ...PLUGIN, plural: "trafficextensions" },
-  WasmPlugin: { ...PLUGIN, plural: "wasmplugins" },
+  WasmPlugin: { ...PLUGIN, plural: "wasmplugins", hasTargetRef: true },
   EnvoyFilter: {
     ...PLUGIN,
     group: NETWORKING.group,
@@ -290,6 +321,9 @@ const TABLE = {
     shortNames: ["rl"],
     appliesTo: "workloads",
     rootSelector: "mesh",
+    hasTargetRef: false,
+    matchesRequests: true,
+    isVerifiable: true,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -303,6 +337,9 @@ const TABLE = {
     shortNames: [],
     appliesTo: "workloads",
     rootSelector: "mesh",
+    hasTargetRef: true,
+    matchesRequests: true,
+    isVerifiable: false,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -316,6 +353,9 @@ const TABLE = {
     shortNames: [],
     appliesTo: "workloads",
     rootSelector: "mesh",
+    hasTargetRef: true,
+    matchesRequests: true,
+    isVerifiable: false,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -329,6 +369,9 @@ const TABLE = {
     shortNames: [],
     appliesTo: "workloads",
     rootSelector: "mesh",
+    hasTargetRef: true,
+    matchesRequests: true,
+    isVerifiable: true,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -342,6 +385,9 @@ const TABLE = {
     shortNames: [],
     appliesTo: "workloads",
     rootSelector: "mesh",
+    hasTargetRef: true,
+    matchesRequests: true,
+    isVerifiable: false,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -355,6 +401,9 @@ const TABLE = {
     shortNames: ["cl"],
     appliesTo: "workloads",
     rootSelector: "mesh",
+    hasTargetRef: false,
+    matchesRequests: false,
+    isVerifiable: true,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",

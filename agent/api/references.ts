@@ -1,111 +1,51 @@
-// The table of fields that name something else. The compiler resolves the other references, such as
+// Finds the names in fields that have `refersTo`. The compiler resolves the other references, such as
 // the destinations and parents of routes, and warns about them itself.
 
 import { caCredentialOf } from "#agent/base/net/tls-settings.ts";
-import { type Kind, kindOf } from "./kinds.ts";
-import { specOf, titleOf } from "./resource.ts";
+import { kindOf } from "./kinds.ts";
+import { REFERENCE_FIELDS } from "./reference-fields.ts";
+import { titleOf } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
+import type { ReferenceType } from "./schema/refers-to.ts";
 
 export interface Reference {
-  readonly type:
-    | "secret"
-    /** The secret NAME-cacert satisfies it too. */
-    | "caSecret"
-    | "principal"
-    | "account"
-    | "namespace"
-    | "gateway"
-    | "plugin"
-    | "service"
-    | "servicePort"
-    | "workloadPort"
-    | "workloadLabel"
-    | "endpointLabel";
+  readonly type: ReferenceType;
   readonly path: string;
   /** A label is `KEY=VALUE`. */
   readonly name: string;
 }
 
-/** By the last one or more keys of a field's path. */
-type Fields = Readonly<Record<string, Reference["type"]>>;
-
-const SERVER_TLS: Fields = {
-  credentialName: "secret",
-  credentialNames: "secret",
-  caCertCredentialName: "caSecret",
-  caCertCredentialNames: "caSecret",
-};
-const CERTIFICATE_REFS: Fields = {
-  "certificateRefs.name": "secret",
-  "clientCertificateRef.name": "secret",
-  "caCertificateRefs.name": "caSecret",
-};
-const OPERATION: Fields = {
-  "operation.ports": "workloadPort",
-  "operation.notPorts": "workloadPort",
-};
-
-const FIELDS: { readonly [kind in Kind]?: Fields } = {
-  MeshConfig: { "overrides.plugin": "plugin" },
-  Gateway: SERVER_TLS,
-  KubernetesGateway: CERTIFICATE_REFS,
-  ListenerSet: CERTIFICATE_REFS,
-  BackendTLSPolicy: CERTIFICATE_REFS,
-  ReferenceGrant: { "from.namespace": "namespace" },
-  ServiceEntry: { "spec.exportTo": "namespace" },
-  Sidecar: { "egress.hosts": "service", "ingress.port.number": "workloadPort" },
-  VirtualService: {
-    "spec.exportTo": "namespace",
-    "match.gateways": "gateway",
-    "match.sourceNamespace": "namespace",
-    "match.sourceLabels": "workloadLabel",
-  },
-  DestinationRule: {
-    "spec.exportTo": "namespace",
-    "tls.credentialName": "caSecret",
-    "subsets.labels": "endpointLabel",
-    "portLevelSettings.port.number": "servicePort",
-  },
-  Compression: OPERATION,
-  OIDCAuthentication: { ...OPERATION, credentialName: "secret" },
-  PeerAuthentication: { "spec.portLevelMtls": "workloadPort" },
-  AuthorizationPolicy: {
-    ...OPERATION,
-    "source.principals": "principal",
-    "source.notPrincipals": "principal",
-    "source.serviceAccounts": "account",
-    "source.notServiceAccounts": "account",
-    "source.namespaces": "namespace",
-    "source.notNamespaces": "namespace",
-  },
-  ConcurrencyLimit: { "weights.principals": "principal" },
-};
-
-/** By the key of an AuthorizationPolicy's condition. */
-const CONDITIONS: Fields = {
+/** By the key of a condition. */
+const CONDITIONS: Readonly<Record<string, ReferenceType>> = {
   "source.principal": "principal",
   "source.serviceAccount": "account",
   "source.namespace": "namespace",
   "destination.port": "workloadPort",
 };
 
+const KINDS_WITH_REFERENCES = new Set(
+  Object.keys(REFERENCE_FIELDS).map((key) => key.split(".")[0]),
+);
+
 export function referencesIn(document: ResourceDocument): Reference[] {
-  const fields = Object.entries(FIELDS[kindOf(document) as Kind] ?? {});
-  const visit = (value: unknown, path: string, keys: string): Reference[] => {
-    const type = fields.find(([suffix]) => keys.endsWith(`.${suffix}`))?.[1];
-    if (type !== undefined) return namesAt(value, path, type);
-    if (Array.isArray(value)) return value.flatMap((item, i) => visit(item, `${path}[${i}]`, keys));
-    if (typeof value !== "object" || value === null) return [];
-    return Object.entries(value).flatMap(([key, inner]) =>
-      visit(inner, `${path}.${key}`, `${keys}.${key}`),
-    );
-  };
-  return fields.length === 0
-    ? []
-    : [...visit(document.spec, "spec", ".spec"), ...inConditions(document)];
+  const kind = kindOf(document);
+  return KINDS_WITH_REFERENCES.has(kind) ? referencesAt(document.spec, "spec", kind) : [];
 }
 
-function namesAt(value: unknown, path: string, type: Reference["type"]): Reference[] {
+/** `field` is `path` as a key of REFERENCE_FIELDS. */
+function referencesAt(value: unknown, path: string, field: string): Reference[] {
+  const type = REFERENCE_FIELDS[field];
+  if (type !== undefined && type !== "condition") return namesAt(value, path, type);
+  if (Array.isArray(value))
+    return value.flatMap((item, i) => referencesAt(item, `${path}[${i}]`, field));
+  if (typeof value !== "object" || value === null) return [];
+  if (type === "condition") return inCondition(value as { readonly key: string }, path);
+  return Object.entries(value).flatMap(([key, inner]) =>
+    referencesAt(inner, `${path}.${key}`, `${field}.${key}`),
+  );
+}
+
+function namesAt(value: unknown, path: string, type: ReferenceType): Reference[] {
   if (value === undefined || value === null) return [];
   if (Array.isArray(value)) return value.flatMap((item, i) => namesAt(item, `${path}[${i}]`, type));
   if (typeof value === "object")
@@ -122,16 +62,11 @@ function namesAt(value: unknown, path: string, type: Reference["type"]): Referen
   ];
 }
 
-function inConditions(document: ResourceDocument): Reference[] {
-  if (document.kind !== "AuthorizationPolicy") return [];
-  const { rules = [] } = specOf(document, "AuthorizationPolicy");
-  return rules.flatMap(({ when = [] }, rule) =>
-    when.flatMap(({ key, ...lists }, i) => {
-      const type = CONDITIONS[key];
-      return Object.entries(lists).flatMap(([field, values]) =>
-        type === undefined ? [] : namesAt(values, `spec.rules[${rule}].when[${i}].${field}`, type),
-      );
-    }),
+function inCondition({ key, ...lists }: { readonly key: string }, path: string): Reference[] {
+  const type = CONDITIONS[key];
+  if (type === undefined) return [];
+  return Object.entries(lists).flatMap(([name, values]) =>
+    namesAt(values, `${path}.${name}`, type),
   );
 }
 

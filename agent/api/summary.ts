@@ -1,9 +1,9 @@
-// Summarises a resource in one line, for tables. A kind without a row lists the fields that it sets.
+// Summarises a resource in one line, for tables. A kind needs no row: the default lists its fields.
 
 import { pluginCodesOf } from "./extensions/plugin-resources.ts";
 import type { ListenersSpec } from "./gateway-api/gateway-api.ts";
 import type { RolloutSpec } from "./ironmesh/rollout.ts";
-import { isKind, type Kind, kindOf } from "./kinds.ts";
+import { isKind, KINDS, type Kind, kindOf } from "./kinds.ts";
 import { specOf, targetingOf } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
 import type { AuthorizationPolicySpec } from "./security/security.ts";
@@ -15,7 +15,19 @@ export function summaryOf(doc: ResourceDocument): string {
 
 function summarize<K extends Kind>(kind: K, doc: ResourceDocument): string {
   const spec = specOf(doc, kind);
-  return SUMMARIES[kind]?.(spec, doc) ?? Object.keys(spec).join(", ");
+  const summary = SUMMARIES[kind]?.(spec, doc);
+  if (summary !== undefined) return summary;
+  if (KINDS[kind].appliesTo !== "workloads") return Object.keys(spec).join(", ");
+  const settings = Object.entries(spec).filter(([name]) => !TARGET_FIELDS.includes(name));
+  return `${settings.map(settingText).join(", ") || "defaults"} for ${targetsText(targetingOf(doc))}`;
+}
+
+const TARGET_FIELDS = ["selector", "targetRefs"];
+
+function settingText([name, value]: [string, unknown]): string {
+  if (Array.isArray(value))
+    return name.endsWith("s") ? count(value.length, name.slice(0, -1)) : name;
+  return typeof value === "object" || value === true ? name : `${name} ${value}`;
 }
 
 export const versionText = ({ host, subset }: RolloutSpec["from"]): string =>
@@ -101,14 +113,7 @@ const SUMMARIES: {
   OIDCAuthentication: (policy) => `login at ${policy.issuer} for ${targetsText(policy)}`,
   AuthorizationPolicy: ({ action = "ALLOW", rules = [], ...policy }) =>
     `${action} for ${targetsText(policy)}: ${count(rules.length, "rule")}`,
-  Compression: ({ disabled, encodings, ...policy }) =>
-    `${disabled ? "off" : (encodings?.map(({ name }) => name).join(", ") ?? "on")} for ${targetsText(policy)}`,
   RateLimit: (_, doc) => rateLimitText(doc),
-  BodyLimit: ({ maxSize = "1Mi", rules = [], ...policy }) =>
-    `${maxSize} for ${targetsText(policy)}: ${count(rules.length, "rule")}`,
-  ErrorPage: ({ pages, ...policy }) => `${count(pages.length, "page")} for ${targetsText(policy)}`,
-  ConcurrencyLimit: ({ selector, maxRequests = "as many as measured" }) =>
-    `${maxRequests} at once for ${selected(selector?.matchLabels)}`,
   TrafficExtension: pluginsText,
   WasmPlugin: pluginsText,
   EnvoyFilter: pluginsText,

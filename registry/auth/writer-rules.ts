@@ -182,17 +182,7 @@ function quotaProblems(
     [
       NAMESPACE_POLICY_VALUES_MAX,
       "values in policies that match requests",
-      ({ kind, spec }) =>
-        [
-          "AuthorizationPolicy",
-          "RateLimit",
-          "BodyLimit",
-          "Compression",
-          "ErrorPage",
-          "ListenerPolicy",
-        ].includes(kind)
-          ? valuesIn(spec)
-          : 0,
+      ({ kind, spec }) => (isKindWith(kind, "matchesRequests", true) ? valuesIn(spec) : 0),
     ],
     [NAMESPACE_EXPRESSION_CHARS_MAX, "characters in expressions", expressionSizeOf],
     [NAMESPACE_CHARS_MAX, "characters of JSON", (one) => JSON.stringify(one).length],

@@ -119,10 +119,7 @@ const DEPENDED_ON_FIELDS = [
 /** The changed fields whose effect no count of successful calls can confirm. */
 export function unverifiableFields(edit: Edit): string[] {
   const isPlugin = edit.before !== undefined && pluginCodesOf(edit.before).length > 0;
-  // Large requests, timeouts and errors may be too rare to occur during the stages.
-  const actsRarely = ["BodyLimit", "ErrorPage", "ListenerPolicy"].includes(edit.after?.kind ?? "");
-  // A redirect to a login that cannot succeed counts as a success.
-  if (isPlugin || actsRarely || edit.subject.kind === "OIDCAuthentication")
+  if (isPlugin || isKindWith(edit.after?.kind ?? "", "isVerifiable", false))
     return isSameJson(edit.before?.spec, edit.after?.spec) ? [] : ["spec"];
   // The versions of one service are equivalent, but another service may have other content.
   if (edit.after?.kind === "Rollout" && differsIn(edit, ["host"]))

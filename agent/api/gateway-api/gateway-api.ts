@@ -208,7 +208,9 @@ export const referenceGrantSpec = fields({
       kind: kindName.describe(
         "HTTPRoute or another route kind, to reference backends. Gateway, to reference certificates.",
       ),
-      namespace: resourceName.describe("Namespace of the referencing resources."),
+      namespace: resourceName
+        .meta({ refersTo: "namespace" })
+        .describe("Namespace of the referencing resources."),
     }),
   ).describe("Resources that may reference this namespace. Any entry may match."),
   to: nonEmptyList(

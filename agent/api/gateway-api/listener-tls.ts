@@ -17,7 +17,9 @@ const namespace = resourceName
 const secretRef = {
   group,
   kind: z.literal("Secret").optional().describe("Must be `Secret`."),
-  name: resourceName.describe("Name of the certificate, like `credentialName` in Istio's Gateway."),
+  name: resourceName
+    .meta({ refersTo: "secret" })
+    .describe("Name of the certificate, like `credentialName` in Istio's Gateway."),
   namespace,
 };
 
@@ -25,9 +27,11 @@ const secretRef = {
 export const caCertificateRef = {
   group,
   kind: z.enum(["ConfigMap", "Secret"]).describe("Both refer to a credential."),
-  name: resourceName.describe(
-    "Credential that holds the CA certificates as `ca.crt`: `meshctl resource secret create NAME --ca FILE`.",
-  ),
+  name: resourceName
+    .meta({ refersTo: "caSecret" })
+    .describe(
+      "Credential that holds the CA certificates as `ca.crt`: `meshctl resource secret create NAME --ca FILE`.",
+    ),
 };
 const caCertificateRefs = nonEmptyList(
   fields({ ...caCertificateRef, namespace }, { named: "AuthoritiesRef" }),

@@ -29,9 +29,11 @@ const queue = fields({
 });
 
 const share = fields({
-  principals: nonEmptyList(nonEmpty).describe(
-    "Source identities, as in an AuthorizationPolicy: `cluster.local/ns/default/sa/web`. `*` is allowed at one end.",
-  ),
+  principals: nonEmptyList(nonEmpty)
+    .meta({ refersTo: "principal" })
+    .describe(
+      "Source identities, as in an AuthorizationPolicy: `cluster.local/ns/default/sa/web`. `*` is allowed at one end.",
+    ),
   weight: count(WEIGHT_MAX).describe(
     "Share of a matching client, relative to a client of weight 1.",
   ),

@@ -73,6 +73,7 @@ const oidcAuthenticationSpec = fields({
     .describe("The client's id at the provider. A change ends all sessions."),
   credentialName: z
     .string()
+    .meta({ refersTo: "secret" })
     .regex(CREDENTIAL_NAME, { error: "must be the name of a secret: a-z, 0-9, `-` and `.`" })
     .describe(
       "The secret that `meshctl resource secret create NAME --client-secret FILE` has stored.",

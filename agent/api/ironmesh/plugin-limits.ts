@@ -32,6 +32,7 @@ function limitField(name: LimitName, defaultText: string) {
 const override = fields({
   plugin: z
     .string()
+    .meta({ refersTo: "plugin" })
     .regex(/^[a-z0-9-]{1,63}\/[a-z0-9.-]{1,253}$/, { error: "must be NAMESPACE/NAME" })
     .describe("`NAMESPACE/NAME` of a TrafficExtension, a WasmPlugin or an EnvoyFilter."),
   ...Object.fromEntries(

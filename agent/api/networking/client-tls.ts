@@ -66,6 +66,7 @@ const tlsFields = fields(
       ),
     credentialName: z
       .string()
+      .meta({ refersTo: "caSecret" })
       .regex(CREDENTIAL_NAME, { error: "must be a credential's name: a-z, 0-9, `-` and `.`" })
       .optional()
       .describe(

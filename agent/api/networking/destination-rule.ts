@@ -202,9 +202,9 @@ const policySections = {
 };
 
 const portPolicy = fields({
-  port: fields({ number: port.describe("Port of the service.") }).describe(
-    "The port that these settings apply to.",
-  ),
+  port: fields({
+    number: port.meta({ refersTo: "servicePort" }).describe("Port of the service."),
+  }).describe("The port that these settings apply to."),
   ...policySections,
 }).check(hasSetting("port"));
 
@@ -306,6 +306,7 @@ export const destinationRuleSpec = fields({
     fields({
       name: subsetName.describe("Name by which VirtualServices refer to the subset."),
       labels: labels
+        .meta({ refersTo: "endpointLabel" })
         .optional()
         .describe("Labels that an endpoint must have to be in the subset. Default: all endpoints."),
       trafficPolicy: trafficPolicy.optional().describe("Overrides the rule's own policy."),
@@ -322,6 +323,7 @@ export const destinationRuleSpec = fields({
       "Restricts the rule to these client workloads in its own namespace. For them it precedes the other rules for the same host. Default: all clients.",
     ),
   exportTo: ruleExportedTo
+    .meta({ refersTo: "namespace" })
     .optional()
     .describe(
       'Namespaces whose workloads the rule applies to: names, `"."` for its own, or `"*"` for all (default).',

@@ -17,9 +17,13 @@ const file = nonEmpty.check(
       report("must be an absolute path on the hosts that serve the Gateway");
   }),
 );
-const credential = z.string().regex(CREDENTIAL_NAME, {
-  error: "must be a credential's name: a-z, 0-9, `-` and `.`",
-});
+const credential = z
+  .string()
+  .regex(CREDENTIAL_NAME, {
+    error: "must be a credential's name: a-z, 0-9, `-` and `.`",
+  })
+  .meta({ refersTo: "secret" });
+const caCredential = credential.meta({ refersTo: "caSecret" });
 const VERSIONS = ["TLS_AUTO", "TLSV1_0", "TLSV1_1", "TLSV1_2", "TLSV1_3"] as const;
 
 export function checkSuites(entries: readonly string[], report: Report): void {
@@ -74,10 +78,10 @@ const tlsShape = {
     .describe(
       "PEM file with the CAs trusted for client certificates, on the serving hosts. For MUTUAL.",
     ),
-  caCertCredentialName: credential
+  caCertCredentialName: caCredential
     .optional()
     .describe("Like `caCertificates`, but names a credential that holds the CAs as `ca.crt`."),
-  caCertCredentialNames: nonEmptyList(credential)
+  caCertCredentialNames: nonEmptyList(caCredential)
     .max(8)
     .optional()
     .describe(

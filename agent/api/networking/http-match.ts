@@ -106,12 +106,17 @@ export const httpMatch = fields({
     ),
   port: port.optional().describe("Port of the service that was called."),
   sourceLabels: labels
+    .meta({ refersTo: "workloadLabel" })
     .optional()
     .describe(
       "Labels that the calling workload must have. Only the client's agent can evaluate them.",
     ),
-  sourceNamespace: dnsLabel.optional().describe("Namespace of the calling workload."),
+  sourceNamespace: dnsLabel
+    .meta({ refersTo: "namespace" })
+    .optional()
+    .describe("Namespace of the calling workload."),
   gateways: gateways
+    .meta({ refersTo: "gateway" })
     .optional()
     .describe("Restricts this match to some of the resource's `gateways`. Default: all of them."),
   statPrefix: nonEmpty

@@ -165,6 +165,7 @@ export const serviceEntrySpec = fields({
       "The server's certificate must match one of these names, addresses or URIs. Applies if a DestinationRule enables TLS (SIMPLE, MUTUAL) and sets no subjectAltNames itself. With HBONE or a sidecar's mTLS, further accepted identities.",
     ),
   exportTo: exportedTo
+    .meta({ refersTo: "namespace" })
     .optional()
     .describe(
       'Namespaces in which the service is visible: names, `"."` for its own, or `"*"` for all (default). A client uses one namespace\'s entries for a host, and those merge (docs/reference/precedence.md).',

@@ -70,9 +70,11 @@ const egress = fields({
     .describe(
       "Local address at which these workloads reach `hosts`, on the entry's port. Requests go to the service in their Host header, and other connections go to the first service. Other workloads are not affected. Default with captureMode NONE: 127.0.0.1.",
     ),
-  hosts: nonEmptyList(importedHost).describe(
-    "Visible services and VirtualServices, as NAMESPACE/HOST. The namespace is the one that declares them, `.` (its own) or `*` (all). The host may be `*` or `*.x`. A leading `~` excludes the hosts, and `~/HOST` excludes them in all namespaces.",
-  ),
+  hosts: nonEmptyList(importedHost)
+    .meta({ refersTo: "service" })
+    .describe(
+      "Visible services and VirtualServices, as NAMESPACE/HOST. The namespace is the one that declares them, `.` (its own) or `*` (all). The host may be `*` or `*.x`. A leading `~` excludes the hosts, and `~/HOST` excludes them in all namespaces.",
+    ),
 }).check(
   across(({ port, bind }, report) => {
     if (bind !== undefined && port === undefined) report("requires `port` to be set", "bind");
@@ -127,7 +129,9 @@ const ingressTls = gatewayTls.check(
 const ingress = fields({
   port: fields(
     {
-      number: port.describe("Port that clients connect to. No app needs to listen on it."),
+      number: port
+        .meta({ refersTo: "workloadPort" })
+        .describe("Port that clients connect to. No app needs to listen on it."),
       name: portName
         .optional()
         .describe("Port name. Its prefix may set the protocol, as for a service's port."),

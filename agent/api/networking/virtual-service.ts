@@ -150,9 +150,17 @@ const destinationSubnets = list(cidr)
   .describe("The destination address must be in one of these blocks.");
 const connectionMatch = {
   port: port.optional().describe("Port of the service that was called."),
-  sourceLabels: labels.optional().describe("Labels the calling workload must have."),
-  sourceNamespace: z.string().optional().describe("Namespace of the calling workload."),
+  sourceLabels: labels
+    .meta({ refersTo: "workloadLabel" })
+    .optional()
+    .describe("Labels the calling workload must have."),
+  sourceNamespace: z
+    .string()
+    .meta({ refersTo: "namespace" })
+    .optional()
+    .describe("Namespace of the calling workload."),
   gateways: gateways
+    .meta({ refersTo: "gateway" })
     .optional()
     .describe("Restricts this match to some of the resource's `gateways`. Default: all of them."),
 };
@@ -284,6 +292,7 @@ export const virtualServiceSpec = fields(
         "Rules for TLS and HTTPS ports, matched by the SNI of the ClientHello, which is forwarded unchanged. The most specific of all `sniHosts` wins, then the first rule. A connection that matches no rule is rejected. `tcp` rules do not apply to these ports.",
       ),
     exportTo: ruleExportedTo
+      .meta({ refersTo: "namespace" })
       .optional()
       .describe(
         "Namespaces whose clients these rules apply to: `*` for all (default), `.` for its own, or names.",

@@ -1,6 +1,8 @@
 // Schema of a policy's `targetRefs`: the Services or Gateways that it applies to.
 // https://istio.io/latest/docs/reference/config/type/workload-selector/#PolicyTargetReference
+
 import * as z from "zod";
+import { isKindWith } from "#agent/api/kinds.ts";
 import { GATEWAY_API_GROUP } from "./route-refs.ts";
 import { across, fields, nonEmpty, nonEmptyList, type Report } from "./schema-parts.ts";
 
@@ -46,18 +48,6 @@ export const targetRefs = nonEmptyList(targetRef)
     "Alternative to a selector: applies the policy to calls to these Services and to clients of these Gateways. It covers all traffic to a Service's app ports, also under another name. `targetRef` stands for a list of one. Default: all.",
   );
 
-export const KINDS_WITH_TARGET_REF = [
-  "AuthorizationPolicy",
-  "BodyLimit",
-  "ErrorPage",
-  "Compression",
-  "ListenerPolicy",
-  "OIDCAuthentication",
-  "RequestAuthentication",
-  "Telemetry",
-  "WasmPlugin",
-];
-
 type Path = readonly PropertyKey[];
 
 /**
@@ -72,7 +62,7 @@ export function withTargetList({
   readonly spec?: unknown;
 }): { readonly spec: unknown; writtenPath(path: Path): Path } {
   const takesOne =
-    KINDS_WITH_TARGET_REF.includes(kind) && typeof spec === "object" && spec !== null;
+    isKindWith(kind, "hasTargetRef", true) && typeof spec === "object" && spec !== null;
   if (!takesOne || !("targetRef" in spec) || "targetRefs" in spec)
     return { spec, writtenPath: (path) => path };
   const { targetRef: only, ...others } = spec;

@@ -47,6 +47,7 @@ export const peerAuthenticationSpec = fields({
   mtls: mutualTls.optional().describe("mTLS mode for incoming connections."),
   portLevelMtls: z
     .record(z.string(), mutualTls)
+    .meta({ refersTo: "workloadPort" })
     .optional()
     .describe(
       "mTLS modes for individual ports, keyed by the port that the app listens on. Needs a selector.",
@@ -64,14 +65,16 @@ export const peerAuthenticationSpec = fields({
 export type PeerAuthenticationSpec = z.infer<typeof peerAuthenticationSpec>;
 
 const patterns = nonEmptyList(nonEmpty);
+const principals = patterns.meta({ refersTo: "principal" });
+const namespaces = patterns.meta({ refersTo: "namespace" });
 const portTexts = nonEmptyList(
   z.string().refine(isPortText, { error: 'must be a port from 1 to 65535 as text, such as "80"' }),
-);
+).meta({ refersTo: "workloadPort" });
 const accounts = nonEmptyList(
   z.string().refine(isAccountText, {
     error: "must be ACCOUNT or NAMESPACE/ACCOUNT, without `*`",
   }),
-);
+).meta({ refersTo: "account" });
 const isTrustDomain = (pattern: string): boolean => /^(?:\*?[^*/]*|[^*/]*\*)$/.test(pattern);
 const TRUST_DOMAIN =
   "must be a trust domain without `/`, and with at most one `*` at its start or end";
@@ -96,14 +99,14 @@ const notEmptyObject = (given: object, report: Report): void => {
 };
 
 const source = fields({
-  principals: patterns
+  principals: principals
     .optional()
     .describe(
       "Identities without `spiffe://`: `TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT`, exact, `prefix*`, `*suffix` or `*` (any authenticated client).",
     ),
-  notPrincipals: patterns.optional().describe("None of these identities."),
-  namespaces: patterns.optional().describe("Namespaces of the caller's identity."),
-  notNamespaces: patterns.optional().describe("None of these namespaces."),
+  notPrincipals: principals.optional().describe("None of these identities."),
+  namespaces: namespaces.optional().describe("Namespaces of the caller's identity."),
+  notNamespaces: namespaces.optional().describe("None of these namespaces."),
   requestPrincipals: patterns
     .optional()
     .describe(
@@ -233,6 +236,7 @@ const rule = fields({
     .optional()
     .describe("Operations of the request. Any entry may match. Default: any operation."),
   when: nonEmptyList(condition)
+    .meta({ refersTo: "condition" })
     .optional()
     .describe("Further conditions. All must match. Default: none."),
 });

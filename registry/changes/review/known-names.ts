@@ -2,6 +2,7 @@
 // these names, so a warning reveals nothing. Patterns, and dissimilar trust domains, are not checked.
 
 import { PLUGIN_KINDS } from "#agent/api/extensions/plugin-resources.ts";
+import type { RateLimitSpec } from "#agent/api/ironmesh/rate-limit.ts";
 import { kindOf } from "#agent/api/kinds.ts";
 import { type Reference, referencesIn } from "#agent/api/references.ts";
 import { qualifiedNameOf, readDestinationRule, titleOf } from "#agent/api/resource.ts";
@@ -194,7 +195,7 @@ export class KnownNames {
   /** Undefined for a mesh-wide policy, which may name the ports of future workloads. */
   #selectedPorts({ metadata: { namespace }, spec }: ResourceDocument): string[] | undefined {
     const { rootNamespace } = this.#candidate.mesh;
-    if (namespace === rootNamespace) return undefined;
+    if (namespace === rootNamespace || limitsOutbound(spec)) return undefined;
     this.#declared ??= new DeclaredMesh(this.#documents);
     const selected = this.#declared
       .workloadsIn(namespace)
@@ -216,6 +217,10 @@ export class KnownNames {
     return this.#documents.filter((document) => kindOf(document) === kind);
   }
 }
+
+/** The ports of outbound requests belong to other workloads. */
+const limitsOutbound = (spec: unknown): boolean =>
+  (spec as RateLimitSpec | undefined)?.limits?.some(({ outbound }) => outbound) === true;
 
 const MISSING = "does not exist";
 const NO_OWNER = "no Workload or host has";
