@@ -11,7 +11,8 @@ import { byHealthThenRate, type Edge, explainNameOf, hasAttempts, INGRESS } from
 import { connectionOutcomes, replyOutcomes, withHandshakes } from "./edge-outcomes.ts";
 import { FIELD, FIELDS, MINUTE_MS, SLOT_MS } from "./edge-record.ts";
 import type { LatencyBaselines } from "./latency-baselines.ts";
-import { DECLINE_SLOTS_MAX, type Outage, OutageDetector } from "./outage-detector.ts";
+import { DECLINE_SLOTS_MAX, OutageDetector } from "./outage-detector.ts";
+import type { Outage } from "./outage-rules.ts";
 import { PoolChurn } from "./pool-churn.ts";
 import type { RecentChanges } from "./recent-changes.ts";
 import { followSlowdown, type Slowdown } from "./slowdown.ts";
@@ -190,7 +191,7 @@ function feedDetectors(
   const outcomes = { replies: replyOutcomes(sum, protocol), connections: connectionOutcomes(sum) };
   if (!isUndeclared && !isAnonymous(source)) pool.add(sum);
   if (pool.isChurning)
-    outcomes.replies = { ...outcomes.replies, succeeded: 0, rejected: outcomes.replies.succeeded };
+    outcomes.replies = { ...outcomes.replies, succeeded: 0, churned: outcomes.replies.succeeded };
   const calls = protocol === "http" ? "replies" : "connections";
   outcomes[calls] = withHandshakes(outcomes[calls], sum);
   replies.add(outcomes.replies, { change, mayBlock, isExposed: isUndeclared });
@@ -264,11 +265,6 @@ function describeStalls({ edge, stalledSlots, frozenSlots }: TrackedEdge): MeshP
   return [{ ...problem, message: "the server repeatedly stops responding for over 1 s" }];
 }
 
-const CHURN = [
-  "pooled clients now reconnect after almost every reply, so the server may reject them",
-  "check the server's log, its connection limit and the clients' credentials",
-] as const;
-
 function describeOutage(edge: Edge, outage: Outage, isOfConnections: boolean): MeshProblem {
   const { source, destination, protocol, responses } = edge;
   const { cause, slots, change } = outage;
@@ -294,17 +290,20 @@ function describeOutage(edge: Edge, outage: Outage, isOfConnections: boolean): M
             `${share} are rejected${most}, although they succeeded before`,
             `check the routes and the app of ${destination.name}`,
           ],
+    churning: [
+      "pooled clients now reconnect after almost every reply, so the server may reject them",
+      "check the server's log, its connection limit and the clients' credentials",
+    ],
     stopped: [
       `steady ${isOfConnections ? `${calls} have` : "traffic has"} stopped`,
       `check that the client runs, and that it can resolve and reach ${destination.name}`,
     ],
   };
-  const isChurn = cause === "rejected" && protocol === "tcp" && !isOfConnections;
-  const [message, hint] = isChurn ? CHURN : texts[cause];
+  const [message, hint] = texts[cause];
   const mayBeIntended = cause !== "failing" && cause !== "unanswered";
   return {
     severity: mayBeIntended && slots > ERROR_SLOTS ? "warning" : "error",
-    code: `traffic_${cause}`,
+    code: `traffic_${cause === "churning" ? "rejected" : cause}`,
     place: placeOf(edge),
     message: change === undefined ? message : `${message}; this began when ${change}`,
     hint: change === undefined ? hint : `${REVERT}; or ${hint}`,

@@ -3,7 +3,7 @@
 import { remainder, weighCalls } from "#agent/api/session/call-outcome.ts";
 import type { EdgeProtocol } from "#agent/api/session/edges.ts";
 import { countDenials, FIELD, requestCounts } from "./edge-record.ts";
-import { NO_OUTCOMES, type Outcomes } from "./outage-detector.ts";
+import { NO_OUTCOMES, type Outcomes } from "./outage-history.ts";
 
 const at = (sum: Float64Array, name: keyof typeof FIELD): number => sum[FIELD[name]] ?? 0;
 
@@ -20,6 +20,7 @@ export function replyOutcomes(sum: Float64Array, protocol: EdgeProtocol): Outcom
 function requestOutcomes(sum: Float64Array): Outcomes {
   const { success, harm } = weighCalls(requestCounts(sum), "status");
   return {
+    ...NO_OUTCOMES,
     succeeded: success,
     failed: harm,
     denied: countDenials(sum),

@@ -1,7 +1,8 @@
 // Tests silence after bursty traffic, over more hours than a real mesh can run in a test.
 import { expect, test } from "bun:test";
 import { SeededRandom } from "#agent/base/clock.ts";
-import { NO_OUTCOMES, OutageDetector } from "./outage-detector.ts";
+import { OutageDetector } from "./outage-detector.ts";
+import { NO_OUTCOMES } from "./outage-history.ts";
 
 const SLOTS_PER_HOUR = 720;
 const CONTEXT = { isExposed: false, mayBlock: false };

@@ -370,7 +370,7 @@ export class Attempts implements Waiter {
 
   #failed(fault: AttemptFault, failure: Failure): void {
     if (this.#context.deps.log.isDebug)
-      this.#debug("attempt failed", { reason: fault.cause, transport: this.transportFailure });
+      this.#debug("attempt failed", { reason: failure.details, transport: this.transportFailure });
     if (this.#recover(fault)) return;
     this.#report(fault);
     this.drop();

@@ -1,0 +1,179 @@
+// The rules that find an outage in a history (docs/design/telemetry.md). Pure.
+//
+// Failures need no baseline. Every other sign also occurs in healthy traffic, so it counts only in
+// a decline.
+import {
+  type CallCounts,
+  CONFIDENCE,
+  compareSamples,
+  DEFAULT_CRITERIA,
+} from "#agent/base/statistics/compare-samples.ts";
+import { type Activity, hasVanished, healthOf, isSteady } from "#agent/base/statistics/health.ts";
+import { MINUTE_MS, SLOT_MS } from "./edge-record.ts";
+import {
+  addOutcomes,
+  BASELINE_SLOTS,
+  BASELINE_SLOTS_MIN,
+  callsOf,
+  DECLINE_SLOTS_MIN,
+  type Decline,
+  NO_OUTCOMES,
+  type OutageHistory,
+  type Outcomes,
+} from "./outage-history.ts";
+
+export interface Outage {
+  readonly cause: "failing" | "unanswered" | "denied" | "rejected" | "churning" | "stopped";
+  /** The share of the calls with that outcome. */
+  readonly share: number;
+  /** The length of the decline. 0 for failures. */
+  readonly slots: number;
+  /** The change of the configuration at the start of the decline. */
+  readonly change?: string | undefined;
+}
+
+/** The least rise of the share of calls without success. */
+export const RISE = 0.15;
+/** Bursty traffic has phases of many slots, so a shorter silence may be one more phase. */
+export const BURSTY_SILENCE_SLOTS = (3 * MINUTE_MS) / SLOT_MS;
+/** Failures must be proven to exceed this share, which is twice the tolerated background of 1 %. */
+const BACKGROUND: CallCounts = { calls: 10_000, bad: 200 };
+/** Random arrivals leave no gap in which this many calls were expected. */
+const MISSING_CALLS_MIN = 14;
+
+/** Failures last until a good slot, or until the client's next call is overdue. */
+export function failing({
+  attempts,
+  idleSlots,
+  previousIdleSlots,
+}: OutageHistory): Outage | undefined {
+  // A pool that has reconnected dials no more, so its last slot has both outcomes.
+  const gap = attempts[0]?.succeeded === 0 ? previousIdleSlots : 0;
+  if (idleSlots > Math.min(BASELINE_SLOTS, 1 + 3 * gap)) return undefined;
+  let sum = NO_OUTCOMES;
+  for (const slot of attempts) {
+    sum = addOutcomes(sum, slot);
+    const succeeded = sum.succeeded + sum.rejected;
+    if (healthOf({ ...sum, succeeded }) !== "failing") return undefined;
+    const calls = succeeded + sum.failed;
+    if (compareSamples(BACKGROUND, { calls, bad: sum.failed }) === "worse")
+      return { cause: "failing", share: sum.failed / calls, slots: 0 };
+  }
+  return undefined;
+}
+
+export interface DeclineFacts {
+  readonly history: OutageHistory;
+  readonly decline: Decline;
+  /** True if the decline was an outage in the previous slot. */
+  readonly wasOutage: boolean;
+  /** Less than RISE if a change may have broken one of many routes. */
+  readonly rise: number;
+  /** See DetectorConfig and SlotContext. */
+  readonly mayPause: boolean;
+  readonly mayBlock: boolean;
+}
+
+/** Applies the rules for a decline, the most specific first. */
+export function evaluateDecline(facts: DeclineFacts): Outage | undefined {
+  const { slots, sum, change } = facts.decline;
+  const activity = activityOf(facts.history.successes.slice(-BASELINE_SLOTS));
+  if (slots < DECLINE_SLOTS_MIN || !isSteady(activity)) return undefined;
+  const found = unanswered(facts) ?? replaced(facts) ?? churning(facts) ?? stopped(facts);
+  return found && { cause: found.cause, share: found.calls / callsOf(sum), slots, change };
+}
+
+type Rule = (facts: DeclineFacts) => { cause: Outage["cause"]; calls: number } | undefined;
+
+const unanswered: Rule = (facts) => {
+  const { history, decline, mayBlock } = facts;
+  const calls = decline.sum.unanswered;
+  // A pool has few connections, and UDP has no count of calls. Waits alone prove those outages.
+  const isWaiting =
+    isSilent(decline) && calls >= DECLINE_SLOTS_MIN && history.usual.unanswered === 0;
+  const isOutage = !mayBlock && (isWaiting || hasReplacedSuccesses(facts, "unanswered"));
+  return isOutage ? { cause: "unanswered", calls } : undefined;
+};
+
+const replaced: Rule = (facts) => {
+  const outcome = (["failed", "denied", "rejected"] as const).find((name) =>
+    hasReplacedSuccesses(facts, name),
+  );
+  if (outcome === undefined || !hasSecondSign(facts)) return undefined;
+  return { cause: outcome === "failed" ? "failing" : outcome, calls: facts.decline.sum[outcome] };
+};
+
+const churning: Rule = (facts) =>
+  hasReplacedSuccesses(facts, "churned") && hasSecondSign(facts)
+    ? { cause: "churning", calls: facts.decline.sum.churned }
+    : undefined;
+
+const stopped: Rule = (facts) =>
+  isSilent(facts.decline) && hasStopped(facts) ? { cause: "stopped", calls: 0 } : undefined;
+
+const isSilent = ({ silentSlots }: Decline): boolean => silentSlots >= DECLINE_SLOTS_MIN;
+
+const lostSuccesses = ({ history, decline }: DeclineFacts): number =>
+  (history.usual.succeeded / (history.baseline.length - 1)) * decline.slots - decline.sum.succeeded;
+
+function hasReplacedSuccesses(facts: DeclineFacts, name: keyof Outcomes): boolean {
+  const { usual, baseline } = facts.history;
+  const { slots, busySlots, sum } = facts.decline;
+  // The successes of one route are too few to miss, so its bad calls must outlast a single burst.
+  const isOfOneRoute = facts.rise < RISE && busySlots > DECLINE_SLOTS_MIN;
+  // A scanner adds bad calls, but takes no successes away. When the other clients leave, its
+  // share rises, but not its rate.
+  return (
+    (isOfOneRoute || lostSuccesses(facts) >= RISE * sum.succeeded) &&
+    sum[name] / slots > (1.5 * usual[name]) / (baseline.length - 1) &&
+    compareSamples(
+      { calls: callsOf(usual), bad: usual[name] },
+      { calls: callsOf(sum), bad: sum[name] },
+      { ...DEFAULT_CRITERIA, tolerance: isOfOneRoute ? facts.rise : RISE },
+    ) === "worse"
+  );
+}
+
+/**
+ * A related change, or clients that keep calling without a success. False for a scan during a pause
+ * of the clients, and for a quota that has run out.
+ */
+function hasSecondSign({ history, decline, wasOutage }: DeclineFacts): boolean {
+  const { slots, busySlots, sum, change } = decline;
+  // A single burst can fill two slots.
+  const isContinuous = busySlots === slots && slots > DECLINE_SLOTS_MIN;
+  const keepsCalling = isContinuous && sum.limited === 0 && !history.successes.includes(0);
+  return change !== undefined || (isSilent(decline) && (wasOutage || keepsCalling));
+}
+
+function hasStopped(facts: DeclineFacts): boolean {
+  const { history, decline, mayPause } = facts;
+  const { silentSlots, change, slotsBeforeChange } = decline;
+  const activity = activityOf(history.successes);
+  // A report is spread over two slots, so two single calls can fill the shortest baseline.
+  if (activity.active <= BASELINE_SLOTS_MIN) return false;
+  if (mayPause && activity.intervals < BASELINE_SLOTS) return false;
+  // For the same reason, N empty slots mean N + 1 empty reports.
+  const reports = silentSlots + 1;
+  const hadEnded = hasVanished(activity, slotsBeforeChange + 1, CONFIDENCE.possible);
+  if (change !== undefined && !hadEnded) return hasVanished(activity, reports, CONFIDENCE.possible);
+  return (
+    !mayPause &&
+    history.hasNeverPaused &&
+    (silentSlots >= BURSTY_SILENCE_SLOTS || !isBursty(history.successes)) &&
+    (lostSuccesses(facts) / silentSlots) * reports >= MISSING_CALLS_MIN &&
+    hasVanished(activity, reports, CONFIDENCE.certain)
+  );
+}
+
+/** A slot is active with more than `successesMin`. */
+const activityOf = (successes: readonly number[], successesMin = 0): Activity => ({
+  intervals: successes.length,
+  active: successes.filter((count) => count > successesMin).length,
+});
+
+/** True if the rate was below a third of its mean in over 5 % of the slots. */
+function isBursty(successes: readonly number[]): boolean {
+  const mean = successes.reduce((sum, count) => sum + count, 0) / successes.length;
+  return activityOf(successes, mean / 3).active < 0.95 * successes.length;
+}
