@@ -1,8 +1,9 @@
 // The agent's local circuit breaker for a rollout. It stops sending to a new version that performs
 // worse than the old one, before the server can notice. Threads share the counts, so they stop
 // together. Only a later step of the rollout lets requests through again.
-import { type Outcome, weightOf } from "#agent/api/session/call-outcome.ts";
+
 import type { Slots } from "#agent/base/slots.ts";
+import { type Outcome, weightOf } from "#agent/base/statistics/call-outcome.ts";
 import {
   evaluateCanary,
   FAILED,

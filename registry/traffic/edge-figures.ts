@@ -2,13 +2,13 @@
 // its problem.
 
 import type { FailedResponse } from "#agent/api/messages/edge-report.ts";
-import { classifyCall } from "#agent/api/session/call-outcome.ts";
 import {
   type ConnectionFigures,
   type Figures,
   type Health,
   LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
+import { classifyCall } from "#agent/base/statistics/call-outcome.ts";
 import { DEGRADED_RATIO, healthOf } from "#agent/base/statistics/health.ts";
 import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
 import { hasSuccess } from "./edge-outcomes.ts";

@@ -1,7 +1,7 @@
 // Classifies an edge's sums as evidence for the model of health.
 
-import { remainder, weighCalls } from "#agent/api/session/call-outcome.ts";
 import type { EdgeProtocol } from "#agent/api/session/edges.ts";
+import { remainder, weighCalls } from "#agent/base/statistics/call-outcome.ts";
 import { countDenials, FIELD, requestCounts } from "./edge-record.ts";
 import { NO_OUTCOMES, type Outcomes } from "./outage-history.ts";
 

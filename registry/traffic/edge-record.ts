@@ -3,8 +3,12 @@
 // overlaps, so a steady rate appears steady however reports and slots align.
 
 import type { EdgeSample, FailedResponse, TrafficCounts } from "#agent/api/messages/edge-report.ts";
-import { COUNTED_OUTCOMES, DENIALS, type RequestCounts } from "#agent/api/session/call-outcome.ts";
 import { LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
+import {
+  COUNTED_OUTCOMES,
+  DENIALS,
+  type RequestCounts,
+} from "#agent/base/statistics/call-outcome.ts";
 
 export const SLOT_MS = 5_000;
 const SLOTS = 64;

@@ -6,11 +6,11 @@ import {
   type TrafficRow,
   trafficRow,
 } from "#agent/api/messages/upgrade-report.ts";
-import { weighCalls } from "#agent/api/session/call-outcome.ts";
 import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
 import type { HostTrafficRequest } from "#agent/api/session/upgrades.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { weighCalls } from "#agent/base/statistics/call-outcome.ts";
 import { BULK_BYTES_MAX, type OtherServers } from "#registry/peers/other-servers.ts";
 import {
   type EdgeRecord,

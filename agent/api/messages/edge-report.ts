@@ -2,7 +2,6 @@
 // are rejected.
 
 import * as z from "zod";
-import { COUNTED_OUTCOMES, type CountedOutcome } from "#agent/api/session/call-outcome.ts";
 import {
   BREAKDOWN_NAME_CHARS_MAX,
   DIMENSIONS,
@@ -11,6 +10,7 @@ import {
   FAILURES_PER_EDGE_MAX,
   LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
+import { COUNTED_OUTCOMES, type CountedOutcome } from "#agent/base/statistics/call-outcome.ts";
 import type { Parsed } from "./parsed.ts";
 
 /**

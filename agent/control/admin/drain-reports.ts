@@ -3,11 +3,11 @@
 
 import type { AppHealth, DrainReport, RecentCalls } from "#agent/api/messages/drain-reports.ts";
 import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
-import { weighCalls } from "#agent/api/session/call-outcome.ts";
 import { REPORT_TEXT_CHARS_MAX } from "#agent/api/session/host-report.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Lazy } from "#agent/base/lazy.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { weighCalls } from "#agent/base/statistics/call-outcome.ts";
 import type { HostComponents } from "#agent/control/host/host-components.ts";
 import { type QueriedThreads, queryThreads } from "#agent/control/supervisor/thread-queries.ts";
 import { readReceiveQueues, readSocketTable } from "#agent/io/socket-table.ts";

@@ -2,7 +2,6 @@
 // servers compare the counts (registry/staging/harm.ts).
 
 import type { EdgeName, StageCounts, StageEdge } from "#agent/api/messages/stage-report.ts";
-import { classifyCall, equivalentStatus, weightOf } from "#agent/api/session/call-outcome.ts";
 import { HISTOGRAM_BOUNDS, LATENCY_BOUNDS, UNKNOWN } from "#agent/api/session/edges.ts";
 import {
   type ChangeScope,
@@ -13,6 +12,7 @@ import {
   scopedEdge,
 } from "#agent/api/staging/stage-report.ts";
 import { OUTCOMES_MAX, STAGE_EDGES_MAX, type Stage } from "#agent/api/staging/staged-change.ts";
+import { classifyCall, equivalentStatus, weightOf } from "#agent/base/statistics/call-outcome.ts";
 import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
 import { closeOutcomeOf } from "#agent/observe/metrics/breakdown.ts";
 import { GATEWAY_HANDSHAKES } from "#agent/observe/metrics/gateway-metrics.ts";

@@ -3,8 +3,8 @@
 
 import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
-import { classifyCall, weighCalls, weightOf } from "#agent/api/session/call-outcome.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
+import { classifyCall, weighCalls, weightOf } from "#agent/base/statistics/call-outcome.ts";
 import { ASSUMED_BASELINE, compareSamples } from "#agent/base/statistics/compare-samples.ts";
 import { isVerified } from "#agent/base/statistics/health.ts";
 import { EdgeSummary } from "#agent/observe/metrics/edges.ts";

@@ -2,7 +2,6 @@
 // and the last rejected calls of each edge. Successful calls never reach it, and it has no timer.
 import type { DecisionRecord } from "#agent/api/messages/decision.ts";
 import type { FailedCall } from "#agent/api/messages/failed-call.ts";
-import { classifyCall, isDenied } from "#agent/api/session/call-outcome.ts";
 import {
   edgeKeyOf,
   RECORDED_CHARS_MAX,
@@ -13,6 +12,7 @@ import {
 import type { Clock } from "#agent/base/clock.ts";
 import { LINE_BYTES_MAX, type LoggedCall, truncate } from "#agent/base/format/logged-call.ts";
 import { interleave } from "#agent/base/interleave.ts";
+import { classifyCall, isDenied } from "#agent/base/statistics/call-outcome.ts";
 import type { DenialLog } from "./denial-log.ts";
 
 /**

@@ -3,8 +3,8 @@
 // server in edge reports, and no metrics export has them.
 
 import { LOCAL_REPLY } from "#agent/api/session/breakdown.ts";
-import { NORMAL_END_FLAGS, type Outcome } from "#agent/api/session/call-outcome.ts";
 import { type Dimension, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
+import { NORMAL_END_FLAGS, type Outcome } from "#agent/base/statistics/call-outcome.ts";
 import {
   BREAKDOWN_SERIES,
   type Counter,

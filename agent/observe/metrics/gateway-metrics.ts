@@ -1,8 +1,8 @@
 // Counts the traffic that enters the mesh at a gateway port (docs/design/gateways.md). No label
 // comes from a client.
 
-import { equivalentStatus } from "#agent/api/session/call-outcome.ts";
 import type { EdgeProtocol } from "#agent/api/session/edges.ts";
+import { equivalentStatus } from "#agent/base/statistics/call-outcome.ts";
 import type { Counter, SeriesLabels, SeriesTable } from "./series.ts";
 
 export const GATEWAY_HANDSHAKES = "ironmesh_gateway_handshakes_total";

@@ -2,17 +2,17 @@
 
 import type { FailedResponse, TrafficCounts } from "#agent/api/messages/edge-report.ts";
 import {
-  type CountedOutcome,
-  classifyCall,
-  type Outcome,
-  weightOf,
-} from "#agent/api/session/call-outcome.ts";
-import {
   BUCKETS_PER_REPORT_MAX,
   EDGES_PER_REPORT_MAX,
   FAILURES_PER_EDGE_MAX,
   LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
+import {
+  type CountedOutcome,
+  classifyCall,
+  type Outcome,
+  weightOf,
+} from "#agent/base/statistics/call-outcome.ts";
 
 /** One TrafficCounters for each distinct value of `Facts`, such as an edge. */
 export class CounterSet<Facts> {

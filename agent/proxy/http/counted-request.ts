@@ -1,7 +1,7 @@
 // Measures a request for a Rollout's analysis: its latency to the response head, and whether it
 // failed. Part of an Exchange, and reused with it.
 
-import { classifyCall } from "#agent/api/session/call-outcome.ts";
+import { classifyCall } from "#agent/base/statistics/call-outcome.ts";
 import type { VersionCount } from "#agent/resilience/rollout-guard.ts";
 import type { GrpcCall } from "./request/grpc-call.ts";
 

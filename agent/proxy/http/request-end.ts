@@ -1,8 +1,8 @@
 // Records every finished request, inbound and outbound. Only this file reports requests to metrics,
 // traces, the access log and the flight recorder.
 
-import { classifyCall } from "#agent/api/session/call-outcome.ts";
 import type { Stream } from "#agent/base/net/net.ts";
+import { classifyCall } from "#agent/base/statistics/call-outcome.ts";
 import type { Exchange, StallEvent } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";

@@ -210,7 +210,7 @@ describe.each([...PROTOCOLS])("with %s, the client's agent logs", (protocol) => 
     const counted = path.mesh.client.announced.flatMap(({ labels: { by, outcome } }) =>
       by ? `${by} ${outcome}` : [],
     );
-    expect(counted).toEqual(["endpoint failed", "route ok", "endpoint ok"]);
+    expect(counted).toEqual(["endpoint failed", "route succeeded", "endpoint succeeded"]);
   });
 });
 
