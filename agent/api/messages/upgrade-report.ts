@@ -48,7 +48,7 @@ export const trafficRow = z.object({
   service: z.string(),
   /** Requests and opaque connections. Fractional, because a report is spread over the time that it covers. */
   calls: z.number(),
-  /** Calls that are harm for an upgrade (call-outcome.ts), and broken connections. */
+  /** Calls that are harm for an upgrade, and broken connections. */
   errors: z.number(),
   /** Calls that are neutral for an upgrade. Absent: none. */
   neutral: z.number().optional(),

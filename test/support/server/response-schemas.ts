@@ -18,7 +18,7 @@ const TYPES = "test/support/server/response-types.ts";
  */
 const FRACTIONS = [
   /(?:[pP]erSecond|Ratio|[pP]\d\dMs|\.rttMs|\.share)$/,
-  /\.HostTraffic\..*\.(?:calls|errors|faults|responses)$/,
+  /\.HostTraffic\..*\.(?:calls|errors|neutral|faults|responses)$/,
   /\.PredictedEffect\.properties\.count$/,
   /\.FieldValue\./,
 ];
