@@ -11,7 +11,7 @@ const lines = (text: string): string[] => text.split(/\n */);
 test.each(
   lines(`local yaml = require "lyaml"
   if h then local ffi = require("ffi") end
-  local function load_it() return require(h) end load_it()
+  require(h)
   loadfile("/a.lua")()
   local file = io.open("/a") file:read()
   if h:headers():get("key") == os.getenv("KEY") then end
@@ -38,6 +38,7 @@ test.each(
   local file, failure = io.open("/a") if file then file:close() end
   pcall(function() if h then require "lyaml" end end)
   local function try() require "lyaml" end pcall(try)
+  local json = {} function json.use_lpeg() require("lpeg") end if h == 1 then json.use_lpeg() end
   local function unused() io.popen("date") end
   h:httpCall("other", {}, "", 1)
   h:streamInfo():dynamicMetadata():set("envoy.lb", "version", "v1")

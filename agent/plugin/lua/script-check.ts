@@ -37,6 +37,8 @@ const METHODS = new Map(
 );
 /** A script calls these after it has tested the result of io.open(). */
 const FILE_METHODS = ["close", "flush", "lines", "read", "seek", "setvbuf", "write"];
+/** Undefined stands for the top level. */
+const ENTRY_POINTS = [undefined, "envoy_on_request", "envoy_on_response"];
 const LOADERS = ["require", "loadfile", "dofile"];
 /** As in interpreter/library.lua. */
 const RANDOM_FILES = ['"/dev/urandom"', '"/dev/random"', '"/proc/sys/kernel/random/uuid"'];
@@ -47,7 +49,6 @@ const KNOWN_KEYS: readonly string[] = [
   ...FILTER_NAMESPACES,
   "envoy.filters.http.lua",
   "envoy.lua",
-  "envoy.filters.http.header_to_metadata", // the import writes it in a script
   "envoy.string",
 ];
 
@@ -79,8 +80,8 @@ class Script {
   readonly #searchedForIssuer = new Set<string>();
   /** For each assigned name: whether all its assignments are of the form `handle:headers()`. */
   readonly #isHeaderMap = new Map<string, boolean>();
-  /** The functions that can run outside pcall(). Undefined stands for the top level. */
-  readonly #unprotected = new Set([undefined, "envoy_on_request", "envoy_on_response"]);
+  /** The functions that can run outside pcall(). */
+  readonly #unprotected = new Set(ENTRY_POINTS);
 
   constructor(tokens: readonly Token[], clusters: readonly string[]) {
     this.tokens = tokens;
@@ -187,7 +188,9 @@ class Script {
     if (name === undefined ? !this.#isUsed(at) : MODULES.includes(name)) return undefined;
     const message = `require of ${argument?.text ?? "a file"} ${UNSUPPORTED}: copy the module's Lua code into the script`;
     const mayBeOwn = this.#texts.has("preload") || this.#texts.has("loaded");
-    return mayBeOwn ? warning(message) : this.#failure(at, message);
+    // Libraries such as dkjson load an optional module in a function that rarely runs.
+    const isCertain = ENTRY_POINTS.includes(this.tokens[at]?.within);
+    return mayBeOwn || !isCertain ? warning(message) : this.#failure(at, message);
   }
 
   #checkString(at: number, text: string): Finding | undefined {

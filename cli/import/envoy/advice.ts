@@ -1,38 +1,31 @@
-// The losses for Envoy's fields and filters that no translator reads.
-import { type Advice, NO_ACTION } from "#cli/import/losses.ts";
+// What the import reports for the filters and fields that it does not translate. Where a resource has
+// the same effect, the hint names it.
+import { type Advice, type Effect, NO_ACTION } from "#cli/import/losses.ts";
 
 export const CHECK = "check that the service works without it";
 const SAME: Advice = ["unused", "agents behave this way by default", NO_ACTION];
 
 /** Fields that only name or version Envoy's own objects. They are not reported. */
 export const INTERNAL_FIELD =
-  /\.(?:(?:\w+_)?stat_prefix|runtime_key|disable_key|transport_api_version|google_re2|filter_class|listener_filter)=/;
+  /\.(?:(?:\w+_)?stat_prefix|runtime_key|transport_api_version|google_re2|filter_class)=/;
 
 /** The first pattern that matches `PATH=JSON` applies. The path is in snake case. */
 export const FIELD_ADVICE: readonly (readonly [RegExp, Advice])[] = [
   [
-    /\.(?:skip_xff_append|local_rate_limit_per_downstream_connection|rate_limited_as_resource_exhausted|disable_on_etag_header|include_peer_certificate|ignore_case|skip_if_absent|forward_bearer_token|allow_requests_without_proxy_protocol|failure_mode_allow_header_add)=false$/,
+    /\.(?:local_rate_limit_per_downstream_connection|rate_limited_as_resource_exhausted|disable_on_etag_header|include_peer_certificate|ignore_case|skip_if_absent|failure_mode_allow_header_add|use_alpha|pad_forward_payload_header|require_expiration|include_tls_session)=false$/,
     SAME,
   ],
+  [/\.(?:bypass_cors_preflight|case_sensitive|disable_x_envoy_ratelimited_header)=true$/, SAME],
   [
-    /\.(?:normalize_path|accept_http_10|bypass_cors_preflight|case_sensitive|use_refresh_token|enable_trailers|proxy_100_continue|suppress_envoy_headers|disable_x_envoy_ratelimited_header)=true$/,
-    SAME,
-  ],
-  [
-    /\.(?:codec_type="AUTO"|request_type="both"|priority="DEFAULT"|listener\.name="virtualInbound"|(?:request_timeout|route\.idle_timeout|max_stream_duration)="0s")$/,
-    SAME,
-  ],
-  [
-    /\.status=\{"code":(?:429|"TooManyRequests")\}$|\.upgrade_configs=\[\{"upgrade_?type":"websocket"(?:,"enabled":true)?\}\]$/i,
+    /\.(?:request_type="both"|listener\.name="virtualInbound"|clock_skew_seconds=60|(?:rate_limited_)?status=\{"code":(?:429|"TooManyRequests")\}|status_on_error=\{"code":(?:500|"InternalServerError")\})$/,
     SAME,
   ],
   [
     /\.(?:runtime_)?enabled=.*"default_?value":true|\.request_direction_config=.*"default_?value":false/i,
     SAME,
   ],
-  [/\.(?:header_key_format|use_downstream_protocol_config)=.*preserve_?case/i, SAME],
   [
-    /\.(?:per_connection_buffer_limit_bytes|initial_(?:stream|connection)_window_size|connection_balance_config|memory_level|window_bits|chunk_size|compression_strategy|encoder_mode|input_block_bits|dns_refresh_rate|respect_dns_ttl|cache_duration|async_fetch|jwt_cache_config|max_dynamic_descriptors)=/,
+    /\.(?:per_connection_buffer_limit_bytes|memory_level|window_bits|chunk_size|compression_strategy|encoder_mode|input_block_bits|dns_refresh_rate|dns_failure_refresh_rate|respect_dns_ttl|cache_duration|async_fetch|jwt_cache_config|remote_jwks\.retry_policy|max_dynamic_descriptors)=/,
     ["unused", "agents tune their own buffers, threads and caches", NO_ACTION],
   ],
   [/\.clear_route_cache=/, ["unused", "agents select the route after all filters", NO_ACTION]],
@@ -49,41 +42,13 @@ export const FIELD_ADVICE: readonly (readonly [RegExp, Advice])[] = [
       "check that the app does too",
     ],
   ],
-  [
-    /\.(?:rate_limited_status=\{"code":(?:429|"TooManyRequests")\}|status_on_error=\{"code":(?:500|"InternalServerError")\}|clock_skew_seconds=60|(?:use_alpha|pad_forward_payload_header|require_expiration|include_tls_session)=false)$/,
-    SAME,
-  ],
-  [
-    /\.remote_jwks\.retry_policy=/,
-    ["unused", "the mesh repeats a failed fetch of keys by itself", NO_ACTION],
-  ],
-  [
-    /\.forward_bearer_token=/,
-    [
-      "differs",
-      "the app receives claims, but no access token",
-      "write `outputClaimToHeaders` in the OIDCAuthentication",
-    ],
-  ],
   [/\.allow_missing_or_failed=/, ["refuses", "an invalid token gets 401", CHECK]],
   [
-    /\.(?:(?:preserve_external_request_id|generate_request_id|allow_absolute_url|allow_connect)=true|(?:include_request_attempt_count|chain)=false|max_headers_count=100|(?:max_grpc_timeout|grpc_timeout_header_max)="0s")$/,
-    SAME,
-  ],
-  [
-    /\.(?:(?:allow_chunked_length|add_user_agent)=false|via="")$/,
-    ["unused", "the value changes nothing in Istio either", NO_ACTION],
-  ],
-  [
-    /\.(?:delayed_close_timeout|drain_timeout|tcp_backlog_size|track_remaining|track_cluster_stats|host_selection_retry_max_attempts|dns_failure_refresh_rate)=/,
-    ["unused", "it only tunes Envoy's own mechanisms", NO_ACTION],
-  ],
-  [
-    /\.max_headers_count=/,
+    /\.match\.proxy=/,
     [
       "differs",
-      "not written: the number of headers is an option of the agent",
-      "set `--http-headers-max` on all hosts",
+      "the result applies regardless of the proxy's version and metadata",
+      "import only the variant that is in use, without `match.proxy`",
     ],
   ],
   [
@@ -91,59 +56,76 @@ export const FIELD_ADVICE: readonly (readonly [RegExp, Advice])[] = [
     [
       "refuses",
       "the exemption is lost, because its filter is not among the translated ones",
-      "import it together with the EnvoyFilter that adds the filter, or give --server if a CUSTOM policy adds it",
+      "import it together with the EnvoyFilter that adds the filter, or write the exemption into your policy's rules",
     ],
   ],
   [
-    /\.(?:typed_)?per_filter_config\..*=.*"disabled":true/,
-    [
-      "differs",
-      "it disables a filter that is not among the translated ones",
-      "import it together with the EnvoyFilter that adds the filter",
-    ],
-  ],
-  [
-    /\.(?:rate_limits|(?:typed_)?per_filter_config\..*)=/,
+    /\.(?:rate_limits|(?:typed_)?per_filter_config\..*(?:auth|limit|buffer|lua|proc|compress).*)=/,
     [
       "opens",
       "no translated filter of the same workloads uses this setting",
-      "import it together with the EnvoyFilter that adds the filter",
-    ],
-  ],
-  [
-    /\.tracing(?:\.provider)?=/,
-    [
-      "differs",
-      "only a listener's sampling and tags are translated",
-      "write `tracing` in a Telemetry, with an `opentelemetry` provider",
+      "import it together with the EnvoyFilter that adds the filter, and give both the same selector",
     ],
   ],
 ];
 
-/** The signatures of added filters, except for those that are known to restrict nothing. */
-export const POSSIBLE_PROTECTION =
-  /_FILTER (?:ADD|REPLACE) (?!(?:telemetry|tap|cors|fault|gzip|(?:de)?compressor|header(?:mutation|tometadata)|grpc(?:web|stats|jsontranscoder)|proxyprotocol|(?:tls|http)inspector)$)/;
+type Equivalent = readonly [Effect, hint: string];
+/** Each row has the names of filter types as `shortType` writes them, or of fields in snake case. */
+const table = (rows: readonly (readonly [names: string, ...Equivalent])[]) =>
+  new Map<string, Equivalent>(
+    rows.flatMap(([names, ...equivalent]) => names.split(" ").map((name) => [name, equivalent])),
+  );
 
-/** The remedy for a patch without a translator, by its signature. */
-export const FILTER_HINTS: readonly (readonly [RegExp, string])[] = [
-  [/^NETWORK.*(?:wasm|extauthz)/, "restrict TCP with an AuthorizationPolicy"],
+const HEADERS = "write `headers` in a VirtualService, or a Lua script in a TrafficExtension";
+const PROXY_PROTOCOL = "write `proxyProtocol` in the gateway's Workload";
+const TELEMETRY = "write a Telemetry, and its provider in the MeshConfig";
+
+/** By `applyTo` and the filter's type, or else by the type, or else by `applyTo`. */
+export const PATCH_EQUIVALENTS = table([
+  ["rbac extauthz NETWORK_FILTER/wasm", "opens", "write an AuthorizationPolicy"],
+  ["HTTP_FILTER/extauthz", "opens", "change the provider of the CUSTOM policy in the MeshConfig"],
+  ["jwtauthn", "opens", "write a RequestAuthentication"],
+  ["oauth2", "opens", "write an OIDCAuthentication"],
+  ["common.matching", "opens", "import the inner filter alone, and put the conditions into the rules of its result"],
   [
-    /^NETWORK.*limit/,
+    "NETWORK_FILTER/localratelimit NETWORK_FILTER/ratelimit connectionlimit",
+    "opens",
     "write `maxConnections` in a Sidecar's `inboundConnectionPool`, or set a gateway's `--connections-max`",
   ],
-  [
-    /^BOOTSTRAP/,
-    "only static clusters are translated. Move the work of a Wasm service into the filter's own ticks, because plug-ins share no data",
-  ],
-  [
-    /statefulsession/,
-    "for affinity by a header or cookie, write `consistentHash` in a DestinationRule",
-  ],
-  [/dynamicmodule|golang/, "native code has no sandbox: build it for proxy-wasm"],
-  [/adaptiveconcurrency|admissioncontrol/, "write a ConcurrencyLimit"],
-  [/^(?:HTTP_ROUTE|VIRTUAL_HOST)/, "write the route in a VirtualService"],
-  [
-    POSSIBLE_PROTECTION,
-    "if the filter restricts access, replace it with an AuthorizationPolicy or a plug-in",
-  ],
+  ["adaptiveconcurrency admissioncontrol", "opens", "write a ConcurrencyLimit"],
+  ["dynamicmodules golang", "opens", "native code has no sandbox: build it for proxy-wasm"],
+  ["gzip", "differs", "write a Compression"],
+  ["cors", "differs", "write `corsPolicy` in a VirtualService"],
+  ["fault", "differs", "write `fault` in a VirtualService"],
+  ["headermutation headertometadata", "differs", HEADERS],
+  ["grpcweb", "differs", "write `grpcWeb` in a ListenerPolicy"],
+  ["statefulsession", "differs", "write `consistentHash` in a DestinationRule"],
+  ["proxyprotocol", "differs", PROXY_PROTOCOL],
+  ["telemetry grpcstats", "differs", TELEMETRY],
+  ["tap", "differs", "run `meshctl tap`"],
+  ["decompressor grpcjsontranscoder tlsinspector httpinspector", "differs", CHECK],
+  ["HTTP_ROUTE VIRTUAL_HOST ROUTE_CONFIGURATION", "opens", "write the route in a VirtualService"],
+  ["FILTER_CHAIN", "opens", "write TLS versions and cipher suites in the Gateway's `tls`"],
+  ["BOOTSTRAP", "differs", "add a static cluster with a CLUSTER patch, and move a Wasm service's work into the filter's ticks"],
+]);
+
+/** For the fields of a MERGE into Istio's own routes, listeners, clusters and network filters. */
+export const FIELD_EQUIVALENTS = table([
+  ["request_headers_to_add request_headers_to_remove", "opens", HEADERS],
+  ["response_headers_to_add response_headers_to_remove server_name server_header_transformation", "differs", HEADERS],
+  ["direct_response redirect", "opens", "write `directResponse` or `redirect` in a VirtualService"],
+  ["route timeout retry_policy prefix_rewrite regex_rewrite request_mirror_policies", "differs", "write `timeout`, `retries`, `rewrite` or `mirrors` in a VirtualService"],
+  ["xff_num_trusted_hops use_remote_address", "opens", "write `numTrustedProxies` in the gateway's Workload"],
+  ["merge_slashes normalize_path path_with_escaped_slashes_action", "opens", "write `pathNormalization` in the MeshConfig"],
+  ["idle_timeout stream_idle_timeout request_timeout request_headers_timeout max_request_headers_kb common_http_protocol_options http2_protocol_options", "differs", "write a ListenerPolicy for clients, or `connectionPool` in a DestinationRule"],
+  ["local_reply_config", "differs", "write an ErrorPage"],
+  ["access_log tracing", "differs", TELEMETRY],
+  ["listener_filters", "differs", PROXY_PROTOCOL],
+  ["socket_options", "differs", "write `tcpKeepalive` in the MeshConfig"],
+  ["connect_timeout circuit_breakers outlier_detection lb_policy upstream_connection_options typed_extension_protocol_options transport_socket", "differs", "write `trafficPolicy` in a DestinationRule"],
+]);
+
+export const UNKNOWN_PATCH: Equivalent = [
+  "opens",
+  "if it restricts access, replace it with an AuthorizationPolicy or a plug-in",
 ];

@@ -1,14 +1,13 @@
-// Translates Envoy's JWT and OAuth2 filters.
+// Translates Envoy's JWT filter.
 // https://www.envoyproxy.io/docs/envoy/latest/api-v3/extensions/filters/http/jwt_authn/v3/config.proto
-// https://www.envoyproxy.io/docs/envoy/latest/api-v3/extensions/filters/http/oauth2/v3/oauth.proto
 import type { ProtoMessage } from "#agent/api/extensions/proto-json.ts";
 import { addPolicy } from "./authorization.ts";
 import type { Draft } from "./draft.ts";
-import { headerIn, readHeaderMatcher, readRouteMatch } from "./matchers.ts";
-import { type Patch, readDuration, Untranslatable, unlessEmpty, unsupported } from "./patch.ts";
+import { headerIn, readRouteMatch } from "./matchers.ts";
+import { type Patch, Untranslatable, unlessEmpty, unsupported } from "./patch.ts";
 import { isPlugin } from "./plugins.ts";
-import { ALL, and, firstMatches, not, type Requests, toPortlessRule, where } from "./requests.ts";
-import { readEnabled, readInboundTarget, readVariants, serverNamesAsHosts } from "./scope.ts";
+import { ALL, and, firstMatches, not, type Requests, where } from "./requests.ts";
+import { readInboundTarget, readVariants } from "./scope.ts";
 
 export function translateJwt(patch: Patch, draft: Draft): void {
   const { config } = patch;
@@ -73,7 +72,7 @@ function readProvider(provider: ProtoMessage) {
     issuer: provider.text("issuer"),
     audiences: unlessEmpty(provider.texts("audiences")),
     jwksUri: remote.text("uri"),
-    timeout: readDuration(remote, "timeout"),
+    timeout: remote.duration("timeout"),
     jwks: encoded ? Buffer.from(encoded, "base64").toString() : local.text("inline_string"),
     spaceDelimitedClaims: unlessEmpty(
       provider.message("normalize_payload_in_metadata").texts("space_delimited_claims"),
@@ -117,76 +116,4 @@ function readRequirement(requirement: ProtoMessage, providers: ProtoMessage): Re
     where("request.auth.claims[iss]", provider.issuer ?? "*"),
     audiences ? where("request.auth.audiences", ...audiences) : ALL,
   );
-}
-
-/** The authorization endpoints of Keycloak, Entra ID, Google, Okta, Auth0, GitLab and Dex, with their issuers. */
-const ISSUERS = [
-  [/\/protocol\/openid-connect\/auth$/, ""],
-  [/\/oauth2\/v2\.0\/authorize$/, "/v2.0"],
-  [/\/o\/oauth2\/(?:v2\/)?auth$/, ""],
-  [/(?:\/oauth2)?\/v1\/authorize$/, ""],
-  [/(?<=auth0\.com\/)authorize$/, ""],
-  [/(?<=\/\/gitlab\.[^/]+)\/oauth\/authorize$/, ""],
-  [/\/auth$/, ""],
-] as const;
-
-export function translateOauth2(patch: Patch, draft: Draft): void {
-  const config = patch.config.message("config");
-  const [endpoint = "", query] = config.text("authorization_endpoint")?.split("?") ?? [];
-  const known = ISSUERS.find(([pattern]) => pattern.test(endpoint));
-  if (known === undefined)
-    throw new Untranslatable(
-      "the OpenID issuer of its authorization_endpoint is unknown",
-      "write an OIDCAuthentication",
-    );
-  const issuer = endpoint.replace(known[0], known[1]);
-  const credentials = config.message("credentials");
-  credentials.withoutEffect(
-    ["token_secret", "hmac_secret"],
-    "the config server stores the secrets",
-  );
-  config.withoutEffect(["token_endpoint", "auth_type"], "the issuer's metadata determines it");
-  config.withoutEffect(["redirect_uri"], "the redirect URI is callbackPath on the request's host");
-  const credentialName = patch.filter.document.metadata.name;
-  const exempt = config.list("pass_through_matcher").flatMap(readHeaderMatcher);
-  const anonymous = exempt.filter(
-    ([condition, other]) =>
-      other ||
-      condition?.key !== "request.headers[authorization]" ||
-      condition.isNegated ||
-      !condition.values.every((value) => /^(?:bearer ?)?\*$/i.test(value)),
-  );
-  const allowBearerTokens = anonymous.length < exempt.length || undefined;
-  if (allowBearerTokens)
-    draft.report(patch, [
-      draft.all("RequestAuthentication").length > 0 ? "todo" : "refuses",
-      "only a verified token passes without a login",
-      "check that a RequestAuthentication of these workloads verifies the tokens",
-    ]);
-  const parameters = [
-    ...new URLSearchParams(query),
-    ...config.texts("resources").map((value) => ["resource", value]),
-  ];
-  const enabled = serverNamesAsHosts(readEnabled(patch, draft), patch, draft);
-  for (const rule of toPortlessRule(and(enabled, not(anonymous))))
-    draft.add(patch, "OIDCAuthentication", {
-      ...readInboundTarget(patch, draft),
-      ...rule,
-      issuer,
-      clientId: credentials.text("client_id"),
-      credentialName,
-      allowBearerTokens,
-      authorizationParams: unlessEmpty(parameters.map(([name, value]) => ({ name, value }))),
-      scopes: config
-        .texts("auth_scopes")
-        .flatMap((scopes) => scopes.split(" "))
-        .filter((scope) => scope !== "openid"),
-      callbackPath: config.at("redirect_path_matcher.path").text("exact"),
-      logoutPath: config.at("signout_path.path").text("exact"),
-    });
-  draft.report(patch, [
-    "todo",
-    `the login assumes the issuer ${issuer}, and selects only Workloads in ${patch.filter.namespace}`,
-    `check both, and run \`meshctl resource secret create ${credentialName} --client-secret FILE\``,
-  ]);
 }

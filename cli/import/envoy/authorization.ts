@@ -1,18 +1,15 @@
-// Translates Envoy's ext_authz and RBAC filters to AuthorizationPolicies.
+// Translates Envoy's ext_authz filter to a CUSTOM AuthorizationPolicy.
 // https://www.envoyproxy.io/docs/envoy/latest/api-v3/extensions/filters/http/ext_authz/v3/ext_authz.proto
 import { STATUS_CODES } from "node:http";
 import type { ProtoMessage } from "#agent/api/extensions/proto-json.ts";
 import { CHECK_BODY_BYTES_MAX } from "#agent/api/ironmesh/mesh-config.ts";
 import type { Mapping } from "#agent/api/schema/document.ts";
-import { DRY_RUN } from "#agent/api/schema/policy-values.ts";
 import { findCluster, readGrpcService } from "./clusters.ts";
 import { type Draft, merged } from "./draft.ts";
 import { readPatterns } from "./matchers.ts";
-import { type Patch, readDuration, readPercent, unlessEmpty } from "./patch.ts";
-import { readDenied, readPolicies } from "./rbac.ts";
-import { ALL, and, firstMatches, includes, type Requests, toRules } from "./requests.ts";
+import { type Patch, readPercent, unlessEmpty } from "./patch.ts";
+import { type Requests, toRules } from "./requests.ts";
 import {
-  readEnabled,
   readInboundTarget,
   readListenerPort,
   readVariants,
@@ -44,9 +41,9 @@ export function addPolicy(
 }
 
 export function translateExtAuthz(patch: Patch, draft: Draft): void {
-  const checked = readChecked(patch, draft);
+  reportConditions(patch, draft);
   const variants = readVariants(patch, draft).map(({ requests, override }) => ({
-    requests: and(requests, checked),
+    requests,
     provider: draft.addProvider(
       patch,
       readProvider(patch, draft, override?.message("check_settings")),
@@ -67,54 +64,19 @@ export function translateExtAuthz(patch: Patch, draft: Draft): void {
     ]);
 }
 
-/** Like Istio's CUSTOM policies, a filter can select its requests by the shadow rules of an RBAC filter. */
-function readChecked(patch: Patch, draft: Draft): Requests {
+function reportConditions(patch: Patch, draft: Draft): void {
   const { config } = patch;
-  if (config.has("filter_enabled") && readPercent(config.at("filter_enabled.default_value")) < 100)
+  const isPartial = config.has("filter_enabled") && readPercent(config.at("filter_enabled.default_value")) < 100;
+  if (isPartial || config.copy("filter_enabled_metadata") !== undefined)
     draft.report(patch, [
       "refuses",
-      "the result checks all requests, regardless of filter_enabled",
+      "the result checks all requests, regardless of filter_enabled and its metadata",
       "restrict the policy's rules",
     ]);
-  if (!config.has("filter_enabled_metadata")) return ALL;
-  const rbac = draft.patches.find((other) => selectsFor(other, patch));
-  if (rbac === undefined) {
-    draft.report(patch, [
-      "refuses",
-      "the result checks all requests, regardless of their metadata",
-      "restrict the policy's rules",
-    ]);
-    config.copy("filter_enabled_metadata");
-    return ALL;
-  }
-  const patterns = readPatterns(config.at("filter_enabled_metadata.value.string_match"));
-  const selected = firstMatches(readPolicies(rbac.config.message("shadow_rules"), draft)).filter(
-    ({ name }) => patterns.some((pattern) => includes(pattern, name)),
-  );
-  return and(
-    readEnabled(rbac, draft),
-    selected.flatMap(({ requests }) => requests),
-  );
-}
-
-function selectsFor(rbac: Patch, check: Patch): boolean {
-  if (
-    rbac.type !== "rbac" ||
-    check.type !== "extauthz" ||
-    !rbac.covers(check) ||
-    !rbac.config.has("shadow_rules")
-  )
-    return false;
-  const matcher = check.config.message("filter_enabled_metadata");
-  const key = `${rbac.config.text("shadow_rules_stat_prefix") ?? ""}shadow_effective_policy_id`;
-  return (
-    matcher.text("filter") === "envoy.filters.http.rbac" &&
-    matcher.list("path")[0]?.text("key") === key
-  );
 }
 
 /** The fields that both kinds of provider have. `route` is a route's CheckSettings. */
-export function readCheckOptions(config: ProtoMessage, route?: ProtoMessage): Mapping {
+function readCheckOptions(config: ProtoMessage, route?: ProtoMessage): Mapping {
   const own = readBodyOptions(config);
   const body = route?.has("with_request_body") ? readBodyOptions(route) : own;
   const code = config.message("status_on_error").value("code");
@@ -142,7 +104,7 @@ function readBodyOptions(holder: ProtoMessage): Mapping {
   };
 }
 
-export function readProvider(patch: Patch, draft: Draft, route?: ProtoMessage): Mapping {
+function readProvider(patch: Patch, draft: Draft, route?: ProtoMessage): Mapping {
   const { config } = patch;
   const shared = readCheckOptions(config, route);
   const grpc = config.message("grpc_service");
@@ -150,7 +112,7 @@ export function readProvider(patch: Patch, draft: Draft, route?: ProtoMessage): 
     ? { envoyExtAuthzHttp: merged(readHttpService(patch, draft), shared) }
     : {
         envoyExtAuthzGrpc: merged(readGrpcService(grpc, patch, draft), {
-          timeout: readDuration(grpc, "timeout") ?? "200ms",
+          timeout: grpc.duration("timeout") ?? "200ms",
           ...shared,
         }),
       };
@@ -167,7 +129,7 @@ function readHttpService(patch: Patch, draft: Draft): Mapping {
     .map((header) => [header.text("key"), header.text("value")]);
   return {
     ...findCluster(server.text("cluster") ?? "", "HTTP", patch, draft),
-    timeout: readDuration(server, "timeout") ?? "200ms",
+    timeout: server.duration("timeout") ?? "200ms",
     pathPrefix: http.text("path_prefix") || undefined,
     includeRequestHeadersInCheck:
       readNames(patch.config, "allowed_headers") ?? readNames(request, "allowed_headers"),
@@ -190,44 +152,4 @@ const readNames = (holder: ProtoMessage, field: string) =>
           (name) => !name.startsWith(field === "allowed_headers" ? ":" : ":status"),
         );
       }),
-  );
-
-export function translateRbac(patch: Patch, draft: Draft): void {
-  const deniedBy = (field: string): Requests => {
-    const denied = readVariants(patch, draft).flatMap(({ requests, override }) => {
-      const config = override?.message("rbac") ?? patch.config;
-      return config.has(field) ? and(requests, readDenied(config.message(field), draft)) : [];
-    });
-    return patch.applyTo === "NETWORK_FILTER" ? byConnection(denied) : denied;
-  };
-  if (
-    patch.match.at("listener.filter_chain.filter").text("name")?.endsWith("tcp_proxy") &&
-    !readListenerPort(patch)
-  )
-    draft.report(patch, ["refuses", "the policy also applies to HTTP ports", "set portNumber"]);
-  addPolicy(patch, draft, deniedBy("rules"));
-  const failure = draft.attempt(() => {
-    const rules = toRules(deniedBy("shadow_rules"));
-    if (rules.length > 0 && !draft.patches.some((other) => selectsFor(patch, other)))
-      draft.add(
-        patch,
-        "AuthorizationPolicy",
-        { ...readInboundTarget(patch, draft), action: "DENY", rules },
-        { [DRY_RUN]: "true" },
-      );
-  });
-  if (failure)
-    draft.report(patch, [
-      "differs",
-      `the shadow rules are left out: ${failure.message}`,
-      failure.hint,
-    ]);
-}
-
-/** A network filter does not read x-forwarded-for. */
-const byConnection = (requests: Requests): Requests =>
-  requests.map((conditions) =>
-    conditions.map((condition) =>
-      condition.key === "remote.ip" ? { ...condition, key: "source.ip" } : condition,
-    ),
   );

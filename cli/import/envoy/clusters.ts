@@ -5,16 +5,15 @@ import { readClusterAddress } from "#agent/api/extensions/envoy-patches.ts";
 import type { ProtoMessage } from "#agent/api/extensions/proto-json.ts";
 import type { Draft } from "./draft.ts";
 import { type Patch, typedConfig, Untranslatable } from "./patch.ts";
-import { originalClusterName } from "./workloads.ts";
 
-export interface Service {
+interface Service {
   readonly service: string;
   readonly port: number;
 }
 type Protocol = "HTTP" | "GRPC";
 
 /** Its groups are the port, the subset and the host. */
-export const ISTIO_CLUSTER = /^outbound\|(\d+)\|([^|]*)\|(.+)$/;
+const ISTIO_CLUSTER = /^outbound\|(\d+)\|([^|]*)\|(.+)$/;
 
 export function readGrpcService(grpc: ProtoMessage, patch: Patch, draft: Draft): Service {
   const target = grpc.message("google_grpc").text("target_uri");
@@ -27,33 +26,21 @@ export function readGrpcService(grpc: ProtoMessage, patch: Patch, draft: Draft):
 }
 
 export function findCluster(name: string, protocol: Protocol, patch: Patch, draft: Draft): Service {
-  const clusters = draft.patches.filter(
+  const added = draft.patches.find(
     (other) =>
       other.applyTo === "CLUSTER" &&
+      other.isInsertion &&
       other.name === name &&
       (other.selects(patch.filter) || other.covers(patch)),
   );
-  const added = clusters.find(({ isInsertion }) => isInsertion);
   if (added !== undefined) return declareCluster(added, draft, protocol);
-  const renamed = !ISTIO_CLUSTER.test(name) && clusters[0];
-  const [, port, subset, service] =
-    ISTIO_CLUSTER.exec(renamed ? originalClusterName(renamed, draft) : name) ?? [];
+  const [, port, subset, service] = ISTIO_CLUSTER.exec(name) ?? [];
   if (service === undefined || subset)
     throw new Untranslatable(
       `the input does not define the cluster \`${name}\``,
       "add its EnvoyFilter to the input, or write outbound|PORT||HOST",
     );
   return expectService({ service, port: Number(port) }, protocol, patch, draft);
-}
-
-/** True if only filters that use findCluster name this cluster. */
-export function isCalledByFilter({ name }: Patch, draft: Draft): boolean {
-  const users = draft.patches.filter(
-    ({ applyTo, written }) => applyTo !== "CLUSTER" && JSON.stringify(written).includes(name),
-  );
-  return (
-    users.length > 0 && users.every(({ type }) => /^(?:extauthz|extproc|ratelimit)$/.test(type))
-  );
 }
 
 function expectService(target: Service, protocol: Protocol, patch: Patch, draft: Draft): Service {

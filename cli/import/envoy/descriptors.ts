@@ -8,7 +8,7 @@ import { ALL, and, not, type Requests, where } from "./requests.ts";
 import { readRequests, routePatchesOf } from "./scope.ts";
 
 /** As in a RateLimit's `external`. */
-export interface Entry {
+interface Entry {
   readonly key: string | undefined;
   readonly value?: string | undefined;
   readonly header?: string;
@@ -79,7 +79,7 @@ function withAction(descriptors: Descriptor[], action: ProtoMessage): Descriptor
 }
 
 /** The message of a route patch that can have `rate_limits`. */
-export const actionsHolder = ({ applyTo, value }: Patch): ProtoMessage =>
+const actionsHolder = ({ applyTo, value }: Patch): ProtoMessage =>
   applyTo === "HTTP_ROUTE" ? value.message("route") : value;
 
 export function readDescriptors(

@@ -57,13 +57,13 @@ export class Draft {
   }
 
   /** Adds a resource that is named after the patch's EnvoyFilter. */
-  add({ filter }: Patch, kind: Kind, spec: Mapping, annotations?: Mapping): void {
+  add({ filter }: Patch, kind: Kind, spec: Mapping): void {
     const { namespace, document } = filter;
     const siblings = this.all(kind)
       .map(({ metadata }) => metadata)
       .filter((other) => other.namespace === namespace);
     const name = unusedName(`${document.metadata.name}-imported`, siblings);
-    const metadata = { name, namespace, labels: { [ORIGIN_LABEL]: "envoyfilter" }, annotations };
+    const metadata = { name, namespace, labels: { [ORIGIN_LABEL]: "envoyfilter" } };
     this.resources.push(validated({ ...typeOf(kind), metadata, spec }));
   }
 
@@ -82,7 +82,7 @@ export class Draft {
     return this.resources.some((resource, i) => resource !== before[i]);
   }
 
-  editMeshConfig(patch: Patch, spec: Mapping): void {
+  #editMeshConfig(patch: Patch, spec: Mapping): void {
     if (this.edit("MeshConfig", () => spec)) return;
     const metadata = { name: "mesh", namespace: ROOT_NAMESPACE };
     this.resources.push(validated({ ...typeOf("MeshConfig"), metadata, spec }));
@@ -105,7 +105,7 @@ export class Draft {
     );
     if (same) return { name: same.name };
     const name = unusedName(wanted, others);
-    this.editMeshConfig(patch, { extensionProviders: [...others, { name, ...provider }] });
+    this.#editMeshConfig(patch, { extensionProviders: [...others, { name, ...provider }] });
     return { name };
   }
 }
@@ -152,5 +152,5 @@ export function merged(base: unknown, changes: Mapping): Mapping {
   return { ...before, ...Object.fromEntries(entries) };
 }
 
-export const isEmpty = (value: unknown): boolean =>
+const isEmpty = (value: unknown): boolean =>
   value === undefined || (isMapping(value) && Object.values(value).every(isEmpty));

@@ -1,13 +1,10 @@
 // Rewrites the patches of external processors into the form that `meshctl apply` accepts.
 import { EXT_PROC, EXT_PROC_PER_ROUTE } from "#agent/api/extensions/envoy-ext-proc.ts";
-import type { SpecPath } from "#agent/api/extensions/plugin-code.ts";
 import type { ProtoMessage } from "#agent/api/extensions/proto-json.ts";
-import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
-import { BODY_MODES, HEADER_MODES } from "#agent/base/ext-proc.ts";
+import type { Mapping } from "#agent/api/schema/document.ts";
 import { readGrpcService } from "./clusters.ts";
 import { type Draft, merged } from "./draft.ts";
-import { snakeCase } from "./ignored.ts";
-import { type Patch, Untranslatable } from "./patch.ts";
+import type { Patch } from "./patch.ts";
 import { equivalentPorts } from "./scope.ts";
 
 const typed = (type: string, fields: Mapping): Mapping => ({
@@ -17,11 +14,6 @@ const typed = (type: string, fields: Mapping): Mapping => ({
 
 /** Returns the filter of a patch that adds a processor. */
 export function readProcessorFilter(patch: Patch, draft: Draft): Mapping {
-  if (patch.match.at("listener.filter_chain").has("sni"))
-    throw new Untranslatable(
-      "a processor cannot be restricted to a server name",
-      "enable it for a virtual host",
-    );
   return {
     name: patch.name,
     disabled: patch.value.flag("disabled"),
@@ -33,9 +25,6 @@ export function readProcessorFilter(patch: Patch, draft: Draft): Mapping {
 function withDeclaredService(config: ProtoMessage, patch: Patch, draft: Draft): Mapping {
   const others = config.keys().filter((key) => !/^grpc_?service$/i.test(key));
   const fields = Object.fromEntries(others.map((key) => [key, config.copy(key)]));
-  if (isInTypedStruct(config, patch))
-    for (const key of others.filter((name) => snakeCase(name) === "processing_mode"))
-      fields[key] = withoutUnknownModes(fields[key], config.pathOf(key), patch, draft);
   if (!config.has("grpc_service")) return fields;
   const grpc = config.message("grpc_service");
   const { service, port } = readGrpcService(grpc, patch, draft);
@@ -48,33 +37,6 @@ function withDeclaredService(config: ProtoMessage, patch: Patch, draft: Draft): 
       timeout: grpc.copy("timeout"),
     },
   };
-}
-
-const isInTypedStruct = ({ path }: ProtoMessage, patch: Patch): boolean =>
-  path.slice(patch.value.path.length).includes("value");
-
-/** Istio passes a TypedStruct on unread, and Envoy only warns about an unknown enum value in it. */
-function withoutUnknownModes(modes: unknown, path: SpecPath, patch: Patch, draft: Draft): unknown {
-  if (!isMapping(modes)) return modes;
-  const kept = Object.entries(modes).filter(([field, value]) => {
-    const isBody = /body/i.test(field);
-    const known: readonly string[] = isBody ? [...BODY_MODES, "GRPC"] : HEADER_MODES;
-    // Envoy also reads numbers, and names in lower case.
-    if (typeof value !== "string" || /^\d+$/.test(value) || known.includes(value.toUpperCase()))
-      return true;
-    const effect = /header/i.test(field) ? "gets" : "does not get";
-    draft.report(
-      patch,
-      [
-        "todo",
-        `the unknown mode is ignored, as in Envoy, so the processor ${effect} this part`,
-        `write the mode that is meant, such as ${isBody ? "BUFFERED" : "SEND or SKIP"}`,
-      ],
-      [...path, field],
-    );
-    return false;
-  });
-  return Object.fromEntries(kept);
 }
 
 /** Keeps the entries of a route's `typed_per_filter_config` that belong to processors. */

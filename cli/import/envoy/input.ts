@@ -10,11 +10,11 @@ import { DEFAULT_NAMESPACE, ROOT_NAMESPACE } from "#agent/api/schema/constants.t
 import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
-import { type Draft, distinct, merged, validated } from "./draft.ts";
-import { ADD_RESOURCES, type EnvoyFilter, Patch, Untranslatable } from "./patch.ts";
-import { luaFilter } from "./scripts.ts";
+import { type Draft, merged, validated } from "./draft.ts";
+import { type EnvoyFilter, Patch, Untranslatable } from "./patch.ts";
+import { luaFilter } from "./plugins.ts";
 import { addStored } from "./stored.ts";
-import { gatewaysWithout, portsOf, selectWorkloads } from "./workloads.ts";
+import { gatewaysWithout, selectWorkloads } from "./workloads.ts";
 
 export interface InputFile {
   readonly location: string;
@@ -131,7 +131,7 @@ function readDocuments({ location, text }: InputFile, draft: Draft): Mapping[] {
 }
 
 function readFilter(written: Mapping, location: string, draft: Draft): Patch[] {
-  const { configPatches, filters, workloadLabels, ...rest } = isMapping(written["spec"])
+  const { configPatches, ...rest } = isMapping(written["spec"])
     ? written["spec"]
     : ({} as Mapping);
   const placeholder = {
@@ -141,11 +141,7 @@ function readFilter(written: Mapping, location: string, draft: Draft): Patch[] {
   const document = validated({
     ...written,
     apiVersion: "networking.istio.io/v1alpha3",
-    spec: {
-      workloadSelector: workloadLabels && { labels: workloadLabels },
-      ...rest,
-      configPatches: [placeholder],
-    },
+    spec: { ...rest, configPatches: [placeholder] },
   });
   const {
     workloadSelector: { labels = {} } = {},
@@ -175,18 +171,7 @@ function readFilter(written: Mapping, location: string, draft: Draft): Patch[] {
     otherGateways: gatewaysWithout(workloads, draft),
   };
   if (!targetRefs && workloads.length === 0) reportNoWorkloads(filter, written, draft);
-  return [
-    ...[configPatches ?? []]
-      .flat()
-      .map((patch, i) => new Patch(filter, patch, ["spec", "configPatches", i])),
-    ...[filters ?? []]
-      .flat()
-      .flatMap((entry, i) =>
-        upgradeFilter(entry, filter).map(
-          (patch) => new Patch(filter, patch, ["spec", "filters", i]),
-        ),
-      ),
-  ];
+  return [configPatches ?? []].flat().map((patch, i) => new Patch(filter, patch, ["spec", "configPatches", i]));
 }
 
 function reportNoWorkloads(filter: EnvoyFilter, written: Mapping, draft: Draft): void {
@@ -207,41 +192,3 @@ function reportNoWorkloads(filter: EnvoyFilter, written: Mapping, draft: Draft):
 
 /** The labels of Istio's gateway charts, and of the pods of a Gateway API Gateway. */
 const GATEWAY_LABEL = /^istio=|gateway-name=|(?:in|e)gress-?gateway|=istio-(?:ingress|gateway)/;
-
-/** Converts an entry of `filters`, the form before Istio 1.3. */
-function upgradeFilter(written: unknown, filter: EnvoyFilter): Mapping[] {
-  const entry = new ProtoMessage(written);
-  const listener = entry.message("listener_match");
-  const protocol = listener.oneOf("listener_protocol", ["HTTP", "TCP", "ALL"]);
-  const name = protocol === "TCP" ? "envoy.tcp_proxy" : undefined;
-  const position = entry.message("insert_position");
-  const index = position.text("index") ?? "FIRST";
-  const filterChain = { filter: { name, subFilter: { name: position.text("relative_to") } } };
-  const patches = readOldPorts(listener, filter).map((portNumber) => ({
-    applyTo: `${entry.text("filter_type")}_FILTER`,
-    match: {
-      context: listener.text("listener_type"),
-      listener: { portNumber, filterChain },
-    },
-    patch: {
-      operation: index === "LAST" ? "ADD" : `INSERT_${index}`,
-      value: { name: entry.text("filter_name"), config: entry.value("filter_config") },
-    },
-  }));
-  const [unknown] = [...entry.unread(), ...entry.findings.map(({ path }) => path)];
-  if (unknown) throw new Untranslatable(`${unknown.join(".")} in \`filters\` has no equivalent`);
-  return JSON.parse(JSON.stringify(patches));
-}
-
-function readOldPorts(listener: ProtoMessage, { workloads }: EnvoyFilter): (number | undefined)[] {
-  const number = listener.count("port_number");
-  const prefix =
-    listener.text("listener_type") === "SIDECAR_INBOUND" && listener.text("port_name_prefix");
-  if (!prefix) return [number];
-  const ports = portsOf(workloads).flatMap(({ name, targetPort }) =>
-    name?.startsWith(prefix) && targetPort === (number || targetPort) ? targetPort : [],
-  );
-  if (ports.length === 0)
-    throw new Untranslatable(`no selected Workload has a port named ${prefix}`, ADD_RESOURCES);
-  return distinct(ports);
-}

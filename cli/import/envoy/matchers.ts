@@ -49,7 +49,7 @@ function readValueMatcher(name: string, matcher: ProtoMessage): Requests {
   return headerIn(name, ...patterns);
 }
 
-export function readHeaderMatcher(header: ProtoMessage): Requests {
+function readHeaderMatcher(header: ProtoMessage): Requests {
   const name = header.text("name") ?? unsupported(header);
   const present = headerIn(name, "*");
   const isInverted = header.flag("invert_match") === true;
@@ -71,48 +71,4 @@ export function readRouteMatch(match: ProtoMessage): Requests {
   const paths = path === undefined ? readPatterns(match) : [literal(path)];
   if (folder !== undefined) paths.push(`${folder}/*`);
   return and(headerIn(":path", ...paths), readHeaderMatchers(match));
-}
-
-/** The requests for which an ExtensionWithMatcher skips its filter. */
-export function readSkipped(wrapper: ProtoMessage): Requests {
-  const matcher = wrapper.message(wrapper.has("matcher") ? "matcher" : "xds_matcher");
-  const tree = matcher.message("matcher_tree");
-  const skipping = (onMatch: ProtoMessage, requests: Requests) =>
-    readExtension(onMatch.message("action"), "SkipFilter") && requests;
-  return [
-    ...Object.entries({ exact_match_map: "", prefix_match_map: "*" }).flatMap(([field, end]) => {
-      const map = tree.at(`${field}.map`);
-      return map
-        .keys()
-        .flatMap((value) =>
-          skipping(map.message(value), headerIn(readInputName(tree), literal(value) + end)),
-        );
-    }),
-    ...matcher
-      .message("matcher_list")
-      .list("matchers")
-      .flatMap((entry) =>
-        skipping(entry.message("on_match"), readPredicate(entry.message("predicate"))),
-      ),
-  ];
-}
-
-function readExtension(extension: ProtoMessage, wanted: string): ProtoMessage {
-  extension.text("name");
-  const { type, message } = extension.any("typed_config");
-  if (type.endsWith(`.${wanted}`)) return message;
-  throw new Untranslatable(`only ${wanted} is translated`, undefined, extension.path);
-}
-
-const readInputName = (holder: ProtoMessage): string =>
-  readExtension(holder.message("input"), "HttpRequestHeaderMatchInput").text("header_name") ??
-  unsupported(holder);
-
-function readPredicate(predicate: ProtoMessage): Requests {
-  const operands = (field: string) => predicate.message(field).list("predicate").map(readPredicate);
-  if (predicate.has("or_matcher")) return operands("or_matcher").flat();
-  if (predicate.has("and_matcher")) return and(...operands("and_matcher"));
-  if (predicate.has("not_matcher")) return not(readPredicate(predicate.message("not_matcher")));
-  const single = predicate.message("single_predicate");
-  return readValueMatcher(readInputName(single), single.message("value_match"));
 }

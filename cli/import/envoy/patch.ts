@@ -68,8 +68,6 @@ export class Patch {
   /** The filter's type in the form of `shortType`, and its configuration. */
   readonly type: string;
   readonly config: ProtoMessage;
-  /** The ExtensionWithMatcher around the filter, if it has one. */
-  readonly wrapper: ProtoMessage | undefined;
   /** The patches that replace this one in the EnvoyFilter. They add plug-ins and name their clusters. */
   readonly replacements: Mapping[] = [];
   /** False once the patch is reported or copied as a whole. */
@@ -89,11 +87,7 @@ export class Patch {
     const matched = this.match.at("listener.filter_chain.filter");
     const networkFilter = matched.text("name") ?? "";
     this.neighbour = matched.message("sub_filter").text("name") ?? "";
-    const outer = typedConfig(this.value);
-    this.wrapper = outer.type === "common.matching" ? outer.config : undefined;
-    const { type, config } = this.wrapper
-      ? typedConfig(this.wrapper.message("extension_config"))
-      : outer;
+    const { type, config } = typedConfig(this.value);
     this.type = type || shortType(this.neighbour || networkFilter);
     this.config = config;
   }
@@ -104,11 +98,6 @@ export class Patch {
 
   get changesRoutes(): boolean {
     return this.operation === "MERGE" && ROUTE_LEVELS.includes(this.applyTo);
-  }
-
-  get isMeshWide(): boolean {
-    const { namespace, labels, targetRefs } = this.filter;
-    return namespace === ROOT_NAMESPACE && (labels ?? targetRefs) === undefined;
   }
 
   /** The filter's Workloads that have this patch's context. */
@@ -156,31 +145,6 @@ export class Patch {
       (this.context === other.context || [this.context, other.context].includes("ANY"))
     );
   }
-
-  /** This patch for only the workloads and the context that it shares with `other`, if there are any. */
-  intersect(other: Patch): Patch | undefined {
-    const { namespace, document } = [ROOT_NAMESPACE, this.filter.namespace].includes(
-      other.filter.namespace,
-    )
-      ? this.filter
-      : other.filter;
-    const filter: EnvoyFilter = other.covers(this)
-      ? this.filter
-      : {
-          ...this.filter,
-          namespace,
-          document,
-          labels: (this.filter.labels ?? other.filter.labels) && {
-            ...this.filter.labels,
-            ...other.filter.labels,
-          },
-          workloads: this.filter.workloads.filter(({ metadata }) => other.selects(metadata)),
-        };
-    const context = this.context === "ANY" ? other.context : this.context;
-    // The copy shares the messages, which record the fields that were read.
-    const shared: Patch = Object.assign(Object.create(Patch.prototype), this, { filter, context });
-    return this.covers(shared) && other.covers(shared) ? shared : undefined;
-  }
 }
 
 function impliedContext(filter: EnvoyFilter, written: unknown): Patch["context"] {
@@ -210,14 +174,6 @@ export function typedConfig(extension: ProtoMessage): { type: string; config: Pr
   const { type, message } = extension.any(extension.has("config") ? "config" : "typed_config");
   return { type: shortType(type || name), config: message };
 }
-
-/** Returns a google.protobuf.Duration as text. */
-export function readDuration(message: ProtoMessage, name: string): string | undefined {
-  return message.duration(name);
-}
-
-export const seconds = (count: number | undefined) =>
-  count === undefined ? undefined : `${count}s`;
 
 const DIVISORS = { HUNDRED: 1, TEN_THOUSAND: 100, MILLION: 10_000 };
 

@@ -20,9 +20,8 @@ import { declareCluster } from "./clusters.ts";
 import { type Draft, merged } from "./draft.ts";
 import { readProcessorFilter } from "./ext-proc.ts";
 import { type Patch, shortType, Untranslatable, unsupported } from "./patch.ts";
-import { isAll } from "./requests.ts";
-import { equivalentPorts, readListenerPort, readServerName, readVariants } from "./scope.ts";
-import { luaFilter, restricted } from "./scripts.ts";
+import { ALL, isAll } from "./requests.ts";
+import { equivalentPorts, readListenerPort, readVariants } from "./scope.ts";
 
 export const isPlugin = ({ type, value }: Patch): boolean =>
   type === "lua" || type === "wasm" || type === "extproc" || value.has("config_discovery");
@@ -36,15 +35,15 @@ export function translatePlugin(patch: Patch, draft: Draft): void {
   const filter = name ? { name: CONNECTION_MANAGER, subFilter: { name } } : undefined;
   const port = readListenerPort(patch);
   const isScript = patch.type === "lua" && !patch.value.has("config_discovery");
-  for (const value of isScript ? readScripts(patch, draft) : [readModule(patch, draft)])
-    for (const portNumber of port ? equivalentPorts(patch, port) : [undefined]) {
-      const listener = { portNumber, filterChain: { filter } };
-      patch.replacements.push({
-        applyTo,
-        match: merged({}, { context, listener }),
-        patch: { operation, filterClass, value },
-      });
-    }
+  const value = isScript ? readScript(patch, draft) : readModule(patch, draft);
+  for (const portNumber of port ? equivalentPorts(patch, port) : [undefined]) {
+    const listener = { portNumber, filterChain: { filter } };
+    patch.replacements.push({
+      applyTo,
+      match: merged({}, { context, listener }),
+      patch: { operation, filterClass, value },
+    });
+  }
   const { findings } = readPatches(JSON.parse(JSON.stringify(patch.replacements)));
   if (findings.some(({ reason }) => reason === AFTER_ROUTER)) {
     patch.replacements.length = 0;
@@ -62,24 +61,29 @@ export function translatePlugin(patch: Patch, draft: Draft): void {
     draft.report(patch, ["unused", reason, NO_ACTION], [...patch.root.path, ...path.slice(2)]);
 }
 
-/** One filter for the default script, and one for each script of a route. */
-function readScripts(patch: Patch, draft: Draft): readonly Mapping[] {
+export const luaFilter = (name: string, source: string): Mapping => ({
+  name,
+  typed_config: {
+    "@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua",
+    default_source_code: { inline_string: source },
+  },
+});
+
+function readScript(patch: Patch, draft: Draft): Mapping {
   const { config } = patch;
-  const own =
+  rejectRouteSettings(patch, draft);
+  const source =
     config.message("default_source_code").text("inline_string") ?? config.text("inline_code");
-  const filters = readVariants(patch, draft, readServerName(patch, draft)).flatMap(
-    ({ requests, override }, i) => {
-      const named = override?.text("name");
-      const code = named
-        ? config.message("source_codes").message(named)
-        : override?.message("source_code");
-      const source = named || override?.has("source_code") ? code?.text("inline_string") : own;
-      return source === undefined
-        ? []
-        : [luaFilter(patch.name, restricted(source, requests, patch, i))];
-    },
-  );
-  return filters.length > 0 ? filters : unsupported(config);
+  return luaFilter(patch.name, source ?? unsupported(config));
+}
+
+function rejectRouteSettings(patch: Patch, draft: Draft): void {
+  const variants = readVariants(patch, draft, ALL);
+  if (!variants.some(({ requests, override }) => isAll(requests) && override === undefined))
+    throw new Untranslatable(
+      "a script or module cannot be restricted to routes",
+      "remove the routes' settings, and test the host and the path in the plug-in",
+    );
 }
 
 function readModule(patch: Patch, draft: Draft): unknown {
@@ -90,12 +94,7 @@ function readModule(patch: Patch, draft: Draft): unknown {
       "the module is compiled into Istio's proxy",
       "build it for proxy-wasm, and name it in a WasmPlugin",
     );
-  const variants = readVariants(patch, draft, readServerName(patch, draft));
-  if (!variants.some(({ requests }) => isAll(requests)))
-    throw new Untranslatable(
-      "a module cannot be restricted to routes or server names",
-      "test them in the module",
-    );
+  rejectRouteSettings(patch, draft);
   if (
     patch.value.has("config_discovery") &&
     !draft.patches.some(

@@ -12,7 +12,7 @@ export function reportPreflights(patch: Patch, draft: Draft): void {
   const hint = isLimit
     ? "allow for them in the limit"
     : "exempt the method OPTIONS, if the app serves no content for it";
-  if (hasCorsRoute(patch, draft) || hasCorsPatch(patch, draft, isLimit))
+  if (hasCorsRoute(patch, draft))
     draft.report(patch, [isLimit ? "differs" : "refuses", reason, hint]);
   else if (!isLimit && patch.context === "GATEWAY" && draft.stored === undefined)
     draft.report(patch, ["todo", `if a route has a CORS policy, ${reason}`, hint]);
@@ -52,16 +52,5 @@ function hasCorsRoute({ context, filter }: Patch, draft: Draft): boolean {
             ),
           ),
       )
-  );
-}
-
-function hasCorsPatch(patch: Patch, draft: Draft, isLimit: boolean): boolean {
-  // An inbound CORS policy becomes a script, which precedes the limits.
-  if (isLimit && patch.context === "SIDECAR_INBOUND") return false;
-  return draft.patches.some(
-    (other) =>
-      other.changesRoutes &&
-      (other.covers(patch) || patch.covers(other)) &&
-      /[".]cors":/.test(JSON.stringify(other.written)),
   );
 }

@@ -1,34 +1,27 @@
 // Translates Envoy's local and global rate limit filters to RateLimits.
 // https://istio.io/latest/docs/tasks/policy-enforcement/rate-limit/
-// https://github.com/envoyproxy/ratelimit#configuration
-import { ProtoMessage } from "#agent/api/extensions/proto-json.ts";
+import type { ProtoMessage } from "#agent/api/extensions/proto-json.ts";
 import { BURST_MAX, denialHeader } from "#agent/api/ironmesh/rate-limit.ts";
-import { pathText } from "#agent/api/parse-resource.ts";
-import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
-import { NO_ACTION } from "#cli/import/losses.ts";
-import { parseAllDocuments } from "#cli/output/yaml-package.ts";
+import type { Mapping } from "#agent/api/schema/document.ts";
 import { readGrpcService } from "./clusters.ts";
 import {
   bucketsBy,
   type Descriptor,
-  type Entry,
   readDescriptors,
   withValue,
 } from "./descriptors.ts";
 import type { Draft } from "./draft.ts";
-import { configuredParts, limitRules, readSelector } from "./limit-scope.ts";
 import {
   type Patch,
-  readDuration,
   readPercent,
   Untranslatable,
   unlessEmpty,
   unsupported,
 } from "./patch.ts";
-import { and, not, type Requests, toRules } from "./requests.ts";
-import { readVariants, reportProxyHeaders } from "./scope.ts";
+import { and, not, type Requests, toRules, toSingleRule } from "./requests.ts";
+import { readInboundTarget, readVariants, reportProxyHeaders } from "./scope.ts";
 
-const ADD_PARTS = "import all EnvoyFilters of this rate limit together";
+const ADD_PARTS = "import all EnvoyFilters of this rate limit together, with the same selector";
 
 function addRateLimit(
   patch: Patch,
@@ -42,15 +35,31 @@ function addRateLimit(
   draft.add(patch, "RateLimit", { selector, limits: unlessEmpty(named), external });
 }
 
+/** A RateLimit has no targetRefs, so a label selects the target's Workloads. */
+function readSelector(patch: Patch, draft: Draft) {
+  const [target, other] = patch.filter.targetRefs ?? [];
+  if (patch.context === "SIDECAR_OUTBOUND")
+    throw new Untranslatable("it limits outgoing requests", "write a RateLimit with `outbound`");
+  if (target === undefined) return readInboundTarget(patch, draft).selector;
+  if (other || target.kind !== "Gateway")
+    throw new Untranslatable(
+      "a RateLimit has no targetRefs",
+      "select the target's Workload with workloadSelector",
+    );
+  const label = "gateway.networking.k8s.io/gateway-name";
+  draft.report(patch, [
+    "todo",
+    "the RateLimit selects the Gateway by a label",
+    `give its Workload the label \`${label}: ${target.name}\``,
+  ]);
+  return { matchLabels: { [label]: target.name } };
+}
+
 const readResponseHeaders = (config: ProtoMessage) =>
   config.oneOf("enable_x_ratelimit_headers", ["OFF", "DRAFT_VERSION_03"]) === "DRAFT_VERSION_03" ||
   undefined;
 
 export function translateLocalRateLimit(patch: Patch, draft: Draft): void {
-  for (const part of configuredParts(patch, draft)) addLocalLimits(part, draft);
-}
-
-function addLocalLimits(patch: Patch, draft: Draft): void {
   const variants = readVariants(patch, draft);
   // The filter's own settings are unused if routes replace them everywhere, or if it has no bucket.
   if (variants.every(({ override }) => override) || !patch.config.has("token_bucket"))
@@ -132,10 +141,10 @@ function localLimits(config: ProtoMessage, scope: Requests, patch: Patch, draft:
       ]);
     const rate = {
       requests: bucket.count("tokens_per_fill") ?? 1,
-      per: readDuration(bucket, "fill_interval"),
+      per: bucket.duration("fill_interval"),
       burst: Math.min(tokens, BURST_MAX),
     };
-    return limitRules(requests, patch, draft).map((rule) => ({ ...rule, by, ...rate, ...shared }));
+    return toSingleRule(requests).map((rule) => ({ ...rule, by, ...rate, ...shared }));
   });
 }
 
@@ -153,14 +162,6 @@ function readDenialHeader(option: ProtoMessage): Mapping[] {
   else if (denialHeader.safeParse(fixed).success) return [fixed];
   else header.reject("key", "is reserved for the agent, or has an invalid value");
   return [];
-}
-
-export function translateGlobalRateLimit(patch: Patch, draft: Draft): void {
-  const parts = configuredParts(patch, draft);
-  // Only the service can share its counters among several RateLimits.
-  const rules =
-    parts.length > 1 ? undefined : findServiceConfig(patch.config.text("domain"), draft);
-  for (const part of parts) addGlobalLimits(part, rules, draft);
 }
 
 /** Joins the requests that have the same descriptor under different settings of their routes. */
@@ -183,7 +184,7 @@ function globalDescriptors(patch: Patch, draft: Draft): Descriptor[] {
   }));
 }
 
-function addGlobalLimits(patch: Patch, rules: ProtoMessage | undefined, draft: Draft): void {
+export function translateGlobalRateLimit(patch: Patch, draft: Draft): void {
   const { config } = patch;
   const descriptors = globalDescriptors(patch, draft);
   if (descriptors.length === 0)
@@ -198,36 +199,7 @@ function addGlobalLimits(patch: Patch, rules: ProtoMessage | undefined, draft: D
       ]);
   const failOpen = config.flag("failure_mode_deny") !== true;
   const responseHeaders = readResponseHeaders(config);
-  const timeout = readDuration(config, "timeout") ?? "20ms";
-  if (rules !== undefined) {
-    const failure = draft.attempt(() => {
-      checkNodes(rules);
-      const shared = { scope: "MESH", failureMode: failOpen ? "ALLOW" : "DENY", responseHeaders };
-      addRateLimit(
-        patch,
-        draft,
-        descriptors
-          .flatMap((descriptor) => meshLimits(rules, descriptor, []))
-          .flatMap(({ requests, limit }) =>
-            limitRules(requests, patch, draft).map((rule) => ({ ...rule, ...limit, ...shared })),
-          ),
-      );
-      config.value("rate_limit_service");
-    });
-    draft.report(patch, [
-      "unused",
-      failure
-        ? `the rate limit service stays in use with its ConfigMap, because ${failure.message}`
-        : "token buckets in the config servers replace the rate limit service and its fixed windows",
-      NO_ACTION,
-    ]);
-    if (failure === undefined) return;
-  }
-  if (patch.context === "SIDECAR_OUTBOUND")
-    throw new Untranslatable(
-      "a rate limit service checks only incoming requests",
-      "add its ConfigMap to the input, or write a limit with `outbound` and `scope: MESH`",
-    );
+  const timeout = config.duration("timeout") ?? "20ms";
   const grpc = config.at("rate_limit_service.grpc_service");
   grpc.value("timeout"); // The filter's own timeout replaces it.
   const envoyRateLimit = { ...readGrpcService(grpc, patch, draft), timeout, failOpen };
@@ -236,79 +208,7 @@ function addGlobalLimits(patch: Patch, rules: ProtoMessage | undefined, draft: D
     domain,
     responseHeaders,
     descriptors: descriptors.flatMap(({ requests, entries }) =>
-      limitRules(requests, patch, draft).map((rule) => ({ ...rule, entries })),
+      toSingleRule(requests).map((rule) => ({ ...rule, entries })),
     ),
-  });
-}
-
-/** Undefined also if several filters use the domain, because they share its counters. */
-function findServiceConfig(domain: string | undefined, draft: Draft): ProtoMessage | undefined {
-  if (
-    draft.patches.filter(
-      ({ type, config }) => type === "ratelimit" && config.text("domain") === domain,
-    ).length > 1
-  )
-    return undefined;
-  const found = draft.kubernetes
-    .flatMap(({ kind, data }) =>
-      kind === "ConfigMap" && isMapping(data) ? Object.values(data) : [],
-    )
-    .flatMap((text) => [...parseAllDocuments(String(text), { schema: "failsafe" })])
-    .find((document) => document.errors.length === 0 && document.get("domain") === domain);
-  return found && new ProtoMessage(found.toJS());
-}
-
-const NODE_FIELDS =
-  /^(?:domain|key|value|descriptors|rate_limit|shadow_mode|detailed_metric|name|unit|requests_per_unit|unlimited)$/;
-const PERIODS = new Map([
-  ["second", "1s"],
-  ["minute", "1m"],
-  ["hour", "1h"],
-  ["day", "24h"],
-]);
-
-function checkNodes(node: ProtoMessage): void {
-  const unknown = [...node.keys(), ...node.message("rate_limit").keys()].find(
-    (key) => !NODE_FIELDS.test(key),
-  );
-  if (unknown !== undefined)
-    throw new Untranslatable(`${pathText(node.pathOf(unknown))} has no equivalent`);
-  node.list("descriptors").forEach(checkNodes);
-}
-
-/** Each entry selects a child: the one with its value, or else the one with only its key. */
-function meshLimits(
-  node: ProtoMessage,
-  { requests, entries: [entry, ...entries] }: Descriptor,
-  counted: readonly Entry[],
-): { requests: Requests; limit: Mapping }[] {
-  if (requests.length === 0) return [];
-  if (entry === undefined) {
-    const limit = node.message("rate_limit");
-    if (!node.has("rate_limit") || limit.text("unlimited") === "true") return [];
-    return [
-      {
-        requests,
-        limit: {
-          by: bucketsBy(counted),
-          requests: limit.count("requests_per_unit"),
-          per: PERIODS.get(limit.text("unit")?.toLowerCase() ?? "") ?? unsupported(limit),
-          dryRun: node.text("shadow_mode") === "true" || undefined,
-        },
-      },
-    ];
-  }
-  const children = node.list("descriptors").filter((child) => child.text("key") === entry.key);
-  const listed = children
-    .flatMap((child) => child.text("value") || [])
-    .flatMap((value) => withValue(entry, value));
-  return children.flatMap((child) => {
-    const value = child.text("value") || undefined;
-    const selected = and(requests, withValue(entry, value), not(value ? [] : listed));
-    return meshLimits(
-      child,
-      { requests: selected, entries },
-      value ? counted : [...counted, entry],
-    );
   });
 }

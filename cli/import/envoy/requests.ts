@@ -1,7 +1,7 @@
 // Sets of requests in disjunctive normal form, which is the form of an AuthorizationPolicy's rules.
 import { Untranslatable, unlessEmpty } from "./patch.ts";
 
-export interface Condition {
+interface Condition {
   /** A key of NEGATED_FIELDS, or a key of an AuthorizationPolicy's `when`. */
   readonly key: string;
   /** Each is exact, `prefix*`, `*suffix` or `*`. */
@@ -95,22 +95,6 @@ const intersect = (left: readonly string[], right: readonly string[]): readonly 
       if (!arePrefixAndSuffix(first, second)) return [];
       throw new Untranslatable("one rule cannot require both a prefix and a suffix");
     }),
-  );
-
-/** The requests of an operation in a policy's `to`. */
-export const fromOperation = (
-  operation: Readonly<Record<string, readonly string[] | undefined>>,
-): Requests =>
-  and(
-    ...Object.entries(NEGATED_FIELDS).flatMap(([key, negated]) =>
-      [key, negated].map((field) => {
-        const values =
-          operation[field]?.map((value) => (key === "hosts" ? value.toLowerCase() : value)) ?? [];
-        if (values.some((value) => value.includes("{*")))
-          throw new Untranslatable("the policy has a path template", "change the policy by hand");
-        return values.length === 0 ? ALL : [[{ key, values, isNegated: field === negated }]];
-      }),
-    ),
   );
 
 /** The rules of an AuthorizationPolicy. Alternatives with the same `when` share a rule. */

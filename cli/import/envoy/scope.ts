@@ -1,16 +1,15 @@
 // Translates the `match` of a patch: the workloads and the requests that it applies to.
 import { ProtoMessage } from "#agent/api/extensions/proto-json.ts";
-import { isTlsProtocol } from "#agent/api/networking/gateway.ts";
 import type { SpecOfKind } from "#agent/api/resource.ts";
 import type { Advice } from "#cli/import/losses.ts";
 import { type Draft, distinct } from "./draft.ts";
-import { headerIn, readPatterns, readSkipped } from "./matchers.ts";
+import { headerIn, readPatterns } from "./matchers.ts";
 import { ADD_RESOURCES, type Patch, ROUTE_LEVELS, Untranslatable, unsupported } from "./patch.ts";
 import { ALL, and, firstMatches, includes, not, type Requests, where } from "./requests.ts";
 import { commonLabels, isOtherGateway, portsOf } from "./workloads.ts";
 
 /** The `selector` or `targetRefs` of a resource for the patch's workloads. */
-export function readTarget(patch: Patch, draft: Draft) {
+function readTarget(patch: Patch, draft: Draft) {
   const { labels, targetRefs } = patch.filter;
   if (patch.context !== "GATEWAY" || (labels ?? targetRefs) !== undefined)
     return { selector: labels && { matchLabels: labels }, targetRefs };
@@ -82,6 +81,11 @@ export function equivalentPorts({ context }: Patch, port: number): number[] {
 
 export function readListenerPort({ match, context, written }: Patch): number | undefined {
   const listener = match.message("listener");
+  if (listener.message("filter_chain").has("sni"))
+    throw new Untranslatable(
+      "a filter cannot be restricted to a server name",
+      "import it without `sni`, and list the hosts in the result",
+    );
   // Istio names listeners after their address. All inbound ports share one, with a filter chain each.
   const path = context === "SIDECAR_INBOUND" ? "listener.filter_chain" : "listener";
   const name = new ProtoMessage(written).at(`match.${path}`).text("name") ?? "";
@@ -95,24 +99,6 @@ export function readListenerPort({ match, context, written }: Patch): number | u
   return port;
 }
 
-/** `sni` selects the filter chain of a Gateway's server, which also serves that server's other hosts. */
-export function readServerNames({ match, filter }: Patch, draft: Draft): string[] | undefined {
-  const name = match.at("listener.filter_chain").text("sni");
-  if (!name) return undefined;
-  const siblings = draft
-    .all("Gateway")
-    .filter(({ metadata }) => !isOtherGateway(filter, metadata))
-    .flatMap(({ spec }) => spec.servers.filter(({ port }) => isTlsProtocol(port.protocol)))
-    .map(({ hosts }) => hosts.map((host) => host.replace(/.*\//, "")))
-    .filter((hosts) => hosts.includes(name));
-  return distinct([name, ...siblings.flat()]);
-}
-
-export function readServerName(patch: Patch, draft: Draft): Requests {
-  const names = readServerNames(patch, draft);
-  return names ? where("connection.sni", ...names) : ALL;
-}
-
 const WILDCARD_HOST: Advice = [
   "opens",
   "a wildcard host does not match a Host header with an arbitrary port",
@@ -121,7 +107,7 @@ const WILDCARD_HOST: Advice = [
 
 export function readRequests(patch: Patch, draft: Draft): Requests {
   const { host, port = readListenerPort(patch), routeName } = readRouteScope(patch);
-  const sets = [readServerName(patch, draft)];
+  const sets: Requests[] = [];
   if (port) sets.push(where("ports", ...localPorts(patch, port, draft).map(String)));
   if (host.startsWith("*.")) draft.report(patch, WILDCARD_HOST);
   sets.push(hostIn([host], patch.filter.namespace));
@@ -130,7 +116,7 @@ export function readRequests(patch: Patch, draft: Draft): Requests {
 }
 
 /** An inbound virtual host is named after the service's port, but policies match the app's. */
-export function localPorts(patch: Patch, port: number, draft: Draft): number[] {
+function localPorts(patch: Patch, port: number, draft: Draft): number[] {
   if (!patch.match.at("route_configuration.vhost").text("name")?.startsWith("inbound|"))
     return equivalentPorts(patch, port);
   const declared = portsOf(patch.workloads).filter((entry) => entry.port === port);
@@ -158,26 +144,8 @@ export function reportProxyHeaders(rules: unknown, patch: Patch, draft: Draft): 
       ]);
 }
 
-/** For the kinds that cannot test `connection.sni`. */
-export const serverNamesAsHosts = (requests: Requests, patch: Patch, draft: Draft): Requests =>
-  requests.flatMap((conditions) =>
-    and(
-      ...conditions.map((condition) => {
-        if (condition.key !== "connection.sni" || condition.isNegated) return [[condition]];
-        if (condition.values.some((name) => name.startsWith("*.")))
-          draft.report(patch, WILDCARD_HOST);
-        draft.report(patch, [
-          "todo",
-          "the result matches the host in place of the server name, also without TLS",
-          "check that it has all hosts of the Gateway's server",
-        ]);
-        return hostIn(condition.values, patch.filter.namespace);
-      }),
-    ),
-  );
-
 /** The names by which a client in `namespace` reaches a host. */
-export function aliasesOf(host: string, namespace: string): string[] {
+function aliasesOf(host: string, namespace: string): string[] {
   const [, name, own] = /^([^.*]+)\.([^.]+)\.(?:svc\.cluster\.local|mesh)$/.exec(host) ?? [];
   if (name === undefined) return [host];
   const names = ["", ".mesh", ".svc", ".svc.cluster.local"].map((end) => `${name}.${own}${end}`);
@@ -193,7 +161,7 @@ const hostIn = (hosts: readonly string[], namespace: string): Requests =>
   );
 
 /** True if the routes of this VirtualService are among those that the patch matches. */
-export function patchesService(
+function patchesService(
   patch: Patch,
   { hosts = [], gateways = ["mesh"] }: SpecOfKind["VirtualService"],
   namespace: string,
@@ -207,12 +175,6 @@ export function patchesService(
     (host === "*" || aliasesOf(host, namespace).some((alias) => hosts.includes(alias)))
   );
 }
-
-export const missingRoutes = () =>
-  new Untranslatable(
-    "the input has no VirtualService with the routes that are patched",
-    ADD_RESOURCES,
-  );
 
 function namedRoute(patch: Patch, name: string, draft: Draft): Requests {
   const found = draft.all("VirtualService").flatMap(({ spec, metadata: { namespace } }) => {
@@ -245,7 +207,7 @@ function namedRoute(patch: Patch, name: string, draft: Draft): Requests {
   });
   if (found.length > 0) return found.flat();
   if (name === "default" && patch.context !== "GATEWAY") return ALL;
-  throw missingRoutes();
+  throw new Untranslatable("the input has no VirtualService with the routes that are patched", ADD_RESOURCES);
 }
 
 function matchRequests(written: object, patch: Patch): Requests {
@@ -305,9 +267,7 @@ export function readVariants(
       isDisabled,
     };
   });
-  const skipped = { requests: filter.wrapper ? readSkipped(filter.wrapper) : [], isDisabled: true };
   return firstMatches([
-    skipped,
     ...overrides,
     { requests: ALL, isDisabled: filter.value.flag("disabled") },
   ])
@@ -316,14 +276,14 @@ export function readVariants(
 }
 
 /** A sidecar's inbound port has one virtual host, `inbound|http|PORT`, with the route `default`. */
-export function matchesInboundRoute(patch: Patch): boolean {
+function matchesInboundRoute(patch: Patch): boolean {
   const { host, routeName = "default" } = readRouteScope(patch);
   const name = patch.match.at("route_configuration.vhost").text("name");
   return host === "*" && routeName === "default" && !name?.startsWith("*");
 }
 
 /** The requests of a route patch that disables a filter. */
-export function readExempt(patch: Patch, draft: Draft): Requests {
+function readExempt(patch: Patch, draft: Draft): Requests {
   const vhost = patch.match.at("route_configuration.vhost");
   const { host } = readRouteScope(patch);
   const hasOwnVirtualHost = (other: string) => other !== host && includes(host, other);

@@ -1,9 +1,8 @@
 // Looks up the Workloads, ports and Gateways that a patch refers to, in the input and in the mesh.
-import { ProtoMessage } from "#agent/api/extensions/proto-json.ts";
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
-import { type Draft, distinct } from "./draft.ts";
-import { ADD_RESOURCES, type Patch, Untranslatable, type Workload } from "./patch.ts";
+import type { Draft } from "./draft.ts";
+import type { Patch, Workload } from "./patch.ts";
 
 /** The Workloads that a resource in `namespace` selects with these labels. */
 export const selectWorkloads = (draft: Draft, namespace: string, labels: Labels = {}): Workload[] =>
@@ -32,18 +31,9 @@ export function commonLabels(
 }
 
 export const portsOf = (workloads: readonly Workload[]) =>
-  workloads.flatMap(({ spec: { services = [] }, metadata }) =>
-    services.flatMap(({ name, ports }) =>
-      ports.map((port) => ({
-        ...port,
-        targetPort: port.targetPort ?? port.port,
-        host: serviceHost(name, metadata.namespace),
-      })),
-    ),
-  );
-
-export const serviceHost = (name: string, namespace: string): string =>
-  `${name}.${namespace}.svc.cluster.local`;
+  workloads
+    .flatMap(({ spec: { services = [] } }) => services.flatMap(({ ports }) => ports))
+    .map(({ port, targetPort = port }) => ({ port, targetPort }));
 
 /** `NAMESPACE/NAME` of the Gateways that are known to select none of these Workloads. */
 export const gatewaysWithout = (workloads: readonly Workload[], draft: Draft): string[] =>
@@ -60,40 +50,3 @@ export const isOtherGateway = (
   { otherGateways }: Patch["filter"],
   { name, namespace }: { name: string; namespace: string },
 ): boolean => otherGateways.includes(name.includes("/") ? name : `${namespace}/${name}`);
-
-/** Istio's name of the cluster that a patch renames. Older Envoys sent that name as a gRPC authority, where `|` is invalid. */
-export function originalClusterName({ match }: Patch, draft: Draft): string {
-  const cluster = match.message("cluster");
-  const name = cluster.text("name");
-  if (name) return name;
-  const host = cluster.text("service") ?? "";
-  const given = cluster.count("port_number");
-  const [port, other] = given ? [given] : servicePorts(host, draft);
-  if (port === undefined || other !== undefined)
-    throw new Untranslatable(
-      `the port of the renamed cluster of ${host} is unknown`,
-      `write \`match.cluster.portNumber\`, or ${ADD_RESOURCES}`,
-    );
-  return `outbound|${port}||${host}`;
-}
-
-const servicePorts = (host: string, draft: Draft): number[] =>
-  distinct([
-    ...portsOf(draft.all("Workload")).flatMap((port) => (port.host === host ? port.port : [])),
-    ...draft
-      .all("ServiceEntry")
-      .flatMap(({ spec: { hosts, ports = [] } }) =>
-        hosts.includes(host) ? ports.map(({ number }) => number) : [],
-      ),
-    ...draft.kubernetes.flatMap((document) => {
-      const root = new ProtoMessage(document);
-      const metadata = root.message("metadata");
-      const own = serviceHost(metadata.text("name") ?? "", metadata.text("namespace") ?? "default");
-      return root.text("kind") === "Service" && own === host
-        ? root
-            .message("spec")
-            .list("ports")
-            .flatMap((port) => port.count("port") ?? [])
-        : [];
-    }),
-  ]);

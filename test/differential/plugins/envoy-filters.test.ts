@@ -21,13 +21,13 @@ test("Envoy's filters give the same results as their translations", async () => 
   await once(app.listen(0, "127.0.0.1"), "listening");
   const toApp = { match: { prefix: "/" }, route: { cluster: "app", timeout: "0s" } };
   const listeners = FILTER_CASES.map(
-    ({ name, filters, special = "", routes: added = [], manager = "" }) => {
-      const routes = [...parse(`[${added.toReversed()}]`), toApp];
+    ({ name, filters, special = "" }) => {
+      const routes = [toApp];
       const hosts = [
         { name: "all", domains: ["*"], routes },
         { name: "special", domains: ["special.test"], routes, ...parse(`{${special}}`) },
       ];
-      const filter = connectionManager(hosts, parse(`[${filters}]`), parse(`{${manager}}`));
+      const filter = connectionManager(hosts, parse(`[${filters}]`));
       return { name, filter_chains: [{ filters: [filter] }] };
     },
   );

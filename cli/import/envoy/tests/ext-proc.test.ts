@@ -75,26 +75,3 @@ test("a filter that is inserted next to several alternative neighbours runs once
     ).map(({ phase }) => phase);
   expect([phases("a", "b"), phases("a", "istio.stats")]).toEqual([["router"], ["stats"]]);
 });
-
-test("the import replaces an unknown mode with the default, but only inside a TypedStruct", async () => {
-  const run = (patch: object) =>
-    meshctl(["resource", "import", "envoyfilter", "-"], { stdin: envoyFilter(patch) });
-  const wrapped = (config: object) => {
-    const { "@type": type_url, ...value } = processorFilter(
-      "outbound|80||server",
-      config,
-    ).typed_config;
-    return filterPatch({
-      name: "processor",
-      typed_config: { "@type": "type.googleapis.com/udpa.type.v1.TypedStruct", type_url, value },
-    });
-  };
-  const modes = { processing_mode: { request_header_mode: "SKIP", response_header_mode: "NONE" } };
-  const { exitCode, out, err } = await run(wrapped(modes));
-  expect([exitCode, err]).toEqual([0, expect.stringMatching(/todo.*response_header_mode/)]);
-  expect(pluginsOf(out)[0]?.code).toMatchObject({
-    mode: { request: { headers: "SKIP" }, response: { headers: "DEFAULT" } },
-  });
-  for (const patch of [added(modes), wrapped(bodyMode("GRPC"))])
-    expect((await run(patch)).exitCode).toBe(1);
-});

@@ -28,23 +28,6 @@ test("a script and an authorizer that are both inserted first keep their order",
   });
 });
 
-test.each([
-  ["", 0],
-  ["bootstrap_extensions: [{name: envoy.bootstrap.wasm}]", 1],
-])("a static cluster beside %j is translated, with the exit code %d", async (more, exitCode) => {
-  const cluster =
-    "{name: geo, hosts: [{socket_address: {address: geo.example.com, port_value: 80}}]}";
-  const bootstrap = patchOf(
-    "BOOTSTRAP MERGE",
-    `{static_resources: {clusters: [${cluster}]}, ${more}}`,
-    "",
-  );
-  expect(await run(envoyFilters(bootstrap, script("h:httpCall('geo', {}, '', 1)")))).toMatchObject({
-    exitCode,
-    out: expect.stringMatching(/ServiceEntry.*applyTo: CLUSTER/s),
-  });
-});
-
 test("an image without a registry is a remaining step", async () => {
   expect(
     await run(
@@ -94,12 +77,3 @@ test.each([
     expect<unknown>(/(\w+) .*preflight/.exec(err)?.[1]).toBe(effect);
   },
 );
-
-test("the script of an inbound CORS policy takes the position of the CORS filter", async () => {
-  const cors = patchOf(
-    "VIRTUAL_HOST MERGE",
-    '{cors: {allow_origin_string_match: [{exact: "*"}]}}',
-    "context: SIDECAR_INBOUND",
-  );
-  expect((await run(envoyFilters(cors))).out).toContain("name: envoy.filters.http.cors");
-});

@@ -15,7 +15,6 @@ import { changesTraffic } from "#cli/import/losses.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
 import {
   httpFilter,
-  managerPatch,
   patchOf,
   perRoute,
 } from "#test/support/plugins/envoy-filter-cases.ts";
@@ -78,25 +77,11 @@ const changed = (operation: string, config: string) =>
     httpFilter(AUTHZ, config),
     "listener: {filterChain: {filter: {subFilter: {name: envoy.filters.http.ext_authz}}}}",
   );
-const login = (fields: string, match = "") =>
-  added(
-    "oauth2.v3.OAuth2",
-    `config: {authorization_endpoint: "https://a.auth0.com/authorize?audience=api", credentials: {client_id: shop}, ${fields}}`,
-    match,
-  );
 const policy = (operation: string) =>
   `MeshConfig: {}, AuthorizationPolicy: {rules: [{to: [{operation: {${operation}}}]}]}`;
-const FORWARD = 'route: {cluster: "outbound|80||admin.test"}';
-const inserted = (fields: string, vhost = "") =>
-  route(vhost, fields).replace("MERGE", "INSERT_FIRST");
-const GRPC_WEB = "ListenerPolicy: {grpcWeb: true}";
 
 /** Each has its input, and the specs of all results in their order. */
 const RECIPES: Record<string, readonly [text: string, specs: string]> = {
-  "a mesh-wide filter with one service's bucket": [
-    everywhere(added(LOCAL, "")) + web(route('name: "inbound|http|8000"', perRoute(LOCAL, BUCKET))),
-    'RateLimit: {selector: {matchLabels: {app: web}}, limits: [{burst: 4, to: [{operation: {ports: ["80"]}}]}]}',
-  ],
   "a rate limit whose parts select a gateway by different labels": [
     edge(GLOBAL) + selecting("b", "edge", "app: edge")(ALL_HOSTS),
     "MeshConfig: {extensionProviders: [{name: opa}, {name: edge-a}]}, RateLimit: {external: {descriptors: [{entries: [{address: true}]}]}}",
@@ -120,32 +105,12 @@ const RECIPES: Record<string, readonly [text: string, specs: string]> = {
     edge(GLOBAL, BY_HEADER),
     "MeshConfig: {}, RateLimit: {external: {descriptors: [{entries: [{key: ip, address: true}]}]}}",
   ],
-  "a rate limit for a server name": [
-    edge(added(LOCAL, BUCKET, "listener: {filterChain: {sni: a.test}}")),
-    'RateLimit: {limits: [{to: [{operation: {hosts: [a.test, "a.test:*"]}}]}]}',
-  ],
-  "a rate limit for a Service": [
-    envoyFilter(
-      "name: a",
-      `targetRefs: [{kind: Service, name: web}], configPatches: [${added(LOCAL, BUCKET, INBOUND)}]`,
-    ),
-    'RateLimit: {selector: {matchLabels: {app: web}}, limits: [{to: [{operation: {ports: ["80"]}}]}]}',
-  ],
   "a rate limit for a namespace's gateways": [
     selecting("a", "edge", "")(added(LOCAL, BUCKET, "context: GATEWAY")),
     "RateLimit: {selector: {matchLabels: {istio: edge}}}",
   ],
-  "a rate limit on outgoing requests": [
-    web(added(LOCAL, ""), route('name: "a.test:80"', perRoute(LOCAL, BUCKET), "SIDECAR_OUTBOUND")),
-    "RateLimit: {limits: [{outbound: {hosts: [a.test]}}]}",
-  ],
-  "a repeated key, both spellings of a field, and a misplaced field": [
-    edge(
-      added(
-        LOCAL,
-        "token_bucket: {maxTokens: 1, maxTokens: 2, max_tokens: 3, fill_interval: 1s, status: 503}",
-      ),
-    ),
+  "a repeated key": [
+    edge(added(LOCAL, "token_bucket: {maxTokens: 1, maxTokens: 2, fill_interval: 1s}")),
     "RateLimit: {limits: [{burst: 2}]}",
   ],
   "a listener's name": [
@@ -163,17 +128,6 @@ const RECIPES: Record<string, readonly [text: string, specs: string]> = {
     ),
     policy('notHosts: [a.test, "a.test:*"]'),
   ],
-  "a renamed cluster": [
-    edge(
-      added(AUTHZ, grpc("patched")),
-      patchOf(
-        "CLUSTER MERGE",
-        "{name: patched}",
-        "cluster: {service: rpc.default.svc.cluster.local}",
-      ),
-    ),
-    "MeshConfig: {extensionProviders: [{}, {envoyExtAuthzGrpc: {service: rpc.default.svc.cluster.local, port: 9000}}]}, AuthorizationPolicy: {}",
-  ],
   "a route's own body for the check": [
     edge(
       added(AUTHZ, grpc()),
@@ -183,42 +137,6 @@ const RECIPES: Record<string, readonly [text: string, specs: string]> = {
       ),
     ),
     "MeshConfig: {extensionProviders: [{}, {envoyExtAuthzGrpc: {includeRequestBodyInCheck: {maxRequestBytes: 9}}}]}, AuthorizationPolicy: {}",
-  ],
-  "an exemption from a CUSTOM policy": [
-    inner(route("name: a.test", EXEMPT)),
-    'AuthorizationPolicy: {rules: [{to: [{operation: {paths: [/a*], notHosts: [a.test, "a.test:*"]}}]}]}',
-  ],
-  "a merge into a CUSTOM policy's filter": [
-    inner(changed("MERGE", "failure_mode_allow: false, with_request_body: {max_request_bytes: 9}")),
-    "MeshConfig: {extensionProviders: [{}, {envoyExtAuthzGrpc: {failOpen: true, includeRequestBodyInCheck: {maxRequestBytes: 9}}}]}, AuthorizationPolicy: {provider: {name: inner-a}}",
-  ],
-  "a replacement of a CUSTOM policy's filter": [
-    inner(changed("REPLACE", grpc())),
-    "MeshConfig: {}, AuthorizationPolicy: {provider: {name: inner-a}}",
-  ],
-  "a replacement that names no filter": [
-    inner(patchOf("HTTP_FILTER REPLACE", httpFilter(AUTHZ, grpc()), "")),
-    "",
-  ],
-  "a login for a server name": [
-    edge(login("", "listener: {filterChain: {sni: a.test}}")),
-    "OIDCAuthentication: {to: [{operation: {hosts: [a.test]}}], authorizationParams: [{name: audience, value: api}]}",
-  ],
-  "gRPC-Web at a gateway": [edge(added("grpc_web.v3.GrpcWeb", "")), GRPC_WEB],
-  "gRPC-Web for a port's name": [
-    envoyFilter(
-      "name: a",
-      "workloadLabels: {app: web}, filters: [{filterType: HTTP, filterName: envoy.grpc_web, listenerMatch: {listenerType: SIDECAR_INBOUND, portNamePrefix: grpc}}]",
-    ),
-    GRPC_WEB,
-  ],
-  "an idle timeout for the routes of a service's port": [
-    web(route('name: "inbound|http|8000"', "route: {idle_timeout: 9s}")),
-    "ListenerPolicy: {ports: [80]}",
-  ],
-  "a timeout for the routes of one gateway": [
-    edge(route('name: "*:80"', "route: {timeout: 3s}")),
-    "VirtualService: {gateways: [edge], http: [{timeout: 3s}, {}]}",
   ],
 };
 
@@ -251,57 +169,21 @@ test.each([
   ],
   ["refuses the exemption is lost", edge(route("name: a.test", EXEMPT))],
   ["refuses the exemption is lost", everywhere(route("name: a.test", EXEMPT, "SIDECAR_INBOUND"))],
-  ["opens the exemption also covers", inner(route('name: "*:80"', EXEMPT))],
+  ["opens the exemption also covers", inner(added(AUTHZ, grpc()), route('name: "*:80"', EXEMPT))],
   ["opens in Istio, no inbound", web(added(AUTHZ, grpc(), INBOUND), route("name: a.test", EXEMPT))],
   [
-    "differs left out: the input has no VirtualService",
-    selecting("a", "edge", "istio: other")(route("", "route: {timeout: 3s}")),
-  ],
-  [
-    "differs left out: the input has no VirtualService",
-    edge(inserted(`match: {prefix: /}, ${FORWARD}`, "route: {name: other}")),
-  ],
-  [
-    "differs left out: a reply",
-    edge(inserted("match: {prefix: /admin}, direct_response: {status: 403}", "route: {name: api}")),
-  ],
-  [
-    "differs left out: a rule has one condition",
-    edge(
-      inserted(`match: {prefix: /, headers: [{name: a, exact_match: b}, {name: a}]}, ${FORWARD}`),
-    ),
-  ],
-  [
-    "differs pathNormalization applies to the whole mesh",
-    edge(
-      managerPatch(
-        "merge_slashes: true, path_with_escaped_slashes_action: UNESCAPE_AND_FORWARD",
-        "",
-      ),
-    ),
-  ],
-  [
     "opens is the same field",
-    edge(
-      added(
-        "rbac.v3.RBAC",
-        "rules: {action: DENY, policies: {no_admin: {permissions: [{any: true}], principals: [{any: true}]}, noAdmin: {}}}",
-      ),
-    ),
+    edge(added(LOCAL, "token_bucket: {maxTokens: 1, max_tokens: 2, fill_interval: 1s}")),
   ],
-  ["opens left out: no CUSTOM policy", edge(changed("MERGE", "failure_mode_allow: true"))],
+  ["opens left out: HTTP_FILTER MERGE", edge(changed("MERGE", "failure_mode_allow: true"))],
   ["opens no translated filter", edge(GLOBAL) + inner(ALL_HOSTS)],
-  ["opens the limit applies only", edge(GLOBAL) + selecting("b", "edge", "app: other")(ALL_HOSTS)],
+  ["opens left out: the input has no `rate_limits`", edge(GLOBAL) + selecting("b", "edge", "app: other")(ALL_HOSTS)],
   [
     "opens no translated filter",
     everywhere(added(LOCAL, BUCKET, INBOUND)) + web(route("", perRoute(LOCAL, BUCKET))),
   ],
-  ["opens left out: a limit on outgoing", web(added(LOCAL, BUCKET, "context: SIDECAR_OUTBOUND"))],
+  ["opens left out: it limits outgoing", web(added(LOCAL, BUCKET, "context: SIDECAR_OUTBOUND"))],
   ["opens it applies to all gateways", everywhere(added(LOCAL, BUCKET, "context: GATEWAY"))],
-  [
-    "refuses only a verified token",
-    edge(login("pass_through_matcher: [{name: authorization, prefix_match: Bearer}]")),
-  ],
   [
     "todo it selects no declared Workload",
     selecting("a", "edge", "app: other")(added(LOCAL, BUCKET, INBOUND)),
@@ -317,114 +199,11 @@ test("the import reports an earlier result that it no longer writes", async () =
   expect(losses.map(({ entry }) => entry)).toContain("RateLimit edge/a-imported");
 });
 
-test("the import reports the settings of another file that a replaced result loses", async () => {
-  const first = edge(managerPatch("idle_timeout: 5s", ""));
-  const second = selecting("b", "edge", "istio: edge")(managerPatch("request_timeout: 6s", ""));
-  const { applied } = await importInto(MESH, first + second);
-  expect((await importInto(applied, first)).losses).toMatchObject([
-    { effect: "differs", path: "spec.requestBodyTimeout" },
-  ]);
-  expect((await importInto(applied, first.replace("5s", "7s") + second)).losses).toMatchObject([
-    { effect: "todo" },
-  ]);
-});
-
-const resourceOf = (kind: string, metadata: string, spec: string) =>
-  validated(
-    parse(
-      `{${kind === "AuthorizationPolicy" ? "apiVersion: security.istio.io/v1" : ISTIO}, kind: ${kind}, metadata: {${metadata}}, spec: {${spec}}}`,
-    ),
-  );
-const TLS_GATEWAYS = ["edge", "inner"].map((name) =>
-  resourceOf(
-    "Gateway",
-    `name: ${name}-tls`,
-    `selector: {istio: ${name}}, servers: [{hosts: [a.test, ./${name}.test], port: {name: a, number: 443, protocol: HTTPS}, tls: {mode: SIMPLE, credentialName: a}}]`,
-  ),
-);
-const CONNECT_TIMEOUT = web(
-  patchOf("CLUSTER MERGE", "{connect_timeout: 1s}", "cluster: {service: a.test}"),
-);
-
-test.each([
-  [
-    "an outbound virtual host exempts no inbound request from a CUSTOM policy",
-    [
-      resourceOf(
-        "AuthorizationPolicy",
-        "name: a",
-        "selector: {matchLabels: {app: web}}, action: CUSTOM, provider: {name: opa}, rules: [{}]",
-      ),
-    ],
-    web(route('name: "a.test:80"', EXEMPT)),
-    "",
-  ],
-  [
-    "an inserted route does not reach the VirtualService's other gateways",
-    [
-      resourceOf(
-        "VirtualService",
-        "name: both",
-        "hosts: [a.test], gateways: [edge, inner], http: [{route: [{destination: {host: web}}]}]",
-      ),
-    ],
-    inner(inserted(`match: {prefix: /admin}, ${FORWARD}`, "name: a.test")),
-    "{http: [{match: [{gateways: [inner]}]}, {}]}",
-  ],
-  [
-    "TLS parameters do not reach the gateways of another namespace",
-    TLS_GATEWAYS,
-    selecting(
-      "a",
-      "inner",
-      "",
-    )(
-      patchOf(
-        "FILTER_CHAIN MERGE",
-        "{transport_socket: {typed_config: {common_tls_context: {tls_params: {tls_minimum_protocol_version: TLSv1_1}}}}}",
-        "context: GATEWAY",
-      ),
-    ),
-    "{selector: {istio: inner}}",
-  ],
-  [
-    "a login for a server name covers all hosts of its server",
-    TLS_GATEWAYS,
-    edge(login("", "listener: {filterChain: {sni: a.test}}")),
-    "{to: [{operation: {hosts: [a.test, edge.test]}}]}",
-  ],
-  [
-    "a new DestinationRule inherits the TLS of a wildcard, and nothing of a private rule",
-    [
-      resourceOf(
-        "DestinationRule",
-        "name: a, namespace: other",
-        "host: a.test, exportTo: [.], trafficPolicy: {tls: {mode: DISABLE}}",
-      ),
-      resourceOf(
-        "DestinationRule",
-        "name: a, namespace: istio-system",
-        'host: "*.test", trafficPolicy: {tls: {mode: SIMPLE}}',
-      ),
-    ],
-    CONNECT_TIMEOUT,
-    "{host: a.test, trafficPolicy: {tls: {mode: SIMPLE}}}",
-  ],
-])("in an import, %s", async (_, resources, text, specs) => {
-  const { results } = await importInto([...MESH, ...resources], text);
-  expect(results.map(({ spec }) => spec)).toMatchObject(parse(`[${specs}]`));
-});
-
-test("the import reports a route that would reach the VirtualService's other hosts", async () => {
-  const shared = resourceOf(
-    "VirtualService",
-    "name: both",
-    "hosts: [a.test, b.test], gateways: [edge], http: [{route: [{destination: {host: web}}]}]",
-  );
-  const text = edge(inserted(`match: {prefix: /admin}, ${FORWARD}`, "name: a.test"));
-  const { losses } = await importInto([...MESH, shared], text);
-  expect(losses.filter(changesTraffic)).toMatchObject([
-    { effect: "opens", reason: "the changed rules also apply to b.test" },
+test("the import reports the fields that a replaced result loses", async () => {
+  const limit = (more: string) => edge(added(LOCAL, `${BUCKET}, ${more}`));
+  const { applied } = await importInto(MESH, limit("enable_x_ratelimit_headers: DRAFT_VERSION_03"));
+  expect((await importInto(applied, limit(""))).losses.filter(changesTraffic)).toMatchObject([
+    { effect: "differs", path: "spec.limits[0].responseHeaders" },
   ]);
 });
 
@@ -479,7 +258,6 @@ if (process.env["IRONMESH_TIER"] === "full")
         GLOBAL,
         ALL_HOSTS,
         added("lua.v3.Lua", "inlineCode: function envoy_on_request() end"),
-        patchOf("LISTENER_FILTER ADD", "{name: envoy.listener.proxy_protocol}", ""),
       ).replace(", namespace: edge", "");
       const command = "resource import envoyfilter --server -n edge -";
       const result = await run(command, text);
@@ -487,7 +265,6 @@ if (process.env["IRONMESH_TIER"] === "full")
         "EnvoyFilter",
         "MeshConfig",
         "RateLimit",
-        "Workload",
       ]);
       await run("apply -f -", result);
       expect(await run(command, text)).not.toContain("kind:");

@@ -13,11 +13,9 @@ import {
   appResponse,
   envoyFilters,
   FILTER_CASES,
-  managerPatch,
   patchOf,
   requestText,
   summarize,
-  typeUrl,
 } from "#test/support/plugins/envoy-filter-cases.ts";
 import { sandboxRuntime } from "#test/support/plugins/sandbox-runtime.ts";
 
@@ -25,14 +23,12 @@ const CLUSTER = "{name: app, hosts: [{socket_address: {address: 192.0.2.1, port_
 const SPECIAL =
   'context: SIDECAR_INBOUND, routeConfiguration: {vhost: {name: "special.test:8080"}}';
 
-for (const { name, filters, special = "", routes = [], manager = "", calls } of FILTER_CASES)
+for (const { name, filters, special = "", calls } of FILTER_CASES)
   test(`the import preserves ${name}`, async () => {
     const stdin = envoyFilters(
       ...filters.map((filter) => patchOf("HTTP_FILTER ADD", filter)),
       patchOf("VIRTUAL_HOST MERGE", `{${special}}`, SPECIAL),
       patchOf("CLUSTER ADD", CLUSTER),
-      ...routes.map((route) => patchOf("HTTP_ROUTE INSERT_FIRST", route)),
-      managerPatch(manager),
     );
     const { out, exitCode } = await meshctl(
       ["resource", "import", "envoyfilter", "-", "-o", "json"],
@@ -65,33 +61,3 @@ for (const { name, filters, special = "", routes = [], manager = "", calls } of 
       expect(summarize(client.text), request).toBe(result.replace(/ or in Envoy .*/, ""));
     }
   });
-
-test.each([
-  ["OVERWRITE", "server: app\r\n", "shop"],
-  ["APPEND_IF_ABSENT", "server: app\r\n", "app"],
-  ["APPEND_IF_ABSENT", "", "shop"],
-  ["PASS_THROUGH", "server: app\r\n", "app"],
-])("server_name with %s turns %j into %s", async (mode, header, expected) => {
-  const type = typeUrl("network.http_connection_manager.v3.HttpConnectionManager");
-  const stdin = envoyFilters(
-    patchOf(
-      "NETWORK_FILTER MERGE",
-      `{typed_config: {${type}, server_name: shop, server_header_transformation: ${mode}}}`,
-    ),
-  );
-  const { out, err, exitCode } = await meshctl(["resource", "import", "envoyfilter", "-"], {
-    stdin,
-  });
-  expect(exitCode, err).toBe(0);
-  const mesh = new DocumentMesh("");
-  installPlugins(mesh.server.plane, await sandboxRuntime(mesh.clock));
-  mesh.apply(out);
-  serve(mesh, 8080, () => `HTTP/1.1 204 No Content\r\n${header}\r\n`, "10.0.0.2");
-  const client = mesh.dial("server.default.mesh", 80);
-  client.send(requestText("GET /"));
-  for (let i = 0; i < 20 && client.text === ""; i++) {
-    mesh.clock.pass(50);
-    await mesh.server.tokensVerified();
-  }
-  expect(client.text.match(/^server: .*/gim)).toEqual([`server: ${expected}`]);
-});

@@ -10,20 +10,14 @@ import {
   envoyFilters,
   FILTER_CASES,
   httpFilter,
+  managerPatch,
   patchOf,
   perRoute,
-  typeUrl,
 } from "#test/support/plugins/envoy-filter-cases.ts";
 
 const GATEWAY = "context: GATEWAY";
 const added = (type: string, config: string, match = GATEWAY) =>
   patchOf("HTTP_FILTER ADD", httpFilter(type, config), match);
-const manager = (config: string, match = GATEWAY) =>
-  patchOf(
-    "NETWORK_FILTER MERGE",
-    `{typed_config: {${typeUrl("network.http_connection_manager.v3.HttpConnectionManager")}, ${config}}}`,
-    match,
-  );
 const route = (fields: string) =>
   patchOf(
     "HTTP_ROUTE MERGE",
@@ -69,13 +63,6 @@ const WHOLE: readonly (readonly [
     "{apiVersion: ironmesh.dev/v1, kind: MeshConfig, metadata: {name: mesh, namespace: istio-system}, spec: {extensionProviders: [{name: own, prometheus: {}}]}}",
   ],
   [
-    "the rate limit service's ConfigMap",
-    [GLOBAL, ACTIONS],
-    `RateLimit: {limits: [{scope: MESH, requests: 9, per: 1h, when: [{values: [paid]}]}, {requests: 1, by: {header: x-plan}, when: [{values: ["*"]}, {notValues: [paid]}]}]}`,
-    `{apiVersion: v1, kind: ConfigMap, data: {a: "{domain: shop, descriptors: [{key: plan, value: paid, rate_limit: {unit: hour, requests_per_unit: 9}},
-      {key: plan, rate_limit: {unit: minute, requests_per_unit: 1}}]}"}}`,
-  ],
-  [
     "an exempt route, without the requests of earlier routes",
     [AUTHZ, route(perRoute("ext_authz.v3.ExtAuthzPerRoute", "disabled: true"))],
     "AuthorizationPolicy: {action: CUSTOM, rules: [{to: [{operation: {notPaths: [/a*]}}, {operation: {paths: [/a/secret*]}}]}]}",
@@ -93,27 +80,6 @@ const WHOLE: readonly (readonly [
     `AuthorizationPolicy: {rules: [{to: [{operation: {ports: ["8443", "443"]}}]}]}, MeshConfig: {extensionProviders: [{envoyExtAuthzGrpc: {statusOnError: "503"}}]}`,
   ],
   [
-    "the settings of a route",
-    [
-      route(`route: {timeout: 3s, retry_policy: {num_retries: 4}, cors: {allow_origin_string_match: [{exact: "https://a.test"}], allow_methods: "GET, PUT"}},
-    ${perRoute("fault.v3.HTTPFault", "abort: {http_status: 503, percentage: {numerator: 50, denominator: TEN_THOUSAND}}")}`),
-    ],
-    "VirtualService: {http: [{}, {timeout: 3s, retries: {attempts: 4}, corsPolicy: {allowMethods: [GET, PUT]}, fault: {abort: {percentage: {value: 0.5}}}}]}",
-    ROUTES,
-  ],
-  [
-    "a cluster's settings, and keeps its TLS",
-    [
-      patchOf(
-        "CLUSTER MERGE",
-        "{connect_timeout: 2s}",
-        "cluster: {service: a.test, portNumber: 80}",
-      ),
-    ],
-    "DestinationRule: {workloadSelector: {matchLabels: {app: server}}, trafficPolicy: {portLevelSettings: [{tls: {mode: SIMPLE}, connectionPool: {tcp: {connectTimeout: 2s}}}]}}",
-    "{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: a}, spec: {host: a.test, trafficPolicy: {tls: {mode: SIMPLE}}}}",
-  ],
-  [
     "an added cluster with TLS",
     [
       patchOf(
@@ -122,58 +88,6 @@ const WHOLE: readonly (readonly [
       ),
     ],
     "ServiceEntry: {endpoints: [{address: a.example.com}]}, DestinationRule: {trafficPolicy: {tls: {sni: a.example.com}}}, EnvoyFilter: {configPatches: [{applyTo: CLUSTER}]}",
-  ],
-  [
-    "the settings for a load balancer",
-    [
-      manager("xff_num_trusted_hops: 2"),
-      patchOf(
-        "LISTENER MERGE",
-        "{listener_filters: [{name: envoy.listener.proxy_protocol}], socket_options: [{level: 6, name: 4, int_value: 90}]}",
-        "",
-      ),
-    ],
-    "Workload: {numTrustedProxies: 2, proxyProtocol: true}, MeshConfig: {tcpKeepalive: {time: 90s}}",
-    "{apiVersion: ironmesh.dev/v1, kind: Workload, metadata: {name: edge, labels: {app: server}}, spec: {hosts: [a], serviceAccount: edge, process: {agent: true}}}",
-  ],
-  [
-    "an access log and a local reply",
-    [
-      manager(`access_log: [{name: envoy.file_access_log, config: {path: /dev/stdout, format: "%RESPONSE_CODE%\\n"}}],
-    local_reply_config: {mappers: [{filter: {status_code_filter: {comparison: {op: GE, value: {default_value: 598}}}}, body: {inline_string: sorry}}]}`),
-    ],
-    "Telemetry: {accessLogging: [{providers: [{name: default-f0}]}]}, ErrorPage: {pages: [{statuses: [598, 599], body: sorry}]}",
-  ],
-  [
-    "RBAC of connections",
-    [
-      patchOf(
-        "NETWORK_FILTER INSERT_FIRST",
-        `{typed_config: {${typeUrl("network.rbac.v3.RBAC")}, rules: {policies: {office: {
-    permissions: [{any: true}], principals: [{remote_ip: {address_prefix: 192.0.2.0, prefix_len: 24}}]}}}}}`,
-      ),
-    ],
-    "AuthorizationPolicy: {action: DENY, rules: [{when: [{key: source.ip, notValues: [192.0.2.0/24]}]}]}",
-  ],
-  [
-    "an OAuth2 login",
-    [
-      added(
-        "oauth2.v3.OAuth2",
-        'config: {authorization_endpoint: "https://a.test/realms/r/protocol/openid-connect/auth", credentials: {client_id: shop}, redirect_path_matcher: {path: {exact: /back}}}',
-      ),
-    ],
-    'OIDCAuthentication: {issuer: "https://a.test/realms/r", clientId: shop, callbackPath: /back}',
-  ],
-  [
-    "only the newest variant of a patch",
-    ["10", "9"].map((minor) =>
-      script(
-        `function envoy_on_request() return ${minor} end`,
-        `proxy: {proxyVersion: '^1\\.${minor}.*'}`,
-      ),
-    ),
-    "EnvoyFilter: {configPatches: [{patch: {value: {typed_config: {default_source_code: {inline_string: function envoy_on_request() return 10 end}}}}}]}",
   ],
 ];
 
@@ -203,27 +117,34 @@ test.each([
     [patchOf("NETWORK_FILTER INSERT_FIRST", "{name: gatekeeper}")],
   ],
   [
-    "opens .*forge an address",
-    [manager("xff_num_trusted_hops: 1", `${GATEWAY}, listener: {filterChain: {sni: a.test}}`)],
-  ],
-  [
     "refuses .*exemption is lost",
     [route(perRoute("ext_authz.v3.ExtAuthzPerRoute", "disabled: true"))],
   ],
-  ["differs .*disables a filter", [route(perRoute("lua.v3.LuaPerRoute", "disabled: true"))]],
+  ["opens .*no translated filter", [route(perRoute("lua.v3.LuaPerRoute", "disabled: true"))]],
   ["differs .*follows the router", [script("v = 1").replace("ADD", "INSERT_AFTER")]],
   ["opens .*compiled into", [builtInModule("other")]],
-  [
-    "differs .*not written.*proxyProtocol",
-    [patchOf("LISTENER_FILTER ADD", "{name: envoy.listener.proxy_protocol}", GATEWAY)],
-  ],
   [
     "differs .*opposite order",
     [script("function envoy_on_request() print('istio_authn') end"), AUTHZ],
   ],
-  ["differs .*no VirtualService", [route("route: {timeout: 1s}")]],
-  ["differs .*tap has no equivalent", [added("tap.v3.Tap", "")]],
-  ["opens .*proxy.metadata", [script("v = 1", "proxy: {metadata: {A: b}}")]],
+  ["differs .*tap is not translated", [added("tap.v3.Tap", "")]],
+  ["differs .*match.proxy", [script("v = 1", "proxy: {metadata: {A: b}}")]],
+  ["opens .*rbac.*\\n.*an AuthorizationPolicy", [added("rbac.v3.RBAC", "")]],
+  ["opens .*oauth2.*\\n.*an OIDCAuthentication", [added("oauth2.v3.OAuth2", "")]],
+  ["differs .*\\n.*a Telemetry", [builtInModule("stats")]],
+  ["differs .*\\n.*`corsPolicy`", [route(perRoute("cors.v3.CorsPolicy", "max_age: 9"))]],
+  ["differs .*route: .*\\n.*`timeout`", [route("route: {timeout: 1s}")]],
+  ["opens .*direct_response.*\\n.*`directResponse`", [route("direct_response: {status: 403}")]],
+  ["opens .*xff_num_trusted_hops.*\\n.*numTrustedProxies", [managerPatch("xff_num_trusted_hops: 1")]],
+  ["differs .*\\n.*DestinationRule", [patchOf("CLUSTER MERGE", "{connect_timeout: 1s}")]],
+  ["opens .*server name", [script("v = 1", "listener: {filterChain: {sni: a.test}}")]],
+  [
+    "opens .*restricted to routes",
+    [
+      script("v = 1"),
+      patchOf("VIRTUAL_HOST MERGE", `{${perRoute("lua.v3.LuaPerRoute", "disabled: true")}}`, "routeConfiguration: {vhost: {name: a.test}}"),
+    ],
+  ],
   ["opens .*left out.*require", [script("require('lyaml')")]],
 ])("the import reports /%s/, and its output is valid", async (pattern, patches) => {
   const other = "{apiVersion: v1, kind: Namespace, metadata: {name: shop}}";
@@ -260,7 +181,7 @@ test("a rate limit selects one Gateway by a label, and the summary counts that s
   expect((await targeting("edge", "inner")).err).toMatch(/opens .*has no targetRefs/);
 });
 
-test("an unknown field in any message of a filter is a loss, unless all its fields are known", async () => {
+test("an unknown field in any message of a filter is a loss", async () => {
   for (const filter of new Set(FILTER_CASES.flatMap(({ filters }) => filters))) {
     const patch = patchOf(
       "HTTP_FILTER ADD",
@@ -269,13 +190,7 @@ test("an unknown field in any message of a filter is a loss, unless all its fiel
     for (const { index } of patch.matchAll(/\{(?=\w|"@)/g)) {
       const text = envoyFilters(`${patch.slice(0, index)}{unknown: 1, ${patch.slice(index + 1)}`);
       const { losses } = await translateEnvoyFilters([{ location: "", text }], async () => []);
-      const isKnown = /(?:^|(?:patch|_uri|_bucket|filter_en\w+|request_headers): )$/.test(
-        patch.slice(0, index),
-      );
-      expect(
-        losses.some((loss) => changesTraffic(loss) || (isKnown && loss.path.endsWith(".unknown"))),
-        text,
-      ).toBe(true);
+      expect(losses.some(changesTraffic), text).toBe(true);
     }
   }
 });
@@ -315,9 +230,8 @@ apiVersion: networking.istio.io/v1alpha3
 kind: EnvoyFilter
 metadata: {name: check${namespace}}
 spec:
-  workloadLabels: {istio: ingressgateway}
-  filters:
-    - {filterType: HTTP, filterName: envoy.ext_authz, filterConfig: {${GRPC}}}`;
+  workloadSelector: {labels: {istio: ingressgateway}}
+  configPatches: [${AUTHZ}]`;
   const { losses } = await translateEnvoyFilters([{ location: "a.yaml", text }], async () => []);
   expect(losses.filter(changesTraffic).map(({ effect }): string => effect)).toEqual(effects);
 });
