@@ -2,6 +2,7 @@
 // outbound or gateway path. Each connection starts with the snapshot that is current at that time.
 // Also implements draining.
 
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import type { MeshPeer, OriginalDestination, Stream } from "#agent/base/net/net.ts";
 import { CallRecorder } from "#agent/observe/calls/call-recorder.ts";
@@ -499,7 +500,7 @@ export class DataPlane implements ProxyContext {
       request: undefined,
     });
     // The client's snapshot may still list an endpoint that was removed here.
-    if (reason === "not_declared") stream.resetUnprocessed?.();
+    if (reason === "not_declared") stream.agent?.mark(MARK.unprocessed);
     stream.reset();
   }
 

@@ -1,9 +1,9 @@
 // Stream interfaces between the data path and the kernel. Streams have no buffers, and events
 // allocate nothing. agent/os implements them on epoll and the runtime's TLS.
 // test/support/network/memory-network.ts implements them in memory, on virtual time.
-import type { PhaseDurations } from "#agent/base/format/phases.ts";
 import type { PeerExpiry } from "./peer-expiry.ts";
-import type { TlsDetails, TlsFacts, TlsParameters } from "./tls-settings.ts";
+import type { AgentChannel, Http2Client, Mark, SocketControl, TlsControl } from "./stream-capabilities.ts";
+import type { TlsFacts, TlsParameters } from "./tls-settings.ts";
 
 /**
  * The bytes of an event are in the thread's arena and valid only while the handler runs. For plain
@@ -15,7 +15,7 @@ export const EDIT_HEADROOM = 8192;
 /**
  * Error code of an HTTP/2 stream whose request was not processed: the server reported so, or none
  * of it was sent (RFC 9113 8.7). Any such request is safe to retry. An opaque mesh stream fails
- * with it after its peer's resetUnprocessed().
+ * with it if its peer sends MARK.unprocessed and a reset.
  */
 export const UNPROCESSED = "unprocessed";
 
@@ -34,13 +34,6 @@ export type CloseReason =
    * A dialled stream never opened. `code` is an errno name or, for a mesh stream, a MeshRefusal.
    */
   | { readonly is: "connect_failed"; readonly code: string };
-
-/** The kernel's counts of written bytes, since the stream opened. */
-export interface BytesAtReset {
-  readonly acked: number;
-  /** Includes retransmissions. Undefined before Linux 4.19. */
-  readonly transmitted: number | undefined;
-}
 
 /** One connected byte stream. After `close()` or `reset()` no event follows; calls on a closed stream do nothing. */
 export interface Stream {
@@ -78,115 +71,9 @@ export interface Stream {
    * transports where a reset is ordered after the data.
    */
   hasUndelivered?(exceptBytes: number): boolean;
-  /**
-   * The bytes in the receive queue of the peer's socket. Undefined unless that is a TCP socket in
-   * this network namespace. Costs six system calls.
-   */
-  unreadByPeer?(): number | undefined;
-  /**
-   * From now on the peer gets a reset if this process dies, rather than a FIN that looks like a
-   * complete stream. Plain TCP only.
-   */
-  resetIfAbandoned?(): void;
-  /**
-   * Gives up the descriptor if `mayRelease` returns true; no event follows. Returns false if an
-   * operation is in progress. Plain TCP only.
-   */
-  release?(mayRelease: (fd: number) => boolean): boolean;
-  /** On a TLS connection to an agent: changes the silence that ends it (user-timeout.ts). */
-  setUserTimeout?(ms: number): void;
-  /** On a TLS connection to an agent: true from StreamHandler.onSilence() until the peer responds. */
-  readonly isSilent?: boolean;
-  /** On a TLS connection to an agent: how long TCP's handshake took, once it is complete. */
-  readonly connectMs?: number | undefined;
-  /** Makes an accepted TLS connection notice silence, as a dialled one does. */
-  watchSilence?(): void;
-  /** On a TLS connection: write() blocks while the kernel has this many unsent bytes. */
-  limitUnsent?(bytes: number): void;
-  /**
-   * On a stream accepted from an agent: like reset(), and reports that no byte has reached the app.
-   * That agent may then try another endpoint (ADR 99).
-   */
-  resetUnprocessed?(): void;
-  /** On a dialled MuxStream: makes close() deliver the written bytes even if the session is lost. */
-  lingerOnClose?(): void;
-  /** On a MuxStream: see MeshTarget. */
-  readonly isOnlyEndpoint?: boolean;
-  /** On an accepted MuxStream: reports the same for the current request, before its error response. */
-  markUnprocessed?(): void;
-  /** On a dialled MuxStream: the peer has made one of these two reports. */
-  readonly isUnprocessed?: boolean;
-  /** On an accepted MuxStream: reports that the app closed without a response, before the 503. */
-  markAppReset?(): void;
-  /** On a dialled MuxStream: the peer has made that report. The stream is then retiring. */
-  readonly isAppReset?: boolean;
-  /** On a MuxStream: adds to the peer's `marks`. Call it before the head that the mark concerns. */
-  mark?(mark: RequestMark): void;
-  /** On a MuxStream: the peer's marks of the current request. The owner clears them for the next. */
-  readonly marks?: Set<RequestMark> | undefined;
-  /** On a dialled MuxStream: requests the peer's phases of the next request, and clears `timing`. */
-  requestTiming?(): void;
-  /** On an accepted MuxStream: true from that request until reportTiming(). */
-  readonly wantsTiming?: boolean;
-  reportTiming?(durations: PhaseDurations): void;
-  /** On a dialled MuxStream: the peer's report, which precedes the response's head. */
-  readonly timing?: PhaseDurations | undefined;
-  /**
-   * On a stream dialled to an agent: sets `awaitsPong` until the peer's owner has read all bytes
-   * written so far and is not paused. onWritable follows then.
-   */
-  ping?(): void;
-  readonly awaitsPong?: boolean;
-  /**
-   * Undefined unless the connection was reset. Valid in onEnd and onClose, and costs a system call.
-   * Dialled plain TCP only.
-   */
-  readonly bytesAtReset?: BytesAtReset | undefined;
   readonly isOpen: boolean;
-  /**
-   * On mux and HTTP/2 streams: calls `onAlive`, perhaps at once, when the program at the far end
-   * shows that it runs. A later check replaces this one. A check can be lost, so repeat it.
-   */
-  checkPeer?(onAlive: () => void): void;
-  /**
-   * The underlying connection is draining and accepts no new streams. An idle stream should be
-   * closed.
-   */
-  readonly isRetiring?: boolean;
-  /** The peer authorized this tunnel too long ago, so a pool must not give it to another client. */
-  readonly isAuthorizationOld?: boolean;
-  /**
-   * The response is complete, but the end of the stream has not arrived. Later writes wait for it.
-   */
-  readonly isSettling?: boolean;
-  /**
-   * For an HTTP/2 client: lets the current request continue after its response. No other request
-   * follows, so the owner must close the stream. That stops an unfinished request (RFC 9113 8.1).
-   */
-  enableFullDuplex?(): void;
-  /**
-   * For an HTTP/2 client whose request cannot be parsed: calls onEnd() once the request and its
-   * response have ended. Returns false, and does nothing, unless the client is still uploading.
-   */
-  endWithUpload?(): boolean;
-  /**
-   * The stream ended only because its underlying connection did, together with all other streams.
-   */
-  readonly isSessionGone?: boolean;
-  /**
-   * Data or an end of stream may have arrived without an event yet. Not every transport can report
-   * this.
-   */
-  readonly hasUnread?: boolean;
-  /**
-   * Set if the current request asks for a tunnel (RFC 8441): the Sec-WebSocket-Accept that a 101
-   * must carry. The client would mistake any 2xx response for an accepted tunnel.
-   */
-  readonly awaitsAccept?: string | undefined;
-  /**
-   * The peer's protocol as named in logs, if it differs from the HTTP/1.1 read and written here.
-   */
-  readonly wireProtocol?: "HTTP/2";
+  /** Over TLS to an agent or a pod: true from StreamHandler.onSilence() until the peer responds. */
+  readonly isSilent?: boolean;
   /** The remote address without port, computed on demand. IPv4-mapped addresses appear as IPv4. */
   readonly peerAddress: string;
   readonly peerPort: number;
@@ -200,12 +87,32 @@ export interface Stream {
   readonly peerSerial?: string | undefined;
   /** Set if a gateway terminates the client's TLS. Computed on demand. */
   readonly tls?: TlsFacts | undefined;
-  /** On an open TLS connection. The first read parses its certificates. */
-  readonly tlsDetails?: TlsDetails | undefined;
-  /** On mux and HTTP/2 streams: the underlying connection. */
-  readonly parent?: Stream | undefined;
-  /** Set on the stream that a TLS listener hands over. It remains after the stream has closed. */
-  readonly tlsParameters?: TlsParameters | undefined;
+
+  // A transport has a whole capability or none of it.
+  readonly agent?: AgentChannel | undefined;
+  readonly socket?: SocketControl | undefined;
+  readonly tlsControl?: TlsControl | undefined;
+  readonly multiplexed?: Multiplexed | undefined;
+  readonly http2Client?: Http2Client | undefined;
+}
+
+/** A mux or HTTP/2 stream, which shares a connection with others. */
+export interface Multiplexed {
+  /** The underlying connection. */
+  readonly parent: Stream | undefined;
+  /** That connection is draining and accepts no new streams. An idle stream should be closed. */
+  readonly isRetiring: boolean;
+  /** The peer authorized this tunnel too long ago, so a pool must not give it to another client. */
+  readonly isAuthorizationOld: boolean;
+  /**
+   * The response is complete, but the end of the stream has not arrived. Later writes wait for it.
+   */
+  readonly isSettling: boolean;
+  /**
+   * Calls `onAlive`, perhaps at once, when the program at the far end shows that it runs. A later
+   * check replaces this one. A check can be lost, so repeat it.
+   */
+  checkPeer(onAlive: () => void): void;
 }
 
 export interface StreamHandler {
@@ -245,11 +152,19 @@ export interface StreamHandler {
   onClose(stream: Stream, reason: CloseReason): void;
 }
 
-/** Passes Stream.checkPeer() through the agent. A far end that cannot be checked counts as alive. */
+/** Passes checkPeer() through the agent. A far end that cannot be checked counts as alive. */
 export function checkPartner({ handler: { partner } }: Stream, onAlive: () => void): void {
-  if (partner?.checkPeer === undefined || !partner.isOpen) onAlive();
-  else partner.checkPeer(onAlive);
+  if (partner?.multiplexed === undefined || !partner.isOpen) onAlive();
+  else partner.multiplexed.checkPeer(onAlive);
 }
+
+/** True if the peer is an agent, and has sent this mark for the current request. */
+export const hasMark = (stream: Stream | undefined, mark: Mark): boolean =>
+  ((stream?.agent?.marks ?? 0) & mark) !== 0;
+
+/** True if a pool must not give this idle stream to a new request. */
+export const isUnfitForReuse = ({ multiplexed }: Stream): boolean =>
+  multiplexed !== undefined && (multiplexed.isRetiring || multiplexed.isAuthorizationOld);
 
 export interface MeshPeer {
   /** The SPIFFE ID the peer proved, in TLS, on this connection. */
@@ -523,7 +438,4 @@ const ROUND_TRIP_MS_MAX = 3_000;
  * trips than a program's connect(), and on a congested link each takes seconds.
  */
 export const handshakeGraceMs = (stream: Stream | undefined): number =>
-  3 * Math.min(stream?.connectMs ?? 0, ROUND_TRIP_MS_MAX);
-
-/** See the frames with these names in agent/protocol/mesh/mux/frame.ts. */
-export type RequestMark = "meshError" | "resent" | "lastAttempt";
+  3 * Math.min(stream?.tlsControl?.connectMs ?? 0, ROUND_TRIP_MS_MAX);

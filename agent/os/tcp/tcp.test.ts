@@ -394,7 +394,7 @@ function suite(usesUring: boolean): void {
 
   test("a guarded socket is reset when its process dies, and ends in order when it is closed", async () => {
     const [dies, ends] = [await accepted(), await accepted()];
-    for (const { stream } of [dies, ends]) stream.resetIfAbandoned?.();
+    for (const { stream } of [dies, ends]) stream.socket?.resetIfAbandoned();
     const outcomes = [dies, ends].map(({ client }) =>
       readAll(client).then(
         () => "in order",

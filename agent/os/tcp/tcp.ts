@@ -11,8 +11,9 @@
 // A peer that responds early and resets leaves its response in our receive queue. Errors are
 // therefore reported only after all received data has been read.
 
+import { type BytesAtReset, type SocketControl } from "#agent/base/net/stream-capabilities.ts";
 import { NO_BYTES } from "#agent/base/bytes.ts";
-import type { BytesAtReset, CloseReason, StreamHandler } from "#agent/base/net/net.ts";
+import type { CloseReason, StreamHandler } from "#agent/base/net/net.ts";
 import { EDIT_HEADROOM } from "#agent/base/net/net.ts";
 import type { MovableStream, MovedEnd, MovedSocket } from "#agent/base/net/relay-state.ts";
 import { BUFFER_BYTES_MIN } from "#agent/base/net/window-budget.ts";
@@ -123,7 +124,7 @@ interface RareState {
  * Every idle connection has one of these, so add no fields: the 12 exactly fill the runtime's
  * 112-byte size class.
  */
-export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
+export class TcpStream implements MovableStream, SocketControl, Watcher, Receiver, Sender {
   handler: StreamHandler;
   readonly fd: number;
   readonly #loop: Loop;
@@ -173,6 +174,10 @@ export class TcpStream implements MovableStream, Watcher, Receiver, Sender {
   }
   get isOpen(): boolean {
     return this.#state === "open";
+  }
+
+  get socket(): SocketControl {
+    return this;
   }
 
   get hasUnread(): boolean {

@@ -4,6 +4,7 @@
 //
 // The runtime's loop calls the streams, thousands of them in one iteration. Each call therefore
 // reports progress to our loop, or the thread would count as stalled (ADR 102).
+import { type TlsControl } from "#agent/base/net/stream-capabilities.ts";
 import type { X509Certificate } from "node:crypto";
 import type {
   CloseReason,
@@ -95,7 +96,7 @@ export interface Dialling {
 const NOTHING = (): void => {};
 const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
-export class TlsStream implements Stream {
+export class TlsStream implements Stream, TlsControl {
   handler: StreamHandler;
   mesh: MeshPeer | undefined;
   tlsParameters: TlsParameters | undefined;
@@ -250,6 +251,9 @@ export class TlsStream implements Stream {
   setOpen(): void {
     this.#isOpen = true;
     if (this.dialling !== undefined) this.watchSilence();
+  }
+  get tlsControl(): TlsControl {
+    return this;
   }
   get isSilent(): boolean {
     return this.#watch?.isSilent === true;

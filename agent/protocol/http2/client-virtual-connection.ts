@@ -49,11 +49,11 @@ export class ClientVirtualConnection extends VirtualConnection {
 
   /** Also true if the tunnel that carries the connection has received GOAWAY. */
   override get isRetiring(): boolean {
-    return this.wire.isRetiring || this.parent?.isRetiring === true;
+    return this.wire.isRetiring || this.parent?.multiplexed?.isRetiring === true;
   }
 
-  get isAuthorizationOld(): boolean {
-    return this.parent?.isAuthorizationOld === true;
+  override get isAuthorizationOld(): boolean {
+    return this.parent?.multiplexed?.isAuthorizationOld === true;
   }
 
   protected override get isOpening(): boolean {
@@ -64,7 +64,7 @@ export class ClientVirtualConnection extends VirtualConnection {
    * True between requests, if the response has reached its Content-Length but its stream has not
    * ended yet, or if a reset is about to be reported.
    */
-  get isSettling(): boolean {
+  override get isSettling(): boolean {
     return this.sending !== "head";
   }
 

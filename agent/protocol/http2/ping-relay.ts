@@ -121,7 +121,7 @@ export class PingRelay {
 
   // ---- at the program that is checked
 
-  /** Implements Stream.checkPeer(). */
+  /** Implements Multiplexed.checkPeer(). */
   checkPeer(vconn: VirtualConnection, onAlive: () => void): void {
     if (this.#deps.now() - this.#peerMs < VALID_MS) {
       onAlive();

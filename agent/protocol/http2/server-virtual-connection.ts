@@ -1,5 +1,6 @@
 // A server-side virtual connection. It delivers a client's HTTP/2 requests as HTTP/1.1, and sends
 // the HTTP/1.1 responses written to it as frames.
+import { type Http2Client } from "#agent/base/net/stream-capabilities.ts";
 import type { CloseReason, StreamHandler } from "#agent/base/net/net.ts";
 import type { ResponseHead } from "#agent/protocol/http1/head.ts";
 import { REFUSED_UPGRADE } from "#agent/protocol/http1/parse-error.ts";
@@ -13,8 +14,7 @@ import type { FieldList } from "./hpack/field-list.ts";
 import { type Framing, framingOf, writeRequest } from "./to-http1.ts";
 import { type ParentConnection, UNTIL_ITS_END, VirtualConnection } from "./virtual-connection.ts";
 
-export class ServerVirtualConnection extends VirtualConnection {
-  readonly wireProtocol = "HTTP/2";
+export class ServerVirtualConnection extends VirtualConnection implements Http2Client {
   readonly #connection: ParentConnection;
   #isHead = false;
   /**
@@ -142,6 +142,10 @@ export class ServerVirtualConnection extends VirtualConnection {
     const { out } = this.wire;
     out.endBlock(this.streamId, writeTunnelBlock(head, out.bytes, at), false);
     this.input.onTunnelOpen();
+  }
+
+  get http2Client(): Http2Client {
+    return this;
   }
 
   enableFullDuplex(): void {

@@ -10,6 +10,7 @@
 import {
   type CloseReason,
   checkPartner,
+  type Multiplexed,
   type MeshPeer,
   type Stream,
   type StreamHandler,
@@ -40,7 +41,8 @@ export const UNTIL_ITS_END = { bodyKind: "until_close", contentLength: -1 } as c
 /** The part of an Http2Connection (connection.ts) that its virtual connections use. */
 export interface ParentConnection
   extends ReceivingConnection,
-    Pick<Stream, "parent" | "peerAddress" | "peerPort"> {
+    Pick<Stream, "peerAddress" | "peerPort"> {
+  readonly parent: Stream | undefined;
   readonly tls: Stream["tls"];
   readonly peerExpiry: Stream["peerExpiry"];
   readonly localEnd: string | undefined;
@@ -65,7 +67,7 @@ export interface ParentConnection
   count(reason: string): void;
 }
 
-export abstract class VirtualConnection implements Stream {
+export abstract class VirtualConnection implements Stream, Multiplexed {
   handler: StreamHandler;
   readonly mesh: MeshPeer | undefined = undefined;
   /** The current stream, or 0 if there is none. */
@@ -100,6 +102,15 @@ export abstract class VirtualConnection implements Stream {
   }
   get isRetiring(): boolean {
     return this.wire.isRetiring;
+  }
+  get isAuthorizationOld(): boolean {
+    return false;
+  }
+  get isSettling(): boolean {
+    return false;
+  }
+  get multiplexed(): Multiplexed {
+    return this;
   }
   get isSilent(): boolean {
     return this.parent?.isSilent === true;

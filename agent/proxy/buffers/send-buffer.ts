@@ -113,9 +113,9 @@ export class SendBuffer {
   /** Called once everything is written. */
   #acceptsMore(stream: Stream): boolean {
     if (this.#atLimit === "discarding" || this.#atLimit === "waiting") return true;
-    if (this.#atLimit === "full") stream.ping?.();
+    if (this.#atLimit === "full") stream.agent?.ping();
     this.#atLimit = "pinged";
-    if (stream.awaitsPong === true) return false;
+    if (stream.agent?.awaitsPong === true) return false;
     this.stopRetaining();
     return true;
   }

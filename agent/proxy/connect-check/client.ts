@@ -1,7 +1,8 @@
 // Asks another host's agent whether an app listens. The query is a stream of the type
 // `connectCheck`, and the reply is one byte. server.ts is the other end.
 
-import { IGNORE, type MeshTarget } from "#agent/base/net/net.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
+import { hasMark, IGNORE, type MeshTarget } from "#agent/base/net/net.ts";
 import type { ConnectResult, OnConnectResult } from "#agent/base/net/pending-connect.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import { PROBE_TIMEOUT_MS, probe } from "./probe.ts";
@@ -47,8 +48,8 @@ export function queryAgentOnce(
     ...IGNORE,
     onData: (_, bytes, start) => finish(CONNECT_RESULTS[bytes[start] as number] ?? "up", true),
     onEnd: () => finish("up"),
-    // `isUnprocessed`: that host no longer has the port.
-    onClose: ({ isUnprocessed }) => (isUnprocessed === true ? finish("refused", true) : failed()),
+    // With the mark, that host no longer has the port.
+    onClose: (closed) => (hasMark(closed, MARK.unprocessed) ? finish("refused", true) : failed()),
   });
   // A new session also gets a plain TCP probe, because the runtime does not report why a TLS
   // connection failed. It gives ECONNREFUSED for an unreachable host too.

@@ -44,7 +44,7 @@ export class LateReset extends ErrorBoundary implements OpenConnection, Due {
     context.markActive(predecessor);
     context.open.replace(predecessor, this);
     stream.handler = this;
-    stream.resetIfAbandoned?.();
+    stream.socket?.resetIfAbandoned();
   }
 
   onDue(): void {

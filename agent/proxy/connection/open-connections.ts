@@ -37,7 +37,7 @@ export interface OpenConnection {
   /**
    * Closes now if idle, otherwise after the in-flight work. Unless `isFinal`, two kinds of
    * connection stay open. One has never sent a request: its first may be in transit, and no client
-   * expects to retry that. The other is being retired by another agent (Stream.isRetiring), and
+   * expects to retry that. The other is being retired by another agent (Multiplexed.isRetiring), and
    * only that agent can tell whether a request is in transit.
    */
   drain(isFinal: boolean): void;
@@ -46,7 +46,7 @@ export interface OpenConnection {
   /** Aborts the connection now. */
   cut(): void;
   /**
-   * Releases the connection with Stream.release(), if it is between requests and another thread can
+   * Releases the connection (SocketControl.release()), if it is between requests and another thread can
    * continue it.
    */
   release?(mayGo: (fd: number) => boolean): boolean;

@@ -55,7 +55,7 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
   #connect(stream: Stream): void {
     this.stream = stream;
     this.isConnected = true;
-    stream.resetIfAbandoned?.();
+    stream.socket?.resetIfAbandoned();
     movableOf(stream)?.setOwner?.(this);
     this.#markUrgent();
   }

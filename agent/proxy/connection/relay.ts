@@ -2,6 +2,7 @@
 // an Upgrade. For backpressure, each direction buffers at most the bytes of one event and pauses
 // its source until they are sent. A half-close is propagated, and the other direction stays open.
 
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import {
   type CloseReason,
   type DialTarget,
@@ -316,7 +317,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     const isClientSlow = this.#down.sendBuffer.unsentBytes > 0;
     if (responses === undefined || !isConnected || hasEnded || isClientSlow)
       this.#responseTimer.pollDueMs = Number.POSITIVE_INFINITY;
-    else this.#responseTimer.poll(nowMs, this.ageMs, stream?.unreadByPeer?.(), responses);
+    else this.#responseTimer.poll(nowMs, this.ageMs, stream?.socket?.unreadByPeer(), responses);
   }
 
   flush(side: RelaySide): void {
@@ -360,7 +361,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     const isReset =
       movableOf(from.stream) !== undefined &&
       (code === "ECONNRESET" || code === "EPIPE") &&
-      from.stream?.isSessionGone !== true;
+      from.stream?.agent?.isSessionGone !== true;
     const { stream } = this.otherThan(from);
     // A program that is blocked in a write would never read them.
     if (!isReset || from.sendBuffer.unsentBytes > 0 || stream?.hasUndelivered?.(0) !== true) {
@@ -384,7 +385,7 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     const next = this.#hooks.connectFailed?.(code);
     if (next === undefined) {
       this.flags = "UF";
-      this.#down.stream?.resetUnprocessed?.();
+      this.#down.stream?.agent?.mark(MARK.unprocessed); // its client may try another endpoint
       this.cut();
     } else if (next !== "later") this.dial(next, this.#connectTimeoutMs);
   }

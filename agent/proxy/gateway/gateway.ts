@@ -173,7 +173,7 @@ function tlsClient(
     offer,
     onEstablished: (stream, certificate, isResumed) => {
       metricsOf(proxy, listener)?.countHandshake("ok", isResumed);
-      const tls = { serverName, certificate, parameters: stream.tlsParameters };
+      const tls = { serverName, certificate, parameters: stream.tlsControl?.tlsParameters };
       const now = proxy.view && gatewayListenerFor(proxy.view, { ...clientInfo, tls });
       if (now === undefined) proxy.refuse(stream, "not_declared", at(listenAddress));
       else dispatch(proxy, now, caller, stream);

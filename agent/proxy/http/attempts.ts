@@ -4,6 +4,8 @@
 //   idle -> waiting? -> connecting? -> sent -> (response) idle
 //             ^---- backing off <---------|
 
+import { hasMark } from "#agent/base/net/net.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import type { LogFields } from "#agent/base/log.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { statusInHead } from "#agent/protocol/grpc.ts";
@@ -241,7 +243,7 @@ export class Attempts implements Waiter {
   #reuse(idle: HttpUpstream): void {
     this.#use(idle);
     this.#exchange.timing?.onConnected(idle.stream);
-    if (!this.#mayResend()) idle.stream.mark?.("lastAttempt");
+    if (!this.#mayResend()) idle.stream.agent?.mark(MARK.lastAttempt);
     this.#state = "sent";
     if (this.#sendBuffer.unsentBytes > 0) this.writable();
   }
@@ -265,7 +267,7 @@ export class Attempts implements Waiter {
 
   connected(): void {
     this.#exchange.timing?.onConnected(this.#upstream?.stream);
-    if (!this.#mayResend()) this.stream?.mark?.("lastAttempt");
+    if (!this.#mayResend()) this.stream?.agent?.mark(MARK.lastAttempt);
     this.#noteLocalEnd();
     this.#state = "sent";
     this.#stepDueMs = NEVER;
@@ -337,13 +339,13 @@ export class Attempts implements Waiter {
     const grpcStatus = (grpc.hasStatus ? statusInHead(head) : undefined) ?? "";
     if (status < 400 && grpcStatus === "" && plan.retry.statusCodes.length === 0) return false;
     const isLimited = head.find(LIMITED_FIELD) >= 0;
-    const appFailure = stream?.isAppReset ? "reset" : stream?.isUnprocessed ? "refused" : undefined;
+    const appFailure = appFailureOn(stream);
     const fault = responseFault(target, head, { status, grpcStatus, isLimited, appFailure });
     return this.#recover(fault, isReusable && this.#exchange.isRequestSent);
   }
 
   #recoverIfUnprocessed(): boolean {
-    return this.stream?.isUnprocessed === true && this.#recover(FAULTS.unprocessed);
+    return hasMark(this.stream, MARK.unprocessed) && this.#recover(FAULTS.unprocessed);
   }
 
   /** Accepts this attempt's response and stops the per-try timeout, unless it covers the body. */
@@ -376,10 +378,8 @@ export class Attempts implements Waiter {
     this.drop();
     // The client's agent may try again. A gateway has tried its endpoints itself.
     const { plan, connection } = this.#exchange;
-    if (plan?.cluster?.view.isLocalApp === true) {
-      if (fault.reachedApp === "no") connection.from.markUnprocessed?.();
-      else connection.from.markAppReset?.();
-    }
+    if (plan?.cluster?.view.isLocalApp === true)
+      connection.from.agent?.mark(fault.reachedApp === "no" ? MARK.unprocessed : MARK.appReset);
     this.#exchange.fail(failure);
   }
 
@@ -393,7 +393,7 @@ export class Attempts implements Waiter {
     if (isExcused) this.#wantsNewConnection = true;
     else this.#report(fault);
     if (is === "reconnect" && fault.reachedApp === "maybe")
-      this.#exchange.connection.from.mark?.("resent");
+      this.#exchange.connection.from.agent?.mark(MARK.resent);
     this.drop(isReusable && !isExcused);
     if (is === "retry" || is === "failover") this.#exchange.onRetry(afterMs);
     else if (is === "reconnect") this.#exchange.timing?.onRetry();
@@ -523,4 +523,10 @@ export class Attempts implements Waiter {
   resumeResponse(): void {
     this.#upstream?.resume();
   }
+}
+
+/** Why the destination's agent has responded instead of its app, if it has said so. */
+function appFailureOn(stream: Stream | undefined): "reset" | "refused" | undefined {
+  if (hasMark(stream, MARK.appReset)) return "reset";
+  return hasMark(stream, MARK.unprocessed) ? "refused" : undefined;
 }

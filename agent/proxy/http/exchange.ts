@@ -7,8 +7,9 @@
 // A 2xx response does not end a request (RFC 9112 9.5, RFC 9113 8.1). The exchange stays in
 // `responding` until the request is sent too, or either side closes.
 
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { assert } from "#agent/base/assert.ts";
-import type { Stream } from "#agent/base/net/net.ts";
+import { hasMark, type Stream } from "#agent/base/net/net.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { BodyReader } from "#agent/protocol/http1/body.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
@@ -289,7 +290,7 @@ export class Exchange
       this.entry = this.#spareEntry;
       this.entry.begin(head);
     }
-    if (this.entry !== undefined || this.connection.from.wantsTiming === true)
+    if (this.entry !== undefined || this.connection.from.agent?.wantsTiming === true)
       this.timing ??= new RequestTiming(this.#context.deps.clock, this.startMs);
     this.response.begin(head);
     this.requestBody.begin(head);
@@ -324,7 +325,7 @@ export class Exchange
   /** Without a page here, the client's agent may have one. */
   #withPage(given: LocalReply): LocalReply {
     const reply = this.errorPages?.forReply(given) ?? given;
-    if (isMeshError(reply)) this.connection.from.mark?.("meshError");
+    if (isMeshError(reply)) this.connection.from.agent?.mark(MARK.meshError);
     return reply;
   }
 
@@ -514,7 +515,7 @@ export class Exchange
     if (head.status === UNAUTHORIZED && offersLogin(head)) this.isLogin = true;
     if (
       this.upgrade !== undefined &&
-      !isForwardableStatus(head.status, this.connection.from.awaitsAccept)
+      !isForwardableStatus(head.status, this.connection.from.http2Client?.awaitsAccept)
     ) {
       this.onInvalidResponse();
       return false;
@@ -549,10 +550,10 @@ export class Exchange
 
   /** Sends an error page instead of the upstream's response. Returns false if none applies. */
   #replaceError(head: ResponseHead, fields: FieldPlan | undefined, isReusable: boolean): boolean {
-    const isOfMesh = this.attempts.stream?.marks?.has("meshError") === true;
+    const isOfMesh = hasMark(this.attempts.stream, MARK.meshError);
     const page = this.errorPages?.forResponse(head, fields, isOfMesh);
     if (page === undefined) {
-      if (isOfMesh) this.connection.from.mark?.("meshError");
+      if (isOfMesh) this.connection.from.agent?.mark(MARK.meshError);
       return false;
     }
     this.#countResponse(head.status);
@@ -570,9 +571,9 @@ export class Exchange
     if (this.response.isHttp10 && (head.isChunked || this.#isFiltered)) return;
     this.isFullDuplex = true;
     const { from } = this.connection;
-    from.enableFullDuplex?.();
+    from.http2Client?.enableFullDuplex();
     // These streams are pooled, and an unrelated request must not wait behind this upload.
-    if (from.mesh !== undefined || from.wireProtocol !== undefined)
+    if (from.mesh !== undefined || from.http2Client !== undefined)
       this.response.keepsAlive = false;
   }
 
@@ -637,7 +638,7 @@ export class Exchange
       return;
     }
     // An early response may have crossed the body's last bytes.
-    if (!isReusable && this.requestBody.contentBytes > 0) this.attempts.stream?.lingerOnClose?.();
+    if (!isReusable && this.requestBody.contentBytes > 0) this.attempts.stream?.agent?.lingerOnClose();
     this.attempts.drop(isReusable && this.isRequestSent, true);
     const { filters } = this;
     if (this.#isFiltered) this.#awaitFilters();
@@ -656,7 +657,7 @@ export class Exchange
   /** Handles a 101 response. From here on, bytes are only relayed. */
   switchProtocols(upstream: HttpUpstream, bytes: Uint8Array, headEnd: number, end: number): void {
     const { upgrade } = this;
-    const { awaitsAccept } = this.connection.from;
+    const awaitsAccept = this.connection.from.http2Client?.awaitsAccept;
     const mayBe = upgrade && isValidUpgrade(this.#context.responseHead, upgrade, awaitsAccept);
     // If the request is incomplete, its rest would be lost or be read as the start of the new
     // protocol.

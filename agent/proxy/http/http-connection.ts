@@ -85,7 +85,7 @@ export class HttpConnection
     this.#activeMs = context.nowMs();
     const isResumed = context.resumed.delete(stream);
     if (isResumed) this.#requests = 1;
-    context.admit(this, stream.wireProtocol === undefined && !isResumed); // an HTTP/2 request head is complete on arrival, so it is never silent
+    context.admit(this, stream.http2Client === undefined && !isResumed); // an HTTP/2 request head is complete on arrival, so it is never silent
     if (stream.peerExpiry !== undefined) context.open.scanWithin(stream.peerExpiry.leftMs);
     watchIdle(this.#connectionSettings, this.#activeMs, context);
     stream.handler = this;
@@ -94,7 +94,7 @@ export class HttpConnection
   /** Undefined for an HTTP/2 stream or an agent's, whose end the client would not notice. */
   get #connectionSettings(): ListenerSettings | undefined {
     const { settings } = this.#handler;
-    if (settings === undefined || this.#stream.wireProtocol !== undefined) return undefined;
+    if (settings === undefined || this.#stream.http2Client !== undefined) return undefined;
     return this.#stream.mesh?.alpn.startsWith(AGENT_ALPN_PREFIX) ? undefined : settings;
   }
 
@@ -391,7 +391,7 @@ export class HttpConnection
     const exchange = this.#borrow();
     exchange.response.keepsAlive = false;
     // For delayReset(). The body's framing may be unknown, so all further input is discarded.
-    const isUploading = this.#stream.endWithUpload?.();
+    const isUploading = this.#stream.http2Client?.endWithUpload();
     if (isUploading) exchange.requestBody.begin(UNTIL_ITS_END);
     this.#state = isUploading ? "body" : "responding";
     exchange.reply(localReply(failure));
@@ -449,8 +449,9 @@ export class HttpConnection
 
   /** With HTTP/2, curl 7.88 loses a response if RST_STREAM(NO_ERROR) follows it at once. */
   delayReset(): boolean {
-    if (this.#state !== "body" || this.#stream.enableFullDuplex === undefined) return false;
-    this.#stream.enableFullDuplex();
+    const { http2Client } = this.#stream;
+    if (this.#state !== "body" || http2Client === undefined) return false;
+    http2Client.enableFullDuplex();
     return true;
   }
 
@@ -479,7 +480,7 @@ export class HttpConnection
       return;
     }
     this.#state = "head";
-    this.#stream.marks?.clear();
+    this.#stream.agent?.clearMarks();
     this.#giveExchangeBack();
     // A response that began before a change has not announced the close.
     if (
@@ -681,7 +682,7 @@ export class HttpConnection
 
   drain(isFinal: boolean): void {
     if (this.#state !== "head" || this.#buffered !== undefined) return;
-    if (isFinal || (this.#requests > 0 && this.#stream.isRetiring !== true))
+    if (isFinal || (this.#requests > 0 && this.#stream.multiplexed?.isRetiring !== true))
       this.#closeGracefully();
   }
 
@@ -693,7 +694,7 @@ export class HttpConnection
       return false;
     // The request count, the age and NTLM pinning exist only on this thread.
     if (requestsMax || connectionMsMax || this.context.pinnedUpstreams.has(this)) return false;
-    if (this.#stream.release?.(mayGo) !== true) return false;
+    if (this.#stream.socket?.release(mayGo) !== true) return false;
     this.#finish();
     return true;
   }

@@ -50,7 +50,7 @@ export function pinToClient(
   client: Client,
   pinnedUpstreams: PinnedUpstreams,
 ): void {
-  if (client.from.wireProtocol !== undefined) upstream.close();
+  if (client.from.http2Client !== undefined) upstream.close();
   else upstream.cluster.release(upstream, () => pinnedUpstreams.pin(client, upstream));
 }
 

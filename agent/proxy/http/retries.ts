@@ -2,6 +2,8 @@
 // A resend of a request that an app may have received uses one of the `attempts` that a route states,
 // also at the peer's agent (docs/design/gateways.md).
 
+import { hasMark } from "#agent/base/net/net.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { Backoff } from "#agent/base/backoff.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import type { RetryPolicy } from "#agent/policy/routing.ts";
@@ -76,7 +78,7 @@ export class Retries {
 
   #limits({ view, outageLimitMs }: UpstreamCluster, isReplayable: boolean): AttemptLimits {
     const { plan, connection, isIdempotent, startMs } = this.#request;
-    const mayResend = this.mayResend && connection.from.marks?.has("lastAttempt") !== true;
+    const mayResend = this.mayResend && !hasMark(connection.from, MARK.lastAttempt);
     const repeats = isIdempotent && mayResend ? "any" : "unreceived";
     // A new process or thread has no pooled connection whose silence would show the outage.
     const outageMs = Math.max(outageLimitMs - startMs, SYN_RETRIES_MS);
@@ -139,7 +141,9 @@ export class Retries {
 
   /** Counts the resend that the destination's agent has reported on `stream`, once. */
   countPeersResend(stream: Stream | undefined): void {
-    if (stream?.marks?.delete("resent") === true) this.#resends++;
+    if (!hasMark(stream, MARK.resent)) return;
+    stream?.agent?.clearMarks(MARK.resent);
+    this.#resends++;
   }
 
   /** True if all retries that the policy allows were used. */

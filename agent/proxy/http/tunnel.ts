@@ -33,7 +33,7 @@ export interface TunnelFacts<Role = unknown> {
 
 /**
  * Validates a 101: it may switch only to protocols that the request offered (RFC 9110 7.8). If
- * `accept` (Stream.awaitsAccept) is set, sec-websocket-accept must match it, because the client
+ * `accept` (Http2Client.awaitsAccept) is set, sec-websocket-accept must match it, because the client
  * cannot check that itself.
  */
 export function isValidUpgrade(

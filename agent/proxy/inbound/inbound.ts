@@ -1,5 +1,6 @@
 // The inbound path: terminates TLS if configured, detects the protocol, and serves HTTP requests to
 // a local workload's app.
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { STOPPING_SLOT } from "#agent/base/slots.ts";
 import { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
@@ -160,7 +161,7 @@ class InboundHandler implements RequestHandler {
   ): ForwardPlan | LocalReply | Pause {
     this.refresh();
     if (this.#filters === undefined) {
-      from.markUnprocessed?.();
+      from.agent?.mark(MARK.unprocessed);
       return this.#gone(this.#proxy.headView);
     }
     if (this.#caller.identity === undefined)

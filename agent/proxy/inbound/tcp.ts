@@ -258,7 +258,7 @@ class InboundTcp implements RelayHooks {
     }
     const relay = new Relay(stream, this.#proxy.context, this);
     const app = appTarget(this.#inbound, arrival, caller);
-    const mayFailOver = arrival.is === "mesh" && stream.isOnlyEndpoint !== true;
+    const mayFailOver = arrival.is === "mesh" && stream.agent?.isOnlyEndpoint !== true;
     const appConnectTimeoutMs = mayFailOver
       ? this.#proxy.config.appConnectTimeoutMs
       : SYN_RETRIES_MS;

@@ -195,8 +195,8 @@ export class InboundSession extends ErrorBoundary {
     this.#socket = socket;
     this.#transport = new SessionTransport(this.#udp, keys, socket, this.#onPayload.bind(this));
     this.#limit.cancel();
-    stream.setUserTimeout?.(this.#udp.bounds.outageMs);
-    stream.watchSilence?.();
+    stream.tlsControl?.setUserTimeout(this.#udp.bounds.outageMs);
+    stream.tlsControl?.watchSilence();
     this.#sendMessage(READY);
   }
 

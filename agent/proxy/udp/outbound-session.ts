@@ -239,7 +239,7 @@ export class OutboundSession extends ErrorBoundary {
 
   protected override opened(stream: Stream): void {
     this.#stream = stream;
-    stream.setUserTimeout?.(this.#udp.bounds.outageMs);
+    stream.tlsControl?.setUserTimeout(this.#udp.bounds.outageMs);
     const { datagrams } = this.#udp;
     const ports = { from: undefined, to: this.#target.port };
     const socket = datagrams.connectAlongside(stream, ports, {

@@ -203,7 +203,7 @@ export class HttpUpstream extends ErrorBoundary {
   begin(exchange: UpstreamListener): void {
     this.exchange = exchange;
     this.requests++;
-    this.stream.marks?.clear();
+    this.stream.agent?.clearMarks();
     this.#isInBody = false;
     if (this.#hasInterim) this.#interim.begin();
     this.#hasInterim = false;
@@ -223,7 +223,7 @@ export class HttpUpstream extends ErrorBoundary {
    * a multiplexed one.
    */
   get wasInUse(): boolean {
-    return this.requests > 1 || this.stream.isSessionGone === true;
+    return this.requests > 1 || this.stream.agent?.isSessionGone === true;
   }
 
   /**
@@ -474,7 +474,7 @@ export class HttpUpstream extends ErrorBoundary {
    * own response (RFC 9112 6.3).
    */
   #endsAt(stop: number, end: number): boolean {
-    return stop === end && this.stream.hasUnread !== true;
+    return stop === end && this.stream.socket?.hasUnread !== true;
   }
 
   protected override writable(): void {
@@ -499,7 +499,7 @@ export class HttpUpstream extends ErrorBoundary {
    */
   #wasClosedBeforeRequest(hasFin: boolean): boolean {
     if (this.hasResponse) return false;
-    const { acked, transmitted } = this.stream.bytesAtReset ?? {};
+    const { acked, transmitted } = this.stream.socket?.bytesAtReset ?? {};
     return transmitted === this.earlierBytes || (hasFin && acked === this.earlierBytes);
   }
 

@@ -1,6 +1,7 @@
 // One upstream cluster for one source identity: load balancer, outlier detection, circuit breaker
 // limits, and a pool of idle connections per endpoint. It outlives snapshots: it receives each new
 // view and keeps its connections.
+import { isUnfitForReuse } from "#agent/base/net/net.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { isWaypoint } from "#agent/policy/clusters.ts";
 import { ACCEPT_QUEUE_POLL_MS } from "#agent/proxy/connection/accept-queues.ts";
@@ -173,7 +174,7 @@ export class UpstreamCluster {
   takeIdle({ idle }: Target, source: string | undefined): HttpUpstream | undefined {
     for (;;) {
       const upstream = takeSettled(idle, source);
-      if (upstream?.stream.isRetiring === true || upstream?.stream.isAuthorizationOld === true)
+      if (upstream !== undefined && isUnfitForReuse(upstream.stream))
         upstream.close();
       else if (upstream?.closeIfExpiring() !== true) return upstream;
     }
@@ -224,8 +225,7 @@ export class UpstreamCluster {
     const isOld =
       upstream.generation !== this.generation ||
       upstream.isExpired ||
-      upstream.stream.isRetiring === true ||
-      upstream.stream.isUnprocessed === true || // the mark must not apply to a later response
+      upstream.stream.multiplexed?.isRetiring === true ||
       upstream.hasHalfClosed;
     if (this.isStale || isSpent || isOld || upstream.isEndpointGone || this.#context.isDraining) {
       upstream.close();
@@ -351,7 +351,7 @@ export class UpstreamCluster {
 
   closeRetiring(): void {
     for (const { idle } of this.view.targets) {
-      const retiring = idle.filter(({ stream }) => stream.isRetiring === true);
+      const retiring = idle.filter(({ stream }) => stream.multiplexed?.isRetiring === true);
       for (const upstream of retiring) idle.splice(idle.indexOf(upstream), 1);
       closeAll(retiring);
     }
@@ -467,7 +467,7 @@ export class UpstreamCluster {
 function takeSettled(idle: HttpUpstream[], source: string | undefined): HttpUpstream | undefined {
   for (let at = idle.length - 1; at >= 0; at--) {
     const upstream = idle[at] as HttpUpstream;
-    if (upstream.source !== source || upstream.stream.isSettling === true) continue;
+    if (upstream.source !== source || upstream.stream.multiplexed?.isSettling === true) continue;
     return at === idle.length - 1 ? idle.pop() : idle.splice(at, 1)[0];
   }
   return undefined;

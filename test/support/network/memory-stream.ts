@@ -1,4 +1,6 @@
 // One stream of memory-network.ts, and the faults that a test can inject into it.
+import { INERT_SOCKET } from "./inert-capabilities.ts";
+import { type SocketControl } from "#agent/base/net/stream-capabilities.ts";
 import type { CloseReason, MeshPeer, Stream, StreamHandler } from "#agent/base/net/net.ts";
 import type { MemoryFabric, MemoryNetwork } from "./memory-network.ts";
 
@@ -11,6 +13,8 @@ export type Fault =
   /** The peer stops reading and sending, and its host sends no error. */
   | { readonly is: "peer_falls_silent" };
 export type Step = "open" | "data" | "end" | "writable" | "write";
+
+const WITH_UNREAD: SocketControl = { ...INERT_SOCKET, hasUnread: true };
 
 export class MemoryStream implements Stream {
   handler: StreamHandler;
@@ -90,8 +94,9 @@ export class MemoryStream implements Stream {
     return taken;
   }
 
-  get hasUnread(): boolean {
-    return this.#inboxBytes > 0 || (this.#peerEnded && !this.#deliveredEnd);
+  get socket(): SocketControl {
+    const hasUnread = this.#inboxBytes > 0 || (this.#peerEnded && !this.#deliveredEnd);
+    return hasUnread ? WITH_UNREAD : INERT_SOCKET;
   }
 
   pause(): void {

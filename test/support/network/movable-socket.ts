@@ -1,5 +1,7 @@
 // In-memory plain sockets that outlive a process, like those of agent/os/tcp/tcp.ts. Each has a
 // descriptor and kernel counters, and delivers the peer's EOF again to its next owner.
+import { INERT_SOCKET } from "./inert-capabilities.ts";
+import { type SocketControl } from "#agent/base/net/stream-capabilities.ts";
 import { concat, NO_BYTES } from "#agent/base/bytes.ts";
 import { type CloseReason, IGNORE, type Stream, type StreamHandler } from "#agent/base/net/net.ts";
 import type {
@@ -155,8 +157,11 @@ export class MovableSocket implements MovableStream {
     this.#kernel.owner = undefined;
   }
 
-  resetIfAbandoned(): void {
-    this.#kernel.resetsOnClose = true;
+  get socket(): SocketControl {
+    const resetIfAbandoned = (): void => {
+      this.#kernel.resetsOnClose = true;
+    };
+    return { ...INERT_SOCKET, resetIfAbandoned };
   }
   prepareMove(): boolean {
     return true;

@@ -1,5 +1,7 @@
 // A peer agent that sends well-formed mux frames in random order. It tracks ids and offsets, and
 // prefers frames that keep the session open, so that it reaches the states of a resumption.
+import { MARKS_FROM } from "#agent/protocol/mesh/mux/frame.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { bytesOf, readWord } from "#agent/base/bytes.ts";
 import type { Random } from "#agent/base/clock.ts";
 import type { Stream } from "#agent/base/net/net.ts";
@@ -37,8 +39,8 @@ const COMMON = [
   checkpointed,
 ];
 const LIKELY: Readonly<Record<Role, readonly FrameKind[]>> = {
-  dialler: [...COMMON, FRAME.isolate, FRAME.ping, FRAME.resume],
-  acceptor: [...COMMON, FRAME.isolate, FRAME.unprocessed, FRAME.appReset],
+  dialler: [...COMMON, FRAME.isolate, FRAME.ping, FRAME.resume, FRAME.mark],
+  acceptor: [...COMMON, FRAME.isolate, FRAME.mark, FRAME.mark],
 };
 
 interface Session {
@@ -160,8 +162,14 @@ export class RandomMuxPeer {
       session.connection.send(muxFrame(kind, id, writeResume(resume)));
     } else if (kind === credit || kind === release || kind === FRAME.open)
       connection.send(muxFrame(kind, stream.id, count));
+    else if (kind === FRAME.mark) connection.send(muxFrame(kind, stream.id, this.#pickMark()));
     else if (kind === FRAME.secret) connection.send(muxFrame(kind, 0, secret));
     else connection.send(muxFrame(kind, kind > FRAME.secret ? 0 : stream.id));
+  }
+
+  #pickMark(): number {
+    const valid = Object.values(MARK).filter((mark) => mark & MARKS_FROM[this.#role]);
+    return pick(this.#random, valid) ?? 0;
   }
 
   #sendData({ session, id, link }: PeerStream, bytes: Uint8Array): void {

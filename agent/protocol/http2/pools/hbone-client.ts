@@ -49,7 +49,7 @@ export class DialledTunnel extends HboneTunnel {
     return this.#isOpening;
   }
 
-  get isAuthorizationOld(): boolean {
+  override get isAuthorizationOld(): boolean {
     return this.wire.deps.now() - this.#establishedMs >= AUTHORIZATION_AGE_MAX_MS;
   }
 

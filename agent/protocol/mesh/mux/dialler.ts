@@ -32,7 +32,7 @@ export interface MuxDiallerDeps {
   /** Identifies the source address and the kind of port that a new connection would have now. */
   boundSource(target: MeshTarget): string | undefined;
   /**
-   * Called when some streams are retiring; see Stream.isRetiring. Never called during a call from
+   * Called when some streams are retiring; see Multiplexed.isRetiring. Never called during a call from
    * their owner.
    */
   onRetiring(): void;

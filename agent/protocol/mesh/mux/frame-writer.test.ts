@@ -1,4 +1,5 @@
 // Tests how a session limits the kernel's queue.
+import { type TlsControl } from "#agent/base/net/stream-capabilities.ts";
 import { expect, test } from "bun:test";
 import type { Stream } from "#agent/base/net/net.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
@@ -26,9 +27,11 @@ function blockingLink() {
       room -= count;
       return count;
     },
-    limitUnsent(bytes) {
-      limit = bytes;
-    },
+    tlsControl: {
+      limitUnsent(bytes) {
+        limit = bytes;
+      },
+    } as TlsControl,
   };
   writer.open(connection as Stream);
   const [bulk, small] = [streamOf(1), streamOf(2)];

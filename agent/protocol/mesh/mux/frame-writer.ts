@@ -96,7 +96,7 @@ export class FrameWriter {
   open(connection: Stream): void {
     this.#connection = connection;
     this.output.peer = connection.peerAddress;
-    connection.limitUnsent?.(UNSENT_BYTES);
+    connection.tlsControl?.limitUnsent(UNSENT_BYTES);
   }
 
   /** True if further streams could overflow the output, as when a gateway's client opens and resets many. */
@@ -160,7 +160,7 @@ export class FrameWriter {
   #setQueue(frameBytes: number, unsentBytes: number): void {
     this.#frameBytes = frameBytes;
     this.#unsentBytesMax = unsentBytes;
-    this.#connection?.limitUnsent?.(unsentBytes);
+    this.#connection?.tlsControl?.limitUnsent(unsentBytes);
   }
 
   #accepts(bytes: number): boolean {

@@ -57,7 +57,8 @@ test("unknown kinds, and lengths, stream ids or senders that are invalid for a k
     { length: 4, kind: FRAME.open, stream: 0 },
     { length: 0, kind: FRAME.credit, stream: 1 },
     { length: 0, kind: FRAME.retired, stream: 1 },
-    { length: 0, kind: FRAME.unprocessed, stream: 1 },
+    { length: 0, kind: FRAME.mark, stream: 1 },
+    { length: 0, kind: FRAME.pong, stream: 1 },
     { length: 0, kind: 0 as Frame["kind"], stream: 1 },
     { length: 0, kind: 99 as Frame["kind"], stream: 0 },
   ];

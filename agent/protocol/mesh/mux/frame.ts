@@ -3,6 +3,7 @@
 // followed by its payload:
 //
 //   length (24 bits) | kind (8) | stream (32), big-endian
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { readWord, writeWord } from "#agent/base/bytes.ts";
 import {
   PHASES,
@@ -30,16 +31,8 @@ export const FRAME = {
   /** Follows `reclaim` or `window`. Payload: the bytes given up, as a word. */
   release: 8,
 
-  /** The current request has not reached the app. An error response or `reset` follows. */
-  unprocessed: 9,
-  /** The app closed without a response to the current request. An error response follows. */
-  appReset: 10,
-  /** The response that follows is an agent's own error, so an ErrorPage may replace its body. */
-  meshError: 36,
-  /** The current request was resent after a pooled connection closed. The app may get it twice. */
-  resent: 37,
-  /** The route's retries are used up, so the next request must not be resent in that way. */
-  lastAttempt: 38,
+  /** Payload: bits of MARK that the sender may set (see MARKS_FROM), as a word. */
+  mark: 9,
   /** One at a time. `pong` follows once the stream's owner has read the data before it. */
   ping: 11,
   pong: 12,
@@ -117,6 +110,12 @@ export const WINDOW_BYTES_MAX = 16 << 20;
 
 export type Role = "dialler" | "acceptor";
 
+/** Any other bit in a `mark` frame is a protocol error. */
+export const MARKS_FROM: Readonly<Record<Role, number>> = {
+  dialler: MARK.lastAttempt,
+  acceptor: MARK.unprocessed | MARK.appReset | MARK.meshError | MARK.resent,
+};
+
 interface FrameRule {
   /** The length of the payload. Default 0. */
   readonly bytes?: number;
@@ -134,11 +133,7 @@ const RULES: Readonly<Record<Exclude<FrameKind, typeof FRAME.data>, FrameRule>> 
   [FRAME.credit]: { bytes: WORD_BYTES },
   [FRAME.reclaim]: {},
   [FRAME.release]: { bytes: WORD_BYTES },
-  [FRAME.unprocessed]: { from: "acceptor" },
-  [FRAME.appReset]: { from: "acceptor" },
-  [FRAME.meshError]: { from: "acceptor" },
-  [FRAME.resent]: { from: "acceptor" },
-  [FRAME.lastAttempt]: { from: "dialler" },
+  [FRAME.mark]: { bytes: WORD_BYTES },
   [FRAME.peerCheck]: {},
   [FRAME.peerAlive]: {},
   [FRAME.ping]: { from: "dialler" },

@@ -141,7 +141,7 @@ test("a connection that the peer's process closes fails all its streams, and uno
   v.sessions[0]?.close();
   v.clock.pass(100);
   expect(talks.map((one) => one.outcome.reason?.is)).toEqual(["failed", "failed", "failed"]);
-  expect(talks.map((one) => one.stream.isSessionGone)).toEqual([true, true, true]);
+  expect(talks.map((one) => one.stream.agent?.isSessionGone)).toEqual([true, true, true]);
 });
 
 test("a stream reset by its peer reports that its connection is still alive", () => {
@@ -150,7 +150,7 @@ test("a stream reset by its peer reports that its connection is still alive", ()
   const { outcome, stream } = talk(w, 1, 10);
   w.clock.pass(100);
   expect(outcome.reason?.is).toBe("failed");
-  expect(stream.isSessionGone).toBe(false);
+  expect(stream.agent?.isSessionGone).toBe(false);
   expect(w.sessions.map((one) => one.isOpen)).toEqual([true]);
 });
 

@@ -373,7 +373,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     this.connection = connection;
     this.writer.open(connection);
     connection.handler = this;
-    connection.watchSilence?.();
+    connection.tlsControl?.watchSilence();
     this.window.share = shareOf(connection.mesh);
     this.window.update();
     if (this.target === undefined) return;
@@ -518,7 +518,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   #onUserTimeout(ms: number): boolean {
     if (ms === 0 || ms > USER_TIMEOUT_MS_MAX || this.lastId > 0) return false;
     this.#userTimeoutMs = ms;
-    this.connection?.setUserTimeout?.(ms);
+    this.connection?.tlsControl?.setUserTimeout(ms);
     return true;
   }
 

@@ -6,13 +6,15 @@
 // A stream sends nothing while it awaits, so it can still fail over if the peer is gone.
 // An open stream leaves its session when both directions have ended, or to continue in another
 // session (resumption.ts).
+import { type AgentChannel, MARK, type Mark } from "#agent/base/net/stream-capabilities.ts";
 import type { PhaseDurations } from "#agent/base/format/phases.ts";
 import {
   checkPartner,
   IGNORE,
   type MeshPeer,
   type MeshTarget,
-  type RequestMark,
+  type Multiplexed,
+  hasMark,
   type Stream,
   type StreamHandler,
   UNPROCESSED,
@@ -21,6 +23,7 @@ import type { MovedLink } from "#agent/base/net/relay-state.ts";
 import {
   FRAME,
   type FrameKind,
+  MARKS_FROM,
   ONLY_ENDPOINT,
   type Resume,
   resumeIdOf,
@@ -68,7 +71,7 @@ interface ParentSession
   forget(stream: MuxStream): void;
 }
 
-export class MuxStream implements Stream {
+export class MuxStream implements Stream, AgentChannel, Multiplexed {
   handler: StreamHandler;
   readonly type: StreamType;
   readonly deps: MuxStreamDeps;
@@ -89,9 +92,7 @@ export class MuxStream implements Stream {
   /** True if the stream may try another session, because its first one may have been stale. */
   mayRedial = false;
   isSessionGone = false;
-  isUnprocessed = false;
-  isAppReset = false;
-  marks: Set<RequestMark> | undefined;
+  marks = 0;
   isOnlyEndpoint = false;
   awaitsPong = false;
   wantsTiming = false;
@@ -152,8 +153,21 @@ export class MuxStream implements Stream {
   get #isServer(): boolean {
     return this.#session?.target === undefined;
   }
+  get agent(): AgentChannel {
+    return this;
+  }
+  get multiplexed(): Multiplexed {
+    return this;
+  }
   get isRetiring(): boolean {
-    return this.#session?.retirement !== "none" || this.isAppReset; // the mark must not apply to a later response
+    return this.#session?.retirement !== "none";
+  }
+  /** The peer authorizes each request. */
+  get isAuthorizationOld(): boolean {
+    return false;
+  }
+  get isSettling(): boolean {
+    return false;
   }
   get parent(): Stream | undefined {
     return this.#session?.connection;
@@ -197,10 +211,6 @@ export class MuxStream implements Stream {
     return written;
   }
 
-  markUnprocessed(): void {
-    this.sendFrame(FRAME.unprocessed);
-  }
-
   markUrgent(afterBytes: number): void {
     this.urgentOffset = this.sent + afterBytes;
     this.#isUrgentDue = true;
@@ -216,12 +226,12 @@ export class MuxStream implements Stream {
     this.#lingersOnClose = true;
   }
 
-  markAppReset(): void {
-    this.sendFrame(FRAME.appReset);
+  mark(mark: Mark): void {
+    this.sendFrame(FRAME.mark, mark);
   }
 
-  mark(mark: RequestMark): void {
-    this.sendFrame(FRAME[mark]);
+  clearMarks(mark?: Mark): void {
+    this.marks = mark === undefined ? 0 : this.marks & ~mark;
   }
 
   requestTiming(): void {
@@ -246,11 +256,6 @@ export class MuxStream implements Stream {
       this.#nextCheckMs = nowMs + CHECK_GAP_MS;
       this.sendFrame(FRAME.peerCheck);
     }
-  }
-
-  resetUnprocessed(): void {
-    this.markUnprocessed();
-    this.reset();
   }
 
   ping(): void {
@@ -496,9 +501,8 @@ export class MuxStream implements Stream {
         this.awaitsPong = false;
         this.deps.soon(() => this.writable());
         return true;
-      case FRAME.unprocessed:
-        this.isUnprocessed = true;
-        return true;
+      case FRAME.mark:
+        return this.#onMark(word);
       case FRAME.peerCheck:
         checkPartner(this, () => this.sendFrame(FRAME.peerAlive));
         return true;
@@ -506,15 +510,6 @@ export class MuxStream implements Stream {
         this.#onPeerAlive?.();
         this.#onPeerAlive = undefined;
         return true;
-      case FRAME.appReset:
-        this.isAppReset = true;
-        return true;
-      case FRAME.meshError:
-        return this.#onMark("meshError");
-      case FRAME.resent:
-        return this.#onMark("resent");
-      case FRAME.lastAttempt:
-        return this.#onMark("lastAttempt");
       case FRAME.timingRequest:
         this.wantsTiming = true;
         return true;
@@ -523,9 +518,9 @@ export class MuxStream implements Stream {
     }
   }
 
-  #onMark(mark: RequestMark): true {
-    this.marks ??= new Set();
-    this.marks.add(mark);
+  #onMark(marks: number): boolean {
+    if ((marks & ~MARKS_FROM[this.#isServer ? "dialler" : "acceptor"]) !== 0) return false;
+    this.marks |= marks;
     return true;
   }
 
@@ -618,7 +613,7 @@ export class MuxStream implements Stream {
 
   #onReset(): void {
     if (this.#resumption?.onReset() === true) return;
-    const isUnprocessed = this.type === "tcp" && this.isUnprocessed && this.receiver.received === 0;
+    const isUnprocessed = this.type === "tcp" && hasMark(this, MARK.unprocessed) && this.receiver.received === 0;
     this.fail(isUnprocessed ? UNPROCESSED : "ECONNRESET", !isUnprocessed);
   }
 

@@ -187,7 +187,7 @@ class ExtAuthzFilter implements HttpFilter {
       },
       client: client === caller.address ? direct : `${client}:0`,
       tls: from.tls,
-      protocol: from.wireProtocol ?? `HTTP/1.${head.minorVersion}`,
+      protocol: from.http2Client ? "HTTP/2" : `HTTP/1.${head.minorVersion}`,
       wallMs: this.#proxy.deps.clock.wallMs(),
       route: "",
       host: inbound.view.snapshot.host.name,

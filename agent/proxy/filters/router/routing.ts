@@ -194,7 +194,7 @@ export abstract class RouteSteps {
       peers: this.peersOf(from),
       client: this.clientOf(from),
       tls: from.tls,
-      protocol: from.wireProtocol ?? `HTTP/1.${head.minorVersion}`,
+      protocol: from.http2Client ? "HTTP/2" : `HTTP/1.${head.minorVersion}`,
       wallMs: this.proxy.deps.clock.wallMs(),
       route: route.name,
       host: this.proxy.view?.snapshot.host.name ?? "",

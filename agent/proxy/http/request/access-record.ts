@@ -263,7 +263,7 @@ function fillRecord(
   record["start_time"] = VIEWS.startTime.at(wallMs - durationMs);
   record["method"] = named?.method;
   record["path"] = named?.path;
-  record["protocol"] = downstream.wireProtocol ?? versionOf(request);
+  record["protocol"] = downstream.http2Client ? "HTTP/2" : versionOf(request);
   record["response_code"] = request.status;
   record["grpc_status"] = request.grpc.label;
   record["response_flags"] = request.flags;

@@ -6,6 +6,7 @@
 //     ^------ retry <-----|
 //
 // The destination's agent reports its own phases. They replace `app`, and the remainder is `network`.
+import { type AgentChannel } from "#agent/base/net/stream-capabilities.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import {
   PHASE_INDEX,
@@ -27,7 +28,7 @@ export class RequestTiming {
   #isInPlugins = false;
   /** When the last attempt first requested a connection. */
   #attemptMs: number | undefined;
-  #upstream: Stream | undefined;
+  #upstream: AgentChannel | undefined;
   #hasReport = false;
 
   constructor(clock: Pick<Clock, "nowMs" | "preciseMs">, startMs: number) {
@@ -74,8 +75,8 @@ export class RequestTiming {
   onConnected(upstream: Stream | undefined): void {
     this.enter("app");
     this.sentMs = this.#sinceMs;
-    this.#upstream = upstream;
-    upstream?.requestTiming?.();
+    this.#upstream = upstream?.agent;
+    this.#upstream?.requestTiming();
   }
 
   /** Moves the failed attempt's time to `retry`. */
@@ -99,10 +100,10 @@ export class RequestTiming {
   }
 
   /** Call it before each write of the response. It reports once, before the final head. */
-  reportTo(downstream: Stream): void {
-    if (downstream.wantsTiming !== true || this.#phase !== PHASE_INDEX.transfer) return;
+  reportTo({ agent }: Stream): void {
+    if (agent?.wantsTiming !== true || this.#phase !== PHASE_INDEX.transfer) return;
     this.update();
-    downstream.reportTiming?.(this.#durations);
+    agent.reportTiming(this.#durations);
   }
 
   /** The peer is not trusted, so its phases are limited to the time that this agent has waited. */

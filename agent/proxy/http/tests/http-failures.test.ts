@@ -1,4 +1,5 @@
 // Tests upstream failures: response flags, timeouts, retries and stale pooled connections.
+import { INERT_AGENT } from "#test/support/network/inert-capabilities.ts";
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
@@ -220,8 +221,8 @@ describe("upstream failures", () => {
     const dialPlainly = network.dial.bind(network);
     network.dial = (target, handler) => {
       const stream = dialPlainly(target, handler);
-      const isCarrierGone = (): boolean => !isStreamOnly && !stream.isOpen;
-      return Object.defineProperty(stream, "isSessionGone", { get: isCarrierGone });
+      const get = () => ({ ...INERT_AGENT, isSessionGone: !isStreamOnly && !stream.isOpen });
+      return Object.defineProperty(stream, "agent", { get });
     };
     mesh.server.network.listenMesh(15008, {
       identityOf: () => SERVER_ID,

@@ -1,5 +1,7 @@
 // Injects a delay at one place of two agents' data path, and expects it in that phase alone.
 
+import { type AgentChannel } from "#agent/base/net/stream-capabilities.ts";
+import { INERT_AGENT } from "#test/support/network/inert-capabilities.ts";
 import { describe, expect, test } from "bun:test";
 import { PHASES, phaseField } from "#agent/base/format/phases.ts";
 import type { Stream } from "#agent/base/net/net.ts";
@@ -228,10 +230,10 @@ test("the client and the app receive the same bytes with and without timing", ()
 });
 
 test("a peer cannot report more than the wait, and without a report the network is unknown", () => {
-  const phasesWith = (timing: Stream["timing"]) => {
+  const phasesWith = (timing: AgentChannel["timing"]) => {
     let nowMs = 0;
     const request = new RequestTiming({ nowMs: () => nowMs }, 0);
-    request.onConnected({ timing } as Stream);
+    request.onConnected({ agent: { ...INERT_AGENT, timing } } as Stream);
     nowMs = 50;
     request.onResponse();
     return [request.durationOf("app"), request.durationOf("network")];

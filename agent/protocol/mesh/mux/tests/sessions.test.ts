@@ -16,7 +16,7 @@ test("peers of a draining server open new streams on other connections, and open
   expect([before.outcome.got, before.outcome.reason]).toEqual([2_000_000, undefined]);
   expect(after.outcome.got).toBe(1_000);
   expect(w.events).toContain("retiring");
-  expect(before.stream.isRetiring).toBe(true);
+  expect(before.stream.multiplexed?.isRetiring).toBe(true);
   expect(w.accepting.pollDrained()).toBe(true);
   expect(w.sessions.length).toBeGreaterThan(1);
 });
@@ -69,12 +69,12 @@ test("a renewed certificate ends no stream, and new ones use a new connection as
   const meanwhile = talk(w, 2, 1_000);
   expect(w.opensAtOnce(meanwhile.stream)).toBe(true);
   w.clock.pass(20);
-  expect([before, meanwhile].map(({ stream }) => stream.isRetiring)).toEqual([true, true]);
+  expect([before, meanwhile].map(({ stream }) => stream.multiplexed?.isRetiring)).toEqual([true, true]);
   const after = talk(w, 3, 1_000);
   w.clock.pass(20_000);
   const all = [before, meanwhile, after];
   expect(all.map(({ outcome }) => outcome.got)).toEqual([900_000, 1_000, 1_000]);
-  expect(after.stream.isRetiring).toBe(false);
+  expect(after.stream.multiplexed?.isRetiring).toBe(false);
   expect(w.sessions.map((one) => one.isOpen)).toEqual([false, true]);
 });
 
@@ -86,7 +86,7 @@ test("a connection is retired as soon as its replacement fails, and later connec
   w.server.unlisten(15008);
   w.client.renewed(new Set(["spiffe://mesh/a"]));
   w.clock.pass(10);
-  expect([before.stream.isRetiring, before.outcome.isOver]).toEqual([true, false]);
+  expect([before.stream.multiplexed?.isRetiring, before.outcome.isOver]).toEqual([true, false]);
   w.listen();
   const held = w.client.dial(TARGET, quiet);
   w.clock.pass(20_000);
@@ -104,11 +104,11 @@ test("a silent session retires the others to its host, but not those that replac
   w.clock.pass(20);
   const [first, second] = w.dialled;
   first?.handler.onSilence?.(first);
-  expect(old.map(({ isRetiring }) => isRetiring)).toEqual([true, true]);
+  expect(old.map(({ multiplexed }) => multiplexed?.isRetiring)).toEqual([true, true]);
   const fresh = w.client.dial(other, quiet);
   w.clock.pass(20);
   second?.handler.onSilence?.(second);
-  expect([fresh.isOpen, fresh.isRetiring]).toEqual([true, false]);
+  expect([fresh.isOpen, fresh.multiplexed?.isRetiring]).toEqual([true, false]);
 });
 
 test("a request fails unsent if its session falls silent before the peer has its secret", () => {
@@ -131,9 +131,9 @@ test("a replacement connection that never opens is abandoned after 5 s", () => {
   w.fabric.silent.add("10.0.0.2:15008");
   w.client.renewed(new Set(["spiffe://mesh/a"]));
   w.clock.pass(4_990);
-  expect(before.stream.isRetiring).toBe(false);
+  expect(before.stream.multiplexed?.isRetiring).toBe(false);
   w.clock.pass(20);
-  expect(before.stream.isRetiring).toBe(true);
+  expect(before.stream.multiplexed?.isRetiring).toBe(true);
 });
 
 test("a busy connection gets a second one, and no stream waits while capacity is left", () => {

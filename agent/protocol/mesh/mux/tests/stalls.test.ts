@@ -38,11 +38,11 @@ test.each(["before", "after"])("a stream that closes %s a ping arrives still rep
   const w = streamWorld(2);
   const { client, server } = connectTcp(w);
   server.stream?.pause();
-  client.stream?.ping?.();
+  client.stream?.agent?.ping();
   if (when === "after") w.clock.pass(100);
   server.stream?.close();
   w.clock.pass(100);
-  expect([client.stream?.awaitsPong, client.hasEnded, client.closed]).toEqual([
+  expect([client.stream?.agent?.awaitsPong, client.hasEnded, client.closed]).toEqual([
     false,
     true,
     undefined,
@@ -58,7 +58,7 @@ test("new streams stop joining a session whose handshake hangs", () => {
   w.clock.pass(5_100);
   const second = w.client.dial(TCP, quiet);
   w.clock.pass(60_000);
-  expect([second.isOpen, second.isRetiring, first.closed]).toEqual([true, false, undefined]);
+  expect([second.isOpen, second.multiplexed?.isRetiring, first.closed]).toEqual([true, false, undefined]);
 });
 
 test("many small writes to streams that were reset do not end their session", () => {
