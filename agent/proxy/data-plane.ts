@@ -2,9 +2,9 @@
 // outbound or gateway path. Each connection starts with the snapshot that is current at that time.
 // Also implements draining.
 
-import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import type { MeshPeer, OriginalDestination, Stream } from "#agent/base/net/net.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { CallRecorder } from "#agent/observe/calls/call-recorder.ts";
 import { PolicyLog } from "#agent/observe/logs/policy-log.ts";
 import type { Counter } from "#agent/observe/metrics/series.ts";

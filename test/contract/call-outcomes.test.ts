@@ -18,7 +18,7 @@ import {
 import { SeriesGrowth } from "#agent/observe/metrics/series-growth.ts";
 import { FAILED, REFUSED } from "#agent/policy/canary-analysis.ts";
 import { COUNTER } from "#agent/policy/rollout-counters.ts";
-import { CountedRequest } from "#agent/proxy/http/counted-request.ts";
+import { CountedRequest } from "#agent/proxy/filters/router/counted-request.ts";
 import { type RolloutGuard, VersionCount } from "#agent/resilience/rollout-guard.ts";
 import { evidenceOfWave } from "#cli/canary/verdict.ts";
 import { replyOutcomes } from "#registry/traffic/edge-outcomes.ts";
@@ -74,9 +74,11 @@ const CONTROLLERS: Record<string, (call: Call) => Weight> = {
   rollout([status, flags, grpc = ""]) {
     const added: number[] = [];
     const guard = { add: (counter: number) => added.push(counter - COUNTER.before), wait() {} };
-    const request = new CountedRequest();
-    request.sent(new VersionCount(guard as unknown as RolloutGuard, false), 0);
-    request.ended({ status, flags, grpc: { status: grpc }, attempts: { wasRetried: false } }, 1);
+    const counted = new CountedRequest(new VersionCount(guard as unknown as RolloutGuard, false));
+    const attempts = { wasRetried: false };
+    const request = { startMs: 0, status, flags, grpc: { status: grpc }, attempts };
+    counted.onUpstreamStart(request);
+    counted.onEnd(request, true, 1);
     return weigh(Number(!added.includes(REFUSED)), Number(added.includes(FAILED)));
   },
   upgrade(call) {

@@ -2,7 +2,13 @@
 // allocate nothing. agent/os implements them on epoll and the runtime's TLS.
 // test/support/network/memory-network.ts implements them in memory, on virtual time.
 import type { PeerExpiry } from "./peer-expiry.ts";
-import type { AgentChannel, Http2Client, Mark, SocketControl, TlsControl } from "./stream-capabilities.ts";
+import type {
+  AgentChannel,
+  Http2Client,
+  Mark,
+  SocketControl,
+  TlsControl,
+} from "./stream-capabilities.ts";
 import type { TlsFacts, TlsParameters } from "./tls-settings.ts";
 
 /**

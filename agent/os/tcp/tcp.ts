@@ -11,11 +11,11 @@
 // A peer that responds early and resets leaves its response in our receive queue. Errors are
 // therefore reported only after all received data has been read.
 
-import { type BytesAtReset, type SocketControl } from "#agent/base/net/stream-capabilities.ts";
 import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { CloseReason, StreamHandler } from "#agent/base/net/net.ts";
 import { EDIT_HEADROOM } from "#agent/base/net/net.ts";
 import type { MovableStream, MovedEnd, MovedSocket } from "#agent/base/net/relay-state.ts";
+import type { BytesAtReset, SocketControl } from "#agent/base/net/stream-capabilities.ts";
 import { BUFFER_BYTES_MIN } from "#agent/base/net/window-budget.ts";
 import {
   BATCHED_BYTES_MAX,

@@ -4,7 +4,7 @@
 //
 // The runtime's loop calls the streams, thousands of them in one iteration. Each call therefore
 // reports progress to our loop, or the thread would count as stalled (ADR 102).
-import { type TlsControl } from "#agent/base/net/stream-capabilities.ts";
+
 import type { X509Certificate } from "node:crypto";
 import type {
   CloseReason,
@@ -15,6 +15,7 @@ import type {
 } from "#agent/base/net/net.ts";
 import { EDIT_HEADROOM, IGNORE } from "#agent/base/net/net.ts";
 import type { PeerExpiry } from "#agent/base/net/peer-expiry.ts";
+import type { TlsControl } from "#agent/base/net/stream-capabilities.ts";
 import type { TlsDetails, TlsFacts, TlsParameters } from "#agent/base/net/tls-settings.ts";
 import { userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
 import { BUFFER_BYTES_MIN } from "#agent/base/net/window-budget.ts";

@@ -1,7 +1,8 @@
 // A server-side virtual connection. It delivers a client's HTTP/2 requests as HTTP/1.1, and sends
 // the HTTP/1.1 responses written to it as frames.
-import { type Http2Client } from "#agent/base/net/stream-capabilities.ts";
+
 import type { CloseReason, StreamHandler } from "#agent/base/net/net.ts";
+import type { Http2Client } from "#agent/base/net/stream-capabilities.ts";
 import type { ResponseHead } from "#agent/protocol/http1/head.ts";
 import { REFUSED_UPGRADE } from "#agent/protocol/http1/parse-error.ts";
 import { readResponseHead } from "#agent/protocol/http1/read-response.ts";

@@ -10,8 +10,8 @@
 import {
   type CloseReason,
   checkPartner,
-  type Multiplexed,
   type MeshPeer,
+  type Multiplexed,
   type Stream,
   type StreamHandler,
   UNPROCESSED,

@@ -1,9 +1,9 @@
 // Asks another host's agent whether an app listens. The query is a stream of the type
 // `connectCheck`, and the reply is one byte. server.ts is the other end.
 
-import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { hasMark, IGNORE, type MeshTarget } from "#agent/base/net/net.ts";
 import type { ConnectResult, OnConnectResult } from "#agent/base/net/pending-connect.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import { PROBE_TIMEOUT_MS, probe } from "./probe.ts";
 

@@ -2,7 +2,6 @@
 // an Upgrade. For backpressure, each direction buffers at most the bytes of one event and pauses
 // its source until they are sent. A half-close is propagated, and the other direction stays open.
 
-import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import {
   type CloseReason,
   type DialTarget,
@@ -11,6 +10,7 @@ import {
   UNPROCESSED,
 } from "#agent/base/net/net.ts";
 import { type MovedRelay, type MovedSide, movableOf } from "#agent/base/net/relay-state.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
 import type { ResponseCounters } from "#agent/observe/metrics/request-metrics.ts";
 import { dueAfter } from "./config.ts";

@@ -1,5 +1,6 @@
 // The interface between an HTTP filter and the proxy. agent/proxy/filters/chain.ts lists the
 // filters, and docs/development/adding-a-filter.md shows how to add one.
+
 import type { OriginalDestination, Stream } from "#agent/base/net/net.ts";
 import type { Denial } from "#agent/observe/logs/denial-log.ts";
 import type { Caller, RequestView } from "#agent/policy/request-view.ts";
@@ -7,9 +8,11 @@ import type { HeaderField, HttpRoute } from "#agent/policy/routing.ts";
 import type { Service } from "#agent/policy/snapshot.ts";
 import type { QueryEdits } from "#agent/protocol/ext-authz/check.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
+import type { ActiveRequest } from "#agent/proxy/http/filter-state.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import type { LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
-import type { Share } from "#agent/resilience/fair-shares.ts";
+import type { RequestWatcher } from "#agent/proxy/http/request-watcher.ts";
+import type { StreamFilter } from "#agent/proxy/http/stream-filter.ts";
 import type { Inbound } from "./arrival.ts";
 import type { ClientView } from "./mesh-view.ts";
 
@@ -57,6 +60,10 @@ export interface ChainRequest {
   readonly clientKey: string;
   /** The client's connection or HTTP/2 stream. Undefined in onTunnel(). */
   readonly from: Stream | undefined;
+  /** The body's size so far, the timing and the log entry. Defined in onRequest() and onPaused(). */
+  readonly active: ActiveRequest | undefined;
+  /** The stream filters so far, also those from before a pause. */
+  readonly streamFilters: readonly StreamFilter[];
   /** The parsed head, with the mutations of earlier filters. */
   readonly head: RequestHead;
   /** The request as policies see it. */
@@ -74,6 +81,10 @@ export interface ChainRequest {
    * returns the 431 that the filter must return.
    */
   mutate(mutation: RequestMutation): LocalReply | undefined;
+  /** Adds a filter for whole messages, next to the client (`first`) or to the upstream. */
+  addStreamFilter(filter: StreamFilter, position: "first" | "last"): void;
+  /** Subscribes to the request's further events. Repeat it after a pause. */
+  watch(watcher: RequestWatcher): void;
   /** Subscribes `filter` to this request's response. Other requests pay nothing for the hook. */
   watchResponse<State>(filter: Pick<HttpFilter<State>, "onResponse">, state: State): void;
   /**
@@ -90,11 +101,6 @@ export interface FilterRequest extends ChainRequest {
   readonly inbound: Inbound;
   /** True if the caller is a trusted proxy, whose requests can come from different clients. */
   readonly isProxied: boolean;
-  /**
-   * The share of a concurrency limit from which the request takes its permit. It stays set for the
-   * caller's next request.
-   */
-  share: Share | undefined;
 }
 
 /** A request that a local workload sends. The filters see it before the router. */

@@ -17,6 +17,7 @@ import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { AdaptiveLimit } from "#agent/resilience/adaptive-limit.ts";
 import { FairShares, type Share } from "#agent/resilience/fair-shares.ts";
 import { type FilterFactory, perThread } from "./factory.ts";
+import { Permit } from "./permit.ts";
 
 type ConcurrencyLimit = FilterConfig<"concurrencyLimit">;
 
@@ -51,9 +52,9 @@ class ConcurrencyLimitFilter implements HttpFilter {
   }
 
   onRequest(request: FilterRequest): LocalReply | Pause | undefined {
-    if (request.share === undefined || request.isProxied) request.share = this.#shareOf(request);
-    const { share } = request;
+    const share = this.#shareOf(request);
     const ticket = ticketFor(share, request.view, request.pause);
+    if (ticket === undefined) request.watch(new Permit(share));
     if (ticket !== "refused") return ticket;
     const by = this.#limit.name;
     this.#proxy.deps.metrics.counter("ironmesh_concurrency_limited_total", { limit: by }).add();

@@ -1,5 +1,6 @@
 // Runs a filter chain on the requests of one caller, and applies the filters' results to the
 // forwarding plan. A request that no filter pauses, mutates or watches causes no allocation here.
+
 import { networkOf } from "#agent/base/net/ip-text.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
@@ -15,6 +16,7 @@ import type {
   RequestMutation,
 } from "#agent/proxy/context/http-filter.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import type { ActiveRequest } from "#agent/proxy/http/filter-state.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import { withDecision } from "#agent/proxy/http/request/denial.ts";
 import {
@@ -23,8 +25,9 @@ import {
   type LocalReply,
   localReply,
 } from "#agent/proxy/http/request/traffic-plan.ts";
+import { NO_WATCHERS, type RequestWatcher } from "#agent/proxy/http/request-watcher.ts";
+import { NO_FILTERS, type StreamFilter } from "#agent/proxy/http/stream-filter.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
-import type { Share } from "#agent/resilience/fair-shares.ts";
 import {
   mutatedFields,
   mutatedHeader,
@@ -50,10 +53,9 @@ export abstract class FilterManager<Request extends ChainRequest> implements Cha
   readonly head: RequestHead;
   clientKey: string;
   view: RequestView;
-  from: Stream | undefined;
+  active: ActiveRequest | undefined;
   overridden = NO_NAMES;
   pause: Pause | undefined;
-  share: Share | undefined;
   router: ChainRequest["router"];
   protected readonly proxy: ProxyContext;
   protected readonly chain: FilterChain<Request>;
@@ -81,11 +83,12 @@ export abstract class FilterManager<Request extends ChainRequest> implements Cha
    * Runs the chain on the thread's current request head. Returns undefined if all filters allow the
    * request; the handler must then route it and call finish().
    */
-  run(pause: Pause | undefined, from: Stream): LocalReply | Pause | undefined {
+  run(pause: Pause | undefined, active: ActiveRequest): LocalReply | Pause | undefined {
     const before = matchingSteps.total;
-    this.from = from;
+    this.active = active;
+    active.filterState.watchers = NO_WATCHERS; // those from before a pause
     const result = this.#run(pause);
-    this.from = undefined;
+    this.active = undefined;
     if (matchingSteps.total - before > CHEAP_STEPS_MAX) this.chain.isExpensive = true;
     return result;
   }
@@ -154,13 +157,28 @@ export abstract class FilterManager<Request extends ChainRequest> implements Cha
   }
 
   #planFrom(routed: ForwardPlan): ForwardPlan {
-    const { share, overridden } = this;
-    let plan = routed.share === share ? routed : { ...routed, share };
-    if (overridden !== NO_NAMES) plan = withOverrides(plan, overridden, this.head);
+    const { overridden } = this;
+    const plan = overridden === NO_NAMES ? routed : withOverrides(routed, overridden, this.head);
     return this.#watchers === undefined ? plan : watchedPlan(plan, this.#watchers);
   }
 
   // ---- ChainRequest, used by the filters
+
+  get from(): Stream | undefined {
+    return this.active?.from;
+  }
+
+  get streamFilters(): readonly StreamFilter[] {
+    return this.active?.filterState.pipeline.filters ?? NO_FILTERS;
+  }
+
+  addStreamFilter(filter: StreamFilter, position: "first" | "last"): void {
+    this.active?.filterState.pipeline.add(filter, position);
+  }
+
+  watch(watcher: RequestWatcher): void {
+    this.active?.filterState.watch(watcher);
+  }
 
   get hasPassed(): boolean {
     for (let pause = this.pause; pause !== undefined; pause = pause.before)

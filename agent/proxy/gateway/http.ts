@@ -45,6 +45,7 @@ import { CORS_RESPONSE, withCors } from "#agent/proxy/filters/router/cors.ts";
 import { DelayedReply } from "#agent/proxy/filters/router/fault-delay.ts";
 import { RouteSteps } from "#agent/proxy/filters/router/routing.ts";
 import type { Exchange } from "#agent/proxy/http/exchange.ts";
+import type { ActiveRequest } from "#agent/proxy/http/filter-state.ts";
 import type { RequestHandler } from "#agent/proxy/http/handler.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import type { Peers } from "#agent/proxy/http/request/access-record.ts";
@@ -146,7 +147,7 @@ export class GatewayHandler implements RequestHandler {
   decide(
     head: RequestHead,
     pause: Pause | undefined,
-    from: Stream,
+    request: ActiveRequest,
   ): ForwardPlan | LocalReply | Pause {
     this.refresh();
     this.client = undefined;
@@ -167,12 +168,12 @@ export class GatewayHandler implements RequestHandler {
     head.forwardsScheme = true;
     if (this.#caller.identity === undefined) dropForged(head, this.#isBehindProxies);
     if (pause === undefined) filters.record();
-    const stopped = filters.run(pause, from);
+    const stopped = filters.run(pause, request);
     this.client = filters.client;
-    if (stopped === undefined) return filters.finish(routing.route(head, pause, from));
+    if (stopped === undefined) return filters.finish(routing.route(head, pause, request));
     if (stopped.is === "paused") return stopped;
     return stopped.details === CORS_RESPONSE
-      ? routing.routePreflight(stopped, head, pause, from)
+      ? routing.routePreflight(stopped, head, pause, request)
       : routing.denied(stopped, head);
   }
 
@@ -355,9 +356,9 @@ class GatewayRouting extends RouteSteps {
   override balance(
     route: HttpRoute,
     head: RequestHead,
-    from: Stream,
+    request: ActiveRequest,
   ): ForwardPlan | LocalReply | Pause {
-    const plan = super.balance(route, head, from);
+    const plan = super.balance(route, head, request);
     const isProxied = this.#listener.gateway.at.trustedProxies !== undefined;
     if (!isProxied || plan.is !== "forward" || plan.cluster?.view.hashKey === undefined)
       return plan;

@@ -4,10 +4,10 @@
 //   idle -> waiting? -> connecting? -> sent -> (response) idle
 //             ^---- backing off <---------|
 
-import { hasMark } from "#agent/base/net/net.ts";
-import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import type { LogFields } from "#agent/base/log.ts";
 import type { Stream } from "#agent/base/net/net.ts";
+import { hasMark } from "#agent/base/net/net.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { statusInHead } from "#agent/protocol/grpc.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import { SendBuffer } from "#agent/proxy/buffers/send-buffer.ts";

@@ -7,9 +7,9 @@
 // A 2xx response does not end a request (RFC 9112 9.5, RFC 9113 8.1). The exchange stays in
 // `responding` until the request is sent too, or either side closes.
 
-import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { assert } from "#agent/base/assert.ts";
 import { hasMark, type Stream } from "#agent/base/net/net.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { BodyReader } from "#agent/protocol/http1/body.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
@@ -25,10 +25,12 @@ import type {
   Target,
   UpstreamListener,
 } from "#agent/proxy/upstream/http-upstream.ts";
+import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
 import { isIdempotent } from "#agent/resilience/retry.ts";
 import type { Requester } from "./attempted-request.ts";
 import { Attempts } from "./attempts.ts";
-import { CountedRequest } from "./counted-request.ts";
+import type { FilterPipeline } from "./filter-pipeline.ts";
+import { type ActiveRequest, FilterState } from "./filter-state.ts";
 import { offersLogin, requestsLogin } from "./ntlm-pinning.ts";
 import type { PausedRequest } from "./paused-request.ts";
 import { isFailed, RequestEntry } from "./request/access-record.ts";
@@ -36,10 +38,10 @@ import { BodyPace } from "./request/body-pace.ts";
 import { finishEdits, finishPlan, type ResponseInfo } from "./request/field-values.ts";
 import { GrpcCall } from "./request/grpc-call.ts";
 import { type StoredView, storedView } from "./request/head-view.ts";
-import { Permit } from "./request/permit.ts";
 import { lineOfBytes, lineOfHead, type RequestLine } from "./request/request-line.ts";
 import { RequestTiming } from "./request/request-timing.ts";
 import type { RequestTrace } from "./request/request-trace.ts";
+import { type StallEvent, StallTimer } from "./request/stall-timer.ts";
 import {
   delayOf,
   type FieldPlan,
@@ -51,7 +53,7 @@ import {
   withPlanCors,
 } from "./request/traffic-plan.ts";
 import type { RequestContext } from "./request-context.ts";
-import { type BodyLimit, type ErrorPages, isMeshError } from "./request-hooks.ts";
+import { checkBody, isMeshError } from "./request-watcher.ts";
 import { type ResponseSink, ResponseWriter } from "./response-writer.ts";
 import type {
   FilteredExchange,
@@ -62,18 +64,22 @@ import type {
 import { NO_FILTERS } from "./stream-filter.ts";
 import { isForwardableStatus, isValidUpgrade, type Upgrade } from "./tunnel.ts";
 
-/** When a request without a response counts in `ironmesh_request_stalls_total`. */
-const STALL = { afterMs: 1_000, everyMs: 500, untilMs: 10_000, laterEveryMs: 5_000 };
-
 const NEVER = Number.POSITIVE_INFINITY;
 const UNAUTHORIZED = 401;
 
-const blocksRequest = (filter: StreamFilter) => filter.blocksRequest;
-const blocksResponse = (filter: StreamFilter) => filter.blocksResponse;
-
-export type StallEvent = "stalled" | "abandoned";
-
 type State = "over" | "delayed" | "trying" | "responding";
+
+/** What happens to the rest of the request's body. */
+type Upload =
+  /** The client waits for a 100, so the server may expect no body. */
+  | "awaiting_continue"
+  | "until_response"
+  /** It is forwarded even after the response has ended. */
+  | "full_duplex"
+  /** The response has ended, and only the rest of the request remains. */
+  | "after_response"
+  /** A watcher has rejected it. */
+  | "discarded";
 
 /** The downstream connection that an exchange serves. */
 export interface Downstream extends Requester, ResponseSink {
@@ -108,7 +114,13 @@ export interface Downstream extends Requester, ResponseSink {
 }
 
 export class Exchange
-  implements Due, UpstreamListener, FilteredExchange, RequestReceiver, ResponseReceiver
+  implements
+    Due,
+    ActiveRequest,
+    UpstreamListener,
+    FilteredExchange,
+    RequestReceiver,
+    ResponseReceiver
 {
   readonly #context: RequestContext;
   /**
@@ -126,14 +138,7 @@ export class Exchange
   plan: ForwardPlan | undefined;
   /** Set if the request was paused and goes through the filter chain again. */
   paused: PausedRequest | undefined;
-  /** The request's body passes them from first to last, and the response in reverse. */
-  filters = NO_FILTERS;
-  /** See RequestHooks. */
-  bodyLimit: BodyLimit | undefined;
-  errorPages: ErrorPages | undefined;
-  /** The first step of each direction. Without filters, it is also the last. */
-  #toUpstream: RequestReceiver = this;
-  #toClient: ResponseReceiver = this;
+  filterState = new FilterState();
   /** Scans the body that the upstream gets. With a filter, that is not the client's. */
   #sentBody = this.requestBody;
   #filteredBody: BodyReader | undefined;
@@ -143,8 +148,6 @@ export class Exchange
   line: RequestLine | undefined;
   /** Undefined if the request is not traced, or has ended. */
   trace: RequestTrace | undefined;
-  /** Undefined unless an access log, a tap or the client's agent needs the request's phases. */
-  timing: RequestTiming | undefined;
   /** The `entry` object, reused for the next request. */
   #spareEntry: RequestEntry | undefined;
   /** A copy of the request, if it is an upgrade. */
@@ -163,27 +166,17 @@ export class Exchange
   details = "via_upstream";
   /** The decision id, if the request was denied. */
   decision: string | undefined;
-  /** True if the rest of the request is forwarded even after the response has ended. */
-  isFullDuplex = false;
-  /** True if the response has ended, and only the rest of the request remains. */
-  isUploading = false;
-  #awaitsContinue = false;
-  #holdsRequest = false;
+  #upload: Upload = "until_response";
+  /** The cluster in whose limit of requests this one counts. */
+  #claimedCluster: UpstreamCluster | undefined;
   #isUpstreamBlocked = false;
-  /** True while the request or the response is paused for a filter. */
-  #isRequestBlocked = false;
-  #isResponseBlocked = false;
   /** How far the response's head has come. A failure can replace it until the client has it. */
   #responseHeadAt: "upstream" | "filters" | "client" = "upstream";
-  /** The concurrency permit, held while the app works on the request. */
-  readonly #permit = new Permit();
-  readonly #counted = new CountedRequest();
   /** Deadline for a head that arrives in pieces, or for the end of a discarded body. */
   #headDueMs = NEVER;
   /** First the end of the fault delay, then the route's timeout. */
   #totalDueMs = NEVER;
-  #stallDueMs = NEVER;
-  #isAbandoned = false;
+  readonly #stall = new StallTimer();
 
   constructor(context: RequestContext) {
     this.#context = context;
@@ -204,17 +197,14 @@ export class Exchange
    * alive.
    */
   leave(): void {
-    if (this.#isFiltered) this.#closeFilters();
+    this.filterState.clear();
     this.#downstream = undefined;
     this.#headDueMs = NEVER;
     this.pace.end();
     this.plan = undefined;
     this.paused = undefined;
-    this.bodyLimit = undefined;
-    this.errorPages = undefined;
     this.entry = undefined;
     this.line = undefined;
-    this.timing = undefined;
     this.trace = undefined;
     this.upgrade = undefined;
     this.attempts.target = undefined;
@@ -230,6 +220,21 @@ export class Exchange
     const downstream = this.#downstream;
     assert(downstream !== undefined, "an exchange under way has a connection");
     return downstream;
+  }
+
+  get from(): Stream {
+    return this.connection.from;
+  }
+
+  get timing(): RequestTiming | undefined {
+    return this.filterState.timing;
+  }
+
+  /** Gives the filters' state to a paused request. */
+  takeFilterState(): FilterState {
+    const { filterState } = this;
+    this.filterState = new FilterState();
+    return filterState;
   }
 
   get target(): Target | undefined {
@@ -275,9 +280,8 @@ export class Exchange
     this.grpc.forget();
     this.attempts.reset();
     this.response.reset();
-    this.#stallDueMs = nowMs + STALL.afterMs;
-    this.#isAbandoned = false;
-    this.arm(this.#stallDueMs);
+    this.#stall.start(nowMs);
+    this.arm(this.#stall.dueMs);
   }
 
   /** For `takesWeb`, see GrpcCall. */
@@ -290,11 +294,11 @@ export class Exchange
       this.entry = this.#spareEntry;
       this.entry.begin(head);
     }
-    if (this.entry !== undefined || this.connection.from.agent?.wantsTiming === true)
-      this.timing ??= new RequestTiming(this.#context.deps.clock, this.startMs);
+    if (this.entry !== undefined || this.from.agent?.wantsTiming === true)
+      this.filterState.timing ??= new RequestTiming(this.#context.deps.clock, this.startMs);
     this.response.begin(head);
     this.requestBody.begin(head);
-    this.#awaitsContinue = head.expectsContinue;
+    this.#upload = head.expectsContinue ? "awaiting_continue" : "until_response";
     this.grpc.begin(head, this.requestBody, takesWeb);
     // A gRPC stream may be idle for as long as its client likes.
     if (!this.requestBody.isDone && !this.grpc.isGrpc) {
@@ -317,15 +321,16 @@ export class Exchange
     this.details = reply.details;
     this.decision = reply.decision;
     this.timing?.onResponse();
-    this.#sendReply(this.#withPage(reply));
+    this.#sendReply(this.#watchedReply(reply));
     this.connection.record(this);
     this.connection.responseDone();
   }
 
-  /** Without a page here, the client's agent may have one. */
-  #withPage(given: LocalReply): LocalReply {
-    const reply = this.errorPages?.forReply(given) ?? given;
-    if (isMeshError(reply)) this.connection.from.agent?.mark(MARK.meshError);
+  /** The client's agent may replace a reply that no watcher has replaced here. */
+  #watchedReply(given: LocalReply): LocalReply {
+    let reply = given;
+    for (const watcher of this.filterState.watchers) reply = watcher.onLocalReply?.(reply) ?? reply;
+    if (isMeshError(reply)) this.from.agent?.mark(MARK.meshError);
     return reply;
   }
 
@@ -356,13 +361,14 @@ export class Exchange
       return;
     }
     this.upgrade = head.isUpgrade
-      ? (this.filters.find(({ authorized }) => authorized)?.authorized ?? storedView(headView))
+      ? (this.#pipeline.filters.find(({ authorized }) => authorized)?.authorized ??
+        storedView(headView))
       : undefined;
-    this.attempts.readHead(plan, head, this.connection.from);
+    this.attempts.readHead(plan, head, this.from);
     const room = headEnd === end && head.bytes === bytes ? limit : 0; // a filter may have moved it
     // The translation comes last, because routes and plug-ins see and change the client's request.
     if (this.grpc.web !== undefined) {
-      this.filters = [...this.filters, this.grpc.web];
+      this.#pipeline.add(this.grpc.web, "last");
       fields = this.grpc.web.onForward(head, fields);
     }
     if (this.#isFiltered) this.#beginFilteredBody(head);
@@ -381,7 +387,6 @@ export class Exchange
   #start(plan: ForwardPlan, bytes: Uint8Array, cut: number, stop: number): void {
     const { sender } = this.#context;
     this.plan = plan;
-    if (plan.version !== undefined) this.#counted.sent(plan.version, this.startMs);
     const delayMs = delayOf(plan, this.#context.deps.random);
     if (delayMs > 0) {
       this.state = "delayed";
@@ -401,13 +406,13 @@ export class Exchange
     const dueMs = plan.timeoutMs === undefined ? NEVER : this.#context.nowMs() + plan.timeoutMs;
     this.#totalDueMs = Math.min(dueMs, this.startMs + this.grpc.timeoutMs);
     this.state = "trying";
+    for (const watcher of this.filterState.watchers)
+      watcher.onUpstreamStart?.(this, this.connection.isRequestDone, this.#context.nowMs());
     if (plan.cluster?.claimRequest() !== true) {
       this.fail(FAILURES.overflow);
       return;
     }
-    this.#holdsRequest = true;
-    if (plan.share !== undefined)
-      this.#permit.take(plan.share, this.connection.isRequestDone, this.#context.nowMs());
+    this.#claimedCluster = plan.cluster;
     this.attempts.attempt();
   }
 
@@ -419,15 +424,15 @@ export class Exchange
 
   /** Forwards further body bytes, which requestBody has already scanned. */
   sendBody(bytes: Uint8Array, start: number, end: number): void {
-    const { filters, bodyLimit } = this;
-    if (bodyLimit !== undefined && this.requestBody.contentBytes > bodyLimit.bytesMax) {
-      const denial = bodyLimit.deny();
-      // These bytes may end the body, so #finish() would take the mirrors' copies for complete.
-      for (const copy of this.plan?.copies ?? []) copy.abort();
-      if (denial !== undefined) this.interrupt(denial);
+    if (this.#upload === "discarded") return;
+    const reject = checkBody(this.filterState.watchers, this.requestBody.contentBytes);
+    if (reject !== undefined) {
+      this.#upload = "discarded";
+      this.interrupt(reject());
       return;
     }
-    this.#toUpstream.onRequestBody(bytes, start, end);
+    const { filters, toUpstream = this } = this.#pipeline;
+    toUpstream.onRequestBody(bytes, start, end);
     this.#flush(filters);
     if (this.isUploading && this.isRequestSent) this.#onUploadSent();
   }
@@ -440,8 +445,7 @@ export class Exchange
 
   #send(bytes: Uint8Array, start: number, end: number): void {
     this.requestBytes += end - start;
-    const copies = this.plan?.copies;
-    if (copies !== undefined) for (const copy of copies) copy.add(bytes, start, end);
+    for (const watcher of this.filterState.watchers) watcher.onRequestBytes?.(bytes, start, end);
     const isWritten = this.attempts.send(bytes, start, end);
     this.#countMessages();
     this.#isUpstreamBlocked = !isWritten;
@@ -451,7 +455,8 @@ export class Exchange
   #pace(isWritten: boolean): void {
     if (this.requestBody.isDone) {
       this.pace.end();
-      if (this.plan?.share !== undefined) this.#permit.onRequestComplete(this.#context.recentMs);
+      for (const watcher of this.filterState.watchers)
+        watcher.onRequestEnd?.(this.#context.recentMs);
     } else if (!isWritten) this.pace.suspend();
     else this.arm(this.pace.dueMs);
     if (!isWritten) this.connection.pauseRequest();
@@ -459,7 +464,7 @@ export class Exchange
 
   resumeRequest(): void {
     this.#isUpstreamBlocked = false;
-    if (this.#isRequestBlocked) return;
+    if (this.#pipeline.blocksRequest) return;
     this.pace.resume(this.#context.nowMs());
     this.arm(this.pace.dueMs);
     if (this.isUploading && this.isRequestSent) this.#onUploadSent();
@@ -474,9 +479,17 @@ export class Exchange
     else this.endUpload(dial?.is === "plain" && dial.wireProtocol === "http2");
   }
 
+  get isFullDuplex(): boolean {
+    return this.#upload === "full_duplex" || this.isUploading;
+  }
+
+  get isUploading(): boolean {
+    return this.#upload === "after_response";
+  }
+
   /** Ends an exchange that `isUploading`. */
   endUpload(isReusable = false): void {
-    this.isUploading = false;
+    this.#upload = "full_duplex";
     this.responseDone(isReusable);
   }
 
@@ -494,7 +507,7 @@ export class Exchange
   forwardInterim(bytes: Uint8Array, headEnd: number): void {
     const head = this.#context.responseHead;
     if (head.status === 100) {
-      this.#awaitsContinue = false;
+      if (this.#upload === "awaiting_continue") this.#upload = "until_response";
       this.pace.continued(this.#context.nowMs());
       this.arm(this.pace.dueMs);
     }
@@ -515,7 +528,7 @@ export class Exchange
     if (head.status === UNAUTHORIZED && offersLogin(head)) this.isLogin = true;
     if (
       this.upgrade !== undefined &&
-      !isForwardableStatus(head.status, this.connection.from.http2Client?.awaitsAccept)
+      !isForwardableStatus(head.status, this.from.http2Client?.awaitsAccept)
     ) {
       this.onInvalidResponse();
       return false;
@@ -530,7 +543,7 @@ export class Exchange
     if (head.status >= 400 && this.#replaceError(head, fields, isReusable)) return false;
     if (!this.isRequestSent) this.#onEarlyResponse(head);
     this.#responseHeadAt = "filters";
-    if (!this.#toClient.onResponseHead(head, fields, stop, limit)) {
+    if (!(this.#pipeline.toClient ?? this).onResponseHead(head, fields, stop, limit)) {
       this.onInvalidResponse();
       return false;
     }
@@ -539,42 +552,42 @@ export class Exchange
     this.pace.end();
     this.status = head.status;
     this.#countMessages();
-    return this.#flush(this.filters);
+    return this.#flush(this.#pipeline.filters);
   }
 
   #countResponse(status: number): void {
     this.attempts.onResponse(status);
-    if (this.plan?.share !== undefined) this.#permit.onResponse();
-    if (this.plan?.version !== undefined) this.#counted.onResponse(this.#context.nowMs());
+    for (const watcher of this.filterState.watchers) watcher.onResponse?.(this.#context.nowMs());
   }
 
-  /** Sends an error page instead of the upstream's response. Returns false if none applies. */
+  /** Sends a watcher's reply instead of the upstream's response. Returns false if there is none. */
   #replaceError(head: ResponseHead, fields: FieldPlan | undefined, isReusable: boolean): boolean {
     const isOfMesh = hasMark(this.attempts.stream, MARK.meshError);
-    const page = this.errorPages?.forResponse(head, fields, isOfMesh);
-    if (page === undefined) {
-      if (isOfMesh) this.connection.from.agent?.mark(MARK.meshError);
+    let reply: LocalReply | undefined;
+    for (const watcher of this.filterState.watchers)
+      reply ??= watcher.onErrorResponse?.(head, fields, isOfMesh);
+    if (reply === undefined) {
+      if (isOfMesh) this.from.agent?.mark(MARK.meshError);
       return false;
     }
     this.#countResponse(head.status);
     this.attempts.drop(isReusable && this.isRequestSent);
-    this.#respondWith(page);
+    this.#respondWith(reply);
     return true;
   }
 
   #onEarlyResponse(head: ResponseHead): void {
     // Without a 100, the server may expect no body, and would read it as the next request.
-    if (head.status >= 300 || this.#awaitsContinue) return;
+    if (head.status >= 300 || this.#upload !== "until_response") return;
     // A gRPC status ends the call in both directions.
     if (this.grpc.isGrpc || this.upgrade !== undefined) return;
     // For this client, only a close ends a chunked response. A filter can make any response chunked.
     if (this.response.isHttp10 && (head.isChunked || this.#isFiltered)) return;
-    this.isFullDuplex = true;
-    const { from } = this.connection;
+    this.#upload = "full_duplex";
+    const { from } = this;
     from.http2Client?.enableFullDuplex();
     // These streams are pooled, and an unrelated request must not wait behind this upload.
-    if (from.mesh !== undefined || from.http2Client !== undefined)
-      this.response.keepsAlive = false;
+    if (from.mesh !== undefined || from.http2Client !== undefined) this.response.keepsAlive = false;
   }
 
   /** The end of the response's path. */
@@ -622,8 +635,8 @@ export class Exchange
 
   forwardBody(bytes: Uint8Array, start: number, end: number): void {
     this.#countMessages();
-    const { filters } = this;
-    this.#toClient.onResponseBody(bytes, start, end);
+    const { filters, toClient = this } = this.#pipeline;
+    toClient.onResponseBody(bytes, start, end);
     this.#flush(filters);
   }
 
@@ -634,20 +647,21 @@ export class Exchange
 
   responseDone(isReusable: boolean, isOpen = false): void {
     if (this.isFullDuplex && isOpen && !this.isRequestSent) {
-      this.isUploading = true;
+      this.#upload = "after_response";
       return;
     }
     // An early response may have crossed the body's last bytes.
-    if (!isReusable && this.requestBody.contentBytes > 0) this.attempts.stream?.agent?.lingerOnClose();
+    if (!isReusable && this.requestBody.contentBytes > 0)
+      this.attempts.stream?.agent?.lingerOnClose();
     this.attempts.drop(isReusable && this.isRequestSent, true);
-    const { filters } = this;
+    const { filters, toClient = this } = this.#pipeline;
     if (this.#isFiltered) this.#awaitFilters();
-    this.#toClient.onResponseEnd();
+    toClient.onResponseEnd();
     this.#flush(filters);
   }
 
   onInvalidResponse(): void {
-    this.isFullDuplex = false;
+    this.#upload = "until_response";
     this.attempts.reportLoss();
     this.attempts.drop();
     if (this.state === "responding") this.cut(FAILURES.upstream_protocol_error);
@@ -657,7 +671,7 @@ export class Exchange
   /** Handles a 101 response. From here on, bytes are only relayed. */
   switchProtocols(upstream: HttpUpstream, bytes: Uint8Array, headEnd: number, end: number): void {
     const { upgrade } = this;
-    const awaitsAccept = this.connection.from.http2Client?.awaitsAccept;
+    const awaitsAccept = this.from.http2Client?.awaitsAccept;
     const mayBe = upgrade && isValidUpgrade(this.#context.responseHead, upgrade, awaitsAccept);
     // If the request is incomplete, its rest would be lost or be read as the start of the new
     // protocol.
@@ -671,7 +685,7 @@ export class Exchange
     this.state = "responding";
     const head = this.#context.responseHead;
     let fields = this.#responseFields(head);
-    for (const filter of this.filters.toReversed()) {
+    for (const filter of this.#pipeline.filters.toReversed()) {
       const edited = filter.onUpgrade?.(head, fields, () => upstream.repeatHead()) ?? fields;
       if (edited === "wait") {
         this.#awaitFilters();
@@ -684,7 +698,7 @@ export class Exchange
       }
       fields = edited;
     }
-    this.timing?.reportTo(this.connection.from);
+    this.timing?.reportTo(this.from);
     this.attempts.handOver();
     const stream = upstream.detach();
     this.#finish();
@@ -703,19 +717,22 @@ export class Exchange
   }
 
   resumeResponse(): void {
-    if (!this.#isResponseBlocked) this.attempts.resumeResponse();
+    if (!this.#pipeline.blocksResponse) this.attempts.resumeResponse();
   }
 
   // ---- stream filters
 
+  get #pipeline(): FilterPipeline {
+    return this.filterState.pipeline;
+  }
+
   get #isFiltered(): boolean {
-    return this.filters !== NO_FILTERS;
+    return !this.#pipeline.isEmpty;
   }
 
   /** See StreamFilter.onForward(). Reads the head again, because the filters may have changed it. */
   #filterHead(head: RequestHead, given: Uint8Array): Uint8Array | undefined {
-    let fields: Uint8Array | undefined = given;
-    for (const filter of this.filters) fields &&= filter.onForward(head, fields);
+    const fields = this.#pipeline.onForward(head, given);
     this.isHead = head.isHead;
     this.isIdempotent = isIdempotent(head.method);
     this.isLogin = requestsLogin(head);
@@ -724,7 +741,7 @@ export class Exchange
   }
 
   #beginFilteredBody(head: RequestHead): void {
-    this.#linkFilters();
+    this.#pipeline.link(this);
     this.requestBody.watcher = undefined;
     this.#filteredBody ??= new BodyReader();
     this.#sentBody = this.#filteredBody;
@@ -732,43 +749,29 @@ export class Exchange
     this.grpc.watchRequest(this.#sentBody);
   }
 
-  #linkFilters(): void {
-    this.#toUpstream = this.filters[0] ?? this;
-    this.#toClient = this;
-    let next = 1;
-    for (const filter of this.filters) {
-      filter.exchange = this;
-      filter.upstream = this.filters[next++] ?? this;
-      filter.downstream = this.#toClient;
-      this.#toClient = filter;
-    }
-  }
-
   wakeFilters(): void {
     this.connection.runProtected(() => {
-      if (this.#flush(this.filters) && this.isUploading && this.isRequestSent) this.#onUploadSent();
+      if (this.#flush(this.#pipeline.filters) && this.isUploading && this.isRequestSent)
+        this.#onUploadSent();
     });
   }
 
   /** Returns false if their request has ended. The exchange may then serve another one. */
   #flush(filters: readonly StreamFilter[]): boolean {
-    // To the last filter and back, so that each output reaches the end of its direction.
-    const last = filters.length - 1;
-    for (let step = -last; step <= last && this.filters === filters; step++)
-      filters[last - Math.abs(step)]?.flush?.();
-    if (last >= 0 && this.filters === filters) this.#applyBackpressure();
-    return this.filters === filters;
+    if (filters !== NO_FILTERS) {
+      this.#pipeline.flush(filters);
+      if (this.#pipeline.filters === filters) this.#applyBackpressure(this.#pipeline);
+    }
+    return this.#pipeline.filters === filters;
   }
 
   /** Each direction is read only while its receiver and all filters can take more. */
-  #applyBackpressure(): void {
-    const wasRequestBlocked = this.#isRequestBlocked;
-    const wasResponseBlocked = this.#isResponseBlocked;
-    this.#isRequestBlocked = this.filters.some(blocksRequest);
-    this.#isResponseBlocked = this.filters.some(blocksResponse);
-    if (this.#isResponseBlocked) this.pauseResponse();
+  #applyBackpressure(pipeline: FilterPipeline): void {
+    const { blocksRequest: wasRequestBlocked, blocksResponse: wasResponseBlocked } = pipeline;
+    pipeline.readBackpressure();
+    if (pipeline.blocksResponse) this.pauseResponse();
     else if (wasResponseBlocked && this.response.unsentBytes === 0) this.resumeResponse();
-    const isFree = !this.#isRequestBlocked && !this.#isUpstreamBlocked;
+    const isFree = !pipeline.blocksRequest && !this.#isUpstreamBlocked;
     if (!this.#sentBody.isDone) this.#pace(isFree);
     if (isFree && wasRequestBlocked) this.resumeRequest();
   }
@@ -790,7 +793,7 @@ export class Exchange
   /** Ends a begun gRPC response with the reply's status. Returns false if only a reset can end it. */
   #endWithTrailers(reply: LocalReply): boolean {
     // As in Envoy, a plug-in's late reply is a reset.
-    if (reply.details !== FAILURES.body_too_large.details) return false;
+    if (this.#upload !== "discarded") return false;
     const end = this.response.takesTrailers ? this.grpc.endWith(reply) : undefined;
     if (end === undefined) return false;
     this.onResponseBody(end, 0, end.length);
@@ -806,26 +809,14 @@ export class Exchange
     this.attempts.stopTimers();
   }
 
-  #closeFilters(): void {
-    const { filters } = this;
-    this.filters = NO_FILTERS;
-    this.#isRequestBlocked = false;
-    this.#isResponseBlocked = false;
-    this.#linkFilters();
-    for (const filter of filters) filter.close?.();
-  }
-
   // ---- timeouts
 
   /** The earliest deadline. The connection handles the idle timeout. */
   get dueMs(): number {
-    return Math.min(
-      this.#headDueMs,
-      this.#totalDueMs,
-      this.attempts.dueMs,
-      this.pace.dueMs,
-      this.plan?.share === undefined ? NEVER : this.#permit.dueMs,
-    );
+    let dueMs = Math.min(this.#headDueMs, this.#totalDueMs, this.attempts.dueMs, this.pace.dueMs);
+    for (const watcher of this.filterState.watchers)
+      dueMs = Math.min(dueMs, watcher.dueMs ?? NEVER);
+    return dueMs;
   }
 
   /** Makes the timer fire no later than `dueMs`. */
@@ -842,29 +833,22 @@ export class Exchange
     this.#countStall();
   }
 
-  /** Other metrics count a request only at its end, so they never show one that hangs. */
   #countStall(): void {
     const isWaiting =
       this.state === "trying" || this.state === "delayed" || this.paused !== undefined;
-    if (!isWaiting) return;
-    const nowMs = this.#context.nowMs();
-    if (nowMs >= this.#stallDueMs) {
-      const isEarly = this.#stallDueMs <= this.startMs + STALL.untilMs;
-      this.#stallDueMs = nowMs + (isEarly ? STALL.everyMs : STALL.laterEveryMs);
-      if (isEarly) this.#downstream?.recordStall(this, "stalled");
-      // A frozen app ignores its client's FIN, so the request does not end when the client gives up.
-      if (!this.#isAbandoned && this.#downstream?.hasHalfClosed === true) {
-        this.#isAbandoned = true;
-        this.#downstream.recordStall(this, "abandoned");
-      }
-    }
-    this.arm(this.#stallDueMs);
+    const connection = this.#downstream;
+    if (!isWaiting || connection === undefined) return;
+    this.#stall.poll(this.#context.nowMs(), connection.hasHalfClosed, (event) =>
+      connection.recordStall(this, event),
+    );
+    this.arm(this.#stall.dueMs);
   }
 
   /** Handles the deadlines that have passed. */
   runDue(nowMs: number): void {
     if (this.state === "over") return;
-    if (nowMs >= this.#permit.dueMs) this.#permit.giveBack();
+    for (const watcher of this.filterState.watchers)
+      if (nowMs >= (watcher.dueMs ?? NEVER)) watcher.onDue?.();
     if (nowMs >= this.pace.dueMs) this.giveUp(FAILURES.body_timeout);
     else if (nowMs < this.#totalDueMs) this.attempts.runDue(nowMs);
     else if (this.state === "delayed" && this.plan !== undefined) {
@@ -903,18 +887,18 @@ export class Exchange
 
   #completeWith(given: LocalReply): void {
     this.timing?.onResponse();
-    this.#respondWith(this.#withPage(this.plan?.filterReply?.(given) ?? given));
+    this.#respondWith(this.#watchedReply(this.plan?.filterReply?.(given) ?? given));
   }
 
   #respondWith(reply: LocalReply): void {
-    this.#linkFilters();
+    this.#pipeline.link(this);
     // Filters see one response. A reply that replaces it bypasses them, and their queues are dropped.
-    const filters = this.#responseHeadAt === "upstream" ? this.filters : NO_FILTERS;
+    const filters = this.#responseHeadAt === "upstream" ? this.#pipeline.filters : NO_FILTERS;
     this.#responseHeadAt = "filters";
     if (filters.findLast((filter) => filter.onLocalReply?.(this.grpc.asGrpc(reply)))) {
       this.status = reply.status;
       this.#awaitFilters();
-      this.#flush(this.filters);
+      this.#flush(this.#pipeline.filters);
     } else {
       this.#sendReply(reply);
       this.onResponseEnd();
@@ -967,21 +951,20 @@ export class Exchange
   }
 
   #finish(): void {
-    this.isFullDuplex = false;
-    this.isUploading = false;
+    // The bytes that a watcher has rejected may have ended the body.
+    const isWhole = this.#sentBody.isDone && this.#upload !== "discarded";
+    this.#upload = "until_response";
     this.state = "over";
     this.#totalDueMs = NEVER;
     this.#ignoreRest();
     if (isFailed(this)) this.line ??= this.attempts.readLine();
     this.attempts.end();
-    if (this.#holdsRequest) this.plan?.cluster?.releaseRequest();
-    this.#holdsRequest = false;
-    if (this.plan?.share !== undefined) this.#permit.leave();
-    if (this.plan?.copies !== undefined && !this.#sentBody.isDone)
-      for (const copy of this.plan.copies) copy.abort();
-    if (this.plan?.version !== undefined) this.#counted.ended(this, this.#context.recentMs);
+    this.#claimedCluster?.releaseRequest();
+    this.#claimedCluster = undefined;
+    for (const watcher of this.filterState.watchers)
+      watcher.onEnd?.(this, isWhole, this.#context.recentMs);
     this.#countMessages();
-    if (this.#isFiltered) this.#closeFilters();
+    this.#pipeline.close();
     this.connection.record(this);
   }
 }

@@ -1,6 +1,7 @@
 // The per-request logic that differs between the outbound, inbound and gateway paths. One handler
 // is shared by all equivalent connections: those of one workload to one destination, or of one
 // caller to one port.
+
 import type { Stream } from "#agent/base/net/net.ts";
 import type { GatewayMetrics } from "#agent/observe/metrics/gateway-metrics.ts";
 import type { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
@@ -10,6 +11,7 @@ import type { Tracing } from "#agent/policy/telemetry.ts";
 import { LARGE_HEAD_BYTES_MAX, type RequestHead } from "#agent/protocol/http1/head.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { Exchange } from "./exchange.ts";
+import type { ActiveRequest } from "./filter-state.ts";
 import type { Pause } from "./paused-request.ts";
 import type { Peers } from "./request/access-record.ts";
 import type { PathReader } from "./request/target.ts";
@@ -22,12 +24,12 @@ export interface RequestHandler extends PathReader {
   fieldsFor(head: RequestHead, plan: ForwardPlan): Uint8Array;
   /**
    * Runs the filter chain: returns a plan, a local reply or a pause. `pause` is the previous result
-   * for this request, if that was a pause. `from` is the downstream stream.
+   * for this request, if that was a pause.
    */
   decide(
     head: RequestHead,
     pause: Pause | undefined,
-    from: Stream,
+    request: ActiveRequest,
   ): ForwardPlan | LocalReply | Pause;
   /**
    * The network of the client that trusted proxies named in the last request. Undefined if the

@@ -38,16 +38,16 @@ import type { PreambleBytes, UpstreamPreamble } from "#agent/proxy/connection/up
 import { FAILURES, type Failure, parseFailure } from "#agent/proxy/upstream/failure.ts";
 import type { HttpUpstream, Target } from "#agent/proxy/upstream/http-upstream.ts";
 import { hasReachedLimit, headerTimeoutMs, watchIdle } from "./connection-limits.ts";
-import type { Downstream, Exchange, StallEvent } from "./exchange.ts";
+import type { Downstream, Exchange } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
 import { Http2Downstream } from "./http2-downstream.ts";
 import { type Pause, PausedRequest, sendContinue } from "./paused-request.ts";
+import type { StallEvent } from "./request/stall-timer.ts";
 import { prepareTarget } from "./request/target.ts";
 import { localReply } from "./request/traffic-plan.ts";
 import { countMessages, countRetry, countStall, endRequest } from "./request-end.ts";
 import { QueuedRouting } from "./routing-queue.ts";
-import { NO_FILTERS } from "./stream-filter.ts";
 import { openTunnel, type Upgrade } from "./tunnel.ts";
 
 /** The first byte of a ClientHello (RFC 8446 5.1). */
@@ -240,11 +240,7 @@ export class HttpConnection
     }
     this.#state = body.isDone ? "responding" : "body";
     const { start, droppedCount } = head; // a filter may move the head
-    this.context.streamFilters = exchange.filters;
-    this.context.timing = exchange.timing;
-    this.context.hooks = exchange;
     const decision = this.#decisionFor(head, exchange);
-    exchange.filters = this.context.streamFilters;
     exchange.entry?.update(head, bytes, droppedCount);
     const { client, tracing } = this.#handler;
     if (tracing !== undefined && decision.is !== "paused")
@@ -278,10 +274,10 @@ export class HttpConnection
     const pause = exchange.paused?.decision;
     if (pause instanceof QueuedRouting)
       return pause.isAdmitted
-        ? handler.decide(head, pause.before, this.#stream)
+        ? handler.decide(head, pause.before, exchange)
         : localReply(FAILURES.routing_overloaded);
     const queued = handler.mayQueue ? this.context.routingQueue.pauseFor(this, pause) : undefined;
-    return queued ?? handler.decide(head, pause, this.#stream);
+    return queued ?? handler.decide(head, pause, exchange);
   }
 
   /**
@@ -307,11 +303,8 @@ export class HttpConnection
       () => this.runProtected(() => this.#decide(request)),
     );
     request.add(received, 0, received.length);
-    request.timing = exchange.timing;
-    request.timing?.enter(decision.phase ?? "queue");
-    request.takeHooks(exchange, head);
-    request.filters = exchange.filters;
-    exchange.filters = NO_FILTERS;
+    exchange.timing?.enter(decision.phase ?? "queue");
+    request.holdFilterState(exchange.takeFilterState(), head);
     this.#requests--;
     this.#buffered = request;
     this.#state = "paused";
@@ -328,11 +321,8 @@ export class HttpConnection
     this.#state = "head";
     const exchange = this.#borrow();
     exchange.paused = request;
-    exchange.timing = request.timing;
+    exchange.filterState = request.takeFilterState();
     exchange.timing?.enter("queue");
-    exchange.errorPages = request.errorPages;
-    exchange.filters = request.filters;
-    request.filters = NO_FILTERS;
     this.#continue();
   }
 
@@ -344,12 +334,12 @@ export class HttpConnection
       return;
     }
     const { requestHead } = this.context;
+    const exchange = this.#borrow();
+    exchange.filterState = request.takeFilterState();
     const bytes = request.take();
     const end = bytes.length - EDIT_HEADROOM;
     readRequestHead(requestHead, bytes, 0, end, this.#headLimits);
-    const exchange = this.#borrow();
     exchange.reset(request.startMs);
-    exchange.timing = request.timing;
     exchange.begin(requestHead, false);
     exchange.abandon(true);
   }

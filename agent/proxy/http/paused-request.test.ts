@@ -2,7 +2,6 @@
 // pause, and aborted requests must leak nothing.
 import { afterAll, beforeAll, beforeEach, describe, expect, spyOn, test } from "bun:test";
 import type { DynamicQuota } from "#agent/base/dynamic-quota.ts";
-import type { Stream } from "#agent/base/net/net.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import { MeshView } from "#agent/proxy/context/mesh-view.ts";
 import { BufferedBody } from "#agent/proxy/filters/ext-authz/body.ts";
@@ -45,11 +44,11 @@ class FakePause implements Pause {
 /** Pauses every request once. A request whose result is overdue is let through and counted. */
 function pausing(role: RequestHandler): RequestHandler {
   const decide = role.decide.bind(role);
-  role.decide = (head: RequestHead, held: Pause | undefined, from: Stream) => {
+  role.decide = (head, held, request) => {
     const wanted = held === undefined ? first(head) : undefined;
     if (wanted !== undefined) return wanted;
     if (held instanceof FakePause && !held.isResolved) overdue++;
-    return decide(head, undefined, from);
+    return decide(head, undefined, request);
   };
   return role;
 }

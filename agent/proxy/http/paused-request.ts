@@ -3,15 +3,15 @@
 // result arrives or times out, the connection parses the request again and decides it under the
 // current snapshot.
 
+import { assert } from "#agent/base/assert.ts";
 import { bytesOf } from "#agent/base/bytes.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { BodyReader, type Framing } from "#agent/protocol/http1/body.ts";
 import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
-import type { RequestTiming } from "./request/request-timing.ts";
+import type { FilterState } from "./filter-state.ts";
 import type { RequestContext } from "./request-context.ts";
-import type { ErrorPages, RequestHooks } from "./request-hooks.ts";
-import { NO_FILTERS } from "./stream-filter.ts";
+import { checkBody } from "./request-watcher.ts";
 
 /**
  * Returned by a handler that cannot decide yet. The handler gets the same object back on the next
@@ -52,12 +52,10 @@ export class PausedRequest extends ByteBuffer implements Due {
   readonly startMs: number;
   /** True if reading continues, because the decision needs more of the body. */
   takesBody = false;
-  /** Closed with the pause, unless an exchange has taken it back. */
-  filters = NO_FILTERS;
-  timing: RequestTiming | undefined;
-  /** For a reply that follows the pause without a pass through the filters. */
-  errorPages: ErrorPages | undefined;
-  #limitedBody: { readonly reader: BodyReader; readonly bytesMax: number } | undefined;
+  /** Cleared with the pause, unless an exchange has taken it back. */
+  #filterState: FilterState | undefined;
+  /** Counts the body for the watchers that check it. */
+  #body: BodyReader | undefined;
   readonly #context: RequestContext;
   readonly #caller: string;
   readonly #namespace: string | undefined;
@@ -85,11 +83,19 @@ export class PausedRequest extends ByteBuffer implements Due {
   }
 
   /** Call it before the first deliverBody(). */
-  takeHooks({ bodyLimit, errorPages }: RequestHooks, framing: Framing): void {
-    this.errorPages = errorPages;
-    if (bodyLimit === undefined || this.decision.takeBody === undefined) return;
-    this.#limitedBody = { reader: new BodyReader(), bytesMax: bodyLimit.bytesMax };
-    this.#limitedBody.reader.begin(framing);
+  holdFilterState(state: FilterState, framing: Framing): void {
+    this.#filterState = state;
+    const isChecked = state.watchers.some((watcher) => watcher.checkBody !== undefined);
+    if (!isChecked || this.decision.takeBody === undefined) return;
+    this.#body = new BodyReader();
+    this.#body.begin(framing);
+  }
+
+  takeFilterState(): FilterState {
+    const state = this.#filterState;
+    assert(state !== undefined, "a paused request resumes once");
+    this.#filterState = undefined;
+    return state;
   }
 
   /** Starts waiting. Call it after adding the request's bytes. */
@@ -112,10 +118,10 @@ export class PausedRequest extends ByteBuffer implements Due {
 
   /** Passes body bytes to the pause. Returns undefined if it does not need the body. */
   deliverBody(bytes: Uint8Array, start: number, end: number): boolean | undefined {
-    if (this.#limitedBody !== undefined) {
-      const { reader, bytesMax } = this.#limitedBody;
-      reader.scan(bytes, start, end);
-      if (reader.contentBytes > bytesMax) return true; // the filter denies the resumed request
+    if (this.#body !== undefined && this.#filterState !== undefined) {
+      this.#body.scan(bytes, start, end);
+      // The filter denies the resumed request.
+      if (checkBody(this.#filterState.watchers, this.#body.contentBytes) !== undefined) return true;
     }
     const hasRoom = this.#context.pausedByteQuota.hasCapacityFor(this.#caller, this.#namespace);
     return this.decision.takeBody?.(bytes, start, end, hasRoom);
@@ -138,7 +144,7 @@ export class PausedRequest extends ByteBuffer implements Due {
     this.#context.pausedRequestQuota.take(this.#caller, -1, this.#namespace);
     this.#deadline.cancel();
     this.decision.cancel();
-    for (const filter of this.filters) filter.close?.();
+    this.#filterState?.clear();
   }
 }
 

@@ -9,10 +9,7 @@ import { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import { PinnedUpstreams } from "./ntlm-pinning.ts";
 import { HeadSender } from "./request/head-sender.ts";
 import { HeadView } from "./request/head-view.ts";
-import type { RequestTiming } from "./request/request-timing.ts";
 import type { RequestTracer, TraceGate } from "./request/request-trace.ts";
-import type { RequestHooks } from "./request-hooks.ts";
-import { NO_FILTERS } from "./stream-filter.ts";
 
 const PAUSED_BYTES_MAX = 67_108_864;
 
@@ -20,16 +17,6 @@ export class RequestContext extends ThreadContext {
   readonly sender: HeadSender;
   /** The current request head, as policies see it. */
   readonly headView: HeadView;
-  /** The filters of the current request, while the filter chain runs. An HttpFilter can add one. */
-  streamFilters = NO_FILTERS;
-  /** The timing of that request, if it has one. */
-  timing: RequestTiming | undefined;
-  /** The hooks of that request. */
-  hooks: RequestHooks = {
-    requestBody: { contentBytes: 0 },
-    bodyLimit: undefined,
-    errorPages: undefined,
-  };
   readonly requestIds: RequestIds;
   readonly pinnedUpstreams = new PinnedUpstreams();
   /** From the current snapshot. */

@@ -3,10 +3,11 @@
 
 import type { Stream } from "#agent/base/net/net.ts";
 import { classifyCall } from "#agent/base/statistics/call-outcome.ts";
-import type { Exchange, StallEvent } from "./exchange.ts";
+import type { Exchange } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
 import { EndedCall, isFailed } from "./request/access-record.ts";
+import type { StallEvent } from "./request/stall-timer.ts";
 
 export function endRequest(
   handler: RequestHandler,

@@ -2,10 +2,10 @@
 // A resend of a request that an app may have received uses one of the `attempts` that a route states,
 // also at the peer's agent (docs/design/gateways.md).
 
-import { hasMark } from "#agent/base/net/net.ts";
-import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { Backoff } from "#agent/base/backoff.ts";
 import type { Stream } from "#agent/base/net/net.ts";
+import { hasMark } from "#agent/base/net/net.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import type { RetryPolicy } from "#agent/policy/routing.ts";
 import { SYN_RETRIES_MS } from "#agent/proxy/connection/config.ts";
 import type { Failover } from "#agent/proxy/upstream/failover.ts";

@@ -1,7 +1,8 @@
 // The inbound path: terminates TLS if configured, detects the protocol, and serves HTTP requests to
 // a local workload's app.
-import { MARK } from "#agent/base/net/stream-capabilities.ts";
+
 import type { Stream } from "#agent/base/net/net.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { STOPPING_SLOT } from "#agent/base/slots.ts";
 import { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
 import { fieldBytes } from "#agent/policy/jwt/token-output.ts";
@@ -29,6 +30,7 @@ import { callerFields, clientOf, fitCertificate } from "#agent/proxy/context/ide
 import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext, RefusalReason } from "#agent/proxy/context/proxy-context.ts";
 import { InboundFilters } from "#agent/proxy/filters/inbound-filters.ts";
+import type { ActiveRequest } from "#agent/proxy/http/filter-state.ts";
 import type { RequestHandler } from "#agent/proxy/http/handler.ts";
 import { HttpConnection } from "#agent/proxy/http/http-connection.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
@@ -157,11 +159,11 @@ class InboundHandler implements RequestHandler {
   decide(
     head: RequestHead,
     pause: Pause | undefined,
-    from: Stream,
+    request: ActiveRequest,
   ): ForwardPlan | LocalReply | Pause {
     this.refresh();
     if (this.#filters === undefined) {
-      from.agent?.mark(MARK.unprocessed);
+      request.from.agent?.mark(MARK.unprocessed);
       return this.#gone(this.#proxy.headView);
     }
     if (this.#caller.identity === undefined)
@@ -171,12 +173,9 @@ class InboundHandler implements RequestHandler {
       head.drop("x-forwarded-proto"); // fieldsFor() sets it again
     }
     if (pause === undefined) this.#filters.record();
-    const stopped = this.#filters.run(pause, from);
+    const stopped = this.#filters.run(pause, request);
     if (stopped !== undefined) return stopped;
-    const { share } = this.#filters;
     if (this.#plan.cluster?.isStale === true) this.#plan = this.#buildPlan();
-    // Stored, so that the caller's further requests need no copy of the plan.
-    if (this.#plan.share !== share) this.#plan = { ...this.#plan, share };
     return this.#filters.finish(this.#plan);
   }
 

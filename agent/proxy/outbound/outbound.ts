@@ -25,6 +25,7 @@ import { CORS_RESPONSE, withCors } from "#agent/proxy/filters/router/cors.ts";
 import { DelayedReply } from "#agent/proxy/filters/router/fault-delay.ts";
 import { Routing } from "#agent/proxy/filters/router/routing.ts";
 import type { Exchange } from "#agent/proxy/http/exchange.ts";
+import type { ActiveRequest } from "#agent/proxy/http/filter-state.ts";
 import type { RequestHandler } from "#agent/proxy/http/handler.ts";
 import { HttpConnection } from "#agent/proxy/http/http-connection.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
@@ -224,19 +225,19 @@ class OutboundHandler implements RequestHandler {
   decide(
     head: RequestHead,
     pause: Pause | undefined,
-    from: Stream,
+    request: ActiveRequest,
   ): ForwardPlan | LocalReply | Pause {
     this.refresh();
     if (pause instanceof DelayedReply) return pause.reply;
     // A resumed request may have work left in a filter whose policy is gone.
-    if (!this.#hasFilters && pause === undefined) return this.#routing.route(head, pause, from);
+    if (!this.#hasFilters && pause === undefined) return this.#routing.route(head, pause, request);
     const filters = this.#outboundFilters();
-    const stopped = filters.run(pause, from);
+    const stopped = filters.run(pause, request);
     if (stopped === undefined)
-      return filters.finish(this.#routingAfter(filters).route(head, pause, from));
+      return filters.finish(this.#routingAfter(filters).route(head, pause, request));
     if (stopped.is === "paused" || head.find("origin") < 0) return stopped;
     if (stopped.details === CORS_RESPONSE)
-      return this.#routingAfter(filters).routePreflight(stopped, head, pause, from);
+      return this.#routingAfter(filters).routePreflight(stopped, head, pause, request);
     const cors = filters.routeFor(filters.view)?.action.cors;
     return cors === undefined ? stopped : withCors(stopped, cors, head);
   }

@@ -174,8 +174,7 @@ export class UpstreamCluster {
   takeIdle({ idle }: Target, source: string | undefined): HttpUpstream | undefined {
     for (;;) {
       const upstream = takeSettled(idle, source);
-      if (upstream !== undefined && isUnfitForReuse(upstream.stream))
-        upstream.close();
+      if (upstream !== undefined && isUnfitForReuse(upstream.stream)) upstream.close();
       else if (upstream?.closeIfExpiring() !== true) return upstream;
     }
   }

@@ -86,7 +86,11 @@ export const PATCH_EQUIVALENTS = table([
   ["HTTP_FILTER/extauthz", "opens", "change the provider of the CUSTOM policy in the MeshConfig"],
   ["jwtauthn", "opens", "write a RequestAuthentication"],
   ["oauth2", "opens", "write an OIDCAuthentication"],
-  ["common.matching", "opens", "import the inner filter alone, and put the conditions into the rules of its result"],
+  [
+    "common.matching",
+    "opens",
+    "import the inner filter alone, and put the conditions into the rules of its result",
+  ],
   [
     "NETWORK_FILTER/localratelimit NETWORK_FILTER/ratelimit connectionlimit",
     "opens",
@@ -106,23 +110,51 @@ export const PATCH_EQUIVALENTS = table([
   ["decompressor grpcjsontranscoder tlsinspector httpinspector", "differs", CHECK],
   ["HTTP_ROUTE VIRTUAL_HOST ROUTE_CONFIGURATION", "opens", "write the route in a VirtualService"],
   ["FILTER_CHAIN", "opens", "write TLS versions and cipher suites in the Gateway's `tls`"],
-  ["BOOTSTRAP", "differs", "add a static cluster with a CLUSTER patch, and move a Wasm service's work into the filter's ticks"],
+  [
+    "BOOTSTRAP",
+    "differs",
+    "add a static cluster with a CLUSTER patch, and move a Wasm service's work into the filter's ticks",
+  ],
 ]);
 
 /** For the fields of a MERGE into Istio's own routes, listeners, clusters and network filters. */
 export const FIELD_EQUIVALENTS = table([
   ["request_headers_to_add request_headers_to_remove", "opens", HEADERS],
-  ["response_headers_to_add response_headers_to_remove server_name server_header_transformation", "differs", HEADERS],
+  [
+    "response_headers_to_add response_headers_to_remove server_name server_header_transformation",
+    "differs",
+    HEADERS,
+  ],
   ["direct_response redirect", "opens", "write `directResponse` or `redirect` in a VirtualService"],
-  ["route timeout retry_policy prefix_rewrite regex_rewrite request_mirror_policies", "differs", "write `timeout`, `retries`, `rewrite` or `mirrors` in a VirtualService"],
-  ["xff_num_trusted_hops use_remote_address", "opens", "write `numTrustedProxies` in the gateway's Workload"],
-  ["merge_slashes normalize_path path_with_escaped_slashes_action", "opens", "write `pathNormalization` in the MeshConfig"],
-  ["idle_timeout stream_idle_timeout request_timeout request_headers_timeout max_request_headers_kb common_http_protocol_options http2_protocol_options", "differs", "write a ListenerPolicy for clients, or `connectionPool` in a DestinationRule"],
+  [
+    "route timeout retry_policy prefix_rewrite regex_rewrite request_mirror_policies",
+    "differs",
+    "write `timeout`, `retries`, `rewrite` or `mirrors` in a VirtualService",
+  ],
+  [
+    "xff_num_trusted_hops use_remote_address",
+    "opens",
+    "write `numTrustedProxies` in the gateway's Workload",
+  ],
+  [
+    "merge_slashes normalize_path path_with_escaped_slashes_action",
+    "opens",
+    "write `pathNormalization` in the MeshConfig",
+  ],
+  [
+    "idle_timeout stream_idle_timeout request_timeout request_headers_timeout max_request_headers_kb common_http_protocol_options http2_protocol_options",
+    "differs",
+    "write a ListenerPolicy for clients, or `connectionPool` in a DestinationRule",
+  ],
   ["local_reply_config", "differs", "write an ErrorPage"],
   ["access_log tracing", "differs", TELEMETRY],
   ["listener_filters", "differs", PROXY_PROTOCOL],
   ["socket_options", "differs", "write `tcpKeepalive` in the MeshConfig"],
-  ["connect_timeout circuit_breakers outlier_detection lb_policy upstream_connection_options typed_extension_protocol_options transport_socket", "differs", "write `trafficPolicy` in a DestinationRule"],
+  [
+    "connect_timeout circuit_breakers outlier_detection lb_policy upstream_connection_options typed_extension_protocol_options transport_socket",
+    "differs",
+    "write `trafficPolicy` in a DestinationRule",
+  ],
 ]);
 
 export const UNKNOWN_PATCH: Equivalent = [

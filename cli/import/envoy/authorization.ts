@@ -9,12 +9,7 @@ import { type Draft, merged } from "./draft.ts";
 import { readPatterns } from "./matchers.ts";
 import { type Patch, readPercent, unlessEmpty } from "./patch.ts";
 import { type Requests, toRules } from "./requests.ts";
-import {
-  readInboundTarget,
-  readListenerPort,
-  readVariants,
-  reportProxyHeaders,
-} from "./scope.ts";
+import { readInboundTarget, readListenerPort, readVariants, reportProxyHeaders } from "./scope.ts";
 
 /** Never writes ALLOW, because that would admit requests that the workload's other ALLOW policies deny. */
 export function addPolicy(
@@ -66,7 +61,8 @@ export function translateExtAuthz(patch: Patch, draft: Draft): void {
 
 function reportConditions(patch: Patch, draft: Draft): void {
   const { config } = patch;
-  const isPartial = config.has("filter_enabled") && readPercent(config.at("filter_enabled.default_value")) < 100;
+  const isPartial =
+    config.has("filter_enabled") && readPercent(config.at("filter_enabled.default_value")) < 100;
   if (isPartial || config.copy("filter_enabled_metadata") !== undefined)
     draft.report(patch, [
       "refuses",

@@ -131,9 +131,7 @@ function readDocuments({ location, text }: InputFile, draft: Draft): Mapping[] {
 }
 
 function readFilter(written: Mapping, location: string, draft: Draft): Patch[] {
-  const { configPatches, ...rest } = isMapping(written["spec"])
-    ? written["spec"]
-    : ({} as Mapping);
+  const { configPatches, ...rest } = isMapping(written["spec"]) ? written["spec"] : ({} as Mapping);
   const placeholder = {
     applyTo: "HTTP_FILTER",
     patch: { operation: "ADD", value: luaFilter("", "--") },
@@ -171,7 +169,9 @@ function readFilter(written: Mapping, location: string, draft: Draft): Patch[] {
     otherGateways: gatewaysWithout(workloads, draft),
   };
   if (!targetRefs && workloads.length === 0) reportNoWorkloads(filter, written, draft);
-  return [configPatches ?? []].flat().map((patch, i) => new Patch(filter, patch, ["spec", "configPatches", i]));
+  return [configPatches ?? []]
+    .flat()
+    .map((patch, i) => new Patch(filter, patch, ["spec", "configPatches", i]));
 }
 
 function reportNoWorkloads(filter: EnvoyFilter, written: Mapping, draft: Draft): void {

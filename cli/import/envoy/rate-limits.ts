@@ -4,20 +4,9 @@ import type { ProtoMessage } from "#agent/api/extensions/proto-json.ts";
 import { BURST_MAX, denialHeader } from "#agent/api/ironmesh/rate-limit.ts";
 import type { Mapping } from "#agent/api/schema/document.ts";
 import { readGrpcService } from "./clusters.ts";
-import {
-  bucketsBy,
-  type Descriptor,
-  readDescriptors,
-  withValue,
-} from "./descriptors.ts";
+import { bucketsBy, type Descriptor, readDescriptors, withValue } from "./descriptors.ts";
 import type { Draft } from "./draft.ts";
-import {
-  type Patch,
-  readPercent,
-  Untranslatable,
-  unlessEmpty,
-  unsupported,
-} from "./patch.ts";
+import { type Patch, readPercent, Untranslatable, unlessEmpty, unsupported } from "./patch.ts";
 import { and, not, type Requests, toRules, toSingleRule } from "./requests.ts";
 import { readInboundTarget, readVariants, reportProxyHeaders } from "./scope.ts";
 

@@ -207,7 +207,10 @@ function namedRoute(patch: Patch, name: string, draft: Draft): Requests {
   });
   if (found.length > 0) return found.flat();
   if (name === "default" && patch.context !== "GATEWAY") return ALL;
-  throw new Untranslatable("the input has no VirtualService with the routes that are patched", ADD_RESOURCES);
+  throw new Untranslatable(
+    "the input has no VirtualService with the routes that are patched",
+    ADD_RESOURCES,
+  );
 }
 
 function matchRequests(written: object, patch: Patch): Requests {
@@ -267,10 +270,7 @@ export function readVariants(
       isDisabled,
     };
   });
-  return firstMatches([
-    ...overrides,
-    { requests: ALL, isDisabled: filter.value.flag("disabled") },
-  ])
+  return firstMatches([...overrides, { requests: ALL, isDisabled: filter.value.flag("disabled") }])
     .map((variant) => ({ ...variant, requests: and(variant.requests, scope) }))
     .filter(({ isDisabled, requests }) => !isDisabled && requests.length > 0);
 }

@@ -8,7 +8,14 @@ import type { Mapping, ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { type Advice, type Effect, inOrder, type Loss, NO_ACTION } from "#cli/import/losses.ts";
 import type { Programs } from "#cli/options/programs.ts";
-import { CHECK, FIELD_ADVICE, FIELD_EQUIVALENTS, INTERNAL_FIELD, PATCH_EQUIVALENTS, UNKNOWN_PATCH } from "./advice.ts";
+import {
+  CHECK,
+  FIELD_ADVICE,
+  FIELD_EQUIVALENTS,
+  INTERNAL_FIELD,
+  PATCH_EQUIVALENTS,
+  UNKNOWN_PATCH,
+} from "./advice.ts";
 import { translateJwt } from "./authentication.ts";
 import { translateExtAuthz } from "./authorization.ts";
 import { translateBuffer, translateCompressor } from "./bodies.ts";
@@ -16,7 +23,12 @@ import { Draft, merged, type Translator, validated } from "./draft.ts";
 import { translateProcessorRoutes } from "./ext-proc.ts";
 import { type InputFile, readInput } from "./input.ts";
 import { type EnvoyFilter, type Patch, shortType } from "./patch.ts";
-import { isPlugin, reportImagesWithoutRegistry, translateAddedCluster, translatePlugin } from "./plugins.ts";
+import {
+  isPlugin,
+  reportImagesWithoutRegistry,
+  translateAddedCluster,
+  translatePlugin,
+} from "./plugins.ts";
 import { reportPreflights } from "./preflights.ts";
 import { translateGlobalRateLimit, translateLocalRateLimit } from "./rate-limits.ts";
 import { readRouteScope } from "./scope.ts";
@@ -45,7 +57,9 @@ const ISTIO_TELEMETRY =
 
 /** Istio's own telemetry filters are Wasm modules by their type. */
 const filterTypeOf = ({ root, type }: Patch): string =>
-  ISTIO_TELEMETRY.test(JSON.stringify(root.message("patch").value("value") ?? "")) ? "telemetry" : type;
+  ISTIO_TELEMETRY.test(JSON.stringify(root.message("patch").value("value") ?? ""))
+    ? "telemetry"
+    : type;
 
 /** The key in TRANSLATORS. Undefined if the patch has no translation. */
 function translationOf(patch: Patch): string | undefined {
@@ -57,7 +71,9 @@ function translationOf(patch: Patch): string | undefined {
   if (addsFilter) return TRANSLATORS.has(type) ? type : undefined;
   if (patch.changesRoutes) return "changed routes";
   if (applyTo === "CLUSTER" && isInsertion) return "added cluster";
-  const hasSettings = ["CLUSTER", "LISTENER"].includes(applyTo) || ["httpconnectionmanager", "tcpproxy"].includes(type);
+  const hasSettings =
+    ["CLUSTER", "LISTENER"].includes(applyTo) ||
+    ["httpconnectionmanager", "tcpproxy"].includes(type);
   return operation === "MERGE" && hasSettings ? "changed settings" : undefined;
 }
 
@@ -82,12 +98,7 @@ export async function translateEnvoyFilters(
     for (const patch of groups.get(key) ?? []) translatePatch(patch, translators, draft);
   for (const patch of groups.get(undefined) ?? []) rejectPatch(patch, draft);
   for (const patch of draft.patches) if (patch.reportsFields) reportFields(patch, draft);
-  for (const [filter, patches] of Map.groupBy(draft.patches, (patch) => patch.filter)) {
-    const replacements = patches.flatMap((patch) => patch.replacements);
-    if (replacements.length === 0) continue;
-    const failure = draft.attempt(() => draft.resources.push(withPatches(filter, replacements)));
-    if (failure) draft.report(filter, ["opens", `left out: ${failure.message}`, failure.hint]);
-  }
+  addRemainingFilters(draft);
   reportImagesWithoutRegistry(draft);
   removeUnchanged(draft);
   for (const problem of await checkScripts(draft.resources)) reportScript(problem, draft);
@@ -96,6 +107,16 @@ export async function translateEnvoyFilters(
     losses: inOrder(draft.losses),
     patchCount: draft.patches.length,
   };
+}
+
+/** Adds each EnvoyFilter that has patches which still run as plug-ins. */
+function addRemainingFilters(draft: Draft): void {
+  for (const [filter, patches] of Map.groupBy(draft.patches, (patch) => patch.filter)) {
+    const replacements = patches.flatMap((patch) => patch.replacements);
+    if (replacements.length === 0) continue;
+    const failure = draft.attempt(() => draft.resources.push(withPatches(filter, replacements)));
+    if (failure) draft.report(filter, ["opens", `left out: ${failure.message}`, failure.hint]);
+  }
 }
 
 function reportScript(
@@ -134,7 +155,8 @@ function rejectPatch(patch: Patch, draft: Draft): void {
   const { applyTo, operation, name, neighbour } = patch;
   const type = filterTypeOf(patch);
   const [effect, hint] =
-    [`${applyTo}/${type}`, type, applyTo].map((key) => PATCH_EQUIVALENTS.get(key)).find(Boolean) ?? UNKNOWN_PATCH;
+    [`${applyTo}/${type}`, type, applyTo].map((key) => PATCH_EQUIVALENTS.get(key)).find(Boolean) ??
+    UNKNOWN_PATCH;
   const title = [applyTo, operation, name || neighbour].join(" ").trim() || "the patch";
   patch.reportsFields = false;
   draft.report(patch, [effect, `left out: ${title} is not translated`, hint]);
@@ -166,7 +188,10 @@ function adviceForField(patch: Patch, path: SpecPath): Advice | undefined {
   const known = FIELD_ADVICE.find(([pattern]) => pattern.test(text))?.[1];
   if (known !== undefined) return known;
   const field = snakeCase(String(path.at(-1)));
-  const equivalent = patch.operation === "MERGE" ? (FIELD_EQUIVALENTS.get(field) ?? PATCH_EQUIVALENTS.get(shortType(field))) : undefined;
+  const equivalent =
+    patch.operation === "MERGE"
+      ? (FIELD_EQUIVALENTS.get(field) ?? PATCH_EQUIVALENTS.get(shortType(field)))
+      : undefined;
   const [effect = effectOf(patch), hint = CHECK] = equivalent ?? [];
   return [effect, "this field is not translated", hint];
 }

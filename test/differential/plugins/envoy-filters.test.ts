@@ -20,17 +20,15 @@ test("Envoy's filters give the same results as their translations", async () => 
   using _ = { [Symbol.dispose]: () => app.close() };
   await once(app.listen(0, "127.0.0.1"), "listening");
   const toApp = { match: { prefix: "/" }, route: { cluster: "app", timeout: "0s" } };
-  const listeners = FILTER_CASES.map(
-    ({ name, filters, special = "" }) => {
-      const routes = [toApp];
-      const hosts = [
-        { name: "all", domains: ["*"], routes },
-        { name: "special", domains: ["special.test"], routes, ...parse(`{${special}}`) },
-      ];
-      const filter = connectionManager(hosts, parse(`[${filters}]`));
-      return { name, filter_chains: [{ filters: [filter] }] };
-    },
-  );
+  const listeners = FILTER_CASES.map(({ name, filters, special = "" }) => {
+    const routes = [toApp];
+    const hosts = [
+      { name: "all", domains: ["*"], routes },
+      { name: "special", domains: ["special.test"], routes, ...parse(`{${special}}`) },
+    ];
+    const filter = connectionManager(hosts, parse(`[${filters}]`));
+    return { name, filter_chains: [{ filters: [filter] }] };
+  });
   using envoy = await Envoy.start(listeners, [
     staticCluster("app", [(app.address() as AddressInfo).port]),
   ]);

@@ -108,7 +108,7 @@ export class GatewayMesh {
     end.onText = () => {
       const text = end.take();
       if (text.startsWith("PRI ")) return this.#serveHttp2(name, stream, text);
-      this.reached.push({ app: name, text, ...(stream.wireProtocol && { isHttp2: true }) });
+      this.reached.push({ app: name, text, ...(stream.http2Client && { isHttp2: true }) });
       if (/[?&]reset\b/.test(text)) return stream.reset();
       const body = `${name}\n${text}`;
       const length = body.length + (/[?&]stall\b/.test(text) ? 1 : 0);

@@ -1,7 +1,8 @@
 // One stream of memory-network.ts, and the faults that a test can inject into it.
-import { INERT_SOCKET } from "./inert-capabilities.ts";
-import { type SocketControl } from "#agent/base/net/stream-capabilities.ts";
+
 import type { CloseReason, MeshPeer, Stream, StreamHandler } from "#agent/base/net/net.ts";
+import type { SocketControl } from "#agent/base/net/stream-capabilities.ts";
+import { INERT_SOCKET } from "./inert-capabilities.ts";
 import type { MemoryFabric, MemoryNetwork } from "./memory-network.ts";
 
 /** A fault that a test injects into an agent's stream, just before one of its steps. */

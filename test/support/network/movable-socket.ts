@@ -1,7 +1,6 @@
 // In-memory plain sockets that outlive a process, like those of agent/os/tcp/tcp.ts. Each has a
 // descriptor and kernel counters, and delivers the peer's EOF again to its next owner.
-import { INERT_SOCKET } from "./inert-capabilities.ts";
-import { type SocketControl } from "#agent/base/net/stream-capabilities.ts";
+
 import { concat, NO_BYTES } from "#agent/base/bytes.ts";
 import { type CloseReason, IGNORE, type Stream, type StreamHandler } from "#agent/base/net/net.ts";
 import type {
@@ -10,6 +9,8 @@ import type {
   MovedSocket,
   SocketCounters,
 } from "#agent/base/net/relay-state.ts";
+import type { SocketControl } from "#agent/base/net/stream-capabilities.ts";
+import { INERT_SOCKET } from "./inert-capabilities.ts";
 import type { MemoryFabric } from "./memory-network.ts";
 
 /** The kernel's side of a socket, which survives its process. */

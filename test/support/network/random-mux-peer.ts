@@ -1,13 +1,14 @@
 // A peer agent that sends well-formed mux frames in random order. It tracks ids and offsets, and
 // prefers frames that keep the session open, so that it reaches the states of a resumption.
-import { MARKS_FROM } from "#agent/protocol/mesh/mux/frame.ts";
-import { MARK } from "#agent/base/net/stream-capabilities.ts";
+
 import { bytesOf, readWord } from "#agent/base/bytes.ts";
 import type { Random } from "#agent/base/clock.ts";
 import type { Stream } from "#agent/base/net/net.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import {
   FRAME,
   type FrameKind,
+  MARKS_FROM,
   type Role,
   readSecret,
   resumeIdOf,

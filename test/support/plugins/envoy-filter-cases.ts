@@ -51,11 +51,7 @@ export function requestText(cell: string): string {
 export const summarize = (response: string): string =>
   [
     response.slice(9, 12),
-    ...(
-      response.match(
-        /^(?:x-test-\w+|content-encoding): [^\r]*/gm,
-      ) ?? []
-    ).sort(),
+    ...(response.match(/^(?:x-test-\w+|content-encoding): [^\r]*/gm) ?? []).sort(),
   ].join("; ");
 
 /** The app returns the header `x-test-user`. Under /check, it is an authorizer that wants `x-key: k`. */

@@ -1,6 +1,7 @@
 // A pool of HTTP/2 client connections: a few per peer, each carrying many virtual connections.
-import { isUnfitForReuse } from "#agent/base/net/net.ts";
+
 import type { Http2Options, Stream } from "#agent/base/net/net.ts";
+import { isUnfitForReuse } from "#agent/base/net/net.ts";
 import {
   ClientConnection,
   type ClientEvents,
@@ -108,8 +109,7 @@ export class ClientPool {
 }
 
 const endsSoon = ({ peerExpiry, parent }: ClientConnection): boolean =>
-  peerExpiry?.isExpiring === true ||
-  (parent !== undefined && isUnfitForReuse(parent));
+  peerExpiry?.isExpiring === true || (parent !== undefined && isUnfitForReuse(parent));
 
 function endIfEmpty(connection: ClientConnection): void {
   if (connection.vconnCount > 0) return;

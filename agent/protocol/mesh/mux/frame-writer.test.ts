@@ -1,7 +1,8 @@
 // Tests how a session limits the kernel's queue.
-import { type TlsControl } from "#agent/base/net/stream-capabilities.ts";
+
 import { expect, test } from "bun:test";
 import type { Stream } from "#agent/base/net/net.ts";
+import type { TlsControl } from "#agent/base/net/stream-capabilities.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { TestWindowBudget } from "#test/support/base/window-budget.ts";
 import { FrameWriter } from "./frame-writer.ts";

@@ -3,7 +3,7 @@
 // followed by its payload:
 //
 //   length (24 bits) | kind (8) | stream (32), big-endian
-import { MARK } from "#agent/base/net/stream-capabilities.ts";
+
 import { readWord, writeWord } from "#agent/base/bytes.ts";
 import {
   PHASES,
@@ -11,6 +11,7 @@ import {
   STEPS_PER_MS,
   zeroDurations,
 } from "#agent/base/format/phases.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 
 export const FRAME = {
   /** Opens a stream, with increasing ids. Payload: its index in STREAM_TYPES and flags, as a word. */

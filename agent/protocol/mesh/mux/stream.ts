@@ -6,20 +6,21 @@
 // A stream sends nothing while it awaits, so it can still fail over if the peer is gone.
 // An open stream leaves its session when both directions have ended, or to continue in another
 // session (resumption.ts).
-import { type AgentChannel, MARK, type Mark } from "#agent/base/net/stream-capabilities.ts";
+
 import type { PhaseDurations } from "#agent/base/format/phases.ts";
 import {
   checkPartner,
+  hasMark,
   IGNORE,
   type MeshPeer,
   type MeshTarget,
   type Multiplexed,
-  hasMark,
   type Stream,
   type StreamHandler,
   UNPROCESSED,
 } from "#agent/base/net/net.ts";
 import type { MovedLink } from "#agent/base/net/relay-state.ts";
+import { type AgentChannel, MARK, type Mark } from "#agent/base/net/stream-capabilities.ts";
 import {
   FRAME,
   type FrameKind,
@@ -613,7 +614,8 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed {
 
   #onReset(): void {
     if (this.#resumption?.onReset() === true) return;
-    const isUnprocessed = this.type === "tcp" && hasMark(this, MARK.unprocessed) && this.receiver.received === 0;
+    const isUnprocessed =
+      this.type === "tcp" && hasMark(this, MARK.unprocessed) && this.receiver.received === 0;
     this.fail(isUnprocessed ? UNPROCESSED : "ECONNRESET", !isUnprocessed);
   }
 

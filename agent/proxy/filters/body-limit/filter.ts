@@ -13,7 +13,7 @@ import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import type { FilterFactory } from "#agent/proxy/filters/factory.ts";
 import { withDecision } from "#agent/proxy/http/request/denial.ts";
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
-import type { BodyLimit } from "#agent/proxy/http/request-hooks.ts";
+import type { RequestWatcher } from "#agent/proxy/http/request-watcher.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 
 const RESOURCE_EXHAUSTED = 8;
@@ -42,10 +42,10 @@ class BodyLimitFilter implements HttpFilter {
     const { bodyKind, contentLength } = request.head;
     const limit = bodyKind === "none" ? undefined : this.#smallestLimit(request);
     if (limit === undefined) return undefined;
-    const { hooks } = this.#proxy.context;
-    if (Math.max(contentLength, hooks.requestBody.contentBytes) > limit.bytesMax)
+    const receivedBytes = request.active?.requestBody.contentBytes ?? 0;
+    if (Math.max(contentLength, receivedBytes) > limit.bytesMax)
       return this.#deny(request, request.view, limit);
-    if (bodyKind === "chunked") hooks.bodyLimit = this.#denyLater(request, limit);
+    if (bodyKind === "chunked") request.watch(this.#denyLater(request, limit));
     return undefined;
   }
 
@@ -63,16 +63,12 @@ class BodyLimitFilter implements HttpFilter {
     return smallest;
   }
 
-  #denyLater(request: FilterRequest, limit: Limit): BodyLimit {
+  #denyLater(request: FilterRequest, limit: Limit): RequestWatcher {
     // Only these are copied, because every gRPC call comes this way.
     const { method, path, authority, scheme } = request.view;
-    let isDenied = false;
-    const deny = (): LocalReply | undefined => {
-      if (isDenied) return undefined;
-      isDenied = true;
-      return this.#deny(request, { method, path, authority, scheme, ...headerReader([]) }, limit);
-    };
-    return { bytesMax: limit.bytesMax, deny };
+    const deny = (): LocalReply =>
+      this.#deny(request, { method, path, authority, scheme, ...headerReader([]) }, limit);
+    return { checkBody: (contentBytes) => (contentBytes > limit.bytesMax ? deny : undefined) };
   }
 
   #deny(request: FilterRequest, view: RequestView, { name, bytesMax }: Limit): LocalReply {

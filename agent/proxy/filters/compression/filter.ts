@@ -14,7 +14,6 @@ import { Negotiation } from "./negotiation.ts";
 
 /** Call it once for each thread, before the first snapshot that has a Compression. */
 export function installCompression(proxy: ProxyContext, encoders: ContentEncoders): void {
-  const { context } = proxy;
   const { clock, wheel, metrics, http2 } = proxy.deps;
   const soon = (task: () => void) => http2.soon(task);
   const deps = { encoders, clock, wheel, soon, budget: new CompressionBudget() };
@@ -28,9 +27,11 @@ export function installCompression(proxy: ProxyContext, encoders: ContentEncoder
         counters: new CompressionCounters(policy.name, metrics),
       }));
       return {
-        onRequest({ head, view: sent, caller, clientKey, inbound: { reached } }): undefined {
+        onRequest(request): undefined {
+          const { head, view: sent, caller, clientKey } = request;
+          const { reached } = request.inbound;
           if (head.isUpgrade || isGrpc(head)) return;
-          if (context.streamFilters.some((filter) => filter instanceof Compressor)) return; // after a pause
+          if (request.streamFilters.some((filter) => filter instanceof Compressor)) return; // after a pause
           const view = withoutHostPort(sent);
           const rule = rules.find(
             ({ policy: { scope, to } }) =>
@@ -39,8 +40,7 @@ export function installCompression(proxy: ProxyContext, encoders: ContentEncoder
                 isAnyOperation(to, { caller, destination: reached, request: view })),
           );
           if (rule === undefined || rule.policy.encodings.length === 0) return;
-          const compressor = new Compressor(rule, head, clientKey, deps);
-          context.streamFilters = [compressor, ...context.streamFilters];
+          request.addStreamFilter(new Compressor(rule, head, clientKey, deps), "first");
         },
       };
     },

@@ -11,7 +11,7 @@ import type { ResponseHead } from "#agent/protocol/http1/head.ts";
 import type { FilterRequest } from "#agent/proxy/context/http-filter.ts";
 import type { FilterFactory } from "#agent/proxy/filters/factory.ts";
 import type { FieldPlan, LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
-import { type ErrorPages, isMeshError } from "#agent/proxy/http/request-hooks.ts";
+import { isMeshError, type RequestWatcher } from "#agent/proxy/http/request-watcher.ts";
 import { preferredOffer } from "./accept.ts";
 
 /** These describe the replaced body (RFC 9110 8, RFC 9530). */
@@ -28,7 +28,7 @@ type Page = NonNullable<LocalWorkload["errorPages"]>[number] & {
 };
 
 export const errorPageFilter: FilterFactory = {
-  create({ errorPages }, _port, { context }) {
+  create({ errorPages }) {
     if (errorPages === undefined) return undefined;
     const pages = errorPages.map((page) => ({
       ...page,
@@ -39,7 +39,7 @@ export const errorPageFilter: FilterFactory = {
       onRequest(request): undefined {
         if (grpcTypeOf(request.head) !== undefined) return;
         const matching = areForAll ? pages : matchingPages(pages, request);
-        context.hooks.errorPages = new RequestPages(matching, request.head.joined("accept"));
+        request.watch(new RequestPages(matching, request.head.joined("accept")));
       },
     };
   },
@@ -56,7 +56,7 @@ function matchingPages(pages: readonly Page[], request: FilterRequest): readonly
   );
 }
 
-class RequestPages implements ErrorPages {
+class RequestPages implements RequestWatcher {
   readonly #pages: readonly Page[];
   readonly #accept: string | undefined;
 
@@ -65,18 +65,18 @@ class RequestPages implements ErrorPages {
     this.#accept = accept;
   }
 
-  forReply(reply: LocalReply): LocalReply {
+  onLocalReply(reply: LocalReply): LocalReply {
     const page = this.#choose(reply.status, isMeshError(reply));
     return page === undefined ? reply : { ...reply, ...contentOf(page, reply.fields) };
   }
 
-  forResponse(
+  onErrorResponse(
     head: ResponseHead,
     plan: FieldPlan | undefined,
     isOfMesh: boolean,
   ): LocalReply | undefined {
     const { status } = head;
-    const page = status < 400 ? undefined : this.#choose(status, isOfMesh);
+    const page = this.#choose(status, isOfMesh);
     if (page === undefined) return undefined;
     // The app's policy for its own body could block the page's styles. A route's policy stays.
     head.drop("content-security-policy");

@@ -1,31 +1,26 @@
-// The client side of an in-memory connection that carries one of the agent's own requests.
+// One of the agent's own requests, whose response is collected in memory.
 // agent/proxy/context/provider-calls.ts routes it.
 import { copyBytes } from "#agent/base/copy-bytes.ts";
-import { type CloseReason, IGNORE, type Stream } from "#agent/base/net/net.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { type LocalClient, LocalStream } from "#agent/proxy/connection/local-stream.ts";
 
 /** Default maximum response size, including the head. The rest of a longer response is not read. */
 const RESPONSE_BYTES_MAX = 262_144;
 /** Initial buffer size. Most responses are one head and one small message. */
 const RESPONSE_BYTES_INITIAL = 512;
-const GONE: CloseReason = { is: "failed", code: "ECONNRESET" };
 
 export interface ProviderCallDeps {
   /** Runs the task after the current event. */
   soon(task: () => void): void;
 }
 
-/** A stream without a socket. The bytes written to it are collected as the response. */
-export class ProviderCall implements Stream {
-  handler = IGNORE;
-  isOpen = true;
-  readonly mesh = undefined;
-  readonly peerAddress = "127.0.0.1";
-  readonly peerPort = 0;
+export class ProviderCall implements LocalClient {
   /** Called before the response grows by this many bytes. False truncates the response. */
   reserve: ((bytes: number) => boolean) | undefined;
   responseBytesMax = RESPONSE_BYTES_MAX;
   isTruncated = false;
   readonly #deps: ProviderCallDeps;
+  readonly #stream: LocalStream;
   readonly #done: (response: Uint8Array) => void;
   #response = new Uint8Array(RESPONSE_BYTES_INITIAL);
   #end = 0;
@@ -38,6 +33,7 @@ export class ProviderCall implements Stream {
   constructor(deps: ProviderCallDeps, done: (response: Uint8Array) => void) {
     this.#deps = deps;
     this.#done = done;
+    this.#stream = new LocalStream(this, deps);
   }
 
   /**
@@ -45,37 +41,31 @@ export class ProviderCall implements Stream {
    * valid only until this returns.
    */
   send(serve: (stream: Stream) => void, bytes: Uint8Array, start: number, end: number): void {
-    serve(this);
-    if (this.isOpen) this.handler.onData(this, bytes, start, end);
+    serve(this.#stream);
+    this.#stream.send(bytes, start, end);
   }
 
   /** Aborts the request without calling `done`. */
   cancel(): void {
     this.#isDone = true;
-    this.#hangUp();
+    this.#stream.abort();
   }
 
-  #hangUp(): void {
-    if (!this.isOpen) return;
-    this.isOpen = false;
-    this.handler.onClose(this, GONE);
-  }
-
-  #finish(): void {
+  onEnd(): void {
     if (this.#isDone) return;
     this.#isDone = true;
     const response = this.#response.slice(0, this.#end);
     this.#deps.soon(() => this.#done(response));
   }
 
-  write(bytes: Uint8Array, start: number, end: number): number {
+  onData(bytes: Uint8Array, start: number, end: number): number {
     const room = this.reserve?.(end - start) === false ? 0 : this.responseBytesMax - this.#end;
     const stop = Math.min(end, start + room);
     this.#append(bytes, start, stop);
     if (stop < end) {
       this.isTruncated = true;
-      this.#finish();
-      this.#deps.soon(() => this.#hangUp());
+      this.onEnd();
+      this.#deps.soon(() => this.#stream.abort());
     }
     return end - start;
   }
@@ -90,25 +80,6 @@ export class ProviderCall implements Stream {
     copyBytes(bytes, start, end, this.#response, this.#end);
     this.#end = length;
   }
-
-  endWrite(): void {
-    this.#finish();
-    this.#deps.soon(() => {
-      if (this.isOpen) this.handler.onEnd(this);
-    });
-  }
-
-  close(): void {
-    this.isOpen = false;
-    this.#finish();
-  }
-
-  reset(): void {
-    this.close();
-  }
-
-  pause(): void {}
-  resume(): void {}
 }
 
 /** The head of a unary gRPC request, as HTTP/1.1. `bodyBytes` includes the message's prefix. */

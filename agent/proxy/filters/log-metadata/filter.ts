@@ -5,7 +5,6 @@ import type { FieldValue, RequestMetadata } from "#agent/base/format/logged-call
 import { FILTER_STATE, readMetadata } from "#agent/plugin/attributes.ts";
 import type { EndUser } from "#agent/policy/end-user.ts";
 import type { ChainRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
-import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { logsMetadata } from "#agent/proxy/filters/chain.ts";
 import type { FilterFactory } from "#agent/proxy/filters/factory.ts";
 import {
@@ -15,20 +14,19 @@ import {
   toProperty,
 } from "#agent/proxy/filters/plugins/metadata.ts";
 import { textOf } from "#agent/proxy/filters/plugins/wire.ts";
-import type { StreamFilter } from "#agent/proxy/http/stream-filter.ts";
 
 export const logMetadataFilter: FilterFactory = {
-  create: (workload, _port, proxy) => (logsMetadata(workload) ? filterFor(proxy) : undefined),
-  createOutbound: (workload, proxy) => (logsMetadata(workload) ? filterFor(proxy) : undefined),
+  create: (workload) => (logsMetadata(workload) ? FILTER : undefined),
+  createOutbound: (workload) => (logsMetadata(workload) ? FILTER : undefined),
 };
 
-const filterFor = ({ context }: ProxyContext): HttpFilter<unknown, ChainRequest> => ({
+const FILTER: HttpFilter<unknown, ChainRequest> = {
   onRequest(request) {
-    const { entry } = context.hooks;
-    if (entry !== undefined) entry.metadata = new LoggedMetadata(request, context.streamFilters);
+    const entry = request.active?.entry;
+    if (entry !== undefined) entry.metadata = new LoggedMetadata(request);
     return undefined;
   },
-});
+};
 
 class LoggedMetadata implements RequestMetadata {
   /** The values that plug-ins store until the end of the request. */
@@ -39,8 +37,8 @@ class LoggedMetadata implements RequestMetadata {
   /** A format often reads several keys of one namespace. */
   readonly #namespaces = new Map<string, unknown>();
 
-  constructor({ view, caller, pause }: ChainRequest, filters: readonly StreamFilter[]) {
-    this.metadata = filters.find((filter) => filter.metadata)?.metadata ?? new Map();
+  constructor({ view, caller, pause, streamFilters }: ChainRequest) {
+    this.metadata = streamFilters.find((filter) => filter.metadata)?.metadata ?? new Map();
     this.#user = view.user;
     this.#peer = caller.identity;
     this.#ofAuthorizers = authorizerMetadataIn(pause);

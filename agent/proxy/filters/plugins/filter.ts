@@ -31,7 +31,7 @@ export function installPlugins(proxy: ProxyContext, runtime: PluginRuntime): voi
   for (const [index, phase] of PHASES.entries()) {
     const filter: PluginFilter = {
       onRequest(request) {
-        const exchange = proxy.context.streamFilters.find(isPluginExchange);
+        const exchange = request.streamFilters.find(isPluginExchange);
         if (exchange === undefined) return undefined;
         if ("inbound" in request || index < STATS) return runPhase(exchange, request, index);
         // Outbound rate limits follow all plug-ins, because each of them can choose another service.
@@ -80,15 +80,14 @@ class AttachFilter implements PluginFilter {
   }
 
   onRequest(request: PluginRequest): undefined {
-    const { context } = this.#proxy;
-    const resumed = context.streamFilters.find(isPluginExchange);
+    const resumed = request.streamFilters.find(isPluginExchange);
     if (resumed !== undefined) {
       resumed.authorizerMetadata = authorizerMetadataIn(request.pause);
       return;
     }
     const chain = this.#onlyChain ?? this.#chainFor(request);
     if (chain.plugins.length > 0)
-      context.streamFilters = [...context.streamFilters, new PluginExchange(chain, request)];
+      request.addStreamFilter(new PluginExchange(chain, request), "last");
   }
 
   #chainFor(request: PluginRequest): PluginChain {

@@ -4,7 +4,7 @@
 // https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md
 
 import { bytesOf, NO_BYTES, readWord, writeWord } from "#agent/base/bytes.ts";
-import { EDIT_HEADROOM, IGNORE, type Stream } from "#agent/base/net/net.ts";
+import { EDIT_HEADROOM, type Stream } from "#agent/base/net/net.ts";
 import { BodyBuffer } from "#agent/plugin/http/body-buffer.ts";
 import type { GrpcHandler, GrpcStatus, GrpcStream } from "#agent/plugin/plugin.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
@@ -13,6 +13,7 @@ import { BodyReader } from "#agent/protocol/http1/body.ts";
 import { HEAD_LIMITS, type ResponseHead } from "#agent/protocol/http1/head.ts";
 import { NEED_MORE } from "#agent/protocol/http1/parse-error.ts";
 import { readResponseHead } from "#agent/protocol/http1/read-response.ts";
+import { type LocalClient, LocalStream } from "#agent/proxy/connection/local-stream.ts";
 import { isFraming, pairsOf, parseLines, readFields } from "./wire.ts";
 
 export interface GrpcCalloutDeps {
@@ -42,10 +43,11 @@ const OVER_LIMIT = { ...local(8, "the call exceeded a limit"), isOverLimit: true
 const MALFORMED = local(13, "malformed gRPC response");
 const LOST = local(14, "the service is unavailable, or has reset the call");
 
-export class GrpcCallout implements GrpcStream {
+export class GrpcCallout implements GrpcStream, LocalClient {
   readonly #handler: GrpcHandler;
   readonly #deps: GrpcCalloutDeps;
-  readonly #connection = new CalloutConnection(() => this.#schedule());
+  readonly #stream: LocalStream;
+  readonly #received = emptyBuffer();
   readonly #unsent = emptyBuffer();
   /** The start of the next message. */
   readonly #content = emptyBuffer();
@@ -53,6 +55,9 @@ export class GrpcCallout implements GrpcStream {
   #body: BodyReader | undefined;
   #state: "new" | "open" | "over" = "new";
   #isEnded = false;
+  #hasResponseEnded = false;
+  /** While true, the proxy cannot write. */
+  #isPaused = false;
   #isOverLimit = false;
   #isScheduled = false;
 
@@ -60,6 +65,7 @@ export class GrpcCallout implements GrpcStream {
   constructor(head: Uint8Array, handler: GrpcHandler, deps: GrpcCalloutDeps) {
     this.#handler = handler;
     this.#deps = deps;
+    this.#stream = new LocalStream(this, deps);
     this.#queue(head);
   }
 
@@ -79,21 +85,37 @@ export class GrpcCallout implements GrpcStream {
   }
 
   setPaused(isPaused: boolean): void {
-    if (this.#connection.isFull && !isPaused) this.#schedule();
-    this.#connection.isFull = isPaused;
+    if (this.#isPaused && !isPaused) this.#schedule();
+    this.#isPaused = isPaused;
   }
 
   cancel(): void {
     if (this.#isOver) return;
     this.#state = "over";
     this.#deps.release();
-    this.#deps.soon(() => this.#connection.hangUp());
+    this.#deps.soon(() => this.#stream.abort());
   }
 
   /** Closes the connection at once, so call it between events. The handler receives UNAVAILABLE later. */
   disconnect(): void {
-    this.#connection.hangUp();
-    this.#connection.close();
+    this.#stream.abort();
+    this.onEnd();
+  }
+
+  onData(bytes: Uint8Array, start: number, end: number): number {
+    if (this.#isPaused) return 0;
+    this.#received.append(new BodyBuffer(bytes, start, end));
+    this.#schedule();
+    return end - start;
+  }
+
+  onEnd(): void {
+    this.#hasResponseEnded = true;
+    this.#schedule();
+  }
+
+  onResume(): void {
+    this.#schedule();
   }
 
   get #isOver(): boolean {
@@ -128,18 +150,30 @@ export class GrpcCallout implements GrpcStream {
   }
 
   #run(): void {
-    const connection = this.#connection;
     if (this.#state === "new") {
       this.#state = "open";
-      this.#deps.connect(connection);
+      this.#deps.connect(this.#stream);
     }
-    const hasSent = connection.deliver(this.#unsent);
-    if (this.#body === undefined) this.#readHead(connection.received);
-    if (this.#body !== undefined) this.#readBody(this.#body, connection.received);
+    const hasSent = this.#deliver(this.#unsent);
+    if (this.#body === undefined) this.#readHead(this.#received);
+    if (this.#body !== undefined) this.#readBody(this.#body, this.#received);
     if (this.#isOver) return;
-    if (connection.hasEnded) this.#finish(LOST);
+    if (this.#hasResponseEnded) this.#finish(LOST);
     else if (!this.#mayBuffer(0)) this.#finish(OVER_LIMIT);
     else if (hasSent) this.#handler.onSent?.();
+  }
+
+  /** Lets the proxy write, and read from `unsent`. Returns true if it has read something. */
+  #deliver(unsent: BodyBuffer): boolean {
+    const before = unsent.length;
+    if (!this.#hasResponseEnded && !this.#isPaused) this.#stream.unblock();
+    while (unsent.length > 0 && !this.#hasResponseEnded && !this.#stream.isPaused) {
+      const piece = unsent.content.subarray(0, WRITE_BYTES_MAX);
+      SCRATCH.set(piece);
+      unsent.consume(piece.length);
+      this.#stream.send(SCRATCH, 0, piece.length);
+    }
+    return unsent.length < before;
   }
 
   #readHead(input: BodyBuffer): void {
@@ -200,72 +234,4 @@ function statusIn(trailers: readonly HeaderField[]): GrpcStatus {
   const code = values.get("grpc-status") ?? "";
   if (!/^\d{1,2}$/.test(code)) return MALFORMED;
   return { code: Number(code), message: values.get("grpc-message") ?? "", trailers };
-}
-
-/** The stream that the proxy serves. It only records events, and calls `wake`. */
-class CalloutConnection implements Stream {
-  handler = IGNORE;
-  isOpen = true;
-  readonly mesh = undefined;
-  readonly peerAddress = "127.0.0.1";
-  readonly peerPort = 0;
-  readonly received = emptyBuffer();
-  hasEnded = false;
-  /** While true, write() blocks. */
-  isFull = false;
-  #isPaused = false;
-  readonly #wake: () => void;
-
-  constructor(wake: () => void) {
-    this.#wake = wake;
-  }
-
-  /** Lets the proxy write, and read from `unsent`. Returns true if it has read something. */
-  deliver(unsent: BodyBuffer): boolean {
-    const before = unsent.length;
-    if (!this.hasEnded && !this.isFull) this.handler.onWritable(this);
-    while (unsent.length > 0 && !this.hasEnded && !this.#isPaused) {
-      const piece = unsent.content.subarray(0, WRITE_BYTES_MAX);
-      SCRATCH.set(piece);
-      unsent.consume(piece.length);
-      this.handler.onData(this, SCRATCH, 0, piece.length);
-    }
-    return unsent.length < before;
-  }
-
-  hangUp(): void {
-    if (!this.isOpen) return;
-    this.isOpen = false;
-    this.handler.onClose(this, { is: "failed", code: "ECONNRESET" });
-  }
-
-  write(bytes: Uint8Array, start: number, end: number): number {
-    if (this.isFull) return 0;
-    this.received.append(new BodyBuffer(bytes, start, end));
-    this.#wake();
-    return end - start;
-  }
-
-  endWrite(): void {
-    this.hasEnded = true;
-    this.#wake();
-  }
-
-  close(): void {
-    this.isOpen = false;
-    this.endWrite();
-  }
-
-  reset(): void {
-    this.close();
-  }
-
-  pause(): void {
-    this.#isPaused = true;
-  }
-
-  resume(): void {
-    this.#isPaused = false;
-    this.#wake();
-  }
 }

@@ -93,7 +93,7 @@ export class HttpCalls {
     // cancelled meanwhile is not sent.
     http2.soon(() => {
       const serve = (one: Stream): void => this.#connect(one, target, "http", timeoutMs);
-      if (bytes === INVALID) stream.reset();
+      if (bytes === INVALID) stream.onEnd();
       else if (isOpen) stream.send(serve, bytes, 0, bytes.length - EDIT_HEADROOM);
     });
     return () => {

@@ -67,7 +67,8 @@ const ownIdentityOf = (facts: RequestFacts) => peerOf(facts) && inboundOf(facts)
 const endpointOf = ({ exchange }: RequestFacts) => exchange?.attempts.target?.endpoint;
 const tlsOf = (stream: Stream | undefined): TlsDetails | undefined =>
   stream && (stream.tlsControl?.tlsDetails ?? tlsOf(stream.multiplexed?.parent));
-const connectionOf = ({ from }: RequestFacts) => (from?.http2Client ? from.multiplexed?.parent : from);
+const connectionOf = ({ from }: RequestFacts) =>
+  from?.http2Client ? from.multiplexed?.parent : from;
 const downstreamTls = ({ from }: RequestFacts) => tlsOf(from);
 const upstreamTls = ({ upstreamStream }: RequestFacts) => tlsOf(upstreamStream);
 
@@ -129,7 +130,8 @@ const READERS: Record<AttributeName, Reader> = {
   ...OF_MESSAGES,
   ...tlsReaders("connection", downstreamTls),
   ...tlsReaders("upstream", upstreamTls),
-  "request.protocol": ({ from, minorVersion }) => from?.http2Client ? "HTTP/2" : `HTTP/1.${minorVersion}`,
+  "request.protocol": ({ from, minorVersion }) =>
+    from?.http2Client ? "HTTP/2" : `HTTP/1.${minorVersion}`,
   "request.time": ({ startMs }, { context, deps }) =>
     deps.clock.wallMs() - (context.nowMs() - startMs),
   "request.duration": ({ startMs }, { context }) => context.nowMs() - startMs,

@@ -3,15 +3,17 @@
 // destination is too slow is dropped.
 
 import { bytesOf } from "#agent/base/bytes.ts";
-import { type CloseReason, EDIT_HEADROOM, IGNORE, type Stream } from "#agent/base/net/net.ts";
+import { EDIT_HEADROOM, type Stream } from "#agent/base/net/net.ts";
 import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
 import { callerOfProgram } from "#agent/proxy/connection/callers.ts";
+import { type LocalClient, LocalStream } from "#agent/proxy/connection/local-stream.ts";
 import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
 import { perThread } from "#agent/proxy/filters/factory.ts";
 import { unreportedHandler } from "#agent/proxy/http/handler.ts";
 import { HttpConnection } from "#agent/proxy/http/http-connection.ts";
 import type { HttpContext } from "#agent/proxy/http/http-context.ts";
 import type { ForwardPlan } from "#agent/proxy/http/request/traffic-plan.ts";
+import type { RequestWatcher, WatchedRequest } from "#agent/proxy/http/request-watcher.ts";
 
 /** Limits on unsent bytes: for one copy, and for all copies of a thread. */
 const UNSENT_BYTES_MAX = 1_048_576;
@@ -19,7 +21,6 @@ const ALL_UNSENT_BYTES_MAX = 16_777_216;
 /** Each copy uses its virtual connection only once. */
 const CLOSE = bytesOf("connection: close\r\n");
 const LINE_END = 10;
-const GONE: CloseReason = { is: "failed", code: "ECONNRESET" };
 
 export const mirrorOf = perThread(({ context }) => new Mirror(context));
 
@@ -32,9 +33,9 @@ class Mirror {
     this.#context = context;
   }
 
-  /** Starts a copy that is forwarded by `plan`. Pass the request's bytes to its add(). */
+  /** Starts a copy that is forwarded by `plan`. It must watch the original request. */
   make(client: ClientView, plan: ForwardPlan): MirroredRequest {
-    return new MirroredRequest(this, (copy) => this.#serve(copy, client, plan));
+    return new MirroredRequest(this, (stream) => this.#serve(stream, client, plan));
   }
 
   /** Runs the task after the current event, whose shared records the copy would overwrite. */
@@ -46,120 +47,97 @@ class Mirror {
     this.#context.deps.metrics.counter("ironmesh_mirror_dropped_total").add();
   }
 
-  #serve(copy: MirroredRequest, client: ClientView, plan: ForwardPlan): void {
+  /** Returns false if the thread has no capacity for the copy. */
+  #serve(stream: Stream, client: ClientView, plan: ForwardPlan): boolean {
     const context = this.#context;
-    if (context.claimCapacity(callerOfProgram(context.shares, client)))
-      new HttpConnection(copy, unreportedHandler(plan), context);
-    else copy.drop();
+    if (!context.claimCapacity(callerOfProgram(context.shares, client))) return false;
+    new HttpConnection(stream, unreportedHandler(plan), context);
+    return true;
   }
 }
 
-/** The client side of an in-memory connection that carries one mirrored request. */
-export class MirroredRequest implements Stream {
-  handler = IGNORE;
-  isOpen = true;
-  readonly mesh = undefined;
-  readonly peerAddress = "127.0.0.1";
-  readonly peerPort = 0;
+/** The copy of one request. */
+export class MirroredRequest implements RequestWatcher {
   readonly #mirror: Mirror;
-  #serve: ((copy: MirroredRequest) => void) | undefined;
+  readonly #stream: LocalStream;
+  #serve: ((stream: Stream) => boolean) | undefined;
   readonly #unsent = new ByteBuffer();
-  #hasBegun = false;
-  #isPaused = false;
+  #state: "new" | "sending" | "over" = "new";
   #isDue = false;
 
-  constructor(mirror: Mirror, serve: (copy: MirroredRequest) => void) {
+  constructor(mirror: Mirror, serve: (stream: Stream) => boolean) {
     this.#mirror = mirror;
     this.#serve = serve;
+    const client: LocalClient = {
+      onData: (_bytes, start, end) => end - start, // the response is discarded
+      onEnd: () => this.#stop(),
+      onResume: () => this.#schedule(),
+    };
+    this.#stream = new LocalStream(client, mirror);
   }
 
-  /**
-   * Appends request bytes as they are sent to the primary destination. The first call must contain
-   * the whole head.
-   */
-  add(bytes: Uint8Array, start: number, end: number): void {
-    if (!this.isOpen) return;
+  onRequestBytes(bytes: Uint8Array, start: number, end: number): void {
+    if (this.#state === "over") return;
     const length = end - start;
     if (
       this.#unsent.length + length > UNSENT_BYTES_MAX ||
       this.#mirror.unsentBytes + length > ALL_UNSENT_BYTES_MAX
     ) {
-      this.drop();
+      this.#drop();
       return;
     }
     const before = this.#unsent.length;
     let from = start;
-    if (!this.#hasBegun) {
-      this.#hasBegun = true;
+    if (this.#state === "new") {
+      this.#state = "sending";
       from = bytes.indexOf(LINE_END, start) + 1;
       this.#unsent.add(bytes, start, from);
       this.#unsent.add(CLOSE, 0, CLOSE.length);
     }
     this.#unsent.add(bytes, from, end);
     this.#mirror.unsentBytes += this.#unsent.length - before;
-    this.#wake();
+    this.#schedule();
   }
 
-  /** Called if the request ends before it is complete. */
-  abort(): void {
-    if (!this.isOpen) return;
-    this.close();
-    this.#mirror.soon(() => this.handler.onClose(this, GONE));
+  onEnd(_request: WatchedRequest, isWhole: boolean): void {
+    if (!isWhole) this.#abort();
   }
 
-  drop(): void {
+  #drop(): void {
     this.#mirror.dropped();
-    this.abort();
+    this.#abort();
   }
 
-  #wake(): void {
-    if (this.#isDue || this.#isPaused) return;
+  #abort(): void {
+    if (this.#state === "over") return;
+    this.#stop();
+    this.#mirror.soon(() => this.#stream.abort());
+  }
+
+  #stop(): void {
+    if (this.#state === "over") return;
+    this.#state = "over";
+    this.#take();
+  }
+
+  #schedule(): void {
+    if (this.#isDue || this.#stream.isPaused || this.#unsent.isEmpty) return;
     this.#isDue = true;
     this.#mirror.soon(() => this.#deliver());
   }
 
   #deliver(): void {
     this.#isDue = false;
-    if (!this.isOpen) return;
-    this.#serve?.(this);
+    if (this.#state === "over") return;
+    if (this.#serve?.(this.#stream) === false) this.#drop();
     this.#serve = undefined;
-    if (this.#isPaused || this.#unsent.isEmpty) return;
+    if (this.#stream.isPaused || this.#unsent.isEmpty) return;
     const bytes = this.#take();
-    this.handler.onData(this, bytes, 0, bytes.length - EDIT_HEADROOM);
+    this.#stream.send(bytes, 0, bytes.length - EDIT_HEADROOM);
   }
 
   #take(): Uint8Array {
     this.#mirror.unsentBytes -= this.#unsent.length;
     return this.#unsent.take();
-  }
-
-  /** Discards the response. */
-  write(_bytes: Uint8Array, start: number, end: number): number {
-    return end - start;
-  }
-
-  endWrite(): void {
-    this.#mirror.soon(() => {
-      if (this.isOpen) this.handler.onEnd(this);
-    });
-  }
-
-  close(): void {
-    if (!this.isOpen) return;
-    this.isOpen = false;
-    this.#take();
-  }
-
-  reset(): void {
-    this.close();
-  }
-
-  pause(): void {
-    this.#isPaused = true;
-  }
-
-  resume(): void {
-    this.#isPaused = false;
-    if (!this.#unsent.isEmpty) this.#wake();
   }
 }

@@ -38,6 +38,7 @@ import {
   outboundConnection,
 } from "#agent/proxy/context/recorded-connection.ts";
 import { type JwtAuthenticator, jwtAuthenticators } from "#agent/proxy/filters/jwt.ts";
+import type { ActiveRequest } from "#agent/proxy/http/filter-state.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import type { Peers } from "#agent/proxy/http/request/access-record.ts";
 import { withDecision } from "#agent/proxy/http/request/denial.ts";
@@ -57,6 +58,7 @@ import {
 } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { applyCors, CORS_RESPONSE } from "./cors.ts";
+import { CountedRequest } from "./counted-request.ts";
 import { replyForAction } from "./direct-response.ts";
 import { DelayedReply } from "./fault-delay.ts";
 import { type MirroredRequest, mirrorOf } from "./mirror.ts";
@@ -87,11 +89,11 @@ export abstract class RouteSteps {
   route(
     head: RequestHead,
     pause: Pause | undefined,
-    from: Stream,
+    request: ActiveRequest,
   ): ForwardPlan | LocalReply | Pause {
     const found = this.find(head, pause);
     if (!("action" in found)) return found;
-    return this.#fault(found, head, from) ?? this.balance(found, head, from);
+    return this.#fault(found, head, request.from) ?? this.balance(found, head, request);
   }
 
   /**
@@ -102,9 +104,9 @@ export abstract class RouteSteps {
     reply: LocalReply,
     head: RequestHead,
     pause: Pause | undefined,
-    from: Stream,
+    request: ActiveRequest,
   ): LocalReply | Pause {
-    const routed = this.route(head, pause, from);
+    const routed = this.route(head, pause, request);
     if (routed.is === "paused") return routed;
     return routed.is === "forward" || routed.details === CORS_RESPONSE ? reply : routed;
   }
@@ -156,7 +158,11 @@ export abstract class RouteSteps {
    * Picks the route's destination, or returns the route's own reply. Returns a Pause if that reply
    * is delayed.
    */
-  balance(route: HttpRoute, head: RequestHead, from: Stream): ForwardPlan | LocalReply | Pause {
+  balance(
+    route: HttpRoute,
+    head: RequestHead,
+    { from, filterState }: ActiveRequest,
+  ): ForwardPlan | LocalReply | Pause {
     const { action } = route;
     if (action.is !== "forward") {
       const corsFields = action.cors === undefined ? [] : applyCors(action.cors, head);
@@ -174,7 +180,13 @@ export abstract class RouteSteps {
     const plan = this.#forward(route, action, head);
     if (plan.is !== "forward") return this.#delayed(action.fault?.delay, plan, route.name);
     const filled = this.#filled(plan, route, head, from);
-    if (filled.cluster !== undefined) return filled;
+    if (filled.cluster !== undefined) {
+      if (plan.version !== undefined) filterState.watch(new CountedRequest(plan.version));
+      // Upgrades are not mirrored, because a tunnel has no end at which its copy could be dropped.
+      if (action.mirrors !== undefined && !head.isUpgrade)
+        for (const copy of this.#copiesOf(action.mirrors, plan, head)) filterState.watch(copy);
+      return filled;
+    }
     const reply = withPlanHeaders(localReply(FAILURES.no_cluster), filled);
     return this.#delayed(action.fault?.delay, reply, route.name);
   }
@@ -203,15 +215,11 @@ export abstract class RouteSteps {
   }
 
   #forward(route: HttpRoute, action: ForwardAction, head: RequestHead): ForwardPlan | LocalReply {
-    const { cors, mirrors } = action;
-    if (cors === undefined && mirrors === undefined) return this.#choose(route, action, head);
-    const reply = cors === undefined ? [] : applyCors(cors, head);
+    if (action.cors === undefined) return this.#choose(route, action, head);
+    const reply = applyCors(action.cors, head);
     if ("is" in reply) return reply;
     const plan = this.#choose(route, action, head);
-    if (plan.is !== "forward") return plan;
-    // Upgrades are not mirrored, because a tunnel has no end at which its copy could be dropped.
-    const copies = head.isUpgrade ? [] : this.#copiesOf(mirrors ?? [], plan, head);
-    return { ...withResponseFields(plan, reply), copies };
+    return plan.is === "forward" ? withResponseFields(plan, reply) : plan;
   }
 
   #copiesOf(

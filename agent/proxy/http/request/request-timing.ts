@@ -6,7 +6,7 @@
 //     ^------ retry <-----|
 //
 // The destination's agent reports its own phases. They replace `app`, and the remainder is `network`.
-import { type AgentChannel } from "#agent/base/net/stream-capabilities.ts";
+
 import type { Clock } from "#agent/base/clock.ts";
 import {
   PHASE_INDEX,
@@ -17,6 +17,7 @@ import {
   zeroDurations,
 } from "#agent/base/format/phases.ts";
 import type { Stream } from "#agent/base/net/net.ts";
+import type { AgentChannel } from "#agent/base/net/stream-capabilities.ts";
 
 export class RequestTiming {
   /** When the last attempt got its connection. */

@@ -19,7 +19,6 @@ import type { ResponseHead } from "#agent/protocol/http1/head.ts";
 import type { Failure } from "#agent/proxy/upstream/failure.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
-import type { Share } from "#agent/resilience/fair-shares.ts";
 import type { VersionCount } from "#agent/resilience/rollout-guard.ts";
 
 /** Header edits for one direction: names to drop, and complete lines to append. */
@@ -80,9 +79,7 @@ export interface ForwardPlan {
   readonly timeoutMs: number | undefined;
   readonly retry: RetryPolicy | undefined;
   readonly rewrite: Rewrite | undefined;
-  /** The caller's share, if the app has a concurrency limit. */
-  readonly share: Share | undefined;
-  /** Counters for this version, if a Rollout compares it with another. */
+  /** For the router: the counters of this version, if a Rollout compares it with another. */
   readonly version?: VersionCount | undefined;
   /** The route's matches. */
   readonly matches: readonly HttpMatch[];
@@ -92,15 +89,6 @@ export interface ForwardPlan {
    * connection's peer address applies.
    */
   readonly source?: string | undefined;
-  /** Mirrors that also receive the request's bytes, in per-request plans only. */
-  readonly copies?: readonly MirrorSink[] | undefined;
-}
-
-export interface MirrorSink {
-  /** Receives the request bytes as they are sent. The first call has the whole head. */
-  add(bytes: Uint8Array, start: number, end: number): void;
-  /** Called if the request ends incomplete. */
-  abort(): void;
 }
 
 const NO_FIELDS: FieldPlan = { drops: [], tail: new Uint8Array(0) };
@@ -122,7 +110,6 @@ export const plainPlan = (
   name,
   cluster,
   pinned: options.pinned,
-  share: undefined,
   request: NO_FIELDS,
   response: NO_FIELDS,
   responseEdits: NO_EDITS,
@@ -148,7 +135,6 @@ export function forwardPlan(
     statPrefix: route.statPrefix,
     cluster,
     pinned: undefined,
-    share: undefined,
     request: isMade ? NO_FIELDS : fieldPlan(requestEdits),
     formats: isMade ? requestEdits : undefined,
     response: fieldPlan(responseEdits),

@@ -1,5 +1,5 @@
 // Tests upstream failures: response flags, timeouts, retries and stale pooled connections.
-import { INERT_AGENT } from "#test/support/network/inert-capabilities.ts";
+
 import { describe, expect, test } from "bun:test";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
@@ -22,6 +22,7 @@ import {
   SERVER_ID,
   service,
 } from "#test/support/mesh/mesh-fixture.ts";
+import { INERT_AGENT } from "#test/support/network/inert-capabilities.ts";
 
 describe("upstream failures", () => {
   test("no route is 404 NR, no cluster 503 NC, no endpoint 503 UH", () => {

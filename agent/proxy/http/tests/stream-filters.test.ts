@@ -62,9 +62,9 @@ class Queueing implements StreamFilter {
 function start(request: string) {
   const filters = [new Queueing(), new Queueing(), new Queueing()] as const;
   const attach: FilterFactory = {
-    create: (_workload, _port, { context }) => ({
-      onRequest(): undefined {
-        context.streamFilters = filters;
+    create: () => ({
+      onRequest(request): undefined {
+        for (const filter of filters) request.addStreamFilter(filter, "last");
       },
     }),
   };

@@ -1,10 +1,9 @@
 // Injects a delay at one place of two agents' data path, and expects it in that phase alone.
 
-import { type AgentChannel } from "#agent/base/net/stream-capabilities.ts";
-import { INERT_AGENT } from "#test/support/network/inert-capabilities.ts";
 import { describe, expect, test } from "bun:test";
 import { PHASES, phaseField } from "#agent/base/format/phases.ts";
 import type { Stream } from "#agent/base/net/net.ts";
+import type { AgentChannel } from "#agent/base/net/stream-capabilities.ts";
 import type { Direction } from "#agent/plugin/plugin.ts";
 import { DEFAULT_RETRY } from "#agent/policy/default-route.ts";
 import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
@@ -20,6 +19,7 @@ import {
   service,
   VIP,
 } from "#test/support/mesh/mesh-fixture.ts";
+import { INERT_AGENT } from "#test/support/network/inert-capabilities.ts";
 import { changeWorkload, pluginConfig } from "#test/support/plugins/plugin-hop.ts";
 
 const DELAY_MS = 300;

@@ -13,11 +13,7 @@ import { includes } from "#cli/import/envoy/requests.ts";
 import { translateEnvoyFilters } from "#cli/import/envoy/translate.ts";
 import { changesTraffic } from "#cli/import/losses.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
-import {
-  httpFilter,
-  patchOf,
-  perRoute,
-} from "#test/support/plugins/envoy-filter-cases.ts";
+import { httpFilter, patchOf, perRoute } from "#test/support/plugins/envoy-filter-cases.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 const OWN = "apiVersion: ironmesh.dev/v1";
@@ -177,7 +173,10 @@ test.each([
   ],
   ["opens left out: HTTP_FILTER MERGE", edge(changed("MERGE", "failure_mode_allow: true"))],
   ["opens no translated filter", edge(GLOBAL) + inner(ALL_HOSTS)],
-  ["opens left out: the input has no `rate_limits`", edge(GLOBAL) + selecting("b", "edge", "app: other")(ALL_HOSTS)],
+  [
+    "opens left out: the input has no `rate_limits`",
+    edge(GLOBAL) + selecting("b", "edge", "app: other")(ALL_HOSTS),
+  ],
   [
     "opens no translated filter",
     everywhere(added(LOCAL, BUCKET, INBOUND)) + web(route("", perRoute(LOCAL, BUCKET))),

@@ -135,14 +135,21 @@ test.each([
   ["differs .*\\n.*`corsPolicy`", [route(perRoute("cors.v3.CorsPolicy", "max_age: 9"))]],
   ["differs .*route: .*\\n.*`timeout`", [route("route: {timeout: 1s}")]],
   ["opens .*direct_response.*\\n.*`directResponse`", [route("direct_response: {status: 403}")]],
-  ["opens .*xff_num_trusted_hops.*\\n.*numTrustedProxies", [managerPatch("xff_num_trusted_hops: 1")]],
+  [
+    "opens .*xff_num_trusted_hops.*\\n.*numTrustedProxies",
+    [managerPatch("xff_num_trusted_hops: 1")],
+  ],
   ["differs .*\\n.*DestinationRule", [patchOf("CLUSTER MERGE", "{connect_timeout: 1s}")]],
   ["opens .*server name", [script("v = 1", "listener: {filterChain: {sni: a.test}}")]],
   [
     "opens .*restricted to routes",
     [
       script("v = 1"),
-      patchOf("VIRTUAL_HOST MERGE", `{${perRoute("lua.v3.LuaPerRoute", "disabled: true")}}`, "routeConfiguration: {vhost: {name: a.test}}"),
+      patchOf(
+        "VIRTUAL_HOST MERGE",
+        `{${perRoute("lua.v3.LuaPerRoute", "disabled: true")}}`,
+        "routeConfiguration: {vhost: {name: a.test}}",
+      ),
     ],
   ],
   ["opens .*left out.*require", [script("require('lyaml')")]],

@@ -69,7 +69,10 @@ test("a renewed certificate ends no stream, and new ones use a new connection as
   const meanwhile = talk(w, 2, 1_000);
   expect(w.opensAtOnce(meanwhile.stream)).toBe(true);
   w.clock.pass(20);
-  expect([before, meanwhile].map(({ stream }) => stream.multiplexed?.isRetiring)).toEqual([true, true]);
+  expect([before, meanwhile].map(({ stream }) => stream.multiplexed?.isRetiring)).toEqual([
+    true,
+    true,
+  ]);
   const after = talk(w, 3, 1_000);
   w.clock.pass(20_000);
   const all = [before, meanwhile, after];

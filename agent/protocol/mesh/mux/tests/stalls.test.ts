@@ -58,7 +58,11 @@ test("new streams stop joining a session whose handshake hangs", () => {
   w.clock.pass(5_100);
   const second = w.client.dial(TCP, quiet);
   w.clock.pass(60_000);
-  expect([second.isOpen, second.multiplexed?.isRetiring, first.closed]).toEqual([true, false, undefined]);
+  expect([second.isOpen, second.multiplexed?.isRetiring, first.closed]).toEqual([
+    true,
+    false,
+    undefined,
+  ]);
 });
 
 test("many small writes to streams that were reset do not end their session", () => {

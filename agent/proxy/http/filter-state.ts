@@ -1,0 +1,35 @@
+// All that filters and the router attach to one request. An Exchange reuses it for its requests,
+// and a paused request takes it along.
+import type { RequestMetadata } from "#agent/base/format/logged-call.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { FilterPipeline } from "./filter-pipeline.ts";
+import type { RequestTiming } from "./request/request-timing.ts";
+import { NO_WATCHERS, type RequestWatcher } from "./request-watcher.ts";
+
+export class FilterState {
+  readonly pipeline = new FilterPipeline();
+  watchers = NO_WATCHERS;
+  /** Undefined unless an access log, a tap or the client's agent needs the request's phases. */
+  timing: RequestTiming | undefined;
+
+  watch(watcher: RequestWatcher): void {
+    this.watchers = [...this.watchers, watcher];
+  }
+
+  clear(): void {
+    this.pipeline.close();
+    this.watchers = NO_WATCHERS;
+    this.timing = undefined;
+  }
+}
+
+/** The part of an Exchange that the filter chain and the router use. */
+export interface ActiveRequest {
+  /** The client's connection or HTTP/2 stream. */
+  readonly from: Stream;
+  readonly filterState: FilterState;
+  /** Counts the bytes that arrived with the head or during a pause, without chunk framing. */
+  readonly requestBody: { readonly contentBytes: number };
+  /** Undefined if the access log is off. */
+  readonly entry: { metadata: RequestMetadata | undefined } | undefined;
+}
