@@ -1,5 +1,10 @@
 // Sends calls to one workload through its agent and through its sidecar. Unlike in inbound.ts, the
 // agent has real sockets and real mTLS. Both can call the authorizer of Istio's own tests, as `gate.test`.
+import { rlsFilter } from "#agent/proxy/filters/rls/filter.ts";
+import { bodyLimitFilter } from "#agent/proxy/filters/body-limit/filter.ts";
+import { bodyLimit, rls } from "#agent/proxy/filters/chain.ts";
+import { installCompression } from "#agent/proxy/filters/compression/filter.ts";
+import { CONTENT_ENCODERS } from "#agent/os/compression/encoders.ts";
 import { readFileSync } from "node:fs";
 import { writeServerName } from "#agent/api/session/mesh-wire.ts";
 import { Loop } from "#agent/os/loop/loop.ts";
@@ -41,7 +46,10 @@ spec:
 const snapshotOf = (yaml: string) =>
   compileFor("vm", { vm: "127.0.0.1" }, parseWithAges(readDocuments(yaml))).snapshot;
 
-async function startAgent(): Promise<RunningProxy> {
+/** Turns the documents that Istio gets into those for the agent. */
+type Translate = (yaml: string) => Promise<string>;
+
+async function startAgent(translate: Translate): Promise<RunningProxy> {
   const apps = new Apps();
   const bugs: unknown[] = [];
   const loop = new Loop();
@@ -49,6 +57,9 @@ async function startAgent(): Promise<RunningProxy> {
   await loop.start();
   const real = realPlane(loop, "vm", {}, (bug) => bugs.push(bug));
   installPlugins(real.plane, runtime);
+  installCompression(real.plane, CONTENT_ENCODERS);
+  bodyLimit.install(real.plane, bodyLimitFilter);
+  rls.install(real.plane, rlsFilter);
   const meshPort = real.listenMesh({ identities: [SERVER_LEAF], trustBundle: [ca.anchor] });
   const redirected = new Map<number, number>();
   for (const { targetPort, protocol } of PORTS) {
@@ -58,7 +69,7 @@ async function startAgent(): Promise<RunningProxy> {
   return {
     apps,
     async apply({ yaml }) {
-      real.plane.swap(snapshotOf(await completed(yaml)));
+      real.plane.swap(snapshotOf(await translate(await completed(yaml))));
     },
     async connect(call) {
       const { identity, address } = callerOf(call.caller);
@@ -88,6 +99,7 @@ async function startAgent(): Promise<RunningProxy> {
 export async function compareWorkloads(
   istio: Istio,
   scenarios: readonly Scenario[],
+  translate: Translate = async (yaml) => yaml,
 ): Promise<Comparison[]> {
   const machine = onLoopback();
   await using _ = { [Symbol.asyncDispose]: machine.down };
@@ -111,7 +123,7 @@ export async function compareWorkloads(
     yaml: [WORKLOAD, JSON.stringify(gate), yaml].join("\n---\n"),
     calls,
   }));
-  return await compareProxies("inbound", complete, startAgent, () => startSidecar(istio));
+  return await compareProxies("inbound", complete, () => startAgent(translate), () => startSidecar(istio));
 }
 
 /** The agent accepts mTLS in every mode, so only its snapshot shows DISABLE. */
