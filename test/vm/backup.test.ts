@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
-import { ADDRESS, eventually, Hosts } from "#test/support/hosts/hosts.ts";
+import { ADDRESS, ADDRESS6, eventually, Hosts } from "#test/support/hosts/hosts.ts";
 import { callsOf } from "./support/calls.ts";
 import { canBoot, Machine } from "./support/machine.ts";
 import {
@@ -59,20 +59,20 @@ const join = async (host: Machine, account: string) =>
 const statusOf = (path: string): Promise<string> =>
   b.sh(`runuser -u productpage -- curl -s -m 5 -o /dev/null -w '%{http_code}' ${APP}${path} || :`);
 
-const untilConnected = (host: Machine, address: string) =>
+const untilConnected = (host: Machine, ...addresses: string[]) =>
   eventually(
-    `${host.name} uses ${address}`,
+    `${host.name} uses ${addresses.join(" or ")}`,
     async () => {
       const { server } = JSON.parse(await host.sh("meshctl status --agent -o json || :"));
-      return server.isConnected && server.url.includes(address);
+      return server.isConnected && addresses.some((address) => server.url.includes(address));
     },
     60_000,
   );
 
-async function confirm(server: Machine, review: string, address: string): Promise<void> {
+async function confirm(server: Machine, review: string, ...addresses: string[]): Promise<void> {
   await run(server, "restore", "confirm ID", /server confirm ([0-9a-f]+)/.exec(review)?.[1]);
   await run(server, "restore", "--reinstate");
-  for (const host of [a, b]) await untilConnected(host, address);
+  for (const host of [a, b]) await untilConnected(host, ...addresses);
   await b.sh("meshctl host renew");
 }
 
@@ -128,7 +128,8 @@ describe.skipIf(!canBoot("backup, restore and move", ["age"]))("a config server"
       expect(second).not.toContain("on hosts");
       c.write("root/.config/ironmesh/contexts.json", contexts, 0o600);
       expect((await c.exec("meshctl", "auth", "whoami")).stderr).toContain("a restore suspends");
-      await confirm(c, second, ADDRESS.c);
+      // Until the confirmation, the agents try the server's two addresses in turns.
+      await confirm(c, second, ADDRESS.c, ADDRESS6.c);
     });
   });
 

@@ -1,14 +1,15 @@
 // Sends calls to one workload through its agent and through its sidecar. Unlike in inbound.ts, the
 // agent has real sockets and real mTLS. Both can call the authorizer of Istio's own tests, as `gate.test`.
-import { rlsFilter } from "#agent/proxy/filters/rls/filter.ts";
+
+import { readFileSync } from "node:fs";
+import { writeServerName } from "#agent/api/session/mesh-wire.ts";
+import { CONTENT_ENCODERS } from "#agent/os/compression/encoders.ts";
+import { Loop } from "#agent/os/loop/loop.ts";
 import { bodyLimitFilter } from "#agent/proxy/filters/body-limit/filter.ts";
 import { bodyLimit, rls } from "#agent/proxy/filters/chain.ts";
 import { installCompression } from "#agent/proxy/filters/compression/filter.ts";
-import { CONTENT_ENCODERS } from "#agent/os/compression/encoders.ts";
-import { readFileSync } from "node:fs";
-import { writeServerName } from "#agent/api/session/mesh-wire.ts";
-import { Loop } from "#agent/os/loop/loop.ts";
 import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
+import { rlsFilter } from "#agent/proxy/filters/rls/filter.ts";
 import { ALPN_HTTP, ALPN_OPAQUE } from "#agent/proxy/upstream/mesh-alpn.ts";
 import { Apps } from "#test/differential/apps.ts";
 import type { Scenario } from "#test/differential/call.ts";
@@ -123,7 +124,12 @@ export async function compareWorkloads(
     yaml: [WORKLOAD, JSON.stringify(gate), yaml].join("\n---\n"),
     calls,
   }));
-  return await compareProxies("inbound", complete, () => startAgent(translate), () => startSidecar(istio));
+  return await compareProxies(
+    "inbound",
+    complete,
+    () => startAgent(translate),
+    () => startSidecar(istio),
+  );
 }
 
 /** The agent accepts mTLS in every mode, so only its snapshot shows DISABLE. */
