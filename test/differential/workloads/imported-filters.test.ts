@@ -86,7 +86,7 @@ const RECIPES: Readonly<Record<string, Recipe>> = {
     ),
     calls: [
       ["GET /; x-ext-authz: allow", "200, app, x-ext-authz-check-result: allowed"],
-      ["GET /", "403, x-ext-authz-check-result: denied"],
+      ["GET /; x-ext-authz: deny", "403, x-ext-authz-check-result: denied"],
     ],
   },
   "ext_authz without its provider": {
