@@ -1,4 +1,4 @@
-// The one rule for what follows a failed attempt of a request or a TCP connection. Pure.
+// Decides the next step after a failed attempt of a request or a TCP connection. Pure.
 //
 // Work that no app has received is repeated, whatever its method and its retry policy (ADR 99). Only
 // TCP, HTTP/2 or the peer's agent can prove that, and never a response. All other work is repeated
@@ -12,12 +12,12 @@ import {
   retriesFault,
 } from "./retry.ts";
 
-/** What a transport knows about a failed attempt. See agent/proxy/upstream/attempt-faults.ts. */
+/** The facts that a transport reports about a failed attempt. See agent/proxy/upstream/attempt-faults.ts. */
 export interface AttemptFault {
-  /** What a retry policy matches. Absent: no policy retries this fault. */
+  /** The failure as a retry policy matches it. Absent: no policy retries this fault. */
   readonly cause?: AttemptFailure | FailedResponse;
   readonly reachedApp: "no" | "maybe";
-  /** What is known to be unusable. Absent: the fault may concern only this attempt. */
+  /** The part known to be unusable. Absent: the fault may concern only this attempt. */
   readonly unusable?: "endpoint" | "connection" | undefined;
   /**
    * Why the fault may end by itself. `outage`: the network path is out. `update`: the peer's

@@ -1,4 +1,4 @@
-// What some transports can do besides carrying bytes. A Stream (net.ts) has a whole capability or
+// The features of some transports, besides bytes. A Stream (net.ts) has a whole capability or
 // none of it. Its getter returns the stream itself, so a capability allocates nothing.
 import type { PhaseDurations } from "#agent/base/format/phases.ts";
 import type { TlsDetails, TlsParameters } from "./tls-settings.ts";

@@ -1,4 +1,4 @@
-// The one definition of how a request ended, and what each outcome means to each controller
+// The one definition of how a request ended, and the weight of each outcome for each controller
 // (docs/tasks/safe-changes.md#outcomes-of-calls). Agents classify, and report counts by outcome.
 import { GRPC_STATUSES } from "#agent/base/net/grpc-status.ts";
 

@@ -69,7 +69,7 @@ const UNAUTHORIZED = 401;
 
 type State = "over" | "delayed" | "trying" | "responding";
 
-/** What happens to the rest of the request's body. */
+/** The handling of the rest of the request's body. */
 type Upload =
   /** The client waits for a 100, so the server may expect no body. */
   | "awaiting_continue"
