@@ -5,17 +5,8 @@ import type { SnapshotPiece } from "#agent/policy/lookup/snapshot-chunks.ts";
 import { SnapshotAssembly } from "#agent/policy/lookup/snapshot-chunks.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { namesOf } from "#agent/proxy/dns/server.ts";
-import {
-  bodyLimit,
-  compression,
-  errorPage,
-  logMetadata,
-  oidc,
-  plugins,
-  quota,
-  rls,
-} from "#agent/proxy/filters/chain.ts";
-import type { LazyFilter } from "#agent/proxy/filters/factory.ts";
+import { compression, HTTP_FILTERS, oidc, plugins, quota } from "#agent/proxy/filters/chain.ts";
+import { LazyFilter } from "#agent/proxy/filters/factory.ts";
 import type { ListeningThread } from "./listeners.ts";
 import { ThreadModules } from "./plugins/thread-modules.ts";
 
@@ -35,21 +26,11 @@ export function snapshotReceiver(thread: ListeningThread, onReplaced: () => void
     lazyFilter(plugins, async () =>
       (await import("./plugins/start-plugins.ts")).startPlugins(plane, loop, modules, send),
     ),
-    lazyFilter(bodyLimit, async () => {
-      const { bodyLimitFilter } = await import("#agent/proxy/filters/body-limit/filter.ts");
-      bodyLimit.install(plane, bodyLimitFilter);
+    ...[...new Set(HTTP_FILTERS)].flatMap((filter) => {
+      if (!(filter instanceof LazyFilter) || filter.load === undefined) return [];
+      const { load } = filter;
+      return lazyFilter(filter, async () => filter.install(plane, await load()));
     }),
-    lazyFilter(errorPage, async () => {
-      const { errorPageFilter } = await import("#agent/proxy/filters/error-page/filter.ts");
-      errorPage.install(plane, errorPageFilter);
-    }),
-    lazyFilter(logMetadata, async () => {
-      const { logMetadataFilter } = await import("#agent/proxy/filters/log-metadata/filter.ts");
-      logMetadata.install(plane, logMetadataFilter);
-    }),
-    lazyFilter(rls, async () =>
-      rls.install(plane, (await import("#agent/proxy/filters/rls/filter.ts")).rlsFilter),
-    ),
     lazyFilter(compression, async () => {
       const { CONTENT_ENCODERS } = await import("#agent/os/compression/encoders.ts");
       const { installCompression } = await import("#agent/proxy/filters/compression/filter.ts");

@@ -8,7 +8,7 @@ import type { HeaderField, HttpRoute } from "#agent/policy/routing.ts";
 import type { Service } from "#agent/policy/snapshot.ts";
 import type { QueryEdits } from "#agent/protocol/ext-authz/check.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
-import type { ActiveRequest } from "#agent/proxy/http/filter-state.ts";
+import type { ActiveRequest, FilterState } from "#agent/proxy/http/filter-state.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import type { LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import type { RequestWatcher } from "#agent/proxy/http/request-watcher.ts";
@@ -33,10 +33,10 @@ export interface HttpFilter<State = unknown, Request = FilterRequest> {
    */
   onRouted?(request: Request): void;
   /**
-   * Called if this filter or a later one pauses the request, in the same event as onRequest(). A
-   * result from a cache must stay with the pause, because the cache may drop it.
+   * Called if this filter, a later one or the router pauses the request, in the same event as
+   * onRequest(). A result from a cache must be added to `state`, because the cache may drop it.
    */
-  onPaused?(pause: Pause): void;
+  onPaused?(state: FilterState): void;
   /**
    * Receives the final response head or local reply, if onRequest() called watchResponse(). Filters
    * run in reverse order. 1xx responses and retried responses bypass this hook.
@@ -60,7 +60,7 @@ export interface ChainRequest {
   readonly clientKey: string;
   /** The client's connection or HTTP/2 stream. Undefined in onTunnel(). */
   readonly from: Stream | undefined;
-  /** The body's size so far, the timing and the log entry. Defined in onRequest() and onPaused(). */
+  /** The body's size so far and the log entry. Defined in onRequest(). */
   readonly active: ActiveRequest | undefined;
   /** The stream filters so far, also those from before a pause. */
   readonly streamFilters: readonly StreamFilter[];
@@ -70,8 +70,8 @@ export interface ChainRequest {
   readonly view: RequestView;
   /** Headers that the agent no longer writes itself, because a mutation has set or removed them. */
   readonly overridden: readonly string[];
-  /** The pause that has just ended. A new pause must link to it as `before`. */
-  readonly pause: Pause | undefined;
+  /** Lasts through the request's pauses, and has each pause that has ended. */
+  readonly filterState: FilterState;
   /** True if the request passed this filter before a later filter paused it. Do not count it twice. */
   readonly hasPassed: boolean;
   /** Undefined at an inbound port, which has no routes. */

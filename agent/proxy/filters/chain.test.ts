@@ -38,7 +38,7 @@ function via(name: string, log: string[]): FilterFactory {
 
 /** Pauses each request once, until the pause times out. */
 const DELAY = onEveryPort({
-  onRequest: ({ pause }): Pause | undefined =>
+  onRequest: ({ filterState: { pause } }): Pause | undefined =>
     pause === undefined ? { is: "paused", withinMs: 10, start() {}, cancel() {} } : undefined,
 });
 

@@ -1,6 +1,7 @@
 // The HTTP filter chain: its fixed order, and its construction for an inbound port, a gateway port or
 // a workload's outbound requests. The router (router/) follows the chain, except at an inbound port.
-import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
+
+import type { InboundPort } from "#agent/policy/local-workload.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { Inbound } from "#agent/proxy/context/arrival.ts";
 import type {
@@ -16,6 +17,7 @@ import { concurrencyLimit } from "./concurrency-limit.ts";
 import { extAuthz } from "./ext-authz/filter.ts";
 import { type FilterFactory, LazyFilter } from "./factory.ts";
 import { jwt, jwtSanitizer } from "./jwt.ts";
+import { logsMetadata } from "./log-metadata/formats.ts";
 import { peerAuthn } from "./peer-authn.ts";
 import { rateLimit } from "./rate-limit.ts";
 import { rbac } from "./rbac.ts";
@@ -38,12 +40,22 @@ export const oidcSanitizer = oidcFilter();
 export const oidc = oidcFilter();
 export const oidcRecheck = oidcFilter();
 export const quota = new LazyFilter(({ rateLimits = [] }) => rateLimits.some(({ mesh }) => mesh));
-export const rls = new LazyFilter(({ externalRateLimits }) => externalRateLimits !== undefined);
-export const bodyLimit = new LazyFilter(({ bodyLimits }) => bodyLimits !== undefined);
-export const errorPage = new LazyFilter(({ errorPages }) => errorPages !== undefined);
-export const logsMetadata = ({ telemetry }: LocalWorkload): boolean =>
-  /%(?:DYNAMIC_METADATA|FILTER_STATE)\(/.test(JSON.stringify(telemetry?.accessLogs ?? ""));
-export const logMetadata = new LazyFilter(logsMetadata);
+export const rls = new LazyFilter(
+  (workload) => workload.externalRateLimits !== undefined,
+  async () => (await import("./rls/filter.ts")).rlsFilter,
+);
+export const bodyLimit = new LazyFilter(
+  (workload) => workload.bodyLimits !== undefined,
+  async () => (await import("./body-limit/filter.ts")).bodyLimitFilter,
+);
+export const errorPage = new LazyFilter(
+  (workload) => workload.errorPages !== undefined,
+  async () => (await import("./error-page/filter.ts")).errorPageFilter,
+);
+export const logMetadata = new LazyFilter(
+  logsMetadata,
+  async () => (await import("./log-metadata/filter.ts")).logMetadataFilter,
+);
 
 /** Requests pass the filters in this order, and responses in reverse order. */
 export const HTTP_FILTERS: FilterList = [

@@ -53,7 +53,7 @@ class ConcurrencyLimitFilter implements HttpFilter {
 
   onRequest(request: FilterRequest): LocalReply | Pause | undefined {
     const share = this.#shareOf(request);
-    const ticket = ticketFor(share, request.view, request.pause);
+    const ticket = ticketFor(share, request.view, request.filterState.pause);
     if (ticket === undefined) request.watch(new Permit(share));
     if (ticket !== "refused") return ticket;
     const by = this.#limit.name;
@@ -127,7 +127,6 @@ function weightOf({ weights }: ConcurrencyLimit, identity: string | undefined): 
 class QueueTicket implements Pause {
   readonly is = "paused";
   readonly withinMs: number;
-  readonly before: Pause | undefined;
   /**
    * True once the request may proceed. If it is still false when the request resumes, the wait
    * timed out.
@@ -136,10 +135,9 @@ class QueueTicket implements Pause {
   readonly #share: Share;
   #resume: (() => void) | undefined;
 
-  constructor(share: Share, withinMs: number, before: Pause | undefined) {
+  constructor(share: Share, withinMs: number) {
     this.#share = share;
     this.withinMs = withinMs;
-    this.before = before;
   }
 
   start(resume: () => void): void {
@@ -165,7 +163,7 @@ function ticketFor(
   if (share.hasCapacity) return undefined;
   const callerMs = parseGrpcTimeout(request.header("grpc-timeout") ?? "");
   const withinMs = Math.min(share.waitMs, callerMs ?? share.waitMs);
-  return share.mayWait(withinMs) ? new QueueTicket(share, withinMs, pause) : "refused";
+  return share.mayWait(withinMs) ? new QueueTicket(share, withinMs) : "refused";
 }
 
 /** The reply for a request that would wait, or has waited, too long. */

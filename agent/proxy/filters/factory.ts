@@ -32,10 +32,13 @@ export interface FilterFactory {
  * agent/thread/snapshots.ts installs the factory before the first such snapshot.
  */
 export class LazyFilter {
+  /** Absent if the filter needs a part of its thread. That thread then loads it. */
+  readonly load: (() => Promise<FilterFactory>) | undefined;
   readonly #isUsedBy: (workload: LocalWorkload) => boolean;
   readonly #installed = new WeakMap<ProxyContext, FilterFactory>();
 
-  constructor(isUsedBy: (workload: LocalWorkload) => boolean) {
+  constructor(isUsedBy: (workload: LocalWorkload) => boolean, load?: LazyFilter["load"]) {
+    this.load = load;
     this.#isUsedBy = isUsedBy;
   }
 

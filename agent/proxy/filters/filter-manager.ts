@@ -16,7 +16,7 @@ import type {
   RequestMutation,
 } from "#agent/proxy/context/http-filter.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
-import type { ActiveRequest } from "#agent/proxy/http/filter-state.ts";
+import { type ActiveRequest, FilterState } from "#agent/proxy/http/filter-state.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import { withDecision } from "#agent/proxy/http/request/denial.ts";
 import {
@@ -26,7 +26,7 @@ import {
   localReply,
 } from "#agent/proxy/http/request/traffic-plan.ts";
 import { NO_WATCHERS, type RequestWatcher } from "#agent/proxy/http/request-watcher.ts";
-import { NO_FILTERS, type StreamFilter } from "#agent/proxy/http/stream-filter.ts";
+import type { StreamFilter } from "#agent/proxy/http/stream-filter.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import {
   mutatedFields,
@@ -42,8 +42,8 @@ const NO_NAMES: readonly string[] = [];
 /** Up to 80 µs, or the time to proxy a few requests. */
 const CHEAP_STEPS_MAX = 2_000;
 
-/** The chain position of the filter that returned each pause. */
-const pausedAt = new WeakMap<Pause, number>();
+/** Filters never see it. */
+const NO_STATE = new FilterState();
 
 type ResponseWatcher = (response: FilterResponse) => void;
 
@@ -55,7 +55,7 @@ export abstract class FilterManager<Request extends ChainRequest> implements Cha
   view: RequestView;
   active: ActiveRequest | undefined;
   overridden = NO_NAMES;
-  pause: Pause | undefined;
+  filterState = NO_STATE;
   router: ChainRequest["router"];
   protected readonly proxy: ProxyContext;
   protected readonly chain: FilterChain<Request>;
@@ -83,21 +83,21 @@ export abstract class FilterManager<Request extends ChainRequest> implements Cha
    * Runs the chain on the thread's current request head. Returns undefined if all filters allow the
    * request; the handler must then route it and call finish().
    */
-  run(pause: Pause | undefined, active: ActiveRequest): LocalReply | Pause | undefined {
+  run(active: ActiveRequest): LocalReply | Pause | undefined {
     const before = matchingSteps.total;
     this.active = active;
     active.filterState.watchers = NO_WATCHERS; // those from before a pause
-    const result = this.#run(pause);
+    const result = this.#run(active.filterState);
     this.active = undefined;
     if (matchingSteps.total - before > CHEAP_STEPS_MAX) this.chain.isExpensive = true;
     return result;
   }
 
-  #run(pause: Pause | undefined): LocalReply | Pause | undefined {
+  #run(state: FilterState): LocalReply | Pause | undefined {
     const { headView } = this.proxy;
     headView.token = undefined;
-    this.begin(headView, pause);
-    if (pause !== undefined) return this.#resume();
+    this.begin(headView, state);
+    if (state.pause !== undefined) return this.#resume();
     const { filters, byPosition } = this.chain;
     for (let i = 0; i < filters.length; i++) {
       const filter = filters[i] as HttpFilter<unknown, Request>;
@@ -117,13 +117,21 @@ export abstract class FilterManager<Request extends ChainRequest> implements Cha
   }
 
   #stop(result: LocalReply | Pause, position: number): LocalReply | Pause {
-    if (result.is === "paused") {
-      pausedAt.set(result, position);
-      for (let i = 0; i <= position; i++) this.chain.byPosition[i]?.onPaused?.(result);
-    }
+    if (result.is === "paused") this.#onPaused(position);
+    else this.#markPassed(position); // the router may still pause the reply to a preflight request
     const stopped = this.#watched(result);
-    this.reset(this.proxy.headView, undefined);
+    this.reset();
     return stopped;
+  }
+
+  /** `position` is that of the filter which pauses the request. The router follows all filters. */
+  #onPaused(position: number): void {
+    this.#markPassed(position);
+    for (let i = 0; i <= position; i++) this.chain.byPosition[i]?.onPaused?.(this.filterState);
+  }
+
+  #markPassed(position: number): void {
+    this.filterState.passedCount = Math.max(this.filterState.passedCount, position);
   }
 
   #watched(result: LocalReply | Pause): LocalReply | Pause {
@@ -134,26 +142,25 @@ export abstract class FilterManager<Request extends ChainRequest> implements Cha
   }
 
   /** Prepares for one pass through the chain. */
-  protected begin(view: RequestView, pause: Pause | undefined): void {
-    this.reset(view, pause);
+  protected begin(view: RequestView, state: FilterState): void {
+    this.reset();
+    this.view = view;
+    this.filterState = state;
   }
 
-  protected reset(view: RequestView, pause: Pause | undefined): void {
-    this.view = view;
-    this.pause = pause;
+  protected reset(): void {
+    this.view = this.proxy.headView;
+    this.filterState = NO_STATE;
     this.overridden = NO_NAMES;
     this.#watchers = undefined;
   }
 
   /** Takes the routing result of an allowed request, and returns it with the filters' changes. */
   finish(routed: ForwardPlan | LocalReply | Pause): ForwardPlan | LocalReply | Pause {
-    const { afterRouting } = this.chain;
-    if (routed.is !== "paused")
-      for (let i = 0; i < afterRouting.length; i++) afterRouting[i]?.onRouted?.(this.request);
-    const result = routed.is === "forward" ? this.#planFrom(routed) : this.#watched(routed);
-    // A pause can hold a buffered body, which must not stay alive until the next request.
-    if (this.pause !== undefined) this.reset(this.proxy.headView, undefined);
-    return result;
+    const { afterRouting, byPosition } = this.chain;
+    if (routed.is === "paused") this.#onPaused(byPosition.length);
+    else for (let i = 0; i < afterRouting.length; i++) afterRouting[i]?.onRouted?.(this.request);
+    return routed.is === "forward" ? this.#planFrom(routed) : this.#watched(routed);
   }
 
   #planFrom(routed: ForwardPlan): ForwardPlan {
@@ -169,21 +176,19 @@ export abstract class FilterManager<Request extends ChainRequest> implements Cha
   }
 
   get streamFilters(): readonly StreamFilter[] {
-    return this.active?.filterState.pipeline.filters ?? NO_FILTERS;
+    return this.filterState.pipeline.filters;
   }
 
   addStreamFilter(filter: StreamFilter, position: "first" | "last"): void {
-    this.active?.filterState.pipeline.add(filter, position);
+    this.filterState.pipeline.add(filter, position);
   }
 
   watch(watcher: RequestWatcher): void {
-    this.active?.filterState.watch(watcher);
+    this.filterState.watch(watcher);
   }
 
   get hasPassed(): boolean {
-    for (let pause = this.pause; pause !== undefined; pause = pause.before)
-      if ((pausedAt.get(pause) ?? 0) > this.#position) return true;
-    return false;
+    return this.filterState.passedCount > this.#position;
   }
 
   mutate(mutation: RequestMutation): LocalReply | undefined {

@@ -9,7 +9,7 @@ import type { DenialReason, FilterRequest } from "#agent/proxy/context/http-filt
 import { isGateway } from "#agent/proxy/context/identity-headers.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { inboundConnection } from "#agent/proxy/context/recorded-connection.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import { FilterState } from "#agent/proxy/http/filter-state.ts";
 import { FilterManager } from "./filter-manager.ts";
 
 export class InboundFilters extends FilterManager<FilterRequest> implements FilterRequest {
@@ -49,8 +49,8 @@ export class InboundFilters extends FilterManager<FilterRequest> implements Filt
     calls.addRequest(this.#recorded, this.head);
   }
 
-  protected override begin(view: RequestView, pause: Pause | undefined): void {
-    super.begin(view, pause);
+  protected override begin(view: RequestView, state: FilterState): void {
+    super.begin(view, state);
     if (!this.isProxied) return;
     const { caller, inbound } = this;
     const address = clientAddress({ caller, destination: inbound.reached, request: view });
@@ -63,9 +63,9 @@ export class InboundFilters extends FilterManager<FilterRequest> implements Filt
     // Runs without an audit filter too, so that the log notices a policy that is added later.
     const attributes = { caller: this.caller, destination, request, serverName };
     this.proxy.policyLog.recordTunnel(workload, attributes);
-    this.begin(request, undefined);
+    this.begin(request, new FilterState());
     const isAllowed = this.chain.filters.every((filter) => filter.onTunnel?.(this) === undefined);
-    this.reset(this.proxy.headView, undefined);
+    this.reset();
     return isAllowed;
   }
 

@@ -15,6 +15,7 @@ import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import { cutQuery, dropLookAlikes, foldedName } from "#agent/protocol/http1/strip.ts";
 import type { FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import type { FilterState } from "#agent/proxy/http/filter-state.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import type { HeadView } from "#agent/proxy/http/request/head-view.ts";
 import { hideParam } from "#agent/proxy/http/request/record-text.ts";
@@ -67,8 +68,8 @@ class JwtFilter implements HttpFilter {
     const { headView, deps } = this.#proxy;
     this.#current = this.#all.for(request.inbound.reached, headView.authority);
     if (this.#current === undefined) return undefined;
-    const { pause, clientKey } = request;
-    const found = this.#current.admit(headView, deps.clock.wallMs(), pause, clientKey);
+    const { filterState, clientKey } = request;
+    const found = this.#current.admit(headView, deps.clock.wallMs(), filterState, clientKey);
     if (found?.is !== "refused") return found;
     const why = { cause: "authentication", by: found.reason } as const;
     return request.deny(jwtRejection(found, headView), why);
@@ -78,16 +79,22 @@ class JwtFilter implements HttpFilter {
     this.#current?.stripTokens(head);
   }
 
-  onPaused(pause: Pause): void {
-    this.#current?.holdDuring(pause);
+  onPaused(state: FilterState): void {
+    this.#current?.holdIn(state);
   }
 }
 
-/** The verifications of each paused request, because the caches may drop them before it resumes. */
-const held = new WeakMap<Pause, readonly Verification[]>();
+/** The verifications of a paused request, because the caches may drop them before it resumes. */
+class HeldVerifications {
+  readonly verifications: readonly Verification[];
 
-const heldBy = (pause: Pause): readonly Verification[] | undefined =>
-  held.get(pause) ?? (pause.before && heldBy(pause.before));
+  constructor({ verifications }: Authenticator) {
+    this.verifications = verifications;
+  }
+}
+
+const heldIn = (state: FilterState): readonly Verification[] | undefined =>
+  state.pause && state.findAll(HeldVerifications).at(-1)?.verifications;
 
 /** The headers that only a verified token may fill. */
 export const claimHeadersOf = (rules: readonly ClaimOutput[]): string[] =>
@@ -157,24 +164,23 @@ export class JwtAuthenticator {
   admit(
     view: HeadView,
     wallMs: number,
-    pause: Pause | undefined,
+    state: FilterState,
     caller: string,
   ): RefusedToken | LocalReply | Pause | undefined {
     const { head } = view;
     this.sanitize(head);
     if (isPreflight(head)) return void this.#authenticator.skip();
-    const found = this.#authenticator.check(head, wallMs, pause && heldBy(pause), caller);
+    const found = this.#authenticator.check(head, wallMs, heldIn(state), caller);
     if (found === undefined) return undefined;
     if (found.is === "too_many") return localReply(FAILURES.too_many_paused);
-    if (found.is === "paused") return Object.assign(found, { before: pause });
     if (found.is !== "verified") return found;
     view.token = found;
     return appendFields(head, found.output) ? undefined : localReply(FAILURES.head_too_long);
   }
 
   /** Call if the request of the last admit() pauses, for any reason. */
-  holdDuring(pause: Pause): void {
-    held.set(pause, this.#authenticator.verifications);
+  holdIn(state: FilterState): void {
+    state.add(new HeldVerifications(this.#authenticator));
   }
 
   /** Drops the headers that only a verified token may fill, and look-alikes of token headers. */
@@ -187,16 +193,16 @@ export class JwtAuthenticator {
    * Identifies the user for route matching, if there is a valid token. Nothing is rejected or
    * removed, because the destination host decides that.
    */
-  recognize(view: HeadView, wallMs: number, pause: Pause | undefined): Pause | undefined {
+  recognize(view: HeadView, wallMs: number, state: FilterState): Pause | undefined {
     this.#reader ??= new Authenticator(
       this.#authenticator.rules.map((rule) => ({ ...rule, isForwarded: true })),
       this.#verifier,
     );
-    const found = this.#reader.check(view.head, wallMs, pause && heldBy(pause));
+    const found = this.#reader.check(view.head, wallMs, heldIn(state));
     if (found?.is === "verified") view.token = found;
     if (found?.is !== "paused") return undefined;
-    held.set(found, this.#reader.verifications);
-    return Object.assign(found, { before: pause });
+    state.add(new HeldVerifications(this.#reader));
+    return found;
   }
 
   /** Removes tokens from the query, in place. Call it only once the request is admitted. */

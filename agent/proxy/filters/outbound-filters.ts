@@ -16,7 +16,7 @@ import {
 import type { DenialReason, OutboundRequest } from "#agent/proxy/context/http-filter.ts";
 import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { FilterState } from "#agent/proxy/http/filter-state.ts";
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { FilterManager } from "./filter-manager.ts";
@@ -42,8 +42,8 @@ export class OutboundFilters extends FilterManager<OutboundRequest> implements O
     this.router = this;
   }
 
-  protected override begin(view: RequestView, pause: Pause | undefined): void {
-    super.begin(view, pause);
+  protected override begin(view: RequestView, state: FilterState): void {
+    super.begin(view, state);
     this.rerouted = undefined;
   }
 

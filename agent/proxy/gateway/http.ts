@@ -144,11 +144,8 @@ export class GatewayHandler implements RequestHandler {
     return this.#routing?.readsPath() === true;
   }
 
-  decide(
-    head: RequestHead,
-    pause: Pause | undefined,
-    request: ActiveRequest,
-  ): ForwardPlan | LocalReply | Pause {
+  decide(head: RequestHead, request: ActiveRequest): ForwardPlan | LocalReply | Pause {
+    const { pause } = request.filterState;
     this.refresh();
     this.client = undefined;
     if (this.#caller.identity === undefined && this.#listener !== undefined)
@@ -168,12 +165,12 @@ export class GatewayHandler implements RequestHandler {
     head.forwardsScheme = true;
     if (this.#caller.identity === undefined) dropForged(head, this.#isBehindProxies);
     if (pause === undefined) filters.record();
-    const stopped = filters.run(pause, request);
+    const stopped = filters.run(request);
     this.client = filters.client;
-    if (stopped === undefined) return filters.finish(routing.route(head, pause, request));
+    if (stopped === undefined) return filters.finish(routing.route(head, request));
     if (stopped.is === "paused") return stopped;
     return stopped.details === CORS_RESPONSE
-      ? routing.routePreflight(stopped, head, pause, request)
+      ? routing.routePreflight(stopped, head, request)
       : routing.denied(stopped, head);
   }
 

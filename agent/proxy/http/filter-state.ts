@@ -3,14 +3,40 @@
 import type { RequestMetadata } from "#agent/base/format/logged-call.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { FilterPipeline } from "./filter-pipeline.ts";
+import type { Pause } from "./paused-request.ts";
 import type { RequestTiming } from "./request/request-timing.ts";
 import { NO_WATCHERS, type RequestWatcher } from "./request-watcher.ts";
+
+type Class<T> = abstract new (...args: never[]) => T;
+
+const NONE: readonly never[] = [];
 
 export class FilterState {
   readonly pipeline = new FilterPipeline();
   watchers = NO_WATCHERS;
   /** Undefined unless an access log, a tap or the client's agent needs the request's phases. */
   timing: RequestTiming | undefined;
+
+  /** The pause that has just ended. Undefined on the first pass through the chain. */
+  pause: Pause | undefined;
+  /** The number of chain positions that the request had passed when it was paused. */
+  passedCount = 0;
+  #objects: readonly object[] = NONE;
+
+  /** Stores an object until the request ends. Each pause is added when it has ended. */
+  add(object: object): void {
+    this.#objects = [...this.#objects, object];
+  }
+
+  remove(object: object): void {
+    this.#objects = this.#objects.filter((stored) => stored !== object);
+  }
+
+  /** Returns the stored objects of a class, the oldest first. */
+  findAll<T>(type: Class<T>): readonly T[] {
+    if (this.#objects === NONE) return NONE;
+    return this.#objects.filter((stored): stored is T & object => stored instanceof type);
+  }
 
   watch(watcher: RequestWatcher): void {
     this.watchers = [...this.watchers, watcher];
@@ -20,6 +46,9 @@ export class FilterState {
     this.pipeline.close();
     this.watchers = NO_WATCHERS;
     this.timing = undefined;
+    this.pause = undefined;
+    this.passedCount = 0;
+    this.#objects = NONE;
   }
 }
 

@@ -22,15 +22,8 @@ export interface RequestHandler extends PathReader {
    * Returns the headers that identify the caller to the next hop, except those that the plan drops.
    */
   fieldsFor(head: RequestHead, plan: ForwardPlan): Uint8Array;
-  /**
-   * Runs the filter chain: returns a plan, a local reply or a pause. `pause` is the previous result
-   * for this request, if that was a pause.
-   */
-  decide(
-    head: RequestHead,
-    pause: Pause | undefined,
-    request: ActiveRequest,
-  ): ForwardPlan | LocalReply | Pause;
+  /** Runs the filter chain. It runs again after a pause. */
+  decide(head: RequestHead, request: ActiveRequest): ForwardPlan | LocalReply | Pause;
   /**
    * The network of the client that trusted proxies named in the last request. Undefined if the
    * connection's peer is the client.

@@ -274,10 +274,14 @@ export class HttpConnection
     const pause = exchange.paused?.decision;
     if (pause instanceof QueuedRouting)
       return pause.isAdmitted
-        ? handler.decide(head, pause.before, exchange)
+        ? handler.decide(head, exchange)
         : localReply(FAILURES.routing_overloaded);
-    const queued = handler.mayQueue ? this.context.routingQueue.pauseFor(this, pause) : undefined;
-    return queued ?? handler.decide(head, pause, exchange);
+    if (pause !== undefined) {
+      exchange.filterState.pause = pause;
+      exchange.filterState.add(pause);
+    }
+    const queued = handler.mayQueue ? this.context.routingQueue.pauseFor(this) : undefined;
+    return queued ?? handler.decide(head, exchange);
   }
 
   /**

@@ -44,11 +44,13 @@ class FakePause implements Pause {
 /** Pauses every request once. A request whose result is overdue is let through and counted. */
 function pausing(role: RequestHandler): RequestHandler {
   const decide = role.decide.bind(role);
-  role.decide = (head, held, request) => {
+  role.decide = (head, request) => {
+    const held = request.filterState.pause;
     const wanted = held === undefined ? first(head) : undefined;
     if (wanted !== undefined) return wanted;
     if (held instanceof FakePause && !held.isResolved) overdue++;
-    return decide(head, undefined, request);
+    request.filterState.pause = undefined;
+    return decide(head, request);
   };
   return role;
 }

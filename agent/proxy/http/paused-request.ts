@@ -14,13 +14,11 @@ import type { RequestContext } from "./request-context.ts";
 import { checkBody } from "./request-watcher.ts";
 
 /**
- * Returned by a handler that cannot decide yet. The handler gets the same object back on the next
- * decision.
+ * Returned by a handler that cannot decide yet. On the next decision, the handler finds the same
+ * object in the request's FilterState.
  */
 export interface Pause {
   readonly is: "paused";
-  /** The request's previous pause. */
-  readonly before?: Pause | undefined;
   /**
    * The namespace whose rule causes the wait. Absent: that of the handler. One namespace cannot use
    * the whole capacity for paused requests.

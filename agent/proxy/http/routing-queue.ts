@@ -19,7 +19,6 @@ const WAIT_MAX_MS = 10_000;
 export class QueuedRouting implements Pause {
   readonly is = "paused";
   readonly withinMs = WAIT_MAX_MS;
-  readonly before: Pause | undefined;
   /** False if the request resumes because it has waited too long. */
   isAdmitted = false;
   #resume: (() => void) | undefined;
@@ -27,8 +26,7 @@ export class QueuedRouting implements Pause {
   #dequeue: (() => void) | undefined;
 
   /** `enqueue` returns a function that removes the request from the queue again. */
-  constructor(before: Pause | undefined, enqueue: () => () => void) {
-    this.before = before;
+  constructor(enqueue: () => () => void) {
     this.#enqueue = enqueue;
   }
 
@@ -67,25 +65,22 @@ export class RoutingQueue {
   }
 
   /**
-   * Returns a pause if the connection's request must wait. `before` is the pause from which it
-   * resumes. Costs one comparison while no route or policy is matched.
+   * Returns a pause if the connection's request must wait. Costs one comparison while no route or
+   * policy is matched.
    */
-  pauseFor(connection: OpenConnection, before: Pause | undefined): QueuedRouting | undefined {
+  pauseFor(connection: OpenConnection): QueuedRouting | undefined {
     if (matchingSteps.total === this.#stepsWhenFree) return undefined;
     if (this.#hasStepsLeft() && this.#queues.size === 0) {
       this.#stepsWhenFree = matchingSteps.total;
       return undefined;
     }
-    return this.#pauseUnderLoad(connection, before);
+    return this.#pauseUnderLoad(connection);
   }
 
-  #pauseUnderLoad(
-    connection: OpenConnection,
-    before: Pause | undefined,
-  ): QueuedRouting | undefined {
+  #pauseUnderLoad(connection: OpenConnection): QueuedRouting | undefined {
     const caller = this.#context.open.callerOf(connection)?.key;
     if (this.#hasStepsLeft() && !this.#queues.has(caller)) return undefined;
-    const request: QueuedRouting = new QueuedRouting(before, () => this.#enqueue(caller, request));
+    const request: QueuedRouting = new QueuedRouting(() => this.#enqueue(caller, request));
     return request;
   }
 

@@ -156,11 +156,7 @@ class InboundHandler implements RequestHandler {
     return this.#filters?.readsPath() === true;
   }
 
-  decide(
-    head: RequestHead,
-    pause: Pause | undefined,
-    request: ActiveRequest,
-  ): ForwardPlan | LocalReply | Pause {
+  decide(head: RequestHead, request: ActiveRequest): ForwardPlan | LocalReply | Pause {
     this.refresh();
     if (this.#filters === undefined) {
       request.from.agent?.mark(MARK.unprocessed);
@@ -172,8 +168,8 @@ class InboundHandler implements RequestHandler {
       head.scheme = "https";
       head.drop("x-forwarded-proto"); // fieldsFor() sets it again
     }
-    if (pause === undefined) this.#filters.record();
-    const stopped = this.#filters.run(pause, request);
+    if (request.filterState.pause === undefined) this.#filters.record();
+    const stopped = this.#filters.run(request);
     if (stopped !== undefined) return stopped;
     if (this.#plan.cluster?.isStale === true) this.#plan = this.#buildPlan();
     return this.#filters.finish(this.#plan);

@@ -222,22 +222,19 @@ class OutboundHandler implements RequestHandler {
     return this.#filters;
   }
 
-  decide(
-    head: RequestHead,
-    pause: Pause | undefined,
-    request: ActiveRequest,
-  ): ForwardPlan | LocalReply | Pause {
+  decide(head: RequestHead, request: ActiveRequest): ForwardPlan | LocalReply | Pause {
+    const { pause } = request.filterState;
     this.refresh();
     if (pause instanceof DelayedReply) return pause.reply;
     // A resumed request may have work left in a filter whose policy is gone.
-    if (!this.#hasFilters && pause === undefined) return this.#routing.route(head, pause, request);
+    if (!this.#hasFilters && pause === undefined) return this.#routing.route(head, request);
     const filters = this.#outboundFilters();
-    const stopped = filters.run(pause, request);
+    const stopped = filters.run(request);
     if (stopped === undefined)
-      return filters.finish(this.#routingAfter(filters).route(head, pause, request));
+      return filters.finish(this.#routingAfter(filters).route(head, request));
     if (stopped.is === "paused" || head.find("origin") < 0) return stopped;
     if (stopped.details === CORS_RESPONSE)
-      return this.#routingAfter(filters).routePreflight(stopped, head, pause, request);
+      return this.#routingAfter(filters).routePreflight(stopped, head, request);
     const cors = filters.routeFor(filters.view)?.action.cors;
     return cors === undefined ? stopped : withCors(stopped, cors, head);
   }

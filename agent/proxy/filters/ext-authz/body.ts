@@ -14,7 +14,6 @@ export class BufferedBody implements Pause {
   readonly is = "paused";
   readonly withinMs = BODY_TIMEOUT_MS;
   readonly provider: Pick<ExtAuthzProvider, "name" | "body">;
-  readonly before: Pause | undefined;
   /** `overflow`: there is no buffer capacity for more of the body. */
   state: "receiving" | "complete" | "too_long" | "overflow" = "receiving";
   readonly #bytesMax: number;
@@ -22,9 +21,8 @@ export class BufferedBody implements Pause {
   /** One contiguous buffer, however small the received pieces are. */
   readonly #content = new ByteBuffer();
 
-  constructor(provider: Pick<ExtAuthzProvider, "name" | "body">, framing: Framing, before?: Pause) {
+  constructor(provider: Pick<ExtAuthzProvider, "name" | "body">, framing: Framing) {
     this.provider = provider;
-    this.before = before;
     this.#bytesMax = provider.body?.bytesMax ?? 0;
     this.#reader.begin(framing);
     this.#reader.watcher = { onContent: (bytes, start, end) => this.#append(bytes, start, end) };

@@ -2,6 +2,7 @@
 // matching request is paused until the provider responds, and then goes through the filter chain
 // again with the result. A timeout, a malformed response and an inconsistent response all count as
 // failures, which deny the request by default.
+
 import { bytesOf, NO_BYTES, toByteString, writeWord } from "#agent/base/bytes.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
@@ -16,6 +17,7 @@ import { readCheckResponse } from "#agent/protocol/ext-authz/check-response.ts";
 import { httpCheckOf, readHttpResult } from "#agent/protocol/ext-authz/http-check.ts";
 import { messageIn, type Reply, readReply } from "#agent/protocol/ext-authz/reply.ts";
 import { HEAD_LIMITS, type ResponseHead } from "#agent/protocol/http1/head.ts";
+import type { FilterState } from "#agent/proxy/http/filter-state.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import { ProviderCall, type ProviderCallDeps, unaryCallHead } from "./call.ts";
 
@@ -123,13 +125,13 @@ export class ExtAuthzClient {
     provider: ExtAuthzProvider,
     check: Check,
     workload: number,
-    before: Pause | undefined,
+    earlier: readonly ExtAuthzCheck[],
   ): ExtAuthzCheck {
     const about = {
       provider,
       workload: this.nameOf(workload),
       isHead: provider.form === "http" && check.head.isHead,
-      before,
+      earlier,
     };
     if (this.#isDead(provider, about.workload))
       return new ExtAuthzCheck(
@@ -232,45 +234,26 @@ function writeBefore(head: string, bytes: Uint8Array, end: number): number {
   return start;
 }
 
-/**
- * Returns the request's most recent check that was not withdrawn, skipping pauses of other kinds.
- */
-export function lastCheckIn(pause: Pause | undefined): ExtAuthzCheck | undefined {
-  for (let at = pause; at !== undefined; at = at.before)
-    if (at instanceof ExtAuthzCheck && !at.isWithdrawn) return at;
-  return undefined;
+/** Returns the request's checks that have ended and were not withdrawn, in their order. */
+export function checksIn(state: FilterState): readonly ExtAuthzCheck[] {
+  const checks = state.findAll(ExtAuthzCheck);
+  return checks.length === 0 ? checks : checks.filter((check) => !check.isWithdrawn);
 }
 
-/**
- * True if this provider was already consulted about the request. That implies nothing about other
- * providers, because policies may have changed.
- */
-export function wasChecked(
-  { name }: Pick<ExtAuthzProvider, "name">,
-  pause: Pause | undefined,
-): boolean {
-  const last = lastCheckIn(pause);
-  return last !== undefined && (last.provider.name === name || wasChecked({ name }, last.before));
-}
-
-/**
- * Returns the responses of the providers that have allowed the request so far, by provider name and
- * in check order.
- */
-export function allowedIn(pause: Pause | undefined): Map<string, Allowed> {
-  const check = lastCheckIn(pause);
-  if (check === undefined) return new Map();
-  const { result, provider, before } = check;
-  const earlier = allowedIn(before);
-  const isAllowed = result.ok && result.value.is === "allowed";
-  return isAllowed ? earlier.set(provider.name, result.value) : earlier;
+/** Returns the responses of the providers that have allowed the request, by provider name. */
+export function allowedIn(checks: readonly ExtAuthzCheck[]): Map<string, Allowed> {
+  const allowed = new Map<string, Allowed>();
+  for (const { result, provider } of checks)
+    if (result.ok && result.value.is === "allowed") allowed.set(provider.name, result.value);
+  return allowed;
 }
 
 export class ExtAuthzCheck implements Pause {
   readonly is = "paused";
   readonly phase = "plugins";
   readonly provider: ExtAuthzProvider;
-  readonly before: Pause | undefined;
+  /** Their header edits count towards the same limit. */
+  readonly #earlier: readonly ExtAuthzCheck[];
   #send: ((call: ProviderCall) => void) | undefined;
   readonly #isHead: boolean;
   readonly #extAuthz: ExtAuthzClient;
@@ -294,13 +277,13 @@ export class ExtAuthzCheck implements Pause {
       readonly provider: ExtAuthzProvider;
       readonly workload: string | undefined;
       readonly isHead: boolean;
-      readonly before: Pause | undefined;
+      readonly earlier: readonly ExtAuthzCheck[];
     },
     send: Result<CheckResult, string> | ((call: ProviderCall) => void),
     extAuthz: ExtAuthzClient,
   ) {
     this.provider = about.provider;
-    this.before = about.before;
+    this.#earlier = about.earlier;
     this.#isHead = about.isHead;
     this.#workload = about.workload;
     this.#extAuthz = extAuthz;
@@ -353,7 +336,7 @@ export class ExtAuthzCheck implements Pause {
         ? readHttpResult(reply.value, this.provider)
         : this.#readMessage(reply.value);
     if (!result.ok || result.value.is === "denied") return result;
-    if (editBytes([...allowedIn(this.before).values(), result.value]) <= EDIT_BYTES_MAX)
+    if (editBytes([...allowedIn(this.#earlier).values(), result.value]) <= EDIT_BYTES_MAX)
       return result;
     this.isUnenforceable = true;
     return err(`adds more than ${EDIT_BYTES_MAX} bytes of headers`);

@@ -25,21 +25,14 @@ import { fillFields, type RequestInfo } from "#agent/proxy/http/request/field-va
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { BufferedBody, bodyFor } from "./body.ts";
-import {
-  type Allowed,
-  allowedIn,
-  type ExtAuthzCheck,
-  ExtAuthzClient,
-  lastCheckIn,
-  wasChecked,
-} from "./client.ts";
+import { type Allowed, allowedIn, checksIn, type ExtAuthzCheck, ExtAuthzClient } from "./client.ts";
 
 /** A check is safe to repeat, so its retries count as stated. */
 const CHECK_RETRY = { ...DEFAULT_RETRY, countsResends: true } as const;
 
 /** Applies the mutations of the providers that have allowed the request. */
 const APPLY_MUTATIONS: HttpFilter<Allowed, ChainRequest> = {
-  onRequest: (request) => request.pause && applyMutations(request, allowedIn(request.pause)),
+  onRequest: (request) => applyMutations(request, allowedIn(checksIn(request.filterState))),
   onResponse: (response, allowed) => response.mutate(allowed.response),
 };
 
@@ -104,12 +97,12 @@ class ExtAuthzFilter implements HttpFilter {
 
   /** Returns undefined if the provider allowed the request, or failed and is set to fail open. */
   #evaluateLastCheck(request: FilterRequest): LocalReply | undefined {
-    const check = lastCheckIn(request.pause);
+    const check = checksIn(request.filterState).at(-1);
     if (check === undefined) return undefined;
     const { provider, result, isUnenforceable } = check;
     // The policy that started the check may have been removed since.
     if (!this.#rules.some((rules) => rules.provider.name === provider.name)) return undefined;
-    if (check === request.pause) this.#client.recordResult(provider, result);
+    if (check === request.filterState.pause) this.#client.recordResult(provider, result);
     if (!result.ok) {
       if (provider.failsOpen && !isUnenforceable) return undefined;
       const failed = { ...localReply(FAILURES.ext_authz_failed), status: provider.statusOnError };
@@ -125,12 +118,14 @@ class ExtAuthzFilter implements HttpFilter {
 
   /** Returns undefined if no further provider must be consulted, after applying all mutations. */
   #nextCheck(request: FilterRequest): LocalReply | Pause | undefined {
-    const { caller, pause, view } = request;
+    const { caller, filterState, view } = request;
     const { reached: destination, serverName } = request.inbound;
-    const pending = pause && allowedIn(pause);
+    const checks = checksIn(filterState);
+    const pending = filterState.pause && allowedIn(checks);
     for (const rules of this.#rules) {
       const { provider } = rules;
-      if (wasChecked(provider, pause)) continue;
+      // A later check implies nothing about this provider, because policies may have changed.
+      if (checks.some((check) => check.provider.name === provider.name)) continue;
       const tooLarge = pending && applyMutations(request, pending, provider.name);
       if (tooLarge !== undefined) return tooLarge;
       if (!needsExtAuthz(rules, { caller, destination, request: view, serverName })) continue;
@@ -140,9 +135,9 @@ class ExtAuthzFilter implements HttpFilter {
   }
 
   #startCheck(provider: ExtAuthzProvider, request: FilterRequest): ExtAuthzCheck {
-    const { head, caller, pause } = request;
+    const { head, caller, filterState } = request;
     const { at, workload, reached } = request.inbound;
-    const wanted = bodyFor(provider, pause);
+    const wanted = bodyFor(provider, filterState.pause);
     const fields = fieldsOf(head, writtenFields(request));
     const check = {
       head,
@@ -160,8 +155,8 @@ class ExtAuthzFilter implements HttpFilter {
         isRaw: provider.body?.isRaw === true,
       },
     };
-    const before = wanted === undefined ? pause : wanted.before; // releases the buffered body
-    return this.#client.createCheck(provider, check, at.workload, before);
+    if (wanted !== undefined) filterState.remove(wanted); // releases the buffered body
+    return this.#client.createCheck(provider, check, at.workload, checksIn(filterState));
   }
 
   /** Fills in the operators of the provider's additional headers. Undefined if they have none. */
@@ -206,15 +201,15 @@ function bufferBody(
   provider: ExtAuthzProvider,
   request: FilterRequest,
 ): LocalReply | Pause | undefined {
-  const { head, pause } = request;
+  const { head, filterState } = request;
   if (provider.body === undefined || head.bodyKind === "none") return undefined;
   const { bytesMax, allowsPartial } = provider.body;
-  const wanted = bodyFor(provider, pause);
+  const wanted = bodyFor(provider, filterState.pause);
   if (!allowsPartial && (wanted?.state === "too_long" || head.contentLength > bytesMax)) {
     const by = `ext_authz_too_long ${provider.name}`;
     return request.deny(localReply(FAILURES.ext_authz_too_long), { cause: "connection", by });
   }
-  if (wanted === undefined) return new BufferedBody(provider, head, pause);
+  if (wanted === undefined) return new BufferedBody(provider, head);
   if (wanted.state === "overflow") return localReply(FAILURES.too_many_paused);
   return wanted.state === "receiving" ? localReply(FAILURES.body_timeout) : undefined;
 }

@@ -5,7 +5,6 @@ import type { FieldValue, RequestMetadata } from "#agent/base/format/logged-call
 import { FILTER_STATE, readMetadata } from "#agent/plugin/attributes.ts";
 import type { EndUser } from "#agent/policy/end-user.ts";
 import type { ChainRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
-import { logsMetadata } from "#agent/proxy/filters/chain.ts";
 import type { FilterFactory } from "#agent/proxy/filters/factory.ts";
 import {
   authorizerMetadataIn,
@@ -14,6 +13,7 @@ import {
   toProperty,
 } from "#agent/proxy/filters/plugins/metadata.ts";
 import { textOf } from "#agent/proxy/filters/plugins/wire.ts";
+import { logsMetadata } from "./formats.ts";
 
 export const logMetadataFilter: FilterFactory = {
   create: (workload) => (logsMetadata(workload) ? FILTER : undefined),
@@ -37,11 +37,11 @@ class LoggedMetadata implements RequestMetadata {
   /** A format often reads several keys of one namespace. */
   readonly #namespaces = new Map<string, unknown>();
 
-  constructor({ view, caller, pause, streamFilters }: ChainRequest) {
+  constructor({ view, caller, filterState, streamFilters }: ChainRequest) {
     this.metadata = streamFilters.find((filter) => filter.metadata)?.metadata ?? new Map();
     this.#user = view.user;
     this.#peer = caller.identity;
-    this.#ofAuthorizers = authorizerMetadataIn(pause);
+    this.#ofAuthorizers = authorizerMetadataIn(filterState);
   }
 
   /** The namespaces that the agent's own filters write, as plug-ins read them. */

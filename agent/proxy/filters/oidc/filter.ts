@@ -181,8 +181,8 @@ class OidcFilter implements HttpFilter {
 }
 
 /** A paused request keeps the plug-ins of an earlier snapshot. */
-const mayHavePlugins = ({ inbound, pause }: FilterRequest): boolean =>
-  inbound.workload.plugins !== undefined || pause !== undefined;
+const mayHavePlugins = ({ inbound, filterState }: FilterRequest): boolean =>
+  inbound.workload.plugins !== undefined || filterState.pause !== undefined;
 
 const inputOf = ({ caller, inbound, view }: FilterRequest): AuthzInput => ({
   caller,

@@ -95,7 +95,7 @@ export class LoginFlow {
   /** Every other step may run only after this one has returned undefined. */
   loadKey(): LocalReply | Pause | undefined {
     const { policy, digest } = this.#prepared;
-    const key = this.#thread.queries.run({ is: "key", policy }, digest, this.#request.pause);
+    const key = this.#thread.queries.run({ is: "key", policy }, digest, this.#request.filterState);
     if (key instanceof QueryPause) return key;
     if (!key.ok) return this.deny("unavailable");
     this.#key = key.value;
@@ -120,7 +120,7 @@ export class LoginFlow {
     const result = this.#thread.queries.run(
       { is: "refresh", ...this.#site, sealed },
       this.#digest(sealed),
-      request.pause,
+      request.filterState,
     );
     if (result instanceof QueryPause) return result;
     if (!result.ok && result.error === "unavailable" && !isNavigation(request.view))
@@ -137,7 +137,7 @@ export class LoginFlow {
 
   /** Stores nothing in the agent, because any client can start logins. */
   #startLogin(): LocalReply | Pause {
-    const { view, pause } = this.#request;
+    const { view, filterState } = this.#request;
     const { policy, digest, cookies } = this.#prepared;
     const { cipher, queries } = this.#thread;
     const origin = isNavigation(view) ? originOf(view) : undefined;
@@ -148,7 +148,7 @@ export class LoginFlow {
     const returnUrl = new URL(origin + view.path);
     if (!isHttps(this.#request))
       return this.#redirect("redirected", `https://${returnUrl.hostname}${view.path}`, []);
-    const base = queries.run({ is: "authorization_url", policy }, digest, pause);
+    const base = queries.run({ is: "authorization_url", policy }, digest, filterState);
     if (base instanceof QueryPause) return base;
     if (!base.ok) return this.deny("unavailable");
     const login = {
@@ -194,7 +194,7 @@ export class LoginFlow {
 
   /** Has no rate limit, which others could exhaust. Each session reaches the provider only once. */
   endSession(): Logout | LocalReply | Pause {
-    const { view, pause } = this.#request;
+    const { view, filterState } = this.#request;
     const { policy, digest, cookies } = this.#prepared;
     const isOwnPage = !view.header("sec-fetch-site")?.endsWith("-site");
     if (!isOwnPage || !(view.method === "POST" || isNavigation(view)) || view.header("sec-purpose"))
@@ -205,7 +205,11 @@ export class LoginFlow {
     const session = this.#codec.openSession(sent);
     const sealed = session === undefined ? "" : sent;
     const id = `${digest} ${session?.id}`; // all clients without a session share one query
-    const result = this.#thread.queries.run({ is: "logout", ...this.#site, sealed }, id, pause);
+    const result = this.#thread.queries.run(
+      { is: "logout", ...this.#site, sealed },
+      id,
+      filterState,
+    );
     if (result instanceof QueryPause) return result;
     // The cookie stays, so that the user can try again.
     if (!result.ok && this.#open(sent) !== undefined) return this.deny("unavailable");
@@ -226,14 +230,14 @@ export class LoginFlow {
   /** RateLimits run after this filter, so they do not protect the provider. */
   #runLimited(query: OidcQuery, text: string) {
     const { queries, limiter } = this.#thread;
-    const { pause, clientKey } = this.#request;
+    const { filterState, clientKey } = this.#request;
     const id = this.#digest(text);
     const isLimited =
-      queries.find(query.is, id, pause) === undefined &&
+      queries.find(query.is, id, filterState) === undefined &&
       !limiter.admit(clientKey, query.policy.name);
     return isLimited
       ? this.deny("rate_limited", [["retry-after", "1"]])
-      : queries.run(query, id, pause);
+      : queries.run(query, id, filterState);
   }
 
   /** Undefined unless the session is authentic, and has not ended. It may be due for a refresh. */

@@ -1,9 +1,11 @@
 // A data thread's queries to the main thread. Requests that need the same result share one query, so
 // a flood of requests does not reach the main thread.
+
 import { BoundedMap } from "#agent/base/bounded-map.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err } from "#agent/base/result.ts";
 import type { OidcQuery, OidcResult } from "#agent/policy/oidc/session.ts";
+import type { FilterState } from "#agent/proxy/http/filter-state.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
 
 const TIMEOUT_MS = 15_000;
@@ -36,12 +38,10 @@ export class QueryPause implements Pause {
   readonly is = "paused";
   readonly withinMs = TIMEOUT_MS;
   readonly query: SharedQuery;
-  readonly before: Pause | undefined;
   #resume = (): void => {};
 
-  constructor(query: SharedQuery, before: Pause | undefined) {
+  constructor(query: SharedQuery) {
     this.query = query;
-    this.before = before;
   }
 
   start(resume: () => void): void {
@@ -66,22 +66,17 @@ export class Queries {
   }
 
   /** Finds the result that the request has waited for, or else a recent or running query. */
-  find(
-    type: OidcQuery["is"],
-    id: string,
-    last: Pause | undefined,
-  ): OidcResult | QueryPause | undefined {
-    for (let pause = last; pause !== undefined; pause = pause.before)
-      if (pause instanceof QueryPause && pause.query.type === type && pause.query.id === id)
-        return pause.query.result ?? UNAVAILABLE;
+  find(type: OidcQuery["is"], id: string, state: FilterState): OidcResult | QueryPause | undefined {
+    for (const { query } of state.findAll(QueryPause))
+      if (query.type === type && query.id === id) return query.result ?? UNAVAILABLE;
     const known = this.#byType.get(type)?.get(id);
     if (known === undefined || known.expiryMs <= this.#deps.clock.nowMs()) return undefined;
-    return known.result ?? new QueryPause(known, last);
+    return known.result ?? new QueryPause(known);
   }
 
   /** Queries of one type with the same `id` must be equivalent. */
-  run(query: OidcQuery, id: string, last: Pause | undefined): OidcResult | QueryPause {
-    const found = this.find(query.is, id, last);
+  run(query: OidcQuery, id: string, state: FilterState): OidcResult | QueryPause {
+    const found = this.find(query.is, id, state);
     if (found !== undefined) return found;
     const { concurrentMax, cacheMs } = LIMITS[query.is];
     const shared: SharedQuery = { id, type: query.is, waiting: new Set(), expiryMs: Infinity };
@@ -94,7 +89,7 @@ export class Queries {
         for (const resume of shared.waiting) resume();
       })
       .catch(this.#deps.bug);
-    return new QueryPause(shared, last);
+    return new QueryPause(shared);
   }
 
   clear(): void {

@@ -82,7 +82,7 @@ class AttachFilter implements PluginFilter {
   onRequest(request: PluginRequest): undefined {
     const resumed = request.streamFilters.find(isPluginExchange);
     if (resumed !== undefined) {
-      resumed.authorizerMetadata = authorizerMetadataIn(request.pause);
+      resumed.authorizerMetadata = authorizerMetadataIn(request.filterState);
       return;
     }
     const chain = this.#onlyChain ?? this.#chainFor(request);

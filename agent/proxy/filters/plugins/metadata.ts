@@ -4,8 +4,8 @@ import { STRUCT_DEPTH_MAX } from "#agent/plugin/attributes.ts";
 import type { PropertyValue, Struct } from "#agent/plugin/plugin.ts";
 import { type EndUser, isNumberClaim, principalText } from "#agent/policy/end-user.ts";
 import { ProtobufReader } from "#agent/protocol/protobuf/reader.ts";
-import { lastCheckIn } from "#agent/proxy/filters/ext-authz/client.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import { checksIn } from "#agent/proxy/filters/ext-authz/client.ts";
+import type { FilterState } from "#agent/proxy/http/filter-state.ts";
 
 /** Converts JSON, such as a token's claims. Omits values below STRUCT_DEPTH_MAX levels. */
 export function toProperty(json: unknown, depth = 0): PropertyValue | undefined {
@@ -48,12 +48,8 @@ function asStringLists(claim: PropertyValue | undefined): PropertyValue | undefi
 }
 
 /** The encoded metadata of the external authorizers that have responded, in their order. */
-export function authorizerMetadataIn(pause: Pause | undefined): Uint8Array[] {
-  const check = lastCheckIn(pause);
-  if (check === undefined) return [];
-  const metadata = check.result.ok && check.result.value.metadata;
-  return [...authorizerMetadataIn(check.before), ...(metadata ? [metadata] : [])];
-}
+export const authorizerMetadataIn = (state: FilterState): Uint8Array[] =>
+  checksIn(state).flatMap(({ result }) => (result.ok && result.value.metadata) || []);
 
 /** Merges encoded Structs (google/protobuf/struct.proto). Each ends at its first malformed field. */
 export function readStructs(encoded: readonly Uint8Array[] = []): Struct | undefined {

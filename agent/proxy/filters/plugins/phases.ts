@@ -55,7 +55,8 @@ function runPlugins(
   stages: number,
 ): LocalReply | Pause | undefined {
   const { pipeline, chain } = exchange;
-  const { pause, head } = request;
+  const { head } = request;
+  const { pause } = request.filterState;
   let headers = exchange.phases[phase];
   if (!addRequestId(exchange, request, headers)) return localReply(FAILURES.head_too_long);
   if (headers === undefined) {
@@ -74,7 +75,7 @@ function runPlugins(
       return exchange.attribute(localReply(pause.failure), pipeline.requestHolder?.config);
     exchange.advance();
     const need = needOf(exchange);
-    if (need !== undefined) return new PluginPause(exchange, need, pause);
+    if (need !== undefined) return new PluginPause(exchange, need);
   }
   return exchange.takeInterruption() ?? leavePhase(exchange, request, phase, headers);
 }

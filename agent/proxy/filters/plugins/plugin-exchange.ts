@@ -97,7 +97,7 @@ export class PluginExchange implements StreamFilter, PipelineDeps, RequestFacts,
     }
     this.#clientKey = request.clientKey;
     this.#isHead = head.isHead;
-    this.#timing = request.active?.filterState.timing;
+    this.#timing = request.filterState.timing;
     if (head.bodyKind === "none" || head.contentLength === 0) pipeline.end(pipeline.request);
     else this.decoder = new BodyDecoder(head, pipeline, pipeline.request);
   }

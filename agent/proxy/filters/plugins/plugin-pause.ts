@@ -20,7 +20,6 @@ export function needOf({ pipeline, decoder }: PluginExchange): Need | undefined 
 export class PluginPause implements Pause {
   readonly is = "paused";
   readonly withinMs: number;
-  readonly before: Pause | undefined;
   readonly takeBody?: NonNullable<Pause["takeBody"]>;
   /** Why the request must fail when it resumes. A pause that times out keeps the first value. */
   failure: Failure | undefined;
@@ -28,11 +27,10 @@ export class PluginPause implements Pause {
   readonly #need: Need;
   #isOver = false;
 
-  constructor(exchange: PluginExchange, need: Need, before: Pause | undefined) {
+  constructor(exchange: PluginExchange, need: Need) {
     this.#exchange = exchange;
     this.#need = need;
     this.withinMs = limitOf(exchange.pipeline.requestHolder?.config, "waitTimeoutMs");
-    this.before = before;
     if (need !== "body") return;
     this.failure = FAILURES.body_timeout;
     exchange.rewind();

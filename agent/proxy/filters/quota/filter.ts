@@ -100,8 +100,7 @@ class QuotaFilter implements LimitCheck {
 
   #verdictOf({ limit, key }: Check, request: ChainRequest): Verdict | undefined {
     const known =
-      request.pause &&
-      (decidedBefore(request.pause, limit.name) ?? (request.hasPassed ? "granted" : undefined));
+      decidedBefore(request.filterState, limit.name) ?? (request.hasPassed ? "granted" : undefined);
     return known ?? this.#deps.tokens.take(limit.name, key);
   }
 
@@ -112,10 +111,7 @@ class QuotaFilter implements LimitCheck {
       one.verdict === undefined ? [] : [{ bucket: bucketOf(one, request), verdict: one.verdict }],
     );
     const bucket = bucketOf(check, request);
-    return new TokenPause(
-      { bucket, decided, timeoutMs: mesh?.timeoutMs ?? 0, before: request.pause },
-      this.#deps.tokens,
-    );
+    return new TokenPause({ bucket, decided, timeoutMs: mesh?.timeoutMs ?? 0 }, this.#deps.tokens);
   }
 
   #admit(check: Check, request: ChainRequest): void {

@@ -1,6 +1,7 @@
 // A request's wait for one token. The chain runs again after a pause, so the pause also carries the
 // verdicts of the limits before it.
 
+import type { FilterState } from "#agent/proxy/http/filter-state.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import type { BucketName, Verdict } from "#agent/quota/messages.ts";
 import type { ThreadTokens } from "#agent/quota/thread-tokens.ts";
@@ -17,21 +18,18 @@ interface TokenPauseConfig {
   readonly bucket: BucketName;
   readonly decided: readonly Decided[];
   readonly timeoutMs: number;
-  readonly before: Pause | undefined;
 }
 
 export class TokenPause implements Pause {
   readonly is = "paused";
   readonly withinMs: number;
-  readonly before: Pause | undefined;
   readonly decided: readonly Decided[];
   readonly #own: Decided;
   readonly #tokens: ThreadTokens;
   #isCancelled = false;
 
-  constructor({ bucket, decided, timeoutMs, before }: TokenPauseConfig, tokens: ThreadTokens) {
+  constructor({ bucket, decided, timeoutMs }: TokenPauseConfig, tokens: ThreadTokens) {
     this.withinMs = timeoutMs + MARGIN_MS;
-    this.before = before;
     this.#own = { bucket, verdict: "unavailable" };
     this.decided = [...decided, this.#own];
     this.#tokens = tokens;
@@ -52,9 +50,7 @@ export class TokenPause implements Pause {
 }
 
 /** The verdict that a resumed request already has for this limit. */
-export function decidedBefore(last: Pause, limit: string): Verdict | undefined {
-  for (let pause: Pause | undefined = last; pause !== undefined; pause = pause.before)
-    if (pause instanceof TokenPause)
-      return pause.decided.find(({ bucket }) => bucket.limit === limit)?.verdict;
-  return undefined;
+export function decidedBefore(state: FilterState, limit: string): Verdict | undefined {
+  const decided = state.findAll(TokenPause).at(-1)?.decided;
+  return decided?.find(({ bucket }) => bucket.limit === limit)?.verdict;
 }

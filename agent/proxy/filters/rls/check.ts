@@ -19,23 +19,20 @@ interface CheckConfig {
   readonly workload: number;
   /** The RateLimitRequest. The constructor copies it. */
   readonly message: Uint8Array;
-  readonly before: Pause | undefined;
 }
 
 export class RlsCheck implements Pause {
   readonly is = "paused";
   readonly phase = "plugins";
   readonly limit: ExternalRateLimit;
-  readonly before: Pause | undefined;
   readonly #workload: number;
   readonly #proxy: ProxyContext;
   #request: Uint8Array | undefined;
   #call: ProviderCall | undefined;
   #result: Result<RlsResponse, string> | undefined;
 
-  constructor({ limit, workload, message, before }: CheckConfig, proxy: ProxyContext) {
+  constructor({ limit, workload, message }: CheckConfig, proxy: ProxyContext) {
     this.limit = limit;
-    this.before = before;
     this.#workload = workload;
     this.#proxy = proxy;
     const { service, timeoutMs } = limit.provider;
@@ -80,11 +77,4 @@ export class RlsCheck implements Pause {
     this.#call?.cancel();
     this.#call = undefined;
   }
-}
-
-/** The request's earlier check for the RateLimit of this name. */
-export function checkIn(pause: Pause | undefined, name: string): RlsCheck | undefined {
-  for (let at = pause; at !== undefined; at = at.before)
-    if (at instanceof RlsCheck && at.limit.name === name) return at;
-  return undefined;
 }

@@ -17,7 +17,7 @@ import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import { NO_RETRY_FIELD } from "#agent/proxy/http/request/denial.ts";
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
-import { checkIn, RlsCheck } from "./check.ts";
+import { RlsCheck } from "./check.ts";
 
 const WARNINGS = { burst: 1, refillMs: 60_000 };
 
@@ -43,9 +43,10 @@ class RlsFilter implements HttpFilter<HeaderMutation> {
   }
 
   onRequest(request: FilterRequest): LocalReply | Pause | undefined {
+    const { filterState } = request;
     for (const limit of this.#limits) {
-      const check = checkIn(request.pause, limit.name);
-      if (check !== undefined && check === request.pause) this.#count(check);
+      const check = filterState.findAll(RlsCheck).find((ended) => ended.limit.name === limit.name);
+      if (check !== undefined && check === filterState.pause) this.#count(check);
       const stop = check ? this.#enforce(limit, check, request) : this.#startCheck(limit, request);
       if (stop !== undefined) return stop;
     }
@@ -60,7 +61,7 @@ class RlsFilter implements HttpFilter<HeaderMutation> {
   }
 
   #startCheck(limit: ExternalRateLimit, request: FilterRequest): Pause | undefined {
-    const { caller, inbound, view, pause: before } = request;
+    const { caller, inbound, view } = request;
     const descriptors = descriptorsOf(limit, {
       caller,
       destination: inbound.reached,
@@ -68,7 +69,7 @@ class RlsFilter implements HttpFilter<HeaderMutation> {
     });
     if (descriptors.length === 0) return undefined;
     const message = writeRlsRequest(stateOf(this.#proxy).writer, limit.domain, descriptors);
-    return new RlsCheck({ limit, workload: inbound.at.workload, message, before }, this.#proxy);
+    return new RlsCheck({ limit, workload: inbound.at.workload, message }, this.#proxy);
   }
 
   #enforce(

@@ -38,7 +38,7 @@ import {
   outboundConnection,
 } from "#agent/proxy/context/recorded-connection.ts";
 import { type JwtAuthenticator, jwtAuthenticators } from "#agent/proxy/filters/jwt.ts";
-import type { ActiveRequest } from "#agent/proxy/http/filter-state.ts";
+import type { ActiveRequest, FilterState } from "#agent/proxy/http/filter-state.ts";
 import type { Pause } from "#agent/proxy/http/paused-request.ts";
 import type { Peers } from "#agent/proxy/http/request/access-record.ts";
 import { withDecision } from "#agent/proxy/http/request/denial.ts";
@@ -86,12 +86,8 @@ export abstract class RouteSteps {
     this.isHttp2 = isHttp2;
   }
 
-  route(
-    head: RequestHead,
-    pause: Pause | undefined,
-    request: ActiveRequest,
-  ): ForwardPlan | LocalReply | Pause {
-    const found = this.find(head, pause);
+  route(head: RequestHead, request: ActiveRequest): ForwardPlan | LocalReply | Pause {
+    const found = this.find(head, request.filterState);
     if (!("action" in found)) return found;
     return this.#fault(found, head, request.from) ?? this.balance(found, head, request);
   }
@@ -100,13 +96,8 @@ export abstract class RouteSteps {
    * Completes a preflight request that has left the filter chain with `reply`. A fault, a redirect or
    * a routing error replaces that reply. The request has skipped filters, so it is never forwarded.
    */
-  routePreflight(
-    reply: LocalReply,
-    head: RequestHead,
-    pause: Pause | undefined,
-    request: ActiveRequest,
-  ): LocalReply | Pause {
-    const routed = this.route(head, pause, request);
+  routePreflight(reply: LocalReply, head: RequestHead, request: ActiveRequest): LocalReply | Pause {
+    const routed = this.route(head, request);
     if (routed.is === "paused") return routed;
     return routed.is === "forward" || routed.details === CORS_RESPONSE ? reply : routed;
   }
@@ -117,7 +108,7 @@ export abstract class RouteSteps {
    */
   abstract find(
     head: RequestHead,
-    pause: Pause | undefined,
+    state: FilterState,
   ): HttpRoute | ForwardPlan | LocalReply | Pause;
 
   abstract peersOf(from: Stream): Peers;
@@ -327,7 +318,7 @@ export class Routing extends RouteSteps {
     };
   }
 
-  find(head: RequestHead, pause: Pause | undefined): HttpRoute | ForwardPlan | LocalReply | Pause {
+  find(head: RequestHead, state: FilterState): HttpRoute | ForwardPlan | LocalReply | Pause {
     this.proxy.headView.token = undefined;
     // HTTP/1.1 has no scheme. As in Envoy, a local proxy that terminated TLS can report it.
     if (!this.isHttp2 && head.joined("x-forwarded-proto") === "https") head.scheme = "https";
@@ -336,12 +327,12 @@ export class Routing extends RouteSteps {
       if (resolved.port.protocol === "tcp") return this.#byTcpRoute(resolved.port);
       const { mesh } = this.client;
       const { service, port } = refineWildcard(mesh, resolved, "serviceByHost", head.authority);
-      return this.#routeOf(service, port, pause);
+      return this.#routeOf(service, port, state);
     }
     if (resolved.is === "endpoint") return this.#toEndpoint(resolved.endpoint, head);
     return resolved.is === "listener"
-      ? this.#routeOnListener(resolved.listener, head, pause)
-      : this.#byHost(head, pause);
+      ? this.#routeOnListener(resolved.listener, head, state)
+      : this.#byHost(head, state);
   }
 
   /**
@@ -359,14 +350,14 @@ export class Routing extends RouteSteps {
   #routeOnListener(
     { services, port }: EgressListener,
     head: RequestHead,
-    pause: Pause | undefined,
+    state: FilterState,
   ): HttpRoute | LocalReply | Pause {
     const { tables, snapshot } = this.client.mesh;
     const at = tables.serviceByHost(head.authority, port);
     const found = at && snapshot.services[at.service]?.ports[at.portIndex];
     const { within = at?.service ?? -1 } = snapshot.services[at?.service ?? -1] ?? {};
     if (found === undefined || !services.includes(within)) return localReply(FAILURES.no_route);
-    return this.#routeOf(snapshot.services[at?.service ?? -1], found, pause);
+    return this.#routeOf(snapshot.services[at?.service ?? -1], found, state);
   }
 
   #record(service: Service | undefined): void {
@@ -383,12 +374,12 @@ export class Routing extends RouteSteps {
   #routeOf(
     service: Service | undefined,
     port: ServicePort,
-    pause: Pause | undefined,
+    state: FilterState,
   ): HttpRoute | LocalReply | Pause {
     const { mesh, workload } = this.client;
     if (this.#users !== undefined && routesByClaims(port)) {
       const { headView, deps } = this.proxy;
-      const wait = this.#users.recognize(headView, deps.clock.wallMs(), pause);
+      const wait = this.#users.recognize(headView, deps.clock.wallMs(), state);
       if (wait !== undefined) return wait;
     }
     this.#record(service);
@@ -409,15 +400,12 @@ export class Routing extends RouteSteps {
     return this.client.planFor(this.#endpointPlan, authority, this.isHttp2);
   }
 
-  #byHost(
-    head: RequestHead,
-    pause: Pause | undefined,
-  ): HttpRoute | ForwardPlan | LocalReply | Pause {
+  #byHost(head: RequestHead, state: FilterState): HttpRoute | ForwardPlan | LocalReply | Pause {
     const { mesh } = this.client;
     const at = mesh.tables.serviceByHost(head.authority, this.#original.port, this.client);
     const port = at && mesh.snapshot.services[at.service]?.ports[at.portIndex];
     if (at !== undefined && port !== undefined)
-      return this.#routeOf(mesh.snapshot.services[at.service], port, pause);
+      return this.#routeOf(mesh.snapshot.services[at.service], port, state);
     // The service was deleted while the connection was open. Its virtual IP is now unassigned, and
     // local to this host.
     if (isVirtual(this.#original.address)) return localReply(FAILURES.no_route);

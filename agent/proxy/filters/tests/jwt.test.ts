@@ -31,6 +31,17 @@ beforeAll(async () => {
 });
 const alice = (claims: object = {}) => signer.sign({ iss: ISSUER, sub: "alice", ...claims });
 
+const TWO_A_MINUTE = {
+  name: "default/two",
+  to: [],
+  byIdentity: false,
+  byHeader: undefined,
+  slot: 200,
+  requests: 2,
+  perMs: 60_000,
+  burst: 2,
+};
+
 const rulesOf = (...jwtRules: JwtRule[]) =>
   compileTokenRules(
     [{ name: "a", namespace: "default", labels: {}, title: "", spec: { jwtRules } }],
@@ -243,18 +254,7 @@ test("a request that is verified again after a key change counts once against th
       slot: 500,
       callerSlots: [505, 510, 515, 520],
     },
-    rateLimits: [
-      {
-        name: "default/two",
-        to: [],
-        byIdentity: false,
-        byHeader: undefined,
-        slot: 200,
-        requests: 2,
-        perMs: 60_000,
-        burst: 2,
-      },
-    ],
+    rateLimits: [TWO_A_MINUTE],
   };
   const hop = appWith({ jwksUri }, limits, "");
   const other = await Signer.make("ES256", "other");
@@ -323,6 +323,24 @@ test("a calling workload's routes match on JWT claims", async () => {
   const forged = bearer(`${await alice(claims)}x`);
   expect(await statusFor(forged)).toBe(200); // Rejecting the token is left to the destination host.
   expect(hop.seen).toContain(forged);
+});
+
+test("an outbound rate limit counts a request once, although the router waits for its token", async () => {
+  const hop = new Hop(respondEach(OK), { way: "outbound" });
+  const match = compileMatch({ headers: { "@request.auth.claims.sub": { exact: "alice" } } });
+  const tokenRules = rulesOf({ issuer: ISSUER, jwks: keySetOf(signer) });
+  hop.mesh.swapClient({
+    workloads: [
+      workload("client", { tokenRules, rateLimits: [{ ...TWO_A_MINUTE, outboundHosts: ["*"] }] }),
+    ],
+    services: [service({}, [{ ...forwardRoute(), matches: [match] }])],
+    endpoints: [endpoint(0, { mesh: undefined })],
+  });
+  for (const jti of ["a", "b", "c"]) {
+    hop.send(`GET / HTTP/1.1\r\nhost: server\r\n${bearer(await alice({ jti }))}\r\n`);
+    await settle(hop, "client");
+  }
+  expect(hop.statuses).toEqual([200, 200, 429]);
 });
 
 describe("policies", () => {
