@@ -32,15 +32,16 @@ export interface AttemptedRequest extends UpstreamListener {
   readonly plan: ForwardPlan | undefined;
   readonly upgrade: RequestView | undefined;
   readonly grpc: GrpcCall;
-  readonly isRequestSent: boolean;
+  readonly requestForwarder: UpstreamListener["requestForwarder"] & {
+    readonly isSent: boolean;
+    resume(): void;
+  };
   readonly requestBytes: number;
   readonly startMs: number;
   readonly timing: RequestTiming | undefined;
   isLogin: boolean;
   /** Called when an attempt has failed, and the next one follows in `waitMs`. */
   onRetry(waitMs: number): void;
-  /** Called when the upstream can accept more of the request. */
-  resumeRequest(): void;
   /** Re-arms the timer, because a deadline may have moved earlier. */
   armNext(): void;
   fail(failure: Failure): void;

@@ -163,7 +163,8 @@ export class Attempts implements Waiter {
   passEnd(): void {
     const { connection, upgrade } = this.#exchange;
     if (!connection.hasHalfClosed || upgrade !== undefined) return;
-    if (this.#state === "sent" && this.#exchange.isRequestSent) this.#upstream?.endRequests();
+    if (this.#state === "sent" && this.#exchange.requestForwarder.isSent)
+      this.#upstream?.endRequests();
   }
 
   onAvailable(): void {
@@ -278,7 +279,7 @@ export class Attempts implements Waiter {
     const upstream = this.#upstream;
     if (upstream === undefined || !upstream.isConnected) return;
     if (!this.#sendBuffer.flush(upstream.stream)) return;
-    this.#exchange.resumeRequest(); // may end the exchange
+    this.#exchange.requestForwarder.resume(); // may end the exchange
     if (this.#upstream === upstream) this.passEnd();
   }
 
@@ -341,7 +342,7 @@ export class Attempts implements Waiter {
     const isLimited = head.find(LIMITED_FIELD) >= 0;
     const appFailure = appFailureOn(stream);
     const fault = responseFault(target, head, { status, grpcStatus, isLimited, appFailure });
-    return this.#recover(fault, isReusable && this.#exchange.isRequestSent);
+    return this.#recover(fault, isReusable && this.#exchange.requestForwarder.isSent);
   }
 
   #recoverIfUnprocessed(): boolean {

@@ -24,8 +24,8 @@ export class FilterPipeline {
   blocksRequest = false;
   blocksResponse = false;
 
-  get isEmpty(): boolean {
-    return this.filters === NO_FILTERS;
+  get hasFilters(): boolean {
+    return this.filters !== NO_FILTERS;
   }
 
   /** `first` is next to the client, and `last` next to the upstream. */
@@ -40,15 +40,15 @@ export class FilterPipeline {
     return fields;
   }
 
-  /** Connects the filters to each other, and both ends to `exchange`. */
-  link(exchange: FilteredExchange & RequestReceiver & ResponseReceiver): void {
+  /** Connects the filters to each other, and to the receivers at both ends. */
+  link(exchange: FilteredExchange, upstream: RequestReceiver, client: ResponseReceiver): void {
     const { filters } = this;
     this.toUpstream = filters[0];
     this.toClient = filters.at(-1);
     for (const [index, filter] of filters.entries()) {
       filter.exchange = exchange;
-      filter.upstream = filters[index + 1] ?? exchange;
-      filter.downstream = filters[index - 1] ?? exchange;
+      filter.upstream = filters[index + 1] ?? upstream;
+      filter.downstream = filters[index - 1] ?? client;
     }
   }
 
@@ -66,7 +66,7 @@ export class FilterPipeline {
   }
 
   close(): void {
-    if (this.isEmpty) return;
+    if (!this.hasFilters) return;
     const { filters } = this;
     this.filters = NO_FILTERS;
     this.toUpstream = undefined;

@@ -38,7 +38,8 @@ import type { PreambleBytes, UpstreamPreamble } from "#agent/proxy/connection/up
 import { FAILURES, type Failure, parseFailure } from "#agent/proxy/upstream/failure.ts";
 import type { HttpUpstream, Target } from "#agent/proxy/upstream/http-upstream.ts";
 import { hasReachedLimit, headerTimeoutMs, watchIdle } from "./connection-limits.ts";
-import type { Downstream, Exchange } from "./exchange.ts";
+import type { Downstream } from "./downstream.ts";
+import type { Exchange } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
 import { Http2Downstream } from "./http2-downstream.ts";
@@ -353,8 +354,8 @@ export class HttpConnection
     const stop = this.#scan(exchange, bytes, start, end);
     if (stop < 0) return end;
     if (exchange.requestBody.isDone) this.#state = "responding";
-    exchange.pace.onBytes(stop - start, this.#activeMs);
-    if (exchange.state !== "over") exchange.sendBody(bytes, start, stop);
+    exchange.requestForwarder.pace.onBytes(stop - start, this.#activeMs);
+    if (exchange.state !== "over") exchange.requestForwarder.sendBody(bytes, start, stop);
     else if (exchange.requestBody.isDone && exchange.response.isComplete) this.responseDone();
     return stop;
   }
@@ -373,9 +374,9 @@ export class HttpConnection
     exchange.response.keepsAlive = false;
     // The response is complete and only waits to be flushed, so no error reply follows it.
     if (exchange.response.isComplete) this.#state = "responding";
-    else if (exchange.isUploading) {
+    else if (exchange.requestForwarder.isUploading) {
       this.#state = "responding";
-      exchange.endUpload();
+      exchange.requestForwarder.endUpload();
     } else if (exchange.state === "over") this.refuse(parseFailure(scanned));
     else exchange.giveUp(parseFailure(scanned));
     return scanned;
@@ -414,7 +415,8 @@ export class HttpConnection
     const settings = this.#connectionSettings;
     const isAtLimit = settings && hasReachedLimit(this, settings, this.#requests, this.#activeMs);
     // Clients stop their upload at a close (RFC 9112 9.5), so other reasons wait for the next response.
-    if (this.#state === "body") return this.#hasEnded || this.#exchange?.isFullDuplex !== true;
+    if (this.#state === "body")
+      return this.#hasEnded || this.#exchange?.requestForwarder.isFullDuplex !== true;
     return isAtLimit || this.context.isDraining || this.#hasEnded || this.#isObsolete;
   }
 
@@ -438,7 +440,7 @@ export class HttpConnection
     this.#activeMs = this.context.nowMs();
     exchange.trace?.responding();
     exchange.timing?.reportTo(this.#stream);
-    if (!exchange.response.send(this.#stream, bytes, start, end)) exchange.pauseResponse();
+    if (!exchange.response.send(this.#stream, bytes, start, end)) exchange.attempts.pauseResponse();
   }
 
   /** With HTTP/2, curl 7.88 loses a response if RST_STREAM(NO_ERROR) follows it at once. */
@@ -560,7 +562,7 @@ export class HttpConnection
     if (!response.flush(this.#stream)) return;
     this.#activeMs = this.context.nowMs();
     if (response.isComplete) this.#next(response.keepsAlive);
-    else exchange.resumeResponse();
+    else exchange.responseForwarder.resume();
   }
 
   // ---- timeouts
@@ -651,7 +653,8 @@ export class HttpConnection
 
   protected override ended(): void {
     this.#hasEnded = true;
-    if (this.#needsBody && this.#exchange?.isUploading === true) this.#exchange.endUpload();
+    if (this.#needsBody && this.#exchange?.requestForwarder.isUploading === true)
+      this.#exchange.requestForwarder.endUpload();
     else if (this.#needsBody && this.#exchange?.response.isSent === true) this.#closeGracefully();
     else if (this.#needsBody)
       this.breakOff(); // the body will never be complete

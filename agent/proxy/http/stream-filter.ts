@@ -9,13 +9,13 @@ import type { Failure } from "#agent/proxy/upstream/failure.ts";
 import type { StoredView } from "./request/head-view.ts";
 import type { FieldPlan, ForwardPlan, LocalReply } from "./request/traffic-plan.ts";
 
-/** The next step of a request: a filter, or the Exchange, which writes to the upstream. */
+/** The next step of a request: a filter, or the RequestForwarder. */
 export interface RequestReceiver {
   /** Takes the body from its first byte, in the framing of the head. */
   onRequestBody(bytes: Uint8Array, start: number, end: number): void;
 }
 
-/** The next step of a response: a filter, or the Exchange, which writes to the client. */
+/** The next step of a response: a filter, or the ResponseForwarder. */
 export interface ResponseReceiver {
   /**
    * Takes the head with the edits of `plan`, and the body in head.bytes up to `stop`. [stop, limit)

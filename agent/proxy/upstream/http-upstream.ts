@@ -114,18 +114,22 @@ export interface UpstreamListener {
     watch(head: ResponseHead, body: BodyReader): void;
     ended(body: BodyReader): void;
   };
-  forwardInterim(bytes: Uint8Array, headEnd: number): void;
-  /** Returns false if the response was discarded for a retry. */
-  forwardResponse(stop: number, limit: number, isReusable: boolean): boolean;
-  forwardBody(bytes: Uint8Array, start: number, end: number): void;
-  /** `isOpen`: the server has not closed, and has sent nothing after the response. */
-  responseDone(isReusable: boolean, isOpen?: boolean): void;
-  /** True if the response has ended, and only the rest of the request remains. */
-  readonly isUploading?: boolean;
-  /** Called if the server closes or sends more while `isUploading`. */
-  endUpload?(): void;
-  switchProtocols(upstream: HttpUpstream, bytes: Uint8Array, headEnd: number, end: number): void;
-  onInvalidResponse(): void;
+  readonly requestForwarder: {
+    /** True if the response has ended, and only the rest of the request remains. */
+    readonly isUploading: boolean;
+    /** Called if the server closes or sends more while `isUploading`. */
+    endUpload(): void;
+  };
+  readonly responseForwarder: {
+    forwardInterim(bytes: Uint8Array, headEnd: number): void;
+    /** Returns false if the response was discarded for a retry. */
+    forwardResponse(stop: number, limit: number, isReusable: boolean): boolean;
+    forwardBody(bytes: Uint8Array, start: number, end: number): void;
+    /** `isOpen`: the server has not closed, and has sent nothing after the response. */
+    onUpstreamEnd(isReusable: boolean, isOpen?: boolean): void;
+    switchProtocols(upstream: HttpUpstream, bytes: Uint8Array, headEnd: number, end: number): void;
+    onInvalidResponse(): void;
+  };
   giveUp(failure: Failure): void;
 }
 
@@ -353,7 +357,7 @@ export class HttpUpstream extends ErrorBoundary {
       return;
     }
     if (this.#isInBody) {
-      if (this.exchange.isUploading === true) this.exchange.endUpload?.();
+      if (this.exchange.requestForwarder.isUploading) this.exchange.requestForwarder.endUpload();
       else this.#receiveBody(this.exchange, bytes, start, end);
       return;
     }
@@ -402,7 +406,7 @@ export class HttpUpstream extends ErrorBoundary {
         return;
       }
       if (headEnd < 0) {
-        exchange.onInvalidResponse();
+        exchange.responseForwarder.onInvalidResponse();
         return;
       }
       if (!head.isInterim) {
@@ -411,10 +415,10 @@ export class HttpUpstream extends ErrorBoundary {
       }
       this.#hasInterim = true;
       if (!this.#interim.spend(headEnd - at)) {
-        exchange.onInvalidResponse();
+        exchange.responseForwarder.onInvalidResponse();
         return;
       }
-      exchange.forwardInterim(bytes, headEnd);
+      exchange.responseForwarder.forwardInterim(bytes, headEnd);
       if (this.exchange !== exchange || headEnd === end) return;
       at = headEnd;
     }
@@ -429,7 +433,7 @@ export class HttpUpstream extends ErrorBoundary {
   ): void {
     const head = this.context.responseHead;
     if (head.status === 101) {
-      exchange.switchProtocols(this, bytes, headEnd, end);
+      exchange.responseForwarder.switchProtocols(this, bytes, headEnd, end);
       return;
     }
     this.#body.begin(head);
@@ -439,14 +443,14 @@ export class HttpUpstream extends ErrorBoundary {
     if (!this.#body.isDone && headEnd < end) {
       const scanned = this.#body.scan(bytes, headEnd, end);
       if (scanned < NEED_MORE) {
-        exchange.onInvalidResponse();
+        exchange.responseForwarder.onInvalidResponse();
         return;
       }
       stop = scanned === NEED_MORE ? end : scanned;
     }
     const isDone = this.#body.isDone;
     const isReusable = isDone && head.keepAlive && this.#endsAt(stop, end);
-    if (!exchange.forwardResponse(stop, limit, isReusable)) return;
+    if (!exchange.responseForwarder.forwardResponse(stop, limit, isReusable)) return;
     if (isDone) this.#done(exchange, isReusable, stop === end);
     else this.#keepAlive = head.keepAlive;
   }
@@ -454,11 +458,11 @@ export class HttpUpstream extends ErrorBoundary {
   #receiveBody(exchange: UpstreamListener, bytes: Uint8Array, start: number, end: number): void {
     const scanned = this.#body.scan(bytes, start, end);
     if (scanned < NEED_MORE) {
-      exchange.onInvalidResponse();
+      exchange.responseForwarder.onInvalidResponse();
       return;
     }
     const stop = scanned === NEED_MORE ? end : scanned;
-    exchange.forwardBody(bytes, start, stop);
+    exchange.responseForwarder.forwardBody(bytes, start, stop);
     if (this.exchange === exchange && this.#body.isDone) {
       this.#done(exchange, this.#keepAlive && this.#endsAt(stop, end), stop === end);
     }
@@ -466,7 +470,7 @@ export class HttpUpstream extends ErrorBoundary {
 
   #done(exchange: UpstreamListener, isReusable: boolean, isOpen: boolean): void {
     exchange.grpc.ended(this.#body);
-    exchange.responseDone(isReusable, isOpen);
+    exchange.responseForwarder.onUpstreamEnd(isReusable, isOpen);
   }
 
   /**
@@ -486,8 +490,8 @@ export class HttpUpstream extends ErrorBoundary {
     if (exchange === undefined) {
       this.cluster.forget(this);
       this.close();
-    } else if (exchange.isUploading === true) exchange.endUpload?.();
-    else if (this.#isInBody && this.#body.end()) exchange.responseDone(false);
+    } else if (exchange.requestForwarder.isUploading) exchange.requestForwarder.endUpload();
+    else if (this.#isInBody && this.#body.end()) exchange.responseForwarder.onUpstreamEnd(false);
     else if (this.#wasClosedBeforeRequest(true)) exchange.attempts.refused();
     else exchange.attempts.lost();
   }
@@ -509,12 +513,13 @@ export class HttpUpstream extends ErrorBoundary {
     this.#uncount();
     if (reason.is === "connect_failed") this.context.countConnectFailure(reason.code);
     if (exchange === undefined) this.cluster.forget(this);
-    else if (exchange.isUploading === true) exchange.endUpload?.();
+    else if (exchange.requestForwarder.isUploading) exchange.requestForwarder.endUpload();
     else if (reason.is === "connect_failed") exchange.attempts.connectFailed(reason.code);
     else if (reason.is === "ended" && this.#isInBody && this.#body.end()) {
-      exchange.responseDone(false);
+      exchange.responseForwarder.onUpstreamEnd(false);
     } else if (this.#isUnprocessed(reason)) exchange.attempts.refused();
-    else if (reason.is === "failed" && reason.code === "EPROTO") exchange.onInvalidResponse();
+    else if (reason.is === "failed" && reason.code === "EPROTO")
+      exchange.responseForwarder.onInvalidResponse();
     else {
       const failure = upgradeFailureOf(reason);
       if (failure === undefined) exchange.attempts.lost();
