@@ -125,6 +125,43 @@ function suite(usesUring: boolean): void {
     server.close();
   });
 
+  test("the capability SocketControl counts the bytes that the peer has not read, also after its reset", async () => {
+    const accepted = Promise.withResolvers<Stream>();
+    const listener = listenOn(loop, "127.0.0.1", 0, {
+      onAccept(stream) {
+        stream.handler = quiet;
+        stream.pause();
+        accepted.resolve(stream);
+      },
+    });
+    const { port } = localEnd(loop, (listener as unknown as { fd: number }).fd);
+    const fd = connectTcp(loop, "127.0.0.1", port, undefined);
+    if (!fd.ok) throw new Error(fd.error);
+    const [opened, atReset] = [Promise.withResolvers(), Promise.withResolvers<unknown>()];
+    const stream: Stream = new TcpStream(
+      loop,
+      fd.value,
+      quiet,
+      { address: "127.0.0.1", port },
+      true,
+    );
+    stream.handler = {
+      ...quiet,
+      onOpen: opened.resolve,
+      onClose: ({ socket }) => atReset.resolve(socket?.bytesAtReset?.transmitted),
+    };
+    const [server] = await Promise.all([accepted.promise, opened.promise]);
+    expect([stream.agent, stream.tlsControl, stream.multiplexed].filter(Boolean)).toEqual([]);
+    expect([stream.socket?.unreadByPeer(), stream.socket?.bytesAtReset]).toEqual([0, undefined]);
+    stream.write(new Uint8Array(10), 0, 10);
+    // The kernel may deliver on another CPU.
+    while (stream.socket?.unreadByPeer() === 0) await Bun.sleep(1);
+    expect(stream.socket?.unreadByPeer()).toBe(10);
+    server.reset();
+    expect(await atReset.promise).toBe(10);
+    listener.close();
+  });
+
   test("a refused connection is reported with its errno name", async () => {
     const reason = await new Promise<CloseReason>((resolve) => {
       const fd = connectTcp(loop, "127.0.0.1", 1, undefined);

@@ -200,6 +200,21 @@ test("both ends learn each other's SPIFFE ID, the server name and the protocol, 
   server.stop();
 });
 
+test("the capability TlsControl has a dial's duration, and details that outlast the stream", async () => {
+  const server = serve((accepted) => {
+    expect(accepted.tlsControl?.tlsDetails?.version).toBe("TLSv1.3");
+    echo(accepted);
+  });
+  const { stream } = await dial(server.port, a);
+  const [accepted] = server.accepted;
+  await until(() => accepted?.isOpen === false);
+  expect(accepted?.tlsControl?.tlsDetails?.version).toBe("TLSv1.3");
+  expect(accepted?.tlsControl?.connectMs).toBeUndefined();
+  expect(stream.tlsControl?.connectMs).toBeGreaterThanOrEqual(0);
+  expect([stream.agent, stream.socket, stream.multiplexed].filter(Boolean)).toEqual([]);
+  server.stop();
+});
+
 test("consecutive short writes are all accepted", async () => {
   const server = serve();
   const mesh = new MeshTls(loop, MESH_ALPNS);
