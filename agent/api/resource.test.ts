@@ -1,7 +1,7 @@
 // Tests canonical JSON, resource refs and the list of supported kinds.
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { KIND_NAMES, SUPPORTED_KINDS, typeOf } from "./kinds.ts";
+import { KIND_NAMES, KINDS, SUPPORTED_KINDS, typeOf } from "./kinds.ts";
 import { checkResource } from "./parse-resource.ts";
 import { canonicalJson, refOf } from "./resource.ts";
 
@@ -51,5 +51,6 @@ test("the hello message names every kind in every served version", () => {
   expect(SUPPORTED_KINDS).toContain("networking.istio.io/v1alpha3/VirtualService");
   expect(SUPPORTED_KINDS).toContain("security.istio.io/v1beta1/PeerAuthentication");
   expect(SUPPORTED_KINDS).toContain("ironmesh.dev/v1/Workload");
-  expect(SUPPORTED_KINDS).toHaveLength(7 * 3 + 3 * 2 + 1 + 13 + 4 * 2 + 3 * 3 + 1 + 2 + 1 + 2 + 4);
+  const expected = KIND_NAMES.reduce((count, kind) => count + KINDS[kind].versions.length, 0);
+  expect([SUPPORTED_KINDS.length, new Set(SUPPORTED_KINDS).size]).toEqual([expected, expected]);
 });

@@ -106,3 +106,8 @@ test("a BackendTLSPolicy with a misspelled target gets a warning", async () => {
   const yaml = exampleOf("backend-tls-policy.yaml").replace("name: partner", "name: partners");
   expect((await apply(await emptyMesh(), yaml)).join()).toContain("spec.targetRefs[0].name");
 });
+
+test("docs/examples/README.md lists every example", () => {
+  const index = textOf("docs/examples/README.md");
+  expect(EXAMPLES.filter((file) => !index.includes(`(${file})`))).toEqual([]);
+});

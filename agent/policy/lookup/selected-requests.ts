@@ -1,5 +1,33 @@
 // Prepares a request for the rules of BodyLimit, Compression, ErrorPage and OIDCAuthentication.
+import type { OperationMatch } from "#agent/policy/authorization-rules.ts";
+import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
+import { isAnyOperation } from "#agent/policy/authz/clauses.ts";
+import { isInScope, type PolicyScope } from "#agent/policy/policy-scope.ts";
 import type { RequestView } from "#agent/policy/request-view.ts";
+
+type SelectionInput = AuthzInput & { readonly request: RequestView };
+
+/** Takes a filter's request. The result serves all of that filter's policies. */
+export const selectionInput = (request: {
+  readonly caller: AuthzInput["caller"];
+  readonly inbound: { readonly reached: AuthzInput["destination"] };
+  readonly view: RequestView;
+}): SelectionInput => ({
+  caller: request.caller,
+  destination: request.inbound.reached,
+  request: withoutHostPort(request.view),
+});
+
+/**
+ * True if a policy applies to the request as it is written. An empty `to` selects all requests. A
+ * policy that restricts clients must also test each of otherReadings().
+ */
+export const isSelected = (
+  { scope, to }: { readonly scope: PolicyScope; readonly to: readonly OperationMatch[] },
+  input: SelectionInput,
+): boolean =>
+  isInScope(scope, input.destination, input.request.authority) &&
+  (to.length === 0 || isAnyOperation(to, input));
 
 /**
  * Removes the port from the Host. Routes and apps ignore it, so a client could otherwise evade the

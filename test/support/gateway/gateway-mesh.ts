@@ -13,10 +13,9 @@ import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/alloc
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { ServerConnection } from "#agent/protocol/http2/server-connection.ts";
 import type { DataPlaneConfig } from "#agent/proxy/connection/config.ts";
-import { bodyLimitFilter } from "#agent/proxy/filters/body-limit/filter.ts";
-import { bodyLimit, errorPage } from "#agent/proxy/filters/chain.ts";
+import { HTTP_FILTERS } from "#agent/proxy/filters/chain.ts";
 import { installCompression } from "#agent/proxy/filters/compression/filter.ts";
-import { errorPageFilter } from "#agent/proxy/filters/error-page/filter.ts";
+import { type FilterFactory, LazyFilter } from "#agent/proxy/filters/factory.ts";
 import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { type FixtureOptions, MeshFixture } from "#test/support/mesh/mesh-fixture.ts";
@@ -25,6 +24,10 @@ import { cachedResources } from "#test/support/policy/cached-resources.ts";
 import { enterGateway } from "./gateway-fixture.ts";
 
 const HOSTS = { edge: "10.0.0.1", apps: "10.0.0.2" };
+
+const LAZY_FILTERS = new Map<LazyFilter, FilterFactory>();
+for (const filter of HTTP_FILTERS)
+  if (filter instanceof LazyFilter && filter.load) LAZY_FILTERS.set(filter, await filter.load());
 
 export const GATEWAY_WORKLOAD = `
 apiVersion: ironmesh.dev/v1
@@ -88,9 +91,8 @@ export class GatewayMesh {
       ...options,
     });
     for (const { plane } of [this.mesh.client, this.mesh.server]) {
-      bodyLimit.install(plane, bodyLimitFilter);
+      for (const [filter, factory] of LAZY_FILTERS) filter.install(plane, factory);
       installCompression(plane, CONTENT_ENCODERS);
-      errorPage.install(plane, errorPageFilter);
     }
     const declared = apps.map((name, i) => appCalled(name).replace("PORT", String(8_080 + i)));
     this.use(`${GATEWAY_WORKLOAD}${declared.join("")}${yaml}`);

@@ -3,9 +3,8 @@
 import { quantityBytes } from "#agent/api/schema/quantity.ts";
 import type { OperationMatch } from "#agent/policy/authorization-rules.ts";
 import type { PolicyScope } from "#agent/policy/policy-scope.ts";
-import { compileOperation } from "./authorization.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
-import { policyScopeOf } from "./policy-targets.ts";
+import { compileSelection, selectPolicies } from "./selected-policies.ts";
 
 interface BodyLimit {
   /** `NAMESPACE/NAME`. */
@@ -22,12 +21,8 @@ declare module "../../local-workload.ts" {
 }
 
 export function compileBodyLimits(inputs: FilterInputs): BodyLimit[] | undefined {
-  const { workload, target, undeclared, sources, mesh, problems, ignoresTrailingSlash } = inputs;
-  const limits = sources.BodyLimit.flatMap((policy) => {
-    const scope = policyScopeOf(policy, target, mesh.rootNamespace);
-    if (scope === undefined) return [];
-    const { namespace, name, title, spec } = policy;
-    problems.work?.spendOn(spec);
+  const { workload, undeclared, sources, problems } = inputs;
+  const limits = selectPolicies(sources.BodyLimit, inputs).map(({ name, title, scope, spec }) => {
     if (undeclared !== "")
       problems.warn(
         title,
@@ -36,11 +31,11 @@ export function compileBodyLimits(inputs: FilterInputs): BodyLimit[] | undefined
       );
     const rules = [...(spec.rules ?? []), { to: [], maxSize: spec.maxSize ?? "1Mi" }].map(
       ({ to, maxSize }) => ({
-        to: to.map(({ operation }) => compileOperation(operation, ignoresTrailingSlash)),
+        to: compileSelection(to, inputs),
         ...(maxSize !== "unlimited" && { bytesMax: quantityBytes(maxSize) ?? 0 }),
       }),
     );
-    return { name: `${namespace}/${name}`, scope, rules };
+    return { name, scope, rules };
   });
   return limits.length === 0 ? undefined : limits;
 }

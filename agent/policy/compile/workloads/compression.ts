@@ -2,11 +2,11 @@
 
 import type { CompressionSpec } from "#agent/api/ironmesh/compression.ts";
 import type { Encoding } from "#agent/base/content-encoder.ts";
+import type { OperationMatch } from "#agent/policy/authorization-rules.ts";
 import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { PolicyScope } from "#agent/policy/policy-scope.ts";
-import { compileOperation } from "./authorization.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
-import { policyScopeOf } from "./policy-targets.ts";
+import { compileSelection, selectPolicies } from "./selected-policies.ts";
 
 declare module "../../local-workload.ts" {
   interface FilterConfigs {
@@ -20,7 +20,7 @@ interface CompressionPolicy {
   readonly name: string;
   readonly scope: PolicyScope;
   /** Empty: all requests. */
-  readonly to: readonly ReturnType<typeof compileOperation>[];
+  readonly to: readonly OperationMatch[];
   /** In order of preference. Empty if the policy disables compression. */
   readonly encodings: readonly Encoding[];
   readonly contentTypes: readonly string[];
@@ -51,35 +51,25 @@ const DEFAULT_CONTENT_TYPES = [
 ];
 
 export function compileCompression(inputs: FilterInputs): CompressionPolicy[] | undefined {
-  const { workload, target, sources, mesh, ignoresTrailingSlash } = inputs;
+  const { workload, sources, mesh } = inputs;
   const rankOf = ({ namespace, spec }: Rule<CompressionSpec>): number =>
     (spec.disabled === true ? 0 : 8) + // an exemption can protect secrets, so nothing overrides it
     (namespace === mesh.rootNamespace && namespace !== workload.namespace ? 4 : 0) +
     (spec.to === undefined ? 2 : 0) +
     ((spec.selector ?? spec.targetRefs) === undefined ? 1 : 0);
-  const policies = sources.Compression.toSorted((a, b) => rankOf(a) - rankOf(b)).flatMap(
-    (policy) => {
-      const scope = policyScopeOf(policy, target, mesh.rootNamespace);
-      if (scope === undefined) return [];
-      inputs.problems.work?.spendOn(policy.spec);
-      const {
-        to = [],
-        disabled,
-        encodings = DEFAULT_ENCODINGS,
-        contentTypes,
-        minBytes,
-      } = policy.spec;
-      return {
-        name: `${policy.namespace}/${policy.name}`,
-        scope,
-        to: to.map(({ operation }) => compileOperation(operation, ignoresTrailingSlash)),
-        encodings: disabled
-          ? []
-          : encodings.map(({ name, level = DEFAULT_LEVELS[name] }) => ({ name, level })),
-        contentTypes: contentTypes ?? DEFAULT_CONTENT_TYPES,
-        minBytes: minBytes ?? DEFAULT_MIN_BYTES,
-      };
-    },
-  );
+  const sorted = sources.Compression.toSorted((a, b) => rankOf(a) - rankOf(b));
+  const policies = selectPolicies(sorted, inputs).map(({ name, scope, spec }) => {
+    const { to, disabled, encodings = DEFAULT_ENCODINGS, contentTypes, minBytes } = spec;
+    return {
+      name,
+      scope,
+      to: compileSelection(to, inputs),
+      encodings: disabled
+        ? []
+        : encodings.map(({ name, level = DEFAULT_LEVELS[name] }) => ({ name, level })),
+      contentTypes: contentTypes ?? DEFAULT_CONTENT_TYPES,
+      minBytes: minBytes ?? DEFAULT_MIN_BYTES,
+    };
+  });
   return policies.length === 0 ? undefined : policies;
 }

@@ -2,9 +2,8 @@
 
 import type { OperationMatch } from "#agent/policy/authorization-rules.ts";
 import type { PolicyScope } from "#agent/policy/policy-scope.ts";
-import { compileOperation } from "./authorization.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
-import { policyScopeOf } from "./policy-targets.ts";
+import { compileSelection, selectPolicies } from "./selected-policies.ts";
 
 interface ErrorPage {
   /** The resource, as `NAMESPACE/NAME`. */
@@ -25,23 +24,21 @@ declare module "../../local-workload.ts" {
 }
 
 export function compileErrorPages(inputs: FilterInputs): ErrorPage[] | undefined {
-  const { target, sources, mesh, problems, ignoresTrailingSlash } = inputs;
+  const { sources, mesh } = inputs;
   const rank = ({ namespace, spec }: (typeof sources.ErrorPage)[number]): number =>
     (namespace === mesh.rootNamespace ? 3 : 0) + (spec.targetRefs ? 0 : spec.selector ? 1 : 2);
-  const pages = sources.ErrorPage.toSorted((a, b) => rank(a) - rank(b)).flatMap((policy) => {
-    const scope = policyScopeOf(policy, target, mesh.rootNamespace);
-    if (scope === undefined) return [];
-    problems.work?.spendOn(policy.spec);
-    return policy.spec.pages.map((page) => ({
-      name: `${policy.namespace}/${policy.name}`,
+  const sorted = sources.ErrorPage.toSorted((a, b) => rank(a) - rank(b));
+  const pages = selectPolicies(sorted, inputs).flatMap(({ name, scope, spec }) =>
+    spec.pages.map((page) => ({
+      name,
       scope,
-      to: (page.to ?? []).map(({ operation }) => compileOperation(operation, ignoresTrailingSlash)),
+      to: compileSelection(page.to, inputs),
       statuses: page.statuses ?? [502, 503, 504],
       contentType: page.contentType ?? "text/html; charset=utf-8",
       body: page.body,
       interceptsErrors: page.interceptErrors === true,
-    }));
-  });
+    })),
+  );
   pages.sort((a, b) => Number(a.to.length === 0) - Number(b.to.length === 0));
   return pages.length === 0 ? undefined : pages;
 }

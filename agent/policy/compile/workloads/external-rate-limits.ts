@@ -1,11 +1,13 @@
 // Compiles the `external` part of a workload's RateLimits, and resolves their rate limit services.
+
 import type { ExternalRateLimitSpec } from "#agent/api/ironmesh/external-rate-limit.ts";
 import { durationMs } from "#agent/api/schema/duration.ts";
 import type { DescriptorEntry, ExternalRateLimit } from "#agent/policy/lookup/descriptors.ts";
-import { compileCondition, compileOperation } from "./authorization.ts";
+import { compileCondition } from "./authorization.ts";
 import { findProviderPort } from "./ext-authz.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 import { claimPathOf, selectsWorkload } from "./rate-limits.ts";
+import { compileSelection } from "./selected-policies.ts";
 
 declare module "../../local-workload.ts" {
   interface FilterConfigs {
@@ -15,7 +17,7 @@ declare module "../../local-workload.ts" {
 }
 
 export function compileExternalRateLimits(inputs: FilterInputs): ExternalRateLimit[] | undefined {
-  const { workload, undeclared, sources, mesh, problems, ignoresTrailingSlash } = inputs;
+  const { workload, undeclared, sources, mesh, problems } = inputs;
   const limits = sources.RateLimit.flatMap((policy): ExternalRateLimit[] => {
     const { external } = policy.spec;
     if (external === undefined || !selectsWorkload(policy, workload, mesh.rootNamespace)) return [];
@@ -31,7 +33,7 @@ export function compileExternalRateLimits(inputs: FilterInputs): ExternalRateLim
         provider: compileProvider(policy.title, external.provider.name, inputs),
         domain: external.domain,
         descriptors: external.descriptors.map(({ to = [], when, entries }) => ({
-          to: to.map(({ operation }) => compileOperation(operation, ignoresTrailingSlash)),
+          to: compileSelection(to, inputs),
           ...(when && {
             when: when.map((condition) =>
               compileCondition(condition, {

@@ -6,38 +6,33 @@ import { quantityBytes } from "#agent/api/schema/quantity.ts";
 import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { ListenerPolicy, ListenerSettings } from "#agent/policy/listener-settings.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
-import { policyScopeOf } from "./policy-targets.ts";
+import { selectPolicies } from "./selected-policies.ts";
 
 export function compileListenerPolicies(inputs: FilterInputs): ListenerPolicy[] | undefined {
-  const { workload, target, sources, mesh, problems } = inputs;
+  const { workload, sources, mesh, problems } = inputs;
   // Any third namespace is a tenant of a shared gateway, whose connections all tenants pay for.
   const rankOf = ({ namespace, spec }: Rule<ListenerPolicySpec>): number =>
     (namespace === workload.namespace ? 0 : namespace === mesh.rootNamespace ? 8 : 16) +
     (spec.serverNames === undefined ? 4 : 0) +
     (spec.ports === undefined ? 2 : 0) +
     ((spec.selector ?? spec.targetRefs) === undefined ? 1 : 0);
-  const policies = sources.ListenerPolicy.toSorted((a, b) => rankOf(a) - rankOf(b)).flatMap(
-    (policy): ListenerPolicy | [] => {
-      const scope = policyScopeOf(policy, target, mesh.rootNamespace);
-      if (scope === undefined) return [];
-      const { spec, title } = policy;
-      problems.work?.spendOn(spec);
-      for (const { port, others } of scope.clients ?? [])
-        if (others.length > 0)
-          problems.warn(
-            title,
-            "spec.targetRefs",
-            `applies on port ${port} only to connections with SNI, because another Gateway shares that port`,
-          );
-      return {
-        scope,
-        listeners: spec.listeners ?? ["GATEWAY", "INBOUND"],
-        ports: spec.ports,
-        serverNames: spec.serverNames?.map((name) => name.toLowerCase()),
-        settings: compileSettings(spec),
-      };
-    },
-  );
+  const sorted = sources.ListenerPolicy.toSorted((a, b) => rankOf(a) - rankOf(b));
+  const policies = selectPolicies(sorted, inputs).map(({ title, scope, spec }): ListenerPolicy => {
+    for (const { port, others } of scope.clients ?? [])
+      if (others.length > 0)
+        problems.warn(
+          title,
+          "spec.targetRefs",
+          `applies on port ${port} only to connections with SNI, because another Gateway shares that port`,
+        );
+    return {
+      scope,
+      listeners: spec.listeners ?? ["GATEWAY", "INBOUND"],
+      ports: spec.ports,
+      serverNames: spec.serverNames?.map((name) => name.toLowerCase()),
+      settings: compileSettings(spec),
+    };
+  });
   return policies.length === 0 ? undefined : policies;
 }
 

@@ -1,4 +1,5 @@
 // Compiles the OIDCAuthentications of a workload.
+
 import type { OidcAuthenticationSpec } from "#agent/api/ironmesh/oidc-authentication.ts";
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import { milliseconds } from "#agent/api/schema/duration.ts";
@@ -6,10 +7,10 @@ import { OIDC_PATHS } from "#agent/api/session/oidc.ts";
 import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { OidcPolicy } from "#agent/policy/oidc/policy.ts";
 import type { PolicyScope } from "#agent/policy/policy-scope.ts";
-import { compileOperation } from "./authorization.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 import { type Policy, type PolicyTarget, policyScopeOf } from "./policy-targets.ts";
 import { compileClaimOutput } from "./request-authentication.ts";
+import { compileSelection } from "./selected-policies.ts";
 
 const MINUTE_MS = 60_000;
 const HOUR_MS = 60 * MINUTE_MS;
@@ -34,7 +35,7 @@ export function compileOidc(inputs: FilterInputs): OidcPolicy[] | undefined {
 
 function compilePolicy(
   { namespace, name, spec }: Rule<OidcAuthenticationSpec>,
-  { ignoresTrailingSlash }: FilterInputs,
+  inputs: FilterInputs,
 ): OidcPolicy {
   const {
     to = [{ operation: {} }],
@@ -44,7 +45,7 @@ function compilePolicy(
   } = spec;
   return {
     name: `${namespace}/${name}`,
-    to: to.map(({ operation }) => compileOperation(operation, ignoresTrailingSlash)),
+    to: compileSelection(to, inputs),
     issuer: spec.issuer,
     clientId: spec.clientId,
     credential: spec.credentialName,

@@ -12,10 +12,11 @@ import type { RateLimit } from "#agent/policy/local-workload.ts";
 import { namesPortsOnly } from "#agent/policy/lookup/rate-limits.ts";
 import { coversHost } from "#agent/policy/match/hosts.ts";
 import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
-import { compileCondition, compileOperation } from "./authorization.ts";
+import { compileCondition } from "./authorization.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 import { oidcScopeOf } from "./oidc.ts";
 import { policyScopeOf } from "./policy-targets.ts";
+import { compileSelection } from "./selected-policies.ts";
 
 declare module "../../local-workload.ts" {
   interface FilterConfigs {
@@ -73,7 +74,7 @@ function compileLimit(
   limit: LimitSpec,
   inputs: FilterInputs,
 ): RateLimit {
-  const { workload, slots, problems, hosts, ignoresTrailingSlash } = inputs;
+  const { workload, slots, problems, hosts } = inputs;
   const { name, requests, perMs, burst } = compileRate(policy, limit);
   const { by = {}, outbound, scope } = limit;
   // A bucket's level is stored in units of its own rate, so a changed rate needs a fresh bucket.
@@ -87,7 +88,7 @@ function compileLimit(
     );
   return {
     name,
-    to: (limit.to ?? []).map(({ operation }) => compileOperation(operation, ignoresTrailingSlash)),
+    to: compileSelection(limit.to, inputs),
     ...(limit.when && {
       when: limit.when.map((condition) =>
         compileCondition(condition, {

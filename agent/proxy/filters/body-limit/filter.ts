@@ -5,7 +5,7 @@ import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
 import { isAnyOperation } from "#agent/policy/authz/clauses.ts";
 import { otherReadings } from "#agent/policy/authz/readings.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
-import { withoutHostPort } from "#agent/policy/lookup/selected-requests.ts";
+import { selectionInput } from "#agent/policy/lookup/selected-requests.ts";
 import { isInScope } from "#agent/policy/policy-scope.ts";
 import { headerReader, type RequestView } from "#agent/policy/request-view.ts";
 import type { FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
@@ -49,12 +49,11 @@ class BodyLimitFilter implements HttpFilter {
     return undefined;
   }
 
-  #smallestLimit({ caller, inbound: { reached }, view: sent }: FilterRequest): Limit | undefined {
-    const view = withoutHostPort(sent);
-    const input = { caller, destination: reached, request: view };
+  #smallestLimit(request: FilterRequest): Limit | undefined {
+    const input = selectionInput(request);
     let smallest: Limit | undefined;
     for (const { name, scope, rules } of this.#policies) {
-      if (!isInScope(scope, reached, view.authority)) continue;
+      if (!isInScope(scope, input.destination, input.request.authority)) continue;
       let bytesMax = limitFor(rules, input);
       for (const other of otherReadings(input))
         bytesMax = Math.min(bytesMax, limitFor(rules, other));

@@ -1,9 +1,7 @@
 // The compression filter. It selects the policy and the encoding before any plug-in or route can
 // change the request, and adds the StreamFilter that is nearest to the client.
 import type { ContentEncoders } from "#agent/base/content-encoder.ts";
-import { isAnyOperation } from "#agent/policy/authz/clauses.ts";
-import { withoutHostPort } from "#agent/policy/lookup/selected-requests.ts";
-import { isInScope } from "#agent/policy/policy-scope.ts";
+import { isSelected, selectionInput } from "#agent/policy/lookup/selected-requests.ts";
 import { isGrpc } from "#agent/protocol/grpc.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { compression } from "#agent/proxy/filters/chain.ts";
@@ -28,17 +26,11 @@ export function installCompression(proxy: ProxyContext, encoders: ContentEncoder
       }));
       return {
         onRequest(request): undefined {
-          const { head, view: sent, caller, clientKey } = request;
-          const { reached } = request.inbound;
+          const { head, clientKey } = request;
           if (head.isUpgrade || isGrpc(head)) return;
           if (request.streamFilters.some((filter) => filter instanceof Compressor)) return; // after a pause
-          const view = withoutHostPort(sent);
-          const rule = rules.find(
-            ({ policy: { scope, to } }) =>
-              isInScope(scope, reached, head.authority) &&
-              (to.length === 0 ||
-                isAnyOperation(to, { caller, destination: reached, request: view })),
-          );
+          const input = selectionInput(request);
+          const rule = rules.find(({ policy }) => isSelected(policy, input));
           if (rule === undefined || rule.policy.encodings.length === 0) return;
           request.addStreamFilter(new Compressor(rule, head, clientKey, deps), "first");
         },

@@ -1,10 +1,8 @@
 // Filter for ErrorPages (docs/design/gateways.md). It matches each request, because the head is
 // gone when an error occurs. A page replaces only the body, and the headers that describe it.
 import { bytesOf, readText } from "#agent/base/bytes.ts";
-import { isAnyOperation } from "#agent/policy/authz/clauses.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
-import { withoutHostPort } from "#agent/policy/lookup/selected-requests.ts";
-import { isInScope } from "#agent/policy/policy-scope.ts";
+import { isSelected, selectionInput } from "#agent/policy/lookup/selected-requests.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 import { grpcTypeOf } from "#agent/protocol/grpc.ts";
 import type { ResponseHead } from "#agent/protocol/http1/head.ts";
@@ -46,14 +44,8 @@ export const errorPageFilter: FilterFactory = {
 };
 
 function matchingPages(pages: readonly Page[], request: FilterRequest): readonly Page[] {
-  const { reached } = request.inbound;
-  const view = withoutHostPort(request.view);
-  return pages.filter(
-    ({ scope, to }) =>
-      isInScope(scope, reached, view.authority) &&
-      (to.length === 0 ||
-        isAnyOperation(to, { caller: request.caller, destination: reached, request: view })),
-  );
+  const input = selectionInput(request);
+  return pages.filter((page) => isSelected(page, input));
 }
 
 class RequestPages implements RequestWatcher {
