@@ -9,7 +9,7 @@ import type { Service } from "#agent/policy/snapshot.ts";
 import type { QueryEdits } from "#agent/protocol/ext-authz/check.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import type { ActiveRequest, FilterState } from "#agent/proxy/http/filter-state.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import type { LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import type { RequestWatcher } from "#agent/proxy/http/request-watcher.ts";
 import type { StreamFilter } from "#agent/proxy/http/stream-filter.ts";

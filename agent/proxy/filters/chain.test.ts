@@ -1,7 +1,7 @@
 // Plugs small filters into the chain, and tests the HttpFilter contract through the real data path.
 import { describe, expect, test } from "bun:test";
 import type { ChainRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import { localReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { Hop, OK, respondEach } from "#test/support/http/one-hop.ts";

@@ -10,7 +10,7 @@ import { parseGrpcTimeout } from "#agent/protocol/grpc.ts";
 import type { DataPlaneDeps } from "#agent/proxy/connection/deps.ts";
 import type { FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import { NO_RETRY_FIELD } from "#agent/proxy/http/request/denial.ts";
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";

@@ -17,7 +17,7 @@ import type {
 } from "#agent/proxy/context/http-filter.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { type ActiveRequest, FilterState } from "#agent/proxy/http/filter-state.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import { withDecision } from "#agent/proxy/http/request/denial.ts";
 import {
   type FieldPlan,

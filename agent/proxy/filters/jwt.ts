@@ -16,7 +16,7 @@ import { cutQuery, dropLookAlikes, foldedName } from "#agent/protocol/http1/stri
 import type { FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import type { FilterState } from "#agent/proxy/http/filter-state.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import type { HeadView } from "#agent/proxy/http/request/head-view.ts";
 import { hideParam } from "#agent/proxy/http/request/record-text.ts";
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";

@@ -7,7 +7,7 @@ import type { LocalWorkload, RateLimit } from "#agent/policy/local-workload.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 import type { ChainRequest, FilterResponse } from "#agent/proxy/context/http-filter.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import { NO_RETRY_FIELD } from "#agent/proxy/http/request/denial.ts";
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";

@@ -47,7 +47,7 @@ import { RouteSteps } from "#agent/proxy/filters/router/routing.ts";
 import type { Exchange } from "#agent/proxy/http/exchange.ts";
 import type { ActiveRequest } from "#agent/proxy/http/filter-state.ts";
 import type { RequestHandler } from "#agent/proxy/http/handler.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import type { Peers } from "#agent/proxy/http/request/access-record.ts";
 import { SCHEME_NAME, takesScheme } from "#agent/proxy/http/request/scheme-field.ts";
 import {

@@ -22,8 +22,8 @@ import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts"
 import { isIdempotent } from "#agent/resilience/retry.ts";
 import type { AttemptedRequest } from "./attempted-request.ts";
 import { Attempts } from "./attempts.ts";
-import type { Downstream } from "./downstream.ts";
 import { type ActiveRequest, FilterState } from "./filter-state.ts";
+import type { ClientConnection, ExchangeState, ForwardedExchange } from "./forwarded-exchange.ts";
 import { requestsLogin } from "./ntlm-pinning.ts";
 import type { PausedRequest } from "./paused-request.ts";
 import { isFailed } from "./request/access-record.ts";
@@ -31,7 +31,7 @@ import { GrpcCall } from "./request/grpc-call.ts";
 import type { StoredView } from "./request/head-view.ts";
 import { lineOfBytes, lineOfHead } from "./request/request-line.ts";
 import { RequestTiming } from "./request/request-timing.ts";
-import { StallTimer } from "./request/stall-timer.ts";
+import { type StallEvent, StallTimer } from "./request/stall-timer.ts";
 import { StreamInfo } from "./request/stream-info.ts";
 import { delayOf, type ForwardPlan, type LocalReply } from "./request/traffic-plan.ts";
 import type { RequestContext } from "./request-context.ts";
@@ -43,11 +43,27 @@ import { NO_FILTERS } from "./stream-filter.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
 
-type State = "over" | "delayed" | "trying" | "responding";
+/** The downstream connection that an exchange serves. */
+export interface Downstream extends ClientConnection {
+  /** Rejects a malformed request: sends one reply and stops reading. */
+  refuse(failure: Failure): void;
+  recordStall(exchange: Exchange, event: StallEvent): void;
+  record(exchange: Exchange): void;
+  recordMessages(exchange: Exchange): void;
+  recordRetry(exchange: Exchange): void;
+  /** Called when the exchange's timer fires. */
+  requestDue(): void;
+  /**
+   * Resets the connection because the current request cannot be completed, but only after earlier
+   * responses have been delivered.
+   */
+  breakOff(): void;
+  runProtected(task: () => void): void;
+}
 
 export class Exchange
   extends StreamInfo
-  implements Due, ActiveRequest, AttemptedRequest, FilteredExchange
+  implements Due, ActiveRequest, AttemptedRequest, FilteredExchange, ForwardedExchange
 {
   readonly #context: RequestContext;
   /**
@@ -62,7 +78,7 @@ export class Exchange
   readonly requestForwarder: RequestForwarder;
   readonly responseForwarder: ResponseForwarder;
   readonly grpc = new GrpcCall();
-  state: State = "over";
+  state: ExchangeState = "over";
   plan: ForwardPlan | undefined;
   /** Set if the request was paused and goes through the filter chain again. */
   paused: PausedRequest | undefined;
@@ -87,7 +103,7 @@ export class Exchange
     this.#deadline = new Deadline(context.deps.wheel, this);
     this.attempts = new Attempts(this, context);
     this.requestForwarder = new RequestForwarder(this, context);
-    this.responseForwarder = new ResponseForwarder(this, context);
+    this.responseForwarder = new ResponseForwarder(this, this.requestForwarder, context);
     this.response = new ResponseWriter(this, context);
   }
 

@@ -3,7 +3,7 @@
 import type { RequestMetadata } from "#agent/base/format/logged-call.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { FilterPipeline } from "./filter-pipeline.ts";
-import type { Pause } from "./paused-request.ts";
+import type { Pause } from "./pause.ts";
 import type { RequestTiming } from "./request/request-timing.ts";
 import { NO_WATCHERS, type RequestWatcher } from "./request-watcher.ts";
 

@@ -12,7 +12,7 @@ import { LARGE_HEAD_BYTES_MAX, type RequestHead } from "#agent/protocol/http1/he
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { Exchange } from "./exchange.ts";
 import type { ActiveRequest } from "./filter-state.ts";
-import type { Pause } from "./paused-request.ts";
+import type { Pause } from "./pause.ts";
 import type { Peers } from "./request/access-record.ts";
 import type { PathReader } from "./request/target.ts";
 import type { ForwardPlan, LocalReply } from "./request/traffic-plan.ts";

@@ -38,12 +38,12 @@ import type { PreambleBytes, UpstreamPreamble } from "#agent/proxy/connection/up
 import { FAILURES, type Failure, parseFailure } from "#agent/proxy/upstream/failure.ts";
 import type { HttpUpstream, Target } from "#agent/proxy/upstream/http-upstream.ts";
 import { hasReachedLimit, headerTimeoutMs, watchIdle } from "./connection-limits.ts";
-import type { Downstream } from "./downstream.ts";
-import type { Exchange } from "./exchange.ts";
+import type { Downstream, Exchange } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
 import { Http2Downstream } from "./http2-downstream.ts";
-import { type Pause, PausedRequest, sendContinue } from "./paused-request.ts";
+import type { Pause } from "./pause.ts";
+import { PausedRequest, sendContinue } from "./paused-request.ts";
 import type { StallEvent } from "./request/stall-timer.ts";
 import { prepareTarget } from "./request/target.ts";
 import { localReply } from "./request/traffic-plan.ts";

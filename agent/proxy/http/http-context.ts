@@ -1,8 +1,7 @@
 // State shared by a thread's HTTP connections: a RequestContext plus a pool of Exchange objects.
 
 import type { ClientChange } from "#agent/proxy/connection/open-connections.ts";
-import type { Downstream } from "./downstream.ts";
-import { Exchange } from "./exchange.ts";
+import { type Downstream, Exchange } from "./exchange.ts";
 import { RequestContext } from "./request-context.ts";
 import { RoutingQueue } from "./routing-queue.ts";
 

@@ -9,7 +9,7 @@ import { SCENARIOS } from "#test/support/http/exchange-scenarios.ts";
 import { Hop, type HopOptions, OK, respondEach, WAYS } from "#test/support/http/one-hop.ts";
 import { CLIENT_ID } from "#test/support/mesh/mesh-fixture.ts";
 import type { RequestHandler } from "./handler.ts";
-import type { Pause } from "./paused-request.ts";
+import type { Pause } from "./pause.ts";
 
 const GET = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
 const LATEST_MS = 5_000;

@@ -7,8 +7,8 @@ import { BodyReader } from "#agent/protocol/http1/body.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import { NEED_MORE } from "#agent/protocol/http1/parse-error.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
-import type { Exchange } from "./exchange.ts";
 import type { FilterPipeline } from "./filter-pipeline.ts";
+import type { ForwardedExchange } from "./forwarded-exchange.ts";
 import { BodyPace } from "./request/body-pace.ts";
 import { storedView } from "./request/head-view.ts";
 import type { ForwardPlan } from "./request/traffic-plan.ts";
@@ -30,7 +30,7 @@ type Upload =
 
 export class RequestForwarder implements RequestReceiver {
   readonly pace = new BodyPace();
-  readonly #exchange: Exchange;
+  readonly #exchange: ForwardedExchange;
   readonly #context: RequestContext;
   /** Scans the client's body. */
   readonly #body: BodyReader;
@@ -40,7 +40,7 @@ export class RequestForwarder implements RequestReceiver {
   #upload: Upload = "until_response";
   #isUpstreamBlocked = false;
 
-  constructor(exchange: Exchange, context: RequestContext) {
+  constructor(exchange: ForwardedExchange, context: RequestContext) {
     this.#exchange = exchange;
     this.#context = context;
     this.#body = exchange.requestBody;

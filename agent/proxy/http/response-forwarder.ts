@@ -5,8 +5,8 @@ import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import type { ResponseHead } from "#agent/protocol/http1/head.ts";
 import { FAILURES, type Failure } from "#agent/proxy/upstream/failure.ts";
 import type { HttpUpstream } from "#agent/proxy/upstream/http-upstream.ts";
-import type { Exchange } from "./exchange.ts";
 import type { FilterPipeline } from "./filter-pipeline.ts";
+import type { ForwardedExchange } from "./forwarded-exchange.ts";
 import { offersLogin } from "./ntlm-pinning.ts";
 import { finishEdits, finishPlan, type ResponseInfo } from "./request/field-values.ts";
 import {
@@ -27,13 +27,15 @@ import { isForwardableStatus, isValidUpgrade } from "./tunnel.ts";
 const UNAUTHORIZED = 401;
 
 export class ResponseForwarder implements ResponseReceiver {
-  readonly #exchange: Exchange;
+  readonly #exchange: ForwardedExchange;
+  readonly #request: RequestForwarder;
   readonly #context: RequestContext;
   /** How far the response's head has come. A failure can replace it until the client has it. */
   #headAt: "upstream" | "filters" | "client" = "upstream";
 
-  constructor(exchange: Exchange, context: RequestContext) {
+  constructor(exchange: ForwardedExchange, request: RequestForwarder, context: RequestContext) {
     this.#exchange = exchange;
+    this.#request = request;
     this.#context = context;
   }
 
@@ -321,10 +323,6 @@ export class ResponseForwarder implements ResponseReceiver {
     const encoded = exchange.grpc.asGrpc(reply);
     exchange.status = encoded.status;
     exchange.responseBytes += exchange.response.sendReply(encoded, exchange.grpc.isGrpc);
-  }
-
-  get #request(): RequestForwarder {
-    return this.#exchange.requestForwarder;
   }
 
   get #pipeline(): FilterPipeline {

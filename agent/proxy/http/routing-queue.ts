@@ -8,7 +8,7 @@ import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
 import type { OpenConnection } from "#agent/proxy/connection/open-connections.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
-import type { Pause } from "./paused-request.ts";
+import type { Pause } from "./pause.ts";
 
 /** Up to 80 ms. Ordinary routes need far less for all requests of an iteration. */
 export const STEPS_PER_ITERATION_MAX = 2_000_000;

@@ -33,7 +33,7 @@ import { InboundFilters } from "#agent/proxy/filters/inbound-filters.ts";
 import type { ActiveRequest } from "#agent/proxy/http/filter-state.ts";
 import type { RequestHandler } from "#agent/proxy/http/handler.ts";
 import { HttpConnection } from "#agent/proxy/http/http-connection.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import type { Peers } from "#agent/proxy/http/request/access-record.ts";
 import { withDecision } from "#agent/proxy/http/request/denial.ts";
 import {

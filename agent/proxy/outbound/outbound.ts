@@ -28,7 +28,7 @@ import type { Exchange } from "#agent/proxy/http/exchange.ts";
 import type { ActiveRequest } from "#agent/proxy/http/filter-state.ts";
 import type { RequestHandler } from "#agent/proxy/http/handler.ts";
 import { HttpConnection } from "#agent/proxy/http/http-connection.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import type { Peers } from "#agent/proxy/http/request/access-record.ts";
 import type { ForwardPlan, LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { ClientSources } from "./client-source.ts";

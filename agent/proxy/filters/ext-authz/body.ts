@@ -5,7 +5,7 @@ import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
 import { BodyReader, type Framing } from "#agent/protocol/http1/body.ts";
 import { NEED_MORE } from "#agent/protocol/http1/parse-error.ts";
 import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 
 /** Timeout for receiving the body. */
 const BODY_TIMEOUT_MS = 30_000;

@@ -18,7 +18,7 @@ import { httpCheckOf, readHttpResult } from "#agent/protocol/ext-authz/http-chec
 import { messageIn, type Reply, readReply } from "#agent/protocol/ext-authz/reply.ts";
 import { HEAD_LIMITS, type ResponseHead } from "#agent/protocol/http1/head.ts";
 import type { FilterState } from "#agent/proxy/http/filter-state.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import { ProviderCall, type ProviderCallDeps, unaryCallHead } from "./call.ts";
 
 /** Fits the largest head encoded as protobuf, plus the check request's own head. */

@@ -19,7 +19,7 @@ import { writtenFields } from "#agent/proxy/context/identity-headers.ts";
 import { connectorToProvider } from "#agent/proxy/context/provider-calls.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { type FilterFactory, perThread } from "#agent/proxy/filters/factory.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import { DECISION_FIELD } from "#agent/proxy/http/request/denial.ts";
 import { fillFields, type RequestInfo } from "#agent/proxy/http/request/field-values.ts";
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";

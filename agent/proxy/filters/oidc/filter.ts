@@ -17,7 +17,7 @@ import type { FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { oidc, oidcRecheck, oidcSanitizer } from "#agent/proxy/filters/chain.ts";
 import { claimHeadersOf } from "#agent/proxy/filters/jwt.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { CallbackLimiter } from "./callback-limiter.ts";

@@ -15,7 +15,7 @@ import type { RequestView } from "#agent/policy/request-view.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 import type { FilterRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { CallbackLimiter } from "./callback-limiter.ts";

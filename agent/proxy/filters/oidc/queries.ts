@@ -6,7 +6,7 @@ import type { Clock } from "#agent/base/clock.ts";
 import { err } from "#agent/base/result.ts";
 import type { OidcQuery, OidcResult } from "#agent/policy/oidc/session.ts";
 import type { FilterState } from "#agent/proxy/http/filter-state.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 
 const TIMEOUT_MS = 15_000;
 const UNAVAILABLE: OidcResult = err("unavailable");

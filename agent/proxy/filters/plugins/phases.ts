@@ -8,7 +8,7 @@ import type { FilterRequest } from "#agent/proxy/context/http-filter.ts";
 import { writtenFields } from "#agent/proxy/context/identity-headers.ts";
 import { claimHeadersOf } from "#agent/proxy/filters/jwt.ts";
 import { preflightReply } from "#agent/proxy/filters/router/cors.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import { storedView } from "#agent/proxy/http/request/head-view.ts";
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";

@@ -1,6 +1,6 @@
 // Pauses a request while a plug-in holds its head: for the rest of the body, or for its own work.
 import { limitOf } from "#agent/policy/plugins.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import { FAILURES, type Failure } from "#agent/proxy/upstream/failure.ts";
 import type { PluginExchange } from "./plugin-exchange.ts";
 

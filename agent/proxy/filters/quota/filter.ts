@@ -15,7 +15,7 @@ import {
   rateLimitedReply,
   reportRemaining,
 } from "#agent/proxy/filters/rate-limit-reply.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import { NO_RETRY_FIELD } from "#agent/proxy/http/request/denial.ts";
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";

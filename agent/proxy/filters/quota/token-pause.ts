@@ -2,7 +2,7 @@
 // verdicts of the limits before it.
 
 import type { FilterState } from "#agent/proxy/http/filter-state.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import type { BucketName, Verdict } from "#agent/quota/messages.ts";
 import type { ThreadTokens } from "#agent/quota/thread-tokens.ts";
 

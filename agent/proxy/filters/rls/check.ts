@@ -8,7 +8,7 @@ import { RLS_PATH, type RlsResponse, readRlsResponse } from "#agent/protocol/rls
 import { connectorToProvider } from "#agent/proxy/context/provider-calls.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { ProviderCall, unaryCallHead } from "#agent/proxy/filters/ext-authz/call.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 
 const PREFIX_BYTES = 5;
 const HEADROOM = new Uint8Array(EDIT_HEADROOM);

@@ -1,5 +1,5 @@
 // Pauses a request for an injected fault delay before its local reply is sent.
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import type { LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
 
 export class DelayedReply implements Pause {

@@ -39,7 +39,7 @@ import {
 } from "#agent/proxy/context/recorded-connection.ts";
 import { type JwtAuthenticator, jwtAuthenticators } from "#agent/proxy/filters/jwt.ts";
 import type { ActiveRequest, FilterState } from "#agent/proxy/http/filter-state.ts";
-import type { Pause } from "#agent/proxy/http/paused-request.ts";
+import type { Pause } from "#agent/proxy/http/pause.ts";
 import type { Peers } from "#agent/proxy/http/request/access-record.ts";
 import { withDecision } from "#agent/proxy/http/request/denial.ts";
 import {
