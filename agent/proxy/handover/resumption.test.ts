@@ -175,7 +175,8 @@ test.each([
   ["kills", true, ["whole", "reset"]],
 ])("bulk transfers that are isolated during %s stay intact", (_, kills, allowed) => {
   let isolated = 0;
-  for (let seed = FIRST; seed < FIRST + SEEDS / 3; seed++) {
+  // About a third of the seeds isolate no stream.
+  for (let seed = FIRST; seed < FIRST + (isolated > 0 ? SEEDS / 3 : 20); seed++) {
     const { outcomes, mesh } = run(seed, kills, true);
     const bad = outcomes.filter((outcome) => !allowed.some((one) => one === outcome));
     expect({ seed, bad, leftovers: mesh.leftovers }).toEqual({ seed, bad: [], leftovers: 0 });

@@ -208,8 +208,9 @@ export class MuxSession implements StreamHandler, FrameEvents {
     stream.attach(this, ++this.lastId);
     this.#streams.set(stream.id, stream);
     if (this.#state !== "open") return;
-    if (stream.type === "tcp") stream.begin(this);
-    else this.#deps.soon(() => stream.begin(this)); // onOpen must not run inside the dial
+    // onOpen must not run inside the dial. It precedes the flush, so one write has its bytes too.
+    if (stream.type !== "tcp") this.#deps.soon(() => stream.openIfReady());
+    stream.begin(this); // at once, because the peer requires ascending ids
   }
 
   has(stream: MuxStream): boolean {
@@ -382,7 +383,9 @@ export class MuxSession implements StreamHandler, FrameEvents {
     this.writer.writeControl(FRAME.secret, 0, secret);
     if (this.target.keepalive !== undefined)
       this.writer.writeControl(FRAME.userTimeout, 0, this.#userTimeoutMs / 1_000);
-    for (const stream of [...this.#streams.values()]) stream.begin(this);
+    const streams = [...this.#streams.values()];
+    for (const stream of streams) stream.begin(this);
+    for (const stream of streams) stream.openIfReady();
     if (this.#state === "open") this.#events.onOpen?.(this);
   }
 
@@ -537,8 +540,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     else if (kind === FRAME.retire && !this.hasPeerRetired) {
       this.hasPeerRetired = true;
       this.retire();
-      // Deferred, so that it follows the `open` frames of this loop iteration.
-      this.#deps.soon(() => this.writer.writeControl(FRAME.retired, 0));
+      this.writer.writeControl(FRAME.retired, 0);
     } else return false;
     return true;
   }

@@ -445,7 +445,6 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed {
     if (request === undefined) this.sendFrame(FRAME.open, STREAM_TYPES.indexOf(this.type) | flags);
     else if (request.id !== undefined) this.sendFrame(FRAME.resume, writeResume(request));
     else this.sendFrame(FRAME.replace, Buffer.from(request.lostSession ?? "", "hex"));
-    this.openIfReady();
   }
 
   /** A request that preceded the secret's `ack` could neither resume nor be repeated elsewhere. */

@@ -224,3 +224,20 @@ test("new streams avoid a connection that a transfer blocks", () => {
   w.clock.pass(100);
   expect(small.outcome.got).toBe(100);
 });
+
+test("the request to replace a silent session does not overtake a stream of the same loop iteration", () => {
+  const w = streamWorld(3, false);
+  w.serve(echo);
+  w.client.dial(TARGET, quiet);
+  w.clock.pass(100);
+  w.accepting.spread(1);
+  w.clock.pass(100);
+  const open = w.client.dial(TARGET, quiet);
+  w.clock.pass(100);
+  const [silent, next] = w.dialled;
+  const latest = w.client.dial(TARGET, quiet);
+  silent?.handler.onSilence?.(silent);
+  w.clock.pass(100);
+  expect([next?.isOpen, open.isOpen, latest.isOpen]).toEqual([true, true, true]);
+  expect(w.dialled).toHaveLength(2);
+});
