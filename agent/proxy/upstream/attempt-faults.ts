@@ -35,10 +35,12 @@ export function dialFault(
     // Without the mesh, the client's own connection would need no second socket.
     (dialOpaque.is === "mesh" && LOCAL_DIAL_ERRORS.includes(code)) ||
     (isRejected && dialMs >= OVERLOADED_DIAL_MS);
+  // A host without its agent fails its whole share of the calls, which may exceed the retry budget.
+  const isAgentDown = code === "host_down" || (dialOpaque.is === "mesh" && code === "ECONNREFUSED");
   const fault: AttemptFault = {
     cause: "connect_failure",
     reachedApp: "no",
-    unusable: isRejected || code === UNPROCESSED || code === "host_down" ? "endpoint" : undefined,
+    unusable: isRejected || isAgentDown || code === UNPROCESSED ? "endpoint" : undefined,
     transient: isOutage ? "outage" : undefined,
     verdict: verdictOfDial(code),
     dialMs,

@@ -79,7 +79,7 @@ for (const protocol of ["http", "tcp"] as const) {
     ["ECONNRESET", 4],
     ["tls_error", 4],
     ["host_down", 4],
-    ["ECONNREFUSED", byPolicy],
+    ["ECONNREFUSED", 4],
     ["wrong_identity", byPolicy],
   ])(`${protocol} with %s at one of two endpoints serves %d of 4 calls at once`, (code, served) => {
     const mesh = meshOf(protocol, { endpoints: [0, 1], balancer: "round_robin" });
