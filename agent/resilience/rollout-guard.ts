@@ -122,7 +122,7 @@ export class VersionCount {
     this.#guard.wait(this.#waiting, -1);
   }
 
-  /** Call once, after responded(). */
+  /** Call after responded(): once, or again if an abandoned request fails. */
   ended(outcome: Outcome): void {
     const weight = weightOf(outcome, "rollout");
     if (weight !== "success") this.#guard.add(this.#group + (weight === "harm" ? FAILED : REFUSED));

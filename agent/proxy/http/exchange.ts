@@ -369,9 +369,12 @@ export class Exchange
       this.state === "trying" || this.state === "delayed" || this.paused !== undefined;
     const connection = this.#downstream;
     if (!isWaiting || connection === undefined) return;
-    this.#stall.poll(this.#context.nowMs(), connection.hasHalfClosed, (event) =>
-      connection.recordStall(this, event),
-    );
+    const nowMs = this.#context.nowMs();
+    this.#stall.poll(nowMs, connection.hasHalfClosed, (event) => {
+      connection.recordStall(this, event);
+      if (event === "abandoned")
+        for (const watcher of this.filterState.watchers) watcher.onAbandoned?.(nowMs);
+    });
     this.arm(this.#stall.dueMs);
   }
 

@@ -19,6 +19,8 @@ export interface RequestWatcher {
   onRequestBytes?(bytes: Uint8Array, start: number, end: number): void;
   /** The client's request has been received completely. May repeat. */
   onRequestEnd?(nowMs: number): void;
+  /** The client has half-closed, and no response has come for over a second. The request goes on. */
+  onAbandoned?(nowMs: number): void;
   /** The upstream's final head has arrived, and no retry follows. */
   onResponse?(nowMs: number): void;
   /**

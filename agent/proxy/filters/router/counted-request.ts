@@ -6,7 +6,7 @@ import type { VersionCount } from "#agent/resilience/rollout-guard.ts";
 
 export class CountedRequest implements RequestWatcher {
   readonly #count: VersionCount;
-  #state: "idle" | "sent" | "responded" = "idle";
+  #state: "idle" | "sent" | "responded" | "abandoned" = "idle";
   #sentMs = 0;
 
   constructor(count: VersionCount) {
@@ -25,11 +25,21 @@ export class CountedRequest implements RequestWatcher {
     this.#count.responded(nowMs - this.#sentMs);
   }
 
+  /** A frozen app ignores its client's FIN, so the request may never end. */
+  onAbandoned(nowMs: number): void {
+    if (this.#state !== "sent") return;
+    this.onResponse(nowMs);
+    this.#state = "abandoned";
+    this.#count.ended("unanswered");
+  }
+
   /** A failed attempt counts even if a retry succeeded. */
   onEnd({ status, flags, grpc, attempts }: WatchedRequest, _isWhole: boolean, nowMs: number): void {
     if (this.#state === "idle") return;
     this.onResponse(nowMs);
+    const outcome = attempts.wasRetried ? "failed" : classifyCall(status, flags, grpc.status);
+    // A client that has only half-closed still gets the response, so its failure counts too.
+    if (this.#state !== "abandoned" || outcome === "failed") this.#count.ended(outcome);
     this.#state = "idle";
-    this.#count.ended(attempts.wasRetried ? "failed" : classifyCall(status, flags, grpc.status));
   }
 }

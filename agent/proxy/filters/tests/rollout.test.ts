@@ -1,7 +1,9 @@
 // Tests a Rollout in the data path of one agent without a server: the traffic split, and the
 // rollback of a bad version.
+
 import { describe, expect, test } from "bun:test";
 import type { RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
+import { COUNTER } from "#agent/policy/rollout-counters.ts";
 import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { responding } from "#test/support/http/http-conversation.ts";
@@ -78,6 +80,11 @@ class Shop extends DocumentMesh {
         else this.clock.after(afterMs, () => end.send(text));
       };
     });
+  }
+
+  get isRolledBack(): boolean {
+    const [rollout] = this.client.plane.view?.snapshot.rollouts ?? [];
+    return this.client.plane.deps.slots.read(rollout?.slots[COUNTER.stopped] ?? 0) === 1;
   }
 
   /** Sends a request and returns the response. */
@@ -187,6 +194,18 @@ describe("an agent rolls back a version on its own", () => {
     const shop = new Shop(rollout(), 50, { [NEW]: { afterMs: Number.POSITIVE_INFINITY } });
     shop.requestConcurrently(200);
     expect(shop.requests).toEqual({ [NEW]: 20, [OLD]: 180 });
+  });
+
+  test("that is frozen, while its HTTP/1.1 clients give up with a FIN", () => {
+    const app = { afterMs: Number.POSITIVE_INFINITY };
+    const shop = new Shop(rollout(), 50, { [NEW]: app });
+    for (let i = 0; i < 200; i++) {
+      const client = shop.dial("shop.example", 80);
+      client.send("GET / HTTP/1.1\r\nhost: shop.example\r\n\r\n");
+      shop.clock.after(2_000, () => client.stream?.close());
+      shop.clock.pass(200);
+    }
+    expect(shop.isRolledBack).toBe(true);
   });
 
   test("that stops responding after a long healthy period, before it holds more than a few requests", () => {
