@@ -182,8 +182,8 @@ export const LUA_LIBRARIES: Readonly<Record<string, Members>> = {
     ...unavailable("loaders loadlib searchers searchpath seeall", NO_FILES),
   },
   debug: {
-    ...builtIn("getinfo traceback"),
-    ...unavailable(`debug getfenv gethook getlocal getmetatable getregistry getupvalue getuservalue
+    ...builtIn("getinfo getmetatable traceback"),
+    ...unavailable(`debug getfenv gethook getlocal getregistry getupvalue getuservalue
       setfenv sethook setlocal setmetatable setupvalue setuservalue upvalueid upvaluejoin`),
   },
   jit: {

@@ -151,6 +151,12 @@ test("dynamic metadata keeps its types, and streamInfo() describes the connectio
   expect(printed()).toEqual(["true\tfalse\ta\tnil", "10.0.0.1:258\tspiffe://mesh/ns/shop/sa/web"]);
 });
 
+test("a library may prefer debug.getmetatable, as dkjson does", async () => {
+  const { printed } = await start(`local get = require("debug").getmetatable or getmetatable
+    print(get(setmetatable({}, { __jsontype = "array" })).__jsontype, get({}))`);
+  expect(printed()).toEqual(["array\tnil"]);
+});
+
 test.each([
   "error({})",
   "coroutine.yield()",

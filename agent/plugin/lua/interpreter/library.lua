@@ -7,7 +7,7 @@ local function nothing() end
 
 -- stream.lua adds the functions that ../api.ts lists as unavailable.
 _VERSION = "Lua 5.1"
-_G.debug = { traceback = debug.traceback, getinfo = debug.getinfo }
+_G.debug = { traceback = debug.traceback, getinfo = debug.getinfo, getmetatable = getmetatable }
 jit = { version = "LuaJIT 2.1.ROLLING", version_num = 20199, os = "Linux", flush = nothing, off = nothing, on = nothing }
 function jit.status() return false end
 
