@@ -8,7 +8,7 @@ import {
   type Health,
   LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
-import { classifyCall } from "#agent/base/statistics/call-outcome.ts";
+import { classifyCall, isDenied } from "#agent/base/statistics/call-outcome.ts";
 import { DEGRADED_RATIO, healthOf } from "#agent/base/statistics/health.ts";
 import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
 import { hasSuccess } from "./edge-outcomes.ts";
@@ -119,19 +119,19 @@ export function problemOf(
   const failed = 1 - (successRatioOf(sum) ?? 1);
   const isFailing = failed >= DEGRADED_RATIO;
   const share = isFailing ? failed : (refusedRatioOf(sum) ?? 0);
-  const because = describeMostFrequent(responses, isFailing);
+  const because = describeMostFrequent(responses, isFailing ? "failed" : "denied");
   return `${percent(share)} ${isFailing ? "failed" : "refused"}${because}`;
 }
 
-/** A clause that names the most frequent failure, or else the most frequent 4xx. It may be empty. */
+/** A clause that names the most frequent response of a group. It may be empty. */
 export function describeMostFrequent(
   responses: readonly FailedResponse[],
-  isFailure: boolean,
+  group: "failed" | "denied" | "rejected",
 ): string {
-  const most = mostFrequent(
-    responses,
-    ({ status, flags }) => isFailure === (classifyCall(status, flags) === "failed"),
-  );
+  const most = mostFrequent(responses, ({ status, flags }) => {
+    const outcome = classifyCall(status, flags);
+    return group === "denied" ? isDenied(outcome) : outcome === group;
+  });
   return most === undefined ? "" : `, most by ${describeResponse(most)}`;
 }
 

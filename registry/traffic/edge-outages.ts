@@ -265,13 +265,16 @@ function describeStalls({ edge, stalledSlots, frozenSlots }: TrackedEdge): MeshP
   return [{ ...problem, message: "the server repeatedly stops responding for over 1 s" }];
 }
 
+const responseGroup = (cause: Outage["cause"]) =>
+  cause === "denied" || cause === "rejected" ? cause : "failed";
+
 function describeOutage(edge: Edge, outage: Outage, isOfConnections: boolean): MeshProblem {
   const { source, destination, protocol, responses } = edge;
   const { cause, slots, change } = outage;
   const connections = protocol === "udp" ? "flows" : "new connections";
   const calls = isOfConnections ? connections : "requests";
   const share = `${percent(outage.share)} of the ${calls}`;
-  const most = protocol === "http" ? describeMostFrequent(responses, cause === "failing") : "";
+  const most = protocol === "http" ? describeMostFrequent(responses, responseGroup(cause)) : "";
   const checkApp = `check the app of ${destination.name} and the network to it, and run \`meshctl check\` on its hosts`;
   const texts: Record<Outage["cause"], [message: string, hint: string]> = {
     failing: [`${share} fail${most}`, checkApp],

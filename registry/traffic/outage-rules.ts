@@ -142,7 +142,9 @@ function hasSecondSign({ history, decline, wasOutage }: DeclineFacts): boolean {
   const { slots, busySlots, sum, change } = decline;
   // A single burst can fill two slots.
   const isContinuous = busySlots === slots && slots > DECLINE_SLOTS_MIN;
-  const keepsCalling = isContinuous && sum.limited === 0 && !history.successes.includes(0);
+  // The first slot of a decline may still have some of the usual 429s.
+  const isLimited = sum.limited > RISE * callsOf(sum);
+  const keepsCalling = isContinuous && !isLimited && !history.successes.includes(0);
   return change !== undefined || (isSilent(decline) && (wasOutage || keepsCalling));
 }
 

@@ -214,6 +214,13 @@ describe("an outage is reported after five reports, lasts, and ends after three 
     ["a client is denied", "denied", http(50), http(0, 403, 50), false],
     ["a change limits most requests", "denied", http(50), http(5, 429, 45), true],
     ["all requests get 404", "rejected", http(50), http(0, 404, 50), false],
+    [
+      "all requests get 404, after some got 429",
+      "rejected",
+      http(50, 429, 10),
+      http(0, 404, 60),
+      false,
+    ],
     ["a change breaks one route", "rejected", http(50), http(35, 404, 15), true],
     ["a change ends the traffic", "stopped", http(50), [], true],
   ])("%s", async (_name, cause, healthy, broken, hasChange) => {
