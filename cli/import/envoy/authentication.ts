@@ -57,7 +57,7 @@ export function translateJwt(patch: Patch, draft: Draft): void {
   draft.add(patch, "RequestAuthentication", { ...readInboundTarget(patch, draft), jwtRules });
   addPolicy(patch, draft, and(denied, not(config.flag("bypass_cors_preflight") ? preflights : [])));
   draft.report(patch, [
-    "todo",
+    "differs",
     "a missing token gets 403 instead of 401, and an invalid token gets 401 on every path",
     "check that the clients handle both",
   ]);

@@ -39,7 +39,9 @@ for (const { name, filters, special = "", calls } of FILTER_CASES)
     // Any client of a sidecar can name the exempt host, so the import must report that.
     const expected = special.includes("ExtAuthzPerRoute")
       ? [{ effect: "opens", reason: expect.stringContaining("no inbound route has this name") }]
-      : [];
+      : calls.some(([, result]) => result.includes(" or in Envoy "))
+        ? [{ effect: "differs", reason: expect.stringContaining("403 instead of 401") }]
+        : [];
     const losses: Loss[] = JSON.parse(out).losses;
     expect(losses.filter(changesTraffic)).toMatchObject(expected);
     expect(exitCode).toBe(expected.length);
