@@ -46,6 +46,8 @@ export const REFERENCE_FIELDS: Readonly<Record<string, RefersTo>> = {
   "AuthorizationPolicy.rules.to.operation.ports": "workloadPort",
   "AuthorizationPolicy.rules.to.operation.notPorts": "workloadPort",
   "AuthorizationPolicy.rules.when": "condition",
+  "TrafficExtension.match": "trafficSelector",
+  "WasmPlugin.match": "trafficSelector",
   "RateLimit.limits.to.operation.ports": "workloadPort",
   "RateLimit.limits.to.operation.notPorts": "workloadPort",
   "RateLimit.external.descriptors.to.operation.ports": "workloadPort",

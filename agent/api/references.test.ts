@@ -26,3 +26,12 @@ test.each([
     { type: "workloadPort", path, name: "8080" },
   ]);
 });
+
+test.each(["TrafficExtension", "WasmPlugin"])("only a %s's SERVER ports are references", (kind) => {
+  const ports = [{ number: 8080 }];
+  const spec = { match: [{ mode: "CLIENT", ports }, { ports }, { mode: "SERVER", ports }] };
+  const metadata = { name: "a", namespace: "default" };
+  expect(
+    referencesIn({ apiVersion: "extensions.istio.io/v1alpha1", kind, metadata, spec }),
+  ).toEqual([{ type: "workloadPort", path: "spec.match[2].ports[0].number", name: "8080" }]);
+});

@@ -35,13 +35,26 @@ export function referencesIn(document: ResourceDocument): Reference[] {
 /** `field` is `path` as a key of REFERENCE_FIELDS. */
 function referencesAt(value: unknown, path: string, field: string): Reference[] {
   const type = REFERENCE_FIELDS[field];
-  if (type !== undefined && type !== "condition") return namesAt(value, path, type);
+  if (type !== undefined && type !== "condition" && type !== "trafficSelector")
+    return namesAt(value, path, type);
   if (Array.isArray(value))
     return value.flatMap((item, i) => referencesAt(item, `${path}[${i}]`, field));
   if (typeof value !== "object" || value === null) return [];
   if (type === "condition") return inCondition(value as { readonly key: string }, path);
+  if (type === "trafficSelector") return inTrafficSelector(value, path);
   return Object.entries(value).flatMap(([key, inner]) =>
     referencesAt(inner, `${path}.${key}`, `${field}.${key}`),
+  );
+}
+
+/** The ports of the other modes may belong to any service. */
+function inTrafficSelector(
+  { mode, ports = [] }: { readonly mode?: string; readonly ports?: readonly { number: number }[] },
+  path: string,
+): Reference[] {
+  if (mode !== "SERVER") return [];
+  return ports.flatMap(({ number }, i) =>
+    namesAt(number, `${path}.ports[${i}].number`, "workloadPort"),
   );
 }
 

@@ -39,7 +39,7 @@ const trafficSelector = fields(
       ),
   },
   { named: "TrafficSelector" },
-);
+).meta({ refersTo: "trafficSelector" });
 
 const placement = {
   selector,

@@ -17,8 +17,8 @@ export type ReferenceType =
   | "workloadLabel"
   | "endpointLabel";
 
-/** `condition`: the field is a policy's condition, whose key determines the type. */
-export type RefersTo = ReferenceType | "condition";
+/** In a policy's `condition` the key determines the type, and in a `trafficSelector` the mode. */
+export type RefersTo = ReferenceType | "condition" | "trafficSelector";
 
 declare module "zod" {
   interface GlobalMeta {
