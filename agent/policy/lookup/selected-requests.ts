@@ -1,6 +1,8 @@
 // Prepares a request for the rules of BodyLimit, Compression, ErrorPage and OIDCAuthentication.
+
 import type { OperationMatch } from "#agent/policy/authorization-rules.ts";
 import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
+import { matchesOperations } from "#agent/policy/authz/authorize.ts";
 import { isAnyOperation } from "#agent/policy/authz/clauses.ts";
 import { isInScope, type PolicyScope } from "#agent/policy/policy-scope.ts";
 import type { RequestView } from "#agent/policy/request-view.ts";
@@ -20,7 +22,7 @@ export const selectionInput = (request: {
 
 /**
  * True if a policy applies to the request as it is written. An empty `to` selects all requests. A
- * policy that restricts clients must also test each of otherReadings().
+ * policy that restricts clients or protects secrets uses mayBeSelected().
  */
 export const isSelected = (
   { scope, to }: { readonly scope: PolicyScope; readonly to: readonly OperationMatch[] },
@@ -28,6 +30,11 @@ export const isSelected = (
 ): boolean =>
   isInScope(scope, input.destination, input.request.authority) &&
   (to.length === 0 || isAnyOperation(to, input));
+
+/** True if a policy applies to any reading of the request, such as its path in another case. */
+export const mayBeSelected: typeof isSelected = ({ scope, to }, { caller, destination, request }) =>
+  isInScope(scope, destination, request.authority) &&
+  matchesOperations(to, caller, destination, request);
 
 /**
  * Removes the port from the Host. Routes and apps ignore it, so a client could otherwise evade the

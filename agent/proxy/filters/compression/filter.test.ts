@@ -401,3 +401,20 @@ test.each([
 ])("%s is rejected at %s", (spec, path) => {
   expect(readResources(resource(spec), "test").problems).toMatchObject([{ path }]);
 });
+
+test.each([
+  "/account/a",
+  "/%61ccount/a",
+  "//account/a",
+  "/x/../account/a",
+  "/account;v=1/a",
+  "/ACCOUNT/a",
+])("an exemption covers %s, which an app may read as the exempt path", (path) => {
+  const hop = new CompressingHop([
+    "{}",
+    "{to: [{operation: {paths: [/account/*]}}], disabled: true}",
+  ]);
+  const encodingAt = (target: string) =>
+    hop.exchange(get("accept-encoding: gzip").replace("/a", target)).encoding;
+  expect([encodingAt(path), encodingAt("/%61bout")]).toEqual([undefined, "gzip"]);
+});

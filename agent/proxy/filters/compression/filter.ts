@@ -1,7 +1,11 @@
 // The compression filter. It selects the policy and the encoding before any plug-in or route can
 // change the request, and adds the StreamFilter that is nearest to the client.
 import type { ContentEncoders } from "#agent/base/content-encoder.ts";
-import { isSelected, selectionInput } from "#agent/policy/lookup/selected-requests.ts";
+import {
+  isSelected,
+  mayBeSelected,
+  selectionInput,
+} from "#agent/policy/lookup/selected-requests.ts";
 import { isGrpc } from "#agent/protocol/grpc.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { compression } from "#agent/proxy/filters/chain.ts";
@@ -18,20 +22,24 @@ export function installCompression(proxy: ProxyContext, encoders: ContentEncoder
   compression.install(proxy, {
     create: ({ compression: policies, namespace }) => {
       if (policies === undefined) return undefined;
-      const rules = policies.map((policy) => ({
-        policy,
-        namespace,
-        negotiation: new Negotiation(policy),
-        counters: new CompressionCounters(policy.name, metrics),
-      }));
+      const exemptions = policies.filter(({ encodings }) => encodings.length === 0);
+      const rules = policies
+        .filter(({ encodings }) => encodings.length > 0)
+        .map((policy) => ({
+          policy,
+          namespace,
+          negotiation: new Negotiation(policy),
+          counters: new CompressionCounters(policy.name, metrics),
+        }));
       return {
         onRequest(request): undefined {
           const { head, clientKey } = request;
           if (head.isUpgrade || isGrpc(head)) return;
           if (request.streamFilters.some((filter) => filter instanceof Compressor)) return; // after a pause
           const input = selectionInput(request);
+          if (exemptions.some((policy) => mayBeSelected(policy, input))) return;
           const rule = rules.find(({ policy }) => isSelected(policy, input));
-          if (rule === undefined || rule.policy.encodings.length === 0) return;
+          if (rule === undefined) return;
           request.addStreamFilter(new Compressor(rule, head, clientKey, deps), "first");
         },
       };
