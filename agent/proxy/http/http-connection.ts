@@ -309,7 +309,8 @@ export class HttpConnection
     );
     request.add(received, 0, received.length);
     exchange.timing?.enter(decision.phase ?? "queue");
-    request.holdFilterState(exchange.takeFilterState(), head);
+    const filterState = exchange.takeFilterState();
+    request.holdFilterState(filterState, head);
     this.#requests--;
     this.#buffered = request;
     this.#state = "paused";
@@ -317,7 +318,8 @@ export class HttpConnection
     request.takesBody = request.deliverBody(received, headEnd, received.length) === false;
     if (!request.takesBody) this.#pause();
     request.wait();
-    if (request.takesBody && head.expectsContinue && !sendContinue(this.#stream)) this.breakOff();
+    if (request.takesBody && head.expectsContinue && !sendContinue(this.#stream, filterState))
+      this.breakOff();
     return true;
   }
 

@@ -122,7 +122,9 @@ const CONTINUE = bytesOf("HTTP/1.1 100 Continue\r\n\r\n");
  * read its earlier responses. Returns false after a partial write, which would corrupt the next
  * response.
  */
-export function sendContinue(client: Stream): boolean {
+export function sendContinue(client: Stream, state: FilterState): boolean {
+  if (state.hasContinued) return true;
   const written = client.write(CONTINUE, 0, CONTINUE.length);
+  state.hasContinued = written > 0;
   return written <= 0 || written === CONTINUE.length;
 }

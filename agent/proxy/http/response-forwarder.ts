@@ -53,7 +53,12 @@ export class ResponseForwarder implements ResponseReceiver {
   /** Forwards a 1xx response, which is parsed in the thread's response head. */
   forwardInterim(bytes: Uint8Array, headEnd: number): void {
     const head = this.#context.responseHead;
-    if (head.status === 100) this.#request.onContinue();
+    const { filterState } = this.#exchange;
+    if (head.status === 100) {
+      this.#request.onContinue();
+      if (filterState.hasContinued) return;
+      filterState.hasContinued = true;
+    }
     // As in Envoy, a route's `remove` also applies to 103 Early Hints.
     for (const { remove } of this.#exchange.plan?.responseEdits ?? [])
       for (const name of remove) head.drop(name.toLowerCase());

@@ -151,6 +151,13 @@ test("Expect: 100-continue is answered before the check, and a body that never a
   expect(slow.hop.mesh.server.plane.context.pausedBytes).toBe(0);
 });
 
+test("the app's 100 Continue does not follow the agent's own", () => {
+  const response = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 204 No Content\r\n\r\n";
+  const { hop } = withExtAuthz(allows(), providerWithBody(), {}, {}, response);
+  hop.send(post("content-length: 2\r\nexpect: 100-continue")).send("ab");
+  expect(hop.client.text).toBe(response);
+});
+
 test("no response follows a partly written interim response", () => {
   const { hop } = withExtAuthz(allows(), providerWithBody());
   let writes = 0;
