@@ -2,10 +2,12 @@
 // the gRPC status of a trailers-only response counts like its HTTP equivalent. Failures that the
 // client can cause count only with evidence against the endpoint (recent-successes.ts).
 import { GRPC_STATUSES } from "#agent/base/net/grpc-status.ts";
+import type { Stream } from "#agent/base/net/net.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
+import type { AttemptFault } from "#agent/resilience/next-attempt.ts";
 import { type Verdict, verdictOf } from "#agent/resilience/outlier.ts";
-import type { GrpcCall } from "./request/grpc-call.ts";
+import type { AttemptedRequest } from "./attempted-request.ts";
 import type { ForwardPlan } from "./request/traffic-plan.ts";
 
 const HTTP_STATUSES = [...GRPC_STATUSES.values()].map(({ http }) => http);
@@ -14,13 +16,15 @@ const UNIMPLEMENTED = "12";
 /** A route's timeout does not count if the client took more of it to send the request. */
 const SENDING_SHARE_MAX = 0.1;
 
-interface Request {
-  readonly plan: ForwardPlan | undefined;
-  readonly grpc: GrpcCall;
+interface Attempt {
+  readonly target: Target | undefined;
+  /** Undefined between two attempts. */
+  readonly stream: Stream | undefined;
 }
 
 export class AttemptHealth {
-  readonly #request: Request;
+  readonly #request: AttemptedRequest;
+  readonly #attempt: Attempt;
   readonly #clock: { nowMs(): number };
   /** The gRPC method, or the route of another request. Undefined if no failure of this request needs evidence. */
   #method: string | undefined;
@@ -30,8 +34,9 @@ export class AttemptHealth {
   /** When the attempt began or got more of the request. Until then the endpoint waited for the client. */
   #sentMs = 0;
 
-  constructor(request: Request, clock: { nowMs(): number }) {
+  constructor(request: AttemptedRequest, attempt: Attempt, clock: { nowMs(): number }) {
     this.#request = request;
+    this.#attempt = attempt;
     this.#clock = clock;
   }
 
@@ -52,10 +57,23 @@ export class AttemptHealth {
     if (this.#isTimed) this.#sentMs = this.#clock.nowMs();
   }
 
-  reportStatus(target: Target, status: number): void {
+  reportFault({ cause, verdict }: AttemptFault): void {
+    if (typeof cause === "object") this.reportStatus(cause.status);
+    else if (cause === "per_try_timeout") this.reportTimeout("route");
+    else if (verdict !== undefined) this.reportLoss(verdict);
+  }
+
+  /** For a missing or malformed response. */
+  reportLoss(verdict: Verdict = "no_response"): void {
+    const { target } = this.#attempt;
+    if (target !== undefined) this.#request.plan?.cluster?.report(target, verdict);
+  }
+
+  reportStatus(status: number): void {
+    const { target } = this.#attempt;
     const { plan, grpc } = this.#request;
     const cluster = plan?.cluster;
-    if (cluster === undefined) return;
+    if (cluster === undefined || target === undefined) return;
     // gRPC servers reject malformed headers with 4xx and INTERNAL.
     const hasOwnStatus = grpc.status === "" || (status >= 400 && status < 500);
     const equivalent = hasOwnStatus ? status : (HTTP_STATUSES[Number(grpc.status)] ?? status);
@@ -72,9 +90,12 @@ export class AttemptHealth {
     else cluster.report(target, verdict);
   }
 
-  reportTimeout(target: Target, by: "route" | "client"): void {
-    const { plan } = this.#request;
-    if (plan === undefined || !this.#isTimed) return;
+  /** A timeout does not count after the response head, nor while the client is still sending. */
+  reportTimeout(by: "route" | "client"): void {
+    const { plan, state, connection } = this.#request;
+    const { target, stream } = this.#attempt;
+    if (plan === undefined || target === undefined || !this.#isTimed) return;
+    if (stream === undefined || state !== "trying" || !connection.isRequestDone) return;
     const nowMs = this.#clock.nowMs();
     if (by === "client" || hasClientTimeout(plan))
       this.#reportWithEvidence(target, "no_response", nowMs - this.#sentMs);

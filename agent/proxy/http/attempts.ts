@@ -23,7 +23,6 @@ import type { HttpUpstream, Target } from "#agent/proxy/upstream/http-upstream.t
 import { isDenial, isPaused, slowDialMs } from "#agent/proxy/upstream/istio-faults.ts";
 import type { UpstreamCluster, Waiter } from "#agent/proxy/upstream/upstream-cluster.ts";
 import { type AttemptFault, REDIAL_PAUSE_MS } from "#agent/resilience/next-attempt.ts";
-import type { Verdict } from "#agent/resilience/outlier.ts";
 import { AttemptHealth } from "./attempt-health.ts";
 import type { AttemptedRequest } from "./attempted-request.ts";
 import { pinToClient } from "./ntlm-pinning.ts";
@@ -44,7 +43,7 @@ export class Attempts implements Waiter {
   readonly #sendBuffer: SendBuffer;
   readonly #retries: Retries;
   readonly #failover = new Failover();
-  readonly #health: AttemptHealth;
+  readonly health: AttemptHealth;
   #state: State = "idle";
   #upstream: HttpUpstream | undefined;
   /** The endpoint of the current or last attempt. */
@@ -76,7 +75,7 @@ export class Attempts implements Waiter {
     this.#context = context;
     this.#sendBuffer = new SendBuffer(context.buffers);
     this.#retries = new Retries(exchange, context, this.#failover);
-    this.#health = new AttemptHealth(exchange, context);
+    this.health = new AttemptHealth(exchange, this, context);
   }
 
   /** The stream of the current attempt. */
@@ -102,7 +101,7 @@ export class Attempts implements Waiter {
   readHead(plan: ForwardPlan, head: RequestHead, downstream: Stream): void {
     const { cluster, source } = plan;
     this.#isHttp10 = head.hostField < 0;
-    this.#health.begin(plan, head);
+    this.health.begin(plan, head);
     const key = cluster?.view.hashKey;
     this.#failover.hash = undefined;
     this.newCookie = undefined;
@@ -151,7 +150,7 @@ export class Attempts implements Waiter {
     const upstream = this.#upstream;
     const stream = upstream?.isConnected === true ? upstream.stream : undefined;
     const isWritten = this.#sendBuffer.send(stream, bytes, start, end);
-    this.#health.onRequestBytes();
+    this.health.onRequestBytes();
     this.passEnd();
     return isWritten;
   }
@@ -251,7 +250,7 @@ export class Attempts implements Waiter {
 
   #use(upstream: HttpUpstream): void {
     this.#upstream = upstream;
-    this.#health.startAttempt();
+    this.health.startAttempt();
     this.#noteLocalEnd();
     if (this.#context.deps.log.isDebug)
       this.#debug("endpoint chosen for a request", { isPooled: upstream.isConnected });
@@ -307,7 +306,7 @@ export class Attempts implements Waiter {
   lost(): void {
     const upstream = this.#upstream;
     if (this.#exchange.state === "responding") {
-      this.reportLoss();
+      this.health.reportLoss();
       this.drop();
       this.#exchange.cut(FAILURES.upstream_reset);
     } else if (upstream === undefined || this.#recoverIfUnprocessed()) return;
@@ -339,9 +338,11 @@ export class Attempts implements Waiter {
     const head = this.#context.responseHead;
     const grpcStatus = (grpc.hasStatus ? statusInHead(head) : undefined) ?? "";
     if (status < 400 && grpcStatus === "" && plan.retry.statusCodes.length === 0) return false;
-    const isLimited = head.find(LIMITED_FIELD) >= 0;
-    const appFailure = appFailureOn(stream);
-    const fault = responseFault(target, head, { status, grpcStatus, isLimited, appFailure });
+    const fault = responseFault(target, stream, head, {
+      status,
+      grpcStatus,
+      isLimited: head.find(LIMITED_FIELD) >= 0,
+    });
     return this.#recover(fault, isReusable && this.#exchange.requestForwarder.isSent);
   }
 
@@ -351,7 +352,7 @@ export class Attempts implements Waiter {
 
   /** Accepts this attempt's response and stops the per-try timeout, unless it covers the body. */
   onResponse(status: number): void {
-    this.#reportStatus(status);
+    this.health.reportStatus(status);
     this.#sendBuffer.endRetries();
     if (this.#tryDueMs !== NEVER && this.#exchange.plan?.retry?.perTryCoversBody !== true)
       this.#tryDueMs = NEVER;
@@ -375,7 +376,7 @@ export class Attempts implements Waiter {
     if (this.#context.deps.log.isDebug)
       this.#debug("attempt failed", { reason: failure.details, transport: this.transportFailure });
     if (this.#recover(fault)) return;
-    this.#report(fault);
+    this.health.reportFault(fault);
     this.drop();
     // The client's agent may try again. A gateway has tried its endpoints itself.
     const { plan, connection } = this.#exchange;
@@ -392,7 +393,7 @@ export class Attempts implements Waiter {
     const { is, afterMs, isExcused, target } = step;
     if (this.#context.deps.log.isDebug) this.#debug("retrying a request", { by: is, afterMs });
     if (isExcused) this.#wantsNewConnection = true;
-    else this.#report(fault);
+    else this.health.reportFault(fault);
     if (is === "reconnect" && fault.reachedApp === "maybe")
       this.#exchange.connection.from.agent?.mark(MARK.resent);
     this.drop(isReusable && !isExcused);
@@ -447,31 +448,6 @@ export class Attempts implements Waiter {
 
   // ---- completion
 
-  #report({ cause, verdict }: AttemptFault): void {
-    if (typeof cause === "object") this.#reportStatus(cause.status);
-    else if (cause === "per_try_timeout") this.reportTimeout("route");
-    else if (verdict !== undefined) this.reportLoss(verdict);
-  }
-
-  #reportStatus(status: number): void {
-    if (this.target !== undefined) this.#health.reportStatus(this.target, status);
-  }
-
-  /**
-   * Reports to outlier detection that a route's timeout or the client's deadline ended the attempt.
-   * It does not count after the response head, nor while the client is still sending.
-   */
-  reportTimeout(by: "route" | "client"): void {
-    const { state, connection } = this.#exchange;
-    if (this.#upstream !== undefined && state === "trying" && connection.isRequestDone)
-      this.#health.reportTimeout(this.#upstream.target, by);
-  }
-
-  /** Reports a missing or malformed response to outlier detection. */
-  reportLoss(verdict: Verdict = "no_response"): void {
-    if (this.target !== undefined) this.#exchange.plan?.cluster?.report(this.target, verdict);
-  }
-
   /**
    * Releases the upstream connection: back to its pool if `isReusable`, closed gracefully if
    * `isOver`, otherwise reset.
@@ -524,10 +500,4 @@ export class Attempts implements Waiter {
   resumeResponse(): void {
     this.#upstream?.resume();
   }
-}
-
-/** Why the destination's agent has responded instead of its app, if it has said so. */
-function appFailureOn(stream: Stream | undefined): "reset" | "refused" | undefined {
-  if (hasMark(stream, MARK.appReset)) return "reset";
-  return hasMark(stream, MARK.unprocessed) ? "refused" : undefined;
 }

@@ -389,7 +389,9 @@ export class Exchange
       this.#try(this.plan);
       this.armNext();
     } else {
-      this.attempts.reportTimeout(nowMs >= this.startMs + this.grpc.timeoutMs ? "client" : "route");
+      this.attempts.health.reportTimeout(
+        nowMs >= this.startMs + this.grpc.timeoutMs ? "client" : "route",
+      );
       this.giveUp(FAILURES.request_timeout);
     }
   }
@@ -449,7 +451,7 @@ export class Exchange
     if (this.state === "over" && !isUndecided) return;
     // A gRPC client cancels at its deadline, a little before the agent's own timer fires.
     if (this.#context.nowMs() > this.startMs + this.grpc.timeoutMs / 2)
-      this.attempts.reportTimeout("client");
+      this.attempts.health.reportTimeout("client");
     this.attempts.drop();
     this.flags = FAILURES.downstream_gone.flag;
     this.details = FAILURES.downstream_gone.details;

@@ -202,7 +202,7 @@ export class ResponseForwarder implements ResponseReceiver {
   onInvalidResponse(): void {
     const exchange = this.#exchange;
     this.#request.onInvalidResponse();
-    exchange.attempts.reportLoss();
+    exchange.attempts.health.reportLoss();
     exchange.attempts.drop();
     if (exchange.state === "responding") exchange.cut(FAILURES.upstream_protocol_error);
     else exchange.fail(FAILURES.upstream_protocol_error);

@@ -1,5 +1,13 @@
 // Describes failed attempts for nextAttempt(). HTTP and TCP share the faults of a dial.
-import { LOCAL_DIAL_ERRORS, UNPROCESSED, UNREACHABLE } from "#agent/base/net/net.ts";
+
+import {
+  hasMark,
+  LOCAL_DIAL_ERRORS,
+  type Stream,
+  UNPROCESSED,
+  UNREACHABLE,
+} from "#agent/base/net/net.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { isIstioPeer } from "#agent/policy/clusters.ts";
 import type { ResponseHead } from "#agent/protocol/http1/head.ts";
 import type { AttemptFault } from "#agent/resilience/next-attempt.ts";
@@ -59,10 +67,17 @@ export function resetFault(upstream: HttpUpstream, nowMs: number): AttemptFault 
 
 export const responseFault = (
   { endpoint }: Target,
+  stream: Stream | undefined,
   head: ResponseHead,
-  cause: FailedResponse,
+  response: Omit<FailedResponse, "appFailure">,
 ): AttemptFault => ({
-  cause,
+  cause: { ...response, appFailure: readAppFailure(stream) },
   reachedApp: "maybe",
-  transient: !cause.isLimited && isReplyOfUpdate(endpoint, head) ? "update" : undefined,
+  transient: !response.isLimited && isReplyOfUpdate(endpoint, head) ? "update" : undefined,
 });
+
+/** Why the destination's agent has responded instead of its app, if it has reported that. */
+function readAppFailure(stream: Stream | undefined): FailedResponse["appFailure"] {
+  if (hasMark(stream, MARK.appReset)) return "reset";
+  return hasMark(stream, MARK.unprocessed) ? "refused" : undefined;
+}
