@@ -4,12 +4,15 @@ import type { RefersTo } from "./schema/refers-to.ts";
 /** By `KIND.FIELD.FIELD`. The items of a list share its path. */
 // biome-ignore format: generated, with one field on each line
 export const REFERENCE_FIELDS: Readonly<Record<string, RefersTo>> = {
+  "VirtualService.http.match.port": "calledPort",
   "VirtualService.http.match.sourceLabels": "workloadLabel",
   "VirtualService.http.match.sourceNamespace": "namespace",
   "VirtualService.http.match.gateways": "gateway",
+  "VirtualService.tcp.match.port": "calledPort",
   "VirtualService.tcp.match.sourceLabels": "workloadLabel",
   "VirtualService.tcp.match.sourceNamespace": "namespace",
   "VirtualService.tcp.match.gateways": "gateway",
+  "VirtualService.tls.match.port": "calledPort",
   "VirtualService.tls.match.sourceLabels": "workloadLabel",
   "VirtualService.tls.match.sourceNamespace": "namespace",
   "VirtualService.tls.match.gateways": "gateway",

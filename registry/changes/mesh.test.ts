@@ -248,6 +248,36 @@ test("an unserved Gateway, and rules for a missing Gateway, are accepted with a 
   expect(await reasons(rules("public.default.svc.cluster.local"))).toEqual([]);
 });
 
+test.each<[object, object, boolean]>([
+  [{}, { port: 8443 }, true],
+  [{}, { port: 80 }, false],
+  [{}, { port: 8443, gateways: ["public"] }, false],
+  [{ gateways: ["public"] }, { port: 80 }, true],
+  [{ gateways: ["public", "mesh"] }, { port: 8443 }, false],
+  [{ hosts: ["shop.example", "*.example.org"] }, { port: 8443 }, false],
+])(
+  "a route with %j that matches %j gets a warning for its port: %p",
+  async (more, match, warns) => {
+    const port = (number: number) => ({ number, name: "http", protocol: "HTTP" });
+    const hosts = ["shop.example"];
+    const specs = {
+      ServiceEntry: { hosts, ports: [port(80)], resolution: "DNS" },
+      Gateway: { servers: [{ port: port(8443), hosts }] },
+      VirtualService: {
+        hosts,
+        http: [{ match: [match], directResponse: { status: 204 } }],
+        ...more,
+      },
+    };
+    const header = { apiVersion: "networking.istio.io/v1", metadata: { name: "public" } };
+    const applied = await apply(
+      Object.entries(specs).map(([kind, spec]) => ({ ...header, kind, spec })),
+    );
+    const paths = applied.ok ? applied.value.warnings.map(({ path }) => path) : undefined;
+    expect(paths?.includes("spec.http[0].match[0].port")).toBe(warns);
+  },
+);
+
 test("rules for a host that their Gateway does not have are accepted with a warning", async () => {
   const apiVersion = "networking.istio.io/v1";
   const port = { number: 80, name: "http", protocol: "HTTP" };

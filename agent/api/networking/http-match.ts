@@ -104,7 +104,10 @@ export const httpMatch = fields({
     .describe(
       "Matches by query parameter. `{}` only requires the parameter to be present. Values are not percent-decoded.",
     ),
-  port: port.optional().describe("Port of the service that was called."),
+  port: port
+    .meta({ refersTo: "calledPort" })
+    .optional()
+    .describe("Port of the service that was called."),
   sourceLabels: labels
     .meta({ refersTo: "workloadLabel" })
     .optional()

@@ -149,7 +149,10 @@ const destinationSubnets = list(cidr)
   .optional()
   .describe("The destination address must be in one of these blocks.");
 const connectionMatch = {
-  port: port.optional().describe("Port of the service that was called."),
+  port: port
+    .meta({ refersTo: "calledPort" })
+    .optional()
+    .describe("Port of the service that was called."),
   sourceLabels: labels
     .meta({ refersTo: "workloadLabel" })
     .optional()

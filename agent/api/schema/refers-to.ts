@@ -13,6 +13,8 @@ export type ReferenceType =
   | "plugin"
   | "service"
   | "servicePort"
+  /** A port of one of a VirtualService's hosts or Gateways. */
+  | "calledPort"
   | "workloadPort"
   | "workloadLabel"
   | "endpointLabel";

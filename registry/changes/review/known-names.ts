@@ -5,7 +5,13 @@ import { PLUGIN_KINDS } from "#agent/api/extensions/plugin-resources.ts";
 import type { RateLimitSpec } from "#agent/api/ironmesh/rate-limit.ts";
 import { kindOf } from "#agent/api/kinds.ts";
 import { type Reference, referencesIn } from "#agent/api/references.ts";
-import { qualifiedNameOf, readDestinationRule, titleOf } from "#agent/api/resource.ts";
+import {
+  qualifiedNameOf,
+  readDestinationRule,
+  readGateway,
+  readVirtualService,
+  titleOf,
+} from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity, SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 import { suggest } from "#agent/api/schema/suggest.ts";
@@ -145,6 +151,11 @@ export class KnownNames {
           list,
         };
       }
+      case "calledPort": {
+        const absence = "none of its hosts or Gateways has";
+        const list = () => this.#calledPorts(document);
+        return { noun: "port", name, absence, scope: titleOf(document), list };
+      }
       case "endpointLabel":
       case "servicePort":
         return this.#inService(
@@ -206,6 +217,29 @@ export class KnownNames {
       ...serves.map(({ port }) => port),
     ]);
     return ports.length === 0 ? undefined : ports.map(String);
+  }
+
+  /** Undefined for a delegate, and if a host or a Gateway is not in the catalog. */
+  #calledPorts(document: ResourceDocument): string[] | undefined {
+    const { namespace } = document.metadata;
+    const { hosts = [], gateways = [] } = readVirtualService(document);
+    const ofMatches = referencesIn(document).flatMap(({ type, name }) =>
+      type === "gateway" ? name : [],
+    );
+    const bound = new Set([...(gateways.length === 0 ? ["mesh"] : gateways), ...ofMatches]);
+    const meshHosts = bound.delete("mesh") ? hosts : [];
+    const hostNames = new Set(meshHosts.map((host) => this.#resolve(host, namespace)));
+    const gatewayNames = new Set([...bound].map((name) => qualifiedGateway(name, namespace)));
+    const ports = [
+      ...this.#candidate.catalog.services
+        .filter(({ host }) => hostNames.has(host))
+        .map((service) => service.ports.map(({ port }) => port)),
+      ...this.#ofKind("Gateway")
+        .filter((gateway) => gatewayNames.has(qualifiedNameOf(gateway)))
+        .map((gateway) => readGateway(gateway).servers.map(({ port }) => port.number)),
+    ];
+    const isComplete = hosts.length > 0 && ports.length === hostNames.size + gatewayNames.size;
+    return isComplete ? ports.flat().map(String) : undefined;
   }
 
   #resolve(host: string, namespace: string): string {
