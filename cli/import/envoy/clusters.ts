@@ -1,8 +1,10 @@
 // Finds or declares the service of a cluster that a patch adds or calls.
 // https://www.envoyproxy.io/docs/envoy/latest/api-v3/config/cluster/v3/cluster.proto
+
 import { isIP } from "node:net";
 import { readClusterAddress } from "#agent/api/extensions/envoy-patches.ts";
 import type { ProtoMessage } from "#agent/api/extensions/proto-json.ts";
+import { isSameProtocol } from "#agent/api/schema/port-protocol.ts";
 import type { Draft } from "./draft.ts";
 import { type Patch, typedConfig, Untranslatable } from "./patch.ts";
 
@@ -44,12 +46,24 @@ export function findCluster(name: string, protocol: Protocol, patch: Patch, draf
 }
 
 function expectService(target: Service, protocol: Protocol, patch: Patch, draft: Draft): Service {
+  if (isWorkloadPort(target, protocol, draft)) return target;
   draft.report(patch, [
     "todo",
     `it calls ${target.service}:${target.port}`,
     `declare that port with the protocol ${protocol}, in a Workload or a ServiceEntry`,
   ]);
   return target;
+}
+
+function isWorkloadPort({ service, port }: Service, protocol: Protocol, draft: Draft): boolean {
+  const [, name, namespace] =
+    /^([^.]+)\.([^.]+)\.(?:svc\.cluster\.local|mesh)$/.exec(service) ?? [];
+  return draft
+    .all("Workload")
+    .filter(({ metadata }) => metadata.namespace === namespace)
+    .flatMap(({ spec }) => spec.services?.find((declared) => declared.name === name)?.ports ?? [])
+    .filter((declared) => declared.port === port)
+    .some((declared) => isSameProtocol(declared.protocol ?? declared.name ?? "", protocol));
 }
 
 /** Writes a ServiceEntry, unless the host is the name of a Kubernetes Service. */

@@ -192,6 +192,17 @@ test.each([
   expect(losses.map(({ effect, reason }) => `${effect} ${reason}`).join("\n")).toContain(expected);
 });
 
+test.each([
+  ["9000||rpc.default", false],
+  ["9001||rpc.default", true],
+  ["9000||rpc.other", true],
+  ["8000||web.default", true],
+])("the gRPC port %s is still to be declared: %p", async (cluster, isMissing) => {
+  const text = edge(added(AUTHZ, grpc(`outbound|${cluster}.svc.cluster.local`)));
+  const { losses } = await importInto(MESH, text);
+  expect(losses.some(({ reason }) => reason.startsWith("it calls"))).toBe(isMissing);
+});
+
 test("the import reports an earlier result that it no longer writes", async () => {
   const { applied } = await importInto(MESH, edge(added(LOCAL, BUCKET)));
   const { losses } = await importInto(applied, edge(added(AUTHZ, grpc())));
