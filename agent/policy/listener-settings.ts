@@ -21,6 +21,8 @@ export interface ListenerSettings {
 type Listener = "GATEWAY" | "INBOUND" | "OUTBOUND";
 
 export interface ListenerPolicy {
+  /** `NAMESPACE/NAME`. */
+  readonly name: string;
   readonly scope: PolicyScope;
   readonly listeners: readonly Listener[];
   readonly ports?: readonly number[] | undefined;

@@ -190,6 +190,18 @@ function workloadRows(workload: LocalWorkload): string[][] {
   const ports = workload.ports.map((p) => [name, String(p.appPort), p.mtls, "", ""]);
   const rules = [
     ...authorizationRows(workload.authorization),
+    ...(workload.oidc ?? []).map(({ name, to, issuer }) => [
+      name,
+      `login at ${issuer}: ${ruleText({ from: [], to, when: [] })}`,
+    ]),
+    ...(workload.plugins ?? []).map(({ name, phase, match }) => [
+      name,
+      `plug-in in the phase ${phase}: ${match.map(({ listener, ports = [] }) => [listener, ...ports].join(" ")).join(", ")}`,
+    ]),
+    ...(workload.listenerPolicies ?? []).map(({ name, listeners }) => [
+      name,
+      `listener settings: ${listeners.join(", ").toLowerCase()}`,
+    ]),
     ...(workload.compression ?? []).map(({ name, encodings }) => [
       name,
       `compression: ${encodings.map((encoding) => encoding.name).join(", ") || "off"}`,

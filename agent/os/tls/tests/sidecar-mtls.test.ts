@@ -168,7 +168,9 @@ test("the mesh port shares a sidecar's TLS context, and retains its own protocol
 
 test("a ListenerPolicy limits a sidecar's connection", async () => {
   const { port } = await start({ protocol: "http" }, createServer(echoHead), {
-    listenerPolicies: [{ scope: {}, listeners: ["INBOUND"], settings: { requestsMax: 1 } }],
+    listenerPolicies: [
+      { name: "default/once", scope: {}, listeners: ["INBOUND"], settings: { requestsMax: 1 } },
+    ],
   });
   expect(await request(sidecar(port))).toContain("connection: close");
 });

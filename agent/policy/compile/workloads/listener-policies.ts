@@ -17,22 +17,25 @@ export function compileListenerPolicies(inputs: FilterInputs): ListenerPolicy[] 
     (spec.ports === undefined ? 2 : 0) +
     ((spec.selector ?? spec.targetRefs) === undefined ? 1 : 0);
   const sorted = sources.ListenerPolicy.toSorted((a, b) => rankOf(a) - rankOf(b));
-  const policies = selectPolicies(sorted, inputs).map(({ title, scope, spec }): ListenerPolicy => {
-    for (const { port, others } of scope.clients ?? [])
-      if (others.length > 0)
-        problems.warn(
-          title,
-          "spec.targetRefs",
-          `applies on port ${port} only to connections with SNI, because another Gateway shares that port`,
-        );
-    return {
-      scope,
-      listeners: spec.listeners ?? ["GATEWAY", "INBOUND"],
-      ports: spec.ports,
-      serverNames: spec.serverNames?.map((name) => name.toLowerCase()),
-      settings: compileSettings(spec),
-    };
-  });
+  const policies = selectPolicies(sorted, inputs).map(
+    ({ name, title, scope, spec }): ListenerPolicy => {
+      for (const { port, others } of scope.clients ?? [])
+        if (others.length > 0)
+          problems.warn(
+            title,
+            "spec.targetRefs",
+            `applies on port ${port} only to connections with SNI, because another Gateway shares that port`,
+          );
+      return {
+        name,
+        scope,
+        listeners: spec.listeners ?? ["GATEWAY", "INBOUND"],
+        ports: spec.ports,
+        serverNames: spec.serverNames?.map((name) => name.toLowerCase()),
+        settings: compileSettings(spec),
+      };
+    },
+  );
   return policies.length === 0 ? undefined : policies;
 }
 
