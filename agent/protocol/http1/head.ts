@@ -77,7 +77,6 @@ export class Head {
   expectsContinue = false;
   /** Index of the Host field, or -1 if absent. */
   hostField = -1;
-  contentLengthField = -1;
   upgradeField = -1;
   /** True if Connection contains `close`. */
   isLast = false;
@@ -118,7 +117,6 @@ export class Head {
     this.acceptsTrailers = false;
     this.expectsContinue = false;
     this.hostField = -1;
-    this.contentLengthField = -1;
     this.upgradeField = -1;
     this.isLast = false;
     this.connectionCount = 0;

@@ -309,7 +309,6 @@ function noteContentLength(head: Head, bytes: Uint8Array, index: number): number
     length = length * 10 + byte - 48;
   }
   head.contentLength = length;
-  head.contentLengthField = index;
   return 0;
 }
 
