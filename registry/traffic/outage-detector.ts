@@ -62,13 +62,14 @@ export class OutageDetector {
     const wasOutage = this.#outage !== undefined;
     if (!isDeclining || history.baseline.length < BASELINE_SLOTS_MIN) {
       this.#outage = undefined;
-      history.endDecline(wasOutage);
+      history.endDecline();
       history.addUsual(slot);
       return;
     }
     // A change did not cause an outage that preceded it.
     const decline = history.addDeclining(slot, wasOutage ? undefined : change);
     this.#outage = evaluateDecline({ history, decline, wasOutage, rise, mayPause, mayBlock });
+    decline.hasBeenOutage ||= this.#outage !== undefined;
     this.#endIfDue(decline, slot);
   }
 
@@ -80,7 +81,7 @@ export class OutageDetector {
     const isFirstPause = slot.succeeded === 0 && !mayPause && this.#history.hasNeverPaused;
     const undecidedSlotsMax = BASELINE_SLOTS + (isFirstPause ? BURSTY_SILENCE_SLOTS : 0);
     if (isOver || slots >= DECLINE_SLOTS_MAX) this.forget();
-    else if (cause === undefined && slots >= undecidedSlotsMax) this.#history.endDecline(false);
+    else if (cause === undefined && slots >= undecidedSlotsMax) this.#history.endDecline();
   }
 
   /** Accepts the end of the earlier traffic. */

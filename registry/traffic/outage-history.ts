@@ -35,6 +35,8 @@ export interface Decline {
   /** The change of the configuration at its start. */
   change?: string | undefined;
   slotsBeforeChange: number;
+  /** In any slot. The slot of the recovery has successes too, and is no outage by itself. */
+  hasBeenOutage: boolean;
 }
 
 export class OutageHistory {
@@ -85,6 +87,7 @@ export class OutageHistory {
       emptySlots: 0,
       sum: NO_OUTCOMES,
       slotsBeforeChange: 0,
+      hasBeenOutage: false,
     };
     const { decline } = this;
     const isEmpty = callsOf(slot) === 0;
@@ -101,10 +104,10 @@ export class OutageHistory {
   }
 
   /** A decline without an outage is usual for this traffic. */
-  endDecline(wasOutage: boolean): void {
+  endDecline(): void {
     const { decline } = this;
     this.decline = undefined;
-    if (decline === undefined || wasOutage) return;
+    if (decline === undefined || decline.hasBeenOutage) return;
     const mean = mapOutcomes((name) => decline.sum[name] / decline.slots);
     for (let i = 0; i < decline.slots; i++) this.addUsual(mean);
   }

@@ -47,9 +47,7 @@ export function failing({
   idleSlots,
   previousIdleSlots,
 }: OutageHistory): Outage | undefined {
-  // A pool that has reconnected dials no more, so its last slot has both outcomes.
-  const gap = attempts[0]?.succeeded === 0 ? previousIdleSlots : 0;
-  if (idleSlots > Math.min(BASELINE_SLOTS, 1 + 3 * gap)) return undefined;
+  if (idleSlots > Math.min(BASELINE_SLOTS, 1 + 3 * previousIdleSlots)) return undefined;
   let sum = NO_OUTCOMES;
   for (const slot of attempts) {
     sum = addOutcomes(sum, slot);
@@ -163,8 +161,7 @@ function hasStopped(facts: DeclineFacts): boolean {
     !mayPause &&
     history.hasNeverPaused &&
     (silentSlots >= BURSTY_SILENCE_SLOTS || !isBursty(history.successes)) &&
-    (lostSuccesses(facts) / silentSlots) * reports >= MISSING_CALLS_MIN &&
-    hasVanished(activity, reports, CONFIDENCE.certain)
+    (lostSuccesses(facts) / silentSlots) * reports >= MISSING_CALLS_MIN
   );
 }
 

@@ -19,8 +19,6 @@ export class PoolChurn {
   #slots = 0;
   #usualOpened = 0;
   #usualResponses = 0;
-  /** The previous slot is learned late, because it may hold the start of the churn. */
-  #previous = { opened: 0, responses: 0 };
 
   add(sum: Float64Array): void {
     const [opened = 0, responses = 0] = [sum[FIELD.opened], sum[FIELD.responses]];
@@ -33,8 +31,7 @@ export class PoolChurn {
     this.#slots = isSuspect ? this.#slots + 1 : 0;
     this.isChurning = isSuspect && this.#slots <= CHURN_SLOTS_MAX;
     if (this.isChurning) return;
-    this.#usualOpened += WEIGHT * (this.#previous.opened - this.#usualOpened);
-    this.#usualResponses += WEIGHT * (this.#previous.responses - this.#usualResponses);
-    this.#previous = { opened, responses };
+    this.#usualOpened += WEIGHT * (opened - this.#usualOpened);
+    this.#usualResponses += WEIGHT * (responses - this.#usualResponses);
   }
 }

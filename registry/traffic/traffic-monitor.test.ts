@@ -18,6 +18,7 @@ import { TrafficMonitor } from "./traffic-monitor.ts";
 import { trafficShareOf, windowShape } from "./traffic-share.ts";
 
 const NAMES = ["web", "shop", "other"];
+const EXTERNAL = "db.example";
 const workloads = NAMES.map((name) => ({
   apiVersion: "ironmesh.dev/v1",
   kind: "Workload",
@@ -68,8 +69,8 @@ const indexOf = (resources: readonly ResourceDocument[]) =>
       ],
     },
     {
-      services: NAMES.map((name) => ({
-        host: `${name}.default.mesh`,
+      services: [...NAMES, EXTERNAL].map((name) => ({
+        host: name === EXTERNAL ? name : `${name}.default.mesh`,
         name,
         namespace: "default",
         vip4: "",
@@ -441,4 +442,93 @@ test("the monitor is incomplete while traffic is omitted", async () => {
     await mesh.run(70, http(50));
     expect(mesh.monitor.isIncomplete).toBe(omitted > 0);
   }
+});
+
+describe("each exception of the rules has a purpose", () => {
+  type Phase =
+    | readonly [seconds: number, Traffic | ((second: number) => Traffic)]
+    | ResourceDocument;
+  const CHANGE = ruleFor("shop");
+  const NEW_EDGE = [sample("web", "other")];
+  const CHURN = { ...POOL, opened: 15, responses: 15 };
+  const DENIED_DIALS = atServer({
+    opened: 5,
+    failedResponses: [{ status: 403, flags: "-", count: 5 }],
+  });
+  const to = (service: string, counts: Partial<EdgeSample>, source = "web"): Traffic => [
+    sample(source, UNKNOWN, { protocol: "tcp", requests: 0, service, ...counts }),
+  ];
+  const every = (seconds: number, traffic: Traffic) => (second: number) =>
+    second % seconds === 0 ? traffic : [];
+  const otherClient = to(EXTERNAL, POOL, "other");
+
+  /** Returns the codes that appeared in any phase, and the problems at the end. */
+  async function runPhases(phases: readonly Phase[]) {
+    const mesh = await startMesh({ isAlone: true });
+    const codes: string[] = [];
+    for (const phase of phases)
+      if ("kind" in phase) mesh.create(phase);
+      else codes.push(...(await mesh.run(...phase)));
+    return { codes, problems: mesh.monitor.outages.problems };
+  }
+
+  // biome-ignore format: one scenario on each line
+  test.each<[string, ...Phase[]]>([
+    ["dials to undeclared addresses fail", [30, to(UNKNOWN, FAILED_DIALS)]],
+    ["traffic to undeclared addresses ends", [620, to(UNKNOWN, POOL)], [60, []]],
+    ["one client of an external server blocks", [70, [...to(EXTERNAL, POOL), ...otherClient]], [60, [...to(EXTERNAL, { stalls: 5 }), ...otherClient]]],
+    ["a gateway's clients fail to connect", [70, ingress(connecting)], [30, ingress(tcp({ ...POOL, ...FAILED_DIALS, opened: 10 }))]],
+    ["health checks follow a pool without an agent", [70, agentless(POOL)], [60, agentless(CHURN)]],
+    ["a change follows minutes of 404s", [70, http(50)], [200, http(30, 404, 20)], CHANGE, [30, http(30, 404, 20)]],
+    ["404s follow only 10 s of success", [10, http(500)], [40, http(0, 404, 20)]],
+    ["a cache that mostly misses has 1 % of errors", [60, [...http(20, 404, 970), ...http(0, 500, 10)]]],
+    ["a scan follows a change and rare calls", [120, every(20, http(50))], CHANGE, [30, http(0, 404, 50)]],
+    ["long polls time out as before while a job pauses", [70, http(50, 0, 2)], [40, http(0, 0, 2)]],
+    ["a pool reconnects once", [70, tcp(POOL)], [5, []], [5, tcp(CHURN)], [20, []]],
+    ["a gateway has one burst of 404s after a change", [70, ingress(http(100))], ROUTE, [5, ingress(http(100))], [5, ingress(http(100, 404, 90))], [20, ingress(http(100))]],
+    ["a scan follows a change, beside steady clients", [70, http(50)], CHANGE, [40, http(50, 404, 900)]],
+    ["a scan begins when a recurring job ends", [70, http(50)], [30, []], [70, http(50)], [40, http(0, 404, 50)]],
+    ["a new pool is full just after a change", [30, connecting], CHANGE, [50, tcp(POOL)]],
+    ["a quiet client misses six calls", [620, http(1)], [30, []]],
+    ["clients without a pool become busy", [70, tcp({ opened: 2, responses: 2 })], [60, tcp({ ...POOL, opened: 900, responses: 900 })]],
+    ["a pool's clients begin to download", [70, tcp(POOL)], [60, tcp({ ...CHURN, responses: 0 })]],
+    ["a change causes 404s for 2 s", [70, http(5_000)], CHANGE, [5, http(5_000)], [5, http(3_250, 404, 1_750)], [20, http(5_000)]],
+    ["a busy pool grows", [70, tcp(POOL)], [60, tcp({ ...POOL, opened: 50 })]],
+  ])("there is no alarm if %s", async (_name, ...phases) => {
+    expect((await runPhases(phases)).codes).toEqual([]);
+  });
+
+  // biome-ignore format: one scenario on each line
+  test.each<[string, string, ...Phase[]]>([
+    ["stopped", "a new edge begins without a change", [620, http(50)], [30, NEW_EDGE]],
+    ["stopped", "a new edge begins long after the change", [70, http(50)], CHANGE, [60, []], [20, NEW_EDGE]],
+    ["failing", "failed dials stop the replies", [70, connecting], CHANGE, [30, tcp(FAILED_DIALS)]],
+    ["unanswered", "an external server replies to no client", [70, to(EXTERNAL, POOL)], [15, to(EXTERNAL, { stalls: 1 })], [15, []]],
+    ["unanswered", "an app stays frozen", [70, http(50)], [1_000, http(0, 0, 2)]],
+    ["failing", "a rare client's next call is not yet due", [90, every(30, http(0, 500, 5))]],
+    ["rejected", "the app had failed at its start", [15, http(0, 503, 50)], [70, http(50)], [25, http(0, 404, 50)]],
+    ["rejected", "an outage recurs", [70, http(50)], [60, http(0, 404, 50)], [15, http(50)], [25, http(0, 404, 50)]],
+    ["denied", "denied clients back off", [70, http(50)], [30, http(0, 403, 50)], [60, every(20, http(0, 403, 5))]],
+    ["stopped", "short connections have become usual", [70, tcp(POOL)], [4_400, tcp(CHURN)], [30, []]],
+    ["rejected", "a busy pool reconnects slowly", [70, tcp(POOL)], [30, tcp({ ...CHURN, opened: 4 })]],
+  ])("traffic is %s if %s", async (cause, _name, ...phases) => {
+    const { problems } = await runPhases(phases);
+    expect(problems).toMatchObject([{ severity: "error", code: `traffic_${cause}` }]);
+  });
+
+  // biome-ignore format: one scenario on each line
+  test.each<[string, ...Phase[]]>([
+    ["a pool's denied dials", [70, connecting], [30, DENIED_DIALS], [30, tcp(POOL)]],
+    ["one burst of failed dials, long after the last dial", [5, connecting], [60, tcp(POOL)], [5, tcp(FAILED_DIALS)], [30, tcp(POOL)]],
+    ["failed dials with a backoff, of which the last succeed", [60, every(30, tcp(FAILED_DIALS))], [5, tcp({ ...FAILED_DIALS, opened: 10 })], [30, tcp(POOL)]],
+  ])("an outage ends within 30 s after %s", async (_name, ...phases) => {
+    const { codes, problems } = await runPhases(phases);
+    expect([codes.length > 0, problems]).toEqual([true, []]);
+  });
+
+  test("an outage does not name a later change", async () => {
+    const denied = [30, http(0, 403, 50)] as const;
+    const { problems } = await runPhases([[70, http(50)], denied, CHANGE, denied]);
+    expect(problems[0]?.message).toEndWith("although they succeeded before");
+  });
 });
