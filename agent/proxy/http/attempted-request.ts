@@ -42,6 +42,8 @@ export interface AttemptedRequest extends UpstreamListener {
   isLogin: boolean;
   /** Called when an attempt has failed, and the next one follows in `waitMs`. */
   onRetry(waitMs: number): void;
+  /** Called if the last attempt has not reached the local app. */
+  onUnprocessed(): void;
   /** Re-arms the timer, because a deadline may have moved earlier. */
   armNext(): void;
   fail(failure: Failure): void;

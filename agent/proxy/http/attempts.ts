@@ -380,8 +380,10 @@ export class Attempts implements Waiter {
     this.drop();
     // The client's agent may try again. A gateway has tried its endpoints itself.
     const { plan, connection } = this.#exchange;
-    if (plan?.cluster?.view.isLocalApp === true)
-      connection.from.agent?.mark(fault.reachedApp === "no" ? MARK.unprocessed : MARK.appReset);
+    if (plan?.cluster?.view.isLocalApp === true) {
+      if (fault.reachedApp === "no") this.#exchange.onUnprocessed();
+      else connection.from.agent?.mark(MARK.appReset);
+    }
     this.#exchange.fail(failure);
   }
 

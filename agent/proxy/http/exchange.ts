@@ -8,6 +8,7 @@
 
 import { assert } from "#agent/base/assert.ts";
 import type { Stream } from "#agent/base/net/net.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { BodyReader } from "#agent/protocol/http1/body.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
@@ -281,6 +282,11 @@ export class Exchange
     this.timing?.onRetry();
     this.connection.recordRetry(this);
     this.attemptStartMs = this.#context.nowMs() + waitMs;
+  }
+
+  onUnprocessed(): void {
+    this.from.agent?.mark(MARK.unprocessed);
+    for (const watcher of this.filterState.watchers) watcher.onUnprocessed?.();
   }
 
   /** Counts gRPC messages as they pass, because a stream may last for days. */

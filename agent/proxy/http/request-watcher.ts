@@ -21,6 +21,8 @@ export interface RequestWatcher {
   onRequestEnd?(nowMs: number): void;
   /** The client has half-closed, and no response has come for over a second. The request goes on. */
   onAbandoned?(nowMs: number): void;
+  /** The local app has not received the request, so its client may send it to another host. */
+  onUnprocessed?(): void;
   /** The upstream's final head has arrived, and no retry follows. */
   onResponse?(nowMs: number): void;
   /**

@@ -20,7 +20,7 @@ metadata: { name: api }
 spec: { limits: [${limits.map((fields, i) => `{ name: l${i}, per: 1h, ${fields} }`)}] }
 ---`;
 
-function limited(text: string) {
+function limited(text: string, { hasApp = true } = {}) {
   const mesh = new DocumentMesh("");
   const { clock } = mesh;
   const servers = new SimulatedQuotas({ servers: 1, clock });
@@ -46,10 +46,12 @@ function limited(text: string) {
     client.apply(compileDocuments(text).server);
   }
   mesh.apply(text);
-  app(
-    mesh,
-    responding(() => "HTTP/1.1 200 OK\r\nx-cost: 4\r\nx-bad: -4\r\ncontent-length: 0\r\n\r\n"),
-  );
+  const startApp = () =>
+    app(
+      mesh,
+      responding(() => "HTTP/1.1 200 OK\r\nx-cost: 4\r\nx-bad: -4\r\ncontent-length: 0\r\n\r\n"),
+    );
+  if (hasApp) startApp();
   const get = async (field = "x: y"): Promise<string> => {
     const end = mesh.dial("server", 80);
     end.send(`GET / HTTP/1.1\r\nhost: server\r\n${field}\r\n\r\n`);
@@ -75,7 +77,7 @@ function limited(text: string) {
       )
     );
   };
-  return { mesh, servers, get, codes, consumers };
+  return { startApp, mesh, servers, get, codes, consumers };
 }
 
 describe.each(["scope: HOST", "scope: MESH"])("a limit with %s", (scope) => {
@@ -205,4 +207,11 @@ test.each(["HOST", "MESH"])("scope %s separates long tokens by their signatures"
   const { codes } = limited(policy(`scope: ${scope}, requests: 1, by: { header: k }`));
   const fields = ["a", "b", "a"].map((end) => `k: ${"x".repeat(600)}.${end}`);
   expect(await codes(fields)).toBe("200 200 429");
+});
+
+test("a request that no app has received costs no mesh-wide token", async () => {
+  const { codes, startApp } = limited(policy("scope: MESH, requests: 3"), { hasApp: false });
+  expect(await codes(4)).toBe("503 503 503 503");
+  startApp();
+  expect(await codes(4)).toBe("200 200 200 429");
 });

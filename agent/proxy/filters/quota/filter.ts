@@ -118,11 +118,17 @@ class QuotaFilter implements LimitCheck {
     const { limit, verdict } = check;
     if (verdict !== "granted") {
       if (verdict !== undefined && !request.hasPassed) this.#count(check);
-    } else if (limit.hasResponseHeaders || limit.mesh?.costHeader !== undefined)
+      return;
+    }
+    const { tokens } = this.#deps;
+    const bucket = bucketOf(check, request);
+    // After a failover, the next host takes a token from the same budget.
+    request.watch({ onUnprocessed: () => tokens.charge(bucket, -1) });
+    if (limit.hasResponseHeaders || limit.mesh?.costHeader !== undefined)
       request.watchResponse(this, {
         limit,
-        bucket: bucketOf(check, request),
-        remaining: this.#deps.tokens.remaining(limit.name, check.key),
+        bucket,
+        remaining: tokens.remaining(limit.name, check.key),
       });
   }
 
