@@ -6,10 +6,10 @@ import { AppCheck } from "./app-check.ts";
 type Report = (second: number) => Partial<RecentCalls> & { readonly unread?: number };
 const service = "web";
 
-/** The drained endpoint has served 100 calls, and denied `errors` of them. */
-function decide(report: Report, errors = 0): string {
+/** The drained endpoint has served 100 calls, and denied `rejected` of them. */
+function decide(report: Report, rejected = 0): string {
   const check = new AppCheck();
-  const history = [{ reporter: "destination", service, calls: 100, errors }] as const;
+  const history = [{ reporter: "destination", service, calls: 100, errors: 0, rejected }] as const;
   for (let second = 0; second < 10; second++) {
     const { unread: count = 0, ...calls } = report(second);
     const app = {

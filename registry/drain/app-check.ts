@@ -13,7 +13,7 @@ import { FAILING_RATIO, isVerified } from "#agent/base/statistics/health.ts";
 
 /** How long an app with unread input or failed calls has to show progress. */
 const PROGRESS_WAIT_MS = 5_000;
-/** Clients cause 4xx responses too, so only a large rise counts. */
+/** Clients cause 4xx responses and cancellations too, so only a large rise counts. */
 const REJECTED_RISE = 0.2;
 const NO_CALLS = { succeeded: 0, faults: 0, rejected: 0, sentBytes: 0 };
 
@@ -89,7 +89,7 @@ function isFailingNow({ succeeded, faults, rejected }: Calls, usual?: TrafficRow
   const calls = succeeded + faults + rejected;
   if (isFailing({ calls, bad: faults }, usual, CONFIDENCE.likely)) return true;
   if (usual === undefined) return false;
-  const before = countsOf(usual, usual.errors + (usual.neutral ?? 0));
+  const before = countsOf(usual, (usual.faults ?? 0) + (usual.rejected ?? 0));
   return isWorse(before, { calls, bad: rejected }, REJECTED_RISE, CONFIDENCE.possible);
 }
 

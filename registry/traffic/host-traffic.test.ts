@@ -13,7 +13,16 @@ test("the rows of all servers are summed, and a missing server fails the request
   const deps = { edges: { records: [] }, clock: link.clock, others: link.othersOf("a") };
   const read = () => meshHostTraffic(deps, { hosts: ["vm1"], windowSeconds: 5 });
   const rows = [
-    { ...row, calls: 20, errors: 2, neutral: 6, responses: 0, faults: 0, activeSlots: 0 },
+    {
+      ...row,
+      calls: 20,
+      errors: 2,
+      neutral: 6,
+      responses: 0,
+      faults: 0,
+      rejected: 0,
+      activeSlots: 0,
+    },
     { ...row, host: "vm1" },
   ];
   expect(await read()).toEqual(ok({ windowSeconds: 5, rows, otherServers: 2 }));

@@ -60,14 +60,14 @@ export function hostTraffic(
     const { harm, neutral } = weighCalls(requestCounts(sum), "upgrade");
     const errors = harm + field("broken");
     const responses = field("responses");
-    const faults =
-      weighCalls(requestCounts(sum), "drain").harm + field("failedDials") + field("stalls");
+    const { harm: drainHarm, neutral: rejected } = weighCalls(requestCounts(sum), "drain");
+    const faults = drainHarm + field("failedDials") + field("stalls");
     if (calls + errors + responses + faults === 0) continue;
     const { reporter, service } = record.facts;
     const host = named.has(record.host)
       ? { host: record.host, activeSlots: activeSlots(record, window) }
       : {};
-    rows.push({ ...host, reporter, service, calls, errors, neutral, responses, faults });
+    rows.push({ ...host, reporter, service, calls, errors, neutral, responses, faults, rejected });
   }
   return sumRows(rows);
 }
@@ -94,6 +94,7 @@ function sumRows(rows: readonly TrafficRow[]): TrafficRow[] {
       neutral: (a.neutral ?? 0) + (b.neutral ?? 0),
       responses: (a.responses ?? 0) + (b.responses ?? 0),
       faults: (a.faults ?? 0) + (b.faults ?? 0),
+      rejected: (a.rejected ?? 0) + (b.rejected ?? 0),
       activeSlots: Math.max(a.activeSlots ?? 0, b.activeSlots ?? 0),
     })),
   );

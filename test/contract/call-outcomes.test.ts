@@ -1,5 +1,6 @@
 // Sends each kind of response through an agent's counters to all six controllers. The expected
 // weights come from the users' page.
+
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
@@ -21,6 +22,7 @@ import { COUNTER } from "#agent/policy/rollout-counters.ts";
 import { CountedRequest } from "#agent/proxy/filters/router/counted-request.ts";
 import { type RolloutGuard, VersionCount } from "#agent/resilience/rollout-guard.ts";
 import { evidenceOfWave } from "#cli/canary/verdict.ts";
+import { AppCheck } from "#registry/drain/app-check.ts";
 import { replyOutcomes } from "#registry/traffic/edge-outcomes.ts";
 import { EdgeRecord, FIELDS, windowBefore } from "#registry/traffic/edge-record.ts";
 import { type HostTrafficDeps, hostTraffic } from "#registry/traffic/host-traffic.ts";
@@ -113,7 +115,7 @@ test.each<[string, string, Call]>([
   ["200", "succeeded", [200, "-"]],
   ["304", "succeeded", [304, "-"]],
   ["an upgraded connection that the app closes", "succeeded", [101, "UC"]],
-  ["a download that its client abandons", "succeeded", [200, "DC"]],
+  ["a download that its client abandons", "cancelled", [200, "DC"]],
   ["gRPC OK", "succeeded", [200, "-", "0"]],
   ["302", "redirected", [302, "-"]],
   ["404", "rejected", [404, "-"]],
@@ -140,3 +142,27 @@ test.each<[string, string, Call]>([
     documented.map((cell) => cell.trim()),
   );
 });
+
+test.each([
+  ["-", "failing"],
+  ["DC", "healthy"],
+])(
+  "a replacement whose responses never end, of an app with the flag %s, is %s",
+  (flags, verdict) => {
+    const deps = {
+      edges: { records: serve([200, flags]).records },
+      clock: { wallMs: () => NOW_MS },
+    };
+    const history = hostTraffic(deps as unknown as HostTrafficDeps, {
+      hosts: [],
+      windowSeconds: 30,
+    });
+    const recentCalls = [sumRecentCalls(SERVICE, serve([200, "DC"]).edges)];
+    const app = { workload: "default/shop", isTask: false, closedPorts: [], recentCalls };
+    const check = new AppCheck();
+    const verdicts = [0, 5_000].map((nowMs) =>
+      check.verdictOf({ host: "vm2", service: SERVICE }, app, history, nowMs),
+    );
+    expect<unknown>(verdicts[1]).toBe(verdict);
+  },
+);

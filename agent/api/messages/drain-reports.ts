@@ -37,7 +37,7 @@ const recentCalls = z.object({
   succeeded: count,
   /** As in TrafficRow. */
   faults: count,
-  /** Responses with a 4xx status, and denied connections. */
+  /** Responses with a 4xx status or that their client has cancelled, and denied connections. */
   rejected: count,
   /** To TCP and UDP clients. */
   sentBytes: count,

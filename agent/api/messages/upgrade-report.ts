@@ -54,6 +54,8 @@ export const trafficRow = z.object({
   neutral: z.number().optional(),
   /** Calls that are harm for a drain, failed dials, and seconds of stalls. */
   faults: z.number().optional(),
+  /** Calls that are neutral for a drain. Absent: none. */
+  rejected: z.number().optional(),
   /** Responses on TCP connections. Absent: none. */
   responses: z.number().optional(),
   /** For a named host: the latest consecutive slots of five seconds in which one edge had a success. */

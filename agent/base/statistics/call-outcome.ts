@@ -4,6 +4,7 @@ import { GRPC_STATUSES } from "#agent/base/net/grpc-status.ts";
 
 /** The outcomes that reports count. All other requests have succeeded. */
 export const COUNTED_OUTCOMES = [
+  "cancelled",
   "redirected",
   "rejected",
   "unauthenticated",
@@ -32,14 +33,19 @@ const HTTP_BY_GRPC_STATUS = [...GRPC_STATUSES.values()].map(({ http }) => http);
 export function classifyCall(httpStatus: number, flags: string, grpcStatus?: string): Outcome {
   const status = equivalentStatus(httpStatus, flags, grpcStatus);
   if (status === 0) return NORMAL_END_FLAGS.includes(flags) ? "unanswered" : "failed";
-  if (status < 400) {
-    if (flags !== "-" && status >= 200 && TRUNCATION_FLAGS.includes(flags)) return "failed";
-    return status < 300 || status === 304 ? "succeeded" : "redirected";
-  }
+  if (status < 200) return "succeeded";
+  if (status < 400) return classifyTransfer(status, flags);
   if (status >= 500) return "failed";
   if (status === 401) return "unauthenticated";
   if (status === 403) return "denied";
   return status === 429 ? "limited" : "rejected";
+}
+
+/** For a 2xx or 3xx response, which may have ended early. */
+function classifyTransfer(status: number, flags: string): Outcome {
+  if (flags !== "-" && TRUNCATION_FLAGS.includes(flags)) return "failed";
+  if (status >= 300) return status === 304 ? "succeeded" : "redirected";
+  return flags === "DC" ? "cancelled" : "succeeded";
 }
 
 /** The HTTP status that stands for a call. gRPC responds with 200 even if the call fails. */
@@ -59,6 +65,8 @@ type Controller = "stage" | "rollout" | "upgrade" | "drain" | "adopt" | "status"
 
 // biome-ignore format: a table
 const WEIGHTS: Record<CountedOutcome, Record<Controller, Weight>> = {
+  // Every event stream ends so. But a drain reads only the app's agent, which sees a client's timeout so too.
+  cancelled:       { stage: "success", rollout: "success", upgrade: "success", drain: "neutral", adopt: "success", status: "success" },
   // A change of the configuration can cause any response.
   redirected:      { stage: "harm", rollout: "success", upgrade: "success", drain: "success", adopt: "success", status: "success" },
   rejected:        { stage: "harm", rollout: "neutral", upgrade: "neutral", drain: "neutral", adopt: "neutral", status: "neutral" },
