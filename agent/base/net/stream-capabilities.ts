@@ -15,6 +15,8 @@ export const MARK = {
   resent: 8,
   /** From the client's agent: the route's retries are used up, so the request must not be resent. */
   lastAttempt: 16,
+  /** A filter has buffered more of the body, so a pong does not show that the app is reachable. */
+  buffered: 32,
 } as const;
 export type Mark = (typeof MARK)[keyof typeof MARK];
 

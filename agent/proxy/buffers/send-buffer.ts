@@ -5,9 +5,14 @@
 // nothing. So at the limit the buffer can apply backpressure, and ping that agent:
 //
 //   waits --limit--> full --all written--> pinged --pong--> discards
+//     ^---- a filter there buffers the body ----|
 import { copyBytes } from "#agent/base/copy-bytes.ts";
-import type { Stream } from "#agent/base/net/net.ts";
+import { hasMark, type Stream } from "#agent/base/net/net.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import type { BufferPool } from "./buffer-pool.ts";
+
+/** The peer decides how much its filters buffer, so the retained bytes have their own bound. */
+const RAISED_BYTES_MAX = 4 << 20;
 
 export class SendBuffer {
   readonly #pool: BufferPool;
@@ -116,7 +121,19 @@ export class SendBuffer {
     if (this.#atLimit === "full") stream.agent?.ping();
     this.#atLimit = "pinged";
     if (stream.agent?.awaitsPong === true) return false;
-    this.stopRetaining();
+    if (!this.#raiseLimit(stream)) this.stopRetaining();
+    return true;
+  }
+
+  /** Doubles the limit if the peer has only buffered the bytes. Returns false if it stays. */
+  #raiseLimit(stream: Stream): boolean {
+    const bytesMax = Math.min(2 * this.#end, RAISED_BYTES_MAX);
+    if (!hasMark(stream, MARK.buffered) || bytesMax <= this.#end) return false;
+    if (!this.#isForRetry || !this.#pool.mayRetain(bytesMax, true)) return false;
+    stream.agent?.clearMarks(MARK.buffered);
+    this.#ensureCapacity(bytesMax - this.#end);
+    this.#retainMax = bytesMax;
+    this.#atLimit = "waiting";
     return true;
   }
 

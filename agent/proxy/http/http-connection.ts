@@ -13,6 +13,7 @@ import {
   EDIT_HEADROOM,
   type Stream,
 } from "#agent/base/net/net.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import type { ListenerSettings } from "#agent/policy/listener-settings.ts";
 import { prefaceAt } from "#agent/protocol/detect.ts";
 import {
@@ -142,9 +143,9 @@ export class HttpConnection
     if (buffered === undefined) this.#take(bytes, start, end, end + EDIT_HEADROOM);
     else if (this.#state !== "head") {
       buffered.add(bytes, start, end);
-      const isEnough =
-        buffered instanceof PausedRequest && buffered.deliverBody(bytes, start, end) === true;
-      if (isEnough) this.#decide(buffered);
+      if (!(buffered instanceof PausedRequest)) return;
+      if (buffered.deliverBody(bytes, start, end) === true) this.#decide(buffered);
+      else this.#stream.agent?.mark(MARK.buffered);
     } else if (buffered.addToHead(bytes, start, end, this.#headLimits))
       this.#takeBuffered(buffered);
   }
@@ -316,7 +317,8 @@ export class HttpConnection
     this.#state = "paused";
     this.#giveExchangeBack();
     request.takesBody = request.deliverBody(received, headEnd, received.length) === false;
-    if (!request.takesBody) this.#pause();
+    if (request.takesBody) this.#stream.agent?.mark(MARK.buffered);
+    else this.#pause();
     request.wait();
     if (request.takesBody && head.expectsContinue && !sendContinue(this.#stream, filterState))
       this.breakOff();

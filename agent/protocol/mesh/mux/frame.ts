@@ -114,7 +114,7 @@ export type Role = "dialler" | "acceptor";
 /** Any other bit in a `mark` frame is a protocol error. */
 export const MARKS_FROM: Readonly<Record<Role, number>> = {
   dialler: MARK.lastAttempt,
-  acceptor: MARK.unprocessed | MARK.appReset | MARK.meshError | MARK.resent,
+  acceptor: MARK.unprocessed | MARK.appReset | MARK.meshError | MARK.resent | MARK.buffered,
 };
 
 interface FrameRule {

@@ -1,8 +1,10 @@
 // Tests the failover to another endpoint when a destination's agent cannot reach its app (ADR 99).
+
 import { describe, expect, test } from "bun:test";
 import type { Stream } from "#agent/base/net/net.ts";
 import type { InboundPort } from "#agent/policy/local-workload.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
 import { FAILOVERS_MAX } from "#agent/resilience/retry.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { enterGateway, GATEWAY } from "#test/support/gateway/gateway-fixture.ts";
@@ -20,6 +22,8 @@ import {
   snapshot,
   VIP,
 } from "#test/support/mesh/mesh-fixture.ts";
+import { changeWorkload, pluginConfig } from "#test/support/plugins/plugin-hop.ts";
+import { sandboxRuntime } from "#test/support/plugins/sandbox-runtime.ts";
 
 interface Setup extends FixtureOptions {
   readonly hosts?: number;
@@ -91,6 +95,23 @@ describe("HTTP", () => {
       expect(Math.max(...refusals())).toBeGreaterThan(0);
       expect(mesh.client.records().map((one) => one["response_code"])).toEqual([200, 200, 200]);
       expect(mesh.client.count("istio_requests_total")).toBe(3);
+    },
+  );
+
+  test.each([70_000, 300_000, 1_000_000])(
+    "a POST of %d bytes fails over although a plug-in has read its body",
+    async (bytes) => {
+      const { mesh, hosts, listen, refusals } = serviceOn({ hosts: 3 });
+      const code = { is: "lua", source: "function envoy_on_request(h) h:body() end" } as const;
+      for (const host of hosts) {
+        installPlugins(host.plane, await sandboxRuntime(mesh.clock, []));
+        changeWorkload(host, { plugins: [pluginConfig("reader", { code })] });
+      }
+      const [body, bodies] = [textOf(bytes), [] as string[]];
+      listen(2, collecting(bodies, bytes));
+      for (let i = 0; i < 3; i++) expect(sendRequest(mesh, post(body), 3_000)).toBe(ok());
+      expect(bodies.map((one) => one === body)).toEqual([true, true, true]);
+      expect(Math.max(...refusals())).toBeGreaterThan(0);
     },
   );
 

@@ -10,6 +10,7 @@ const SENDERS = [
   ["meshError", "server"],
   ["resent", "server"],
   ["lastAttempt", "client"],
+  ["buffered", "server"],
 ] as const;
 const OTHER = { client: "server", server: "client" } as const;
 
@@ -35,7 +36,7 @@ test.each(SENDERS)("the mark %s ends the session unless the %s sends it", (name,
   expect([receiver.stream?.agent?.marks, world.sessions[0]?.isOpen]).toEqual([0, false]);
 });
 
-test.each([32, 2 ** 31, 2 ** 31 + MARK.resent])("the unknown mark %d ends the session", (bits) => {
+test.each([64, 2 ** 31, 2 ** 31 + MARK.resent])("the unknown mark %d ends the session", (bits) => {
   const { world, receiver } = send("server", [bits]);
   expect([receiver.stream?.agent?.marks, world.sessions[0]?.isOpen]).toEqual([0, false]);
 });
