@@ -46,6 +46,7 @@ export interface AttemptedRequest extends UpstreamListener {
   onUnprocessed(): void;
   /** Re-arms the timer, because a deadline may have moved earlier. */
   armNext(): void;
+  isPastDeadline(nowMs: number): boolean;
   fail(failure: Failure): void;
   cut(failure: Failure): void;
 }

@@ -305,7 +305,11 @@ export class Attempts implements Waiter {
   /** Called if the connection closes before the response is complete. */
   lost(): void {
     const upstream = this.#upstream;
-    if (this.#exchange.state === "responding") {
+    // A gRPC server resets a call at its deadline, possibly before our own timer has fired.
+    if (upstream !== undefined && this.#exchange.isPastDeadline(this.#context.nowMs())) {
+      this.health.reportTimeout("client");
+      this.#exchange.giveUp(FAILURES.request_timeout);
+    } else if (this.#exchange.state === "responding") {
       this.health.reportLoss();
       this.drop();
       this.#exchange.cut(FAILURES.upstream_reset);

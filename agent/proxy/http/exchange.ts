@@ -43,6 +43,7 @@ import type { FilteredExchange, StreamFilter } from "./stream-filter.ts";
 import { NO_FILTERS } from "./stream-filter.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
+const GATEWAY_TIMEOUT = 504;
 
 /** The downstream connection that an exchange serves. */
 export interface Downstream extends ClientConnection {
@@ -254,8 +255,8 @@ export class Exchange
     if (delayMs > 0) {
       this.state = "delayed";
       this.flags = "DI";
-      this.#totalDueMs = this.startMs + delayMs;
-      this.attemptStartMs = this.#totalDueMs;
+      this.#totalDueMs = this.startMs + Math.min(delayMs, this.grpc.timeoutMs);
+      this.attemptStartMs = this.startMs + delayMs;
     } else this.#try(plan);
     // The exchange may have finished by now, and may even be back in the pool.
     if (this.plan !== plan || this.state === "over" || this.state === "responding") return;
@@ -384,6 +385,11 @@ export class Exchange
     this.arm(this.#stall.dueMs);
   }
 
+  /** True if the client's grpc-timeout has expired. */
+  isPastDeadline(nowMs: number): boolean {
+    return nowMs >= this.startMs + this.grpc.timeoutMs;
+  }
+
   /** Handles the deadlines that have passed. */
   runDue(nowMs: number): void {
     if (this.state === "over") return;
@@ -391,13 +397,11 @@ export class Exchange
       if (nowMs >= (watcher.dueMs ?? NEVER)) watcher.onDue?.();
     if (nowMs >= this.requestForwarder.pace.dueMs) this.giveUp(FAILURES.body_timeout);
     else if (nowMs < this.#totalDueMs) this.attempts.runDue(nowMs);
-    else if (this.state === "delayed" && this.plan !== undefined) {
+    else if (this.state === "delayed" && this.plan !== undefined && !this.isPastDeadline(nowMs)) {
       this.#try(this.plan);
       this.armNext();
     } else {
-      this.attempts.health.reportTimeout(
-        nowMs >= this.startMs + this.grpc.timeoutMs ? "client" : "route",
-      );
+      this.attempts.health.reportTimeout(this.isPastDeadline(nowMs) ? "client" : "route");
       this.giveUp(FAILURES.request_timeout);
     }
   }
@@ -436,6 +440,7 @@ export class Exchange
     }
     this.flags = flag;
     this.details = FAILURES.upstream_cut.details;
+    if (failure.status === GATEWAY_TIMEOUT && this.responseForwarder.endTimedOut(failure)) return;
     this.finish();
     this.connection.breakOff();
   }

@@ -25,6 +25,7 @@ import { NO_FILTERS } from "./stream-filter.ts";
 import { isForwardableStatus, isValidUpgrade } from "./tunnel.ts";
 
 const UNAUTHORIZED = 401;
+const DEADLINE_EXCEEDED = 4;
 
 export class ResponseForwarder implements ResponseReceiver {
   readonly #exchange: ForwardedExchange;
@@ -275,15 +276,20 @@ export class ResponseForwarder implements ResponseReceiver {
 
   /** Ends the response with a filter's reply. Returns false if only a reset can end it. */
   endWith(reply: LocalReply): boolean {
-    if (this.#headAt === "client" || reply.status === 0) return this.#endWithTrailers(reply);
+    // As in Envoy, a plug-in's late reply is a reset.
+    if (this.#headAt === "client" || reply.status === 0)
+      return this.#request.isDiscarded && this.#endWithTrailers(reply);
     this.#completeWith(withPlanCors(reply, this.#exchange.plan));
     return true;
   }
 
+  /** A gRPC client would report a reset as INTERNAL. Returns false for any other response. */
+  endTimedOut(failure: Failure): boolean {
+    return this.#endWithTrailers({ ...localReply(failure), grpcStatus: DEADLINE_EXCEEDED });
+  }
+
   /** Ends a begun gRPC response with the reply's status. */
   #endWithTrailers(reply: LocalReply): boolean {
-    // As in Envoy, a plug-in's late reply is a reset.
-    if (!this.#request.isDiscarded) return false;
     const end = this.#exchange.response.takesTrailers
       ? this.#exchange.grpc.endWith(reply)
       : undefined;

@@ -136,6 +136,36 @@ describe("the gRPC deadline", () => {
     expect(counted(call, { grpc_response_status: "4" })).toEqual([1, 1]);
   });
 
+  test.each([
+    ["its client's", [["grpc-timeout", "300m"]] as const, {}],
+    ["its route's", [], { timeoutMs: 300 }],
+  ])("ends a begun stream with DEADLINE_EXCEEDED, if it is %s", (_name, fields, route) => {
+    for (const isSent of [true, false]) {
+      const { mesh, client, apps } = grpcMesh();
+      mesh.swapClient({ services: [service({}, [forwardRoute(route)])] });
+      client.headers(1, [...CALL, ...fields], isSent);
+      settle(mesh, 20);
+      apps[0]?.headers(1, GRPC_HEAD, false);
+      apps[0]?.data(1, "\0\0\0\0\x01x");
+      settle(mesh, 400);
+      expect(client.take()).toContain(
+        "HEADERS 1 grpc-status=4 grpc-message=upstream request timeout END",
+      );
+      expect(apps[0]?.take()).toContain(`RST 1 ${CODE.cancel}`);
+    }
+  });
+
+  test("ends a call during an injected delay, which then reaches no app", () => {
+    const { mesh, client, apps } = grpcMesh();
+    const fault = { delay: { percent: 100, ms: 1_000 } };
+    mesh.swapClient({ services: [service({}, [forwardRoute({ fault })])] });
+    client.headers(1, [...CALL, ["grpc-timeout", "300m"]]);
+    settle(mesh, 400);
+    expect(client.take()[0]).toContain("grpc-status=4");
+    settle(mesh, 2_000);
+    expect(apps).toHaveLength(0);
+  });
+
   test("does not extend the route's timeout, and is ignored if invalid", () => {
     const call = grpcMesh();
     call.mesh.swapClient({ services: [service({}, [forwardRoute({ timeoutMs: 100 })])] });
