@@ -176,7 +176,7 @@ function describeResponse({ status, flags }: FailedResponse): string {
   if (flags === "-" || flags === "") {
     if (status === 403) return "403 (a policy, or the app)";
     if (status === 429) return "429 (a rate limit, or the app)";
-    return `${code} (the app's own response)`;
+    return `${code} (the app, a route or a filter)`;
   }
   const meaning = describeFlags(flags);
   return meaning === undefined ? `${code} ${flags}` : `${code} ${flags} (${meaning})`;
