@@ -4,7 +4,7 @@
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
 import { readAuthorizationPolicy, readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import { isTlsPort, isUdpPort } from "#agent/api/schema/port-protocol.ts";
+import { isHttpPort, isTlsPort, isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
 import {
   PROBES_MAX,
@@ -113,6 +113,7 @@ function admitsAllOf({ to, when }: Rule, port: number): boolean {
 
 function kindOf({ port, protocol = "", name = "" }: Service["ports"][number]): ProbeKind {
   if (/^http(?:-|$)/i.test(protocol || name)) return "http";
+  if (isHttpPort({ name, protocol })) return "http2";
   if (isTlsPort({ name, protocol })) return "tls";
   if (POSTGRES_PORTS.includes(port)) return "postgres";
   return REDIS_PORTS.includes(port) || /^redis/i.test(protocol || name) ? "redis" : "greeting";

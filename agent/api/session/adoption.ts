@@ -17,7 +17,7 @@ export const NOTE_CHARS_MAX = 300;
 export type StepPhase = "preparing" | "applying" | "watching" | FinalPhase;
 
 /** With `greeting`, the probe sends nothing and reads the server's first bytes. */
-export const PROBE_KINDS = ["http", "tls", "postgres", "redis", "greeting"] as const;
+export const PROBE_KINDS = ["http", "http2", "tls", "postgres", "redis", "greeting"] as const;
 export type ProbeKind = (typeof PROBE_KINDS)[number];
 
 /** A TCP port that the step declares. */

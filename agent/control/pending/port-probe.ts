@@ -153,6 +153,10 @@ function exchange(stream: Duplex, target: ProbeTarget, probe: Probe): void {
     );
     return;
   }
+  if (kind === "http2") {
+    requestOverHttp2(stream, target, probe);
+    return;
+  }
   let received = Buffer.alloc(0);
   stream.on("data", (bytes: Buffer) => {
     received = Buffer.concat([received, bytes]).subarray(0, 512);
@@ -164,6 +168,26 @@ function exchange(stream: Duplex, target: ProbeTarget, probe: Probe): void {
     probe.end(received.length === 0 ? CLOSED : summarizeResponse(kind, received)),
   );
   if (kind !== "greeting") stream.write(requestOf(kind, target));
+}
+
+/** Calls gRPC's health check, because gRPC servers reset other requests. Any HTTP/2 server responds. */
+function requestOverHttp2(stream: Duplex, { address, port }: ProbeAddress, probe: Probe): void {
+  const url = `http://${authorityOf(address, port)}`;
+  const session = connectHttp2(url, { createConnection: () => stream });
+  probe.closeAtEnd(session);
+  session.on("error", probe.fail);
+  const request = session.request({
+    ":method": "POST",
+    ":path": "/grpc.health.v1.Health/Check",
+    "content-type": "application/grpc",
+    te: "trailers",
+    "user-agent": "ironmesh-probe",
+  });
+  request.on("error", probe.fail).on("close", () => probe.end(CLOSED));
+  request.on("response", ({ ":status": status, "grpc-status": grpcStatus }) =>
+    probe.end(grpcStatus === undefined ? `HTTP ${status}` : `gRPC status ${grpcStatus}`),
+  );
+  request.end(Buffer.alloc(5)); // an empty message
 }
 
 function requestOf(kind: "http" | "postgres" | "redis", { address, port }: ProbeAddress): Buffer {

@@ -28,6 +28,7 @@ const sh = async (host: HostName, uid: number, script: string): Promise<string> 
 const status = (host: HostName, uid: number, port: number, more = ""): Promise<string> =>
   sh(host, uid, `curl -s -m 5 -o /dev/null -w '%{http_code}' ${more} http://${ADDRESS.b}:${port}/`);
 const EVERY_PORT = `curl -s -m 5 -w '%{http_code} ' http://${ADDRESS.b}:${APPS}/ --next -sk -m 5 -w '%{http_code} ' https://${ADDRESS.b}:${APPS + 2}/
+  curl -s -m 5 --http2-prior-knowledge http://${ADDRESS.b}:${APPS + 4}/
   timeout 5 head -c 4 < /dev/tcp/${ADDRESS.b}/${APPS + 1}
   exec 3<> /dev/udp/${ADDRESS.b}/${APPS + 3}; echo -n hi >&3; timeout 3 head -c 2 <&3`;
 
@@ -136,7 +137,7 @@ test("observed hosts are meshed in steps, with no YAML written by hand", async (
   for (const { stderr } of await Promise.all(watching)) expect(stderr).toContain("server has this");
 
   const yaml = await mesh.meshctl("adopt");
-  for (const [at, protocol] of ["HTTP", "TCP", "TLS", "UDP"].entries())
+  for (const [at, protocol] of ["HTTP", "TCP", "TLS", "UDP", "HTTP2"].entries())
     expect(yaml).toContain(`{ port: ${APPS + at}, protocol: ${protocol} }`);
   expect(yaml).not.toContain("runtime"); // the agents' executable
   expect(yaml).toContain(`1 datagram by uid ${UID.versionTwo} on a`);

@@ -4,6 +4,7 @@
 import { createSocket } from "node:dgram";
 import { existsSync, readFileSync } from "node:fs";
 import { createServer as createHttp } from "node:http";
+import { createServer as createHttp2 } from "node:http2";
 import { createServer as createHttps } from "node:https";
 import { createServer } from "node:net";
 
@@ -22,4 +23,5 @@ if (key !== undefined && certificate !== undefined) {
   createHttps(tls, (_, reply) => reply.end()).listen(port + 2);
   const echo = createSocket("udp4", (bytes, from) => echo.send(bytes, from.port, from.address));
   echo.bind(port + 3);
+  createHttp2((_, reply) => reply.end()).listen(port + 4);
 }
