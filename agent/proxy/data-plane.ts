@@ -84,6 +84,7 @@ export class DataPlane implements ProxyContext {
   readonly policyLog: PolicyLog;
   readonly calls: CallRecorder;
   view: MeshView | undefined;
+  viewSinceMs = 0;
   /**
    * Handles connections to ports that this agent serves as a gateway. Undefined: the agent runs no
    * gateway.
@@ -144,6 +145,7 @@ export class DataPlane implements ProxyContext {
     const view = new MeshView(snapshot, this.clusters);
     this.context.pathNormalization = snapshot.pathNormalization;
     this.view = view;
+    this.viewSinceMs = this.context.nowMs();
     for (const name of this.clusters.clusterNames) view.tables.openCluster(name);
     const clustersByKey = new Map(
       view.snapshot.clusters.map((cluster) => [clusterKeyOf(cluster), cluster]),

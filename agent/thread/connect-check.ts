@@ -1,6 +1,7 @@
 // Wires the connect check on the first data thread: tests whether a server is up while its client
 // waits in connect(). worker.ts loads this once it serves. Until then, all connections are
 // accepted.
+
 import { ConntrackRestorer, type ConntrackRestorerDeps } from "#agent/os/container-conntrack.ts";
 import { uidOf } from "#agent/os/host/host-facts.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
@@ -9,6 +10,7 @@ import { ConnectChecker } from "#agent/proxy/connect-check/checker.ts";
 import { DroppedSyns } from "#agent/proxy/connect-check/dropped-syns.ts";
 import { checkDynamicPort } from "#agent/proxy/connect-check/dynamic-ports.ts";
 import { reportFailedConnect } from "#agent/proxy/connect-check/failed-connect.ts";
+import { isToRemovedPort } from "#agent/proxy/connect-check/removed-ports.ts";
 import type { DataPlane } from "#agent/proxy/data-plane.ts";
 import { isToUndeclaredPort, makeNewTasks } from "./new-tasks.ts";
 
@@ -36,7 +38,8 @@ export function startConnectCheck(
   const check: ConstructorParameters<typeof ConnectQueue>[1] = (call, reply) => {
     if (checkDynamicPort(plane, call, reply)) return;
     const arrivedMs = plane.context.nowMs();
-    if (isToUndeclaredPort(plane, call)) reply("up");
+    if (isToRemovedPort(plane, call)) reply("silent");
+    else if (isToUndeclaredPort(plane, call)) reply("up");
     else
       checker.check(call, (result) => {
         reply(result);

@@ -18,6 +18,7 @@ export function makeNewTasks(loop: Loop, plane: DataPlane): NewTasks {
     nowMs: () => loop.nowMs(),
     host: () => plane.view?.snapshot.taskHost,
     applied: () => plane.clientChanges.tasks,
+    redirectedPorts: () => plane.clientChanges.ports,
     declared: () => {
       const of = plane.view?.snapshot.workloads ?? [];
       if (declared?.of !== of) declared = { of, ids: taskIdsOf(of) };

@@ -86,7 +86,7 @@ test.each([
     listenerUid,
   });
   const rules = [{ key: "app", workload: "default/app", uid: 1000 }];
-  server.plane.clientChanges.update({ rules, definitions: new Map() });
+  server.plane.clientChanges.update({ rules, definitions: new Map(), ports: [] });
   const { identity = "" } = server.plane.view?.client(0) ?? {};
   const peer = { address: "10.0.0.2", workload: "app", namespace: "default", identity, ranges: [] };
   client.plane.deps.network.dial(dynamicTarget(peer, 40_000, identity, ALPN_OPAQUE), new TextEnd());
@@ -102,7 +102,7 @@ test("a workload's IPv6 listener does not lead a link-local client to another pr
   const { plane, network } = server;
   plane.deps.listenerUidAt = ({ address }) => (address.includes(":") ? 1000 : 1001);
   const rules = [{ key: "app", workload: "default/app", uid: 1000 }];
-  plane.clientChanges.update({ rules, definitions: new Map() });
+  plane.clientChanges.update({ rules, definitions: new Map(), ports: [] });
   let reached = 0;
   network.listen(40_000, () => reached++);
   const [stream] = network.accept(new TextEnd(), { address: "fe80::2" });

@@ -37,7 +37,8 @@ export class SelectorPublisher {
       (workload) => [nameOf(workload), definitionOf(workload)] as const,
     );
     const tasks = snapshot.taskHost && appliedTasks(snapshot, redirected);
-    const text = JSON.stringify([owners, definitions, tasks]);
+    const ports = redirected.flatMap(({ appPorts }) => appPorts);
+    const text = JSON.stringify([owners, definitions, ports, tasks]);
     if (text === this.#published) return;
     this.#published = text;
     const { unified } = cgroupMounts();
@@ -46,7 +47,7 @@ export class SelectorPublisher {
       workload,
       ...criterionOf(owner, unified),
     }));
-    this.#deps.publish({ rules, definitions: new Map(definitions), tasks });
+    this.#deps.publish({ rules, definitions: new Map(definitions), ports, tasks });
   }
 
   /** For an old process, whose successor applies the redirect. */
@@ -65,7 +66,6 @@ function appliedTasks(
   const owners = redirected.flatMap(ownersOf);
   return {
     ids: taskIdsOf(workloads),
-    ports: redirected.flatMap(({ appPorts }) => appPorts),
     cgroupIds: owners.flatMap((owner) => (owner.is === "cgroup" ? owner.inode : [])),
     classIds: owners.flatMap((owner) => (owner.is === "class" ? owner.classId : [])),
   };

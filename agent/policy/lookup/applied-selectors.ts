@@ -7,6 +7,8 @@ export interface AppliedSelectors {
   readonly rules: readonly OwnerRule[];
   /** By `NAMESPACE/NAME`: a text that changes when an operator edits the selector or the account. */
   readonly definitions: ReadonlyMap<string, string>;
+  /** The redirected TCP ports of all workloads. */
+  readonly ports: readonly number[];
   readonly tasks?: AppliedTasks | undefined;
 }
 
@@ -14,8 +16,6 @@ export interface AppliedSelectors {
 export interface AppliedTasks {
   /** As from taskIdOf(). */
   readonly ids: readonly string[];
-  /** The redirected TCP ports of all workloads. */
-  readonly ports: readonly number[];
   readonly cgroupIds: readonly number[];
   readonly classIds: readonly number[];
 }

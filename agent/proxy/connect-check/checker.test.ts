@@ -85,6 +85,21 @@ test("a check is retried if the remote agent refuses briefly, as during a certif
   expect(check(mesh, new ConnectChecker(mesh.client.plane))).toBe("up");
 });
 
+test("a connect waits for a host that learns of its new Workload after the client", () => {
+  const mesh = meshOf();
+  const checker = new ConnectChecker(mesh.client.plane);
+  const results: ConnectResult[] = [];
+  listen(mesh);
+  for (const delayMs of [700, 60_000]) {
+    expect(check(mesh, checker)).toBe("up");
+    mesh.swapServer({ workloads: [] });
+    mesh.clock.after(delayMs, () => mesh.swapServer({ workloads: [serverWorkload()] }));
+    checker.check({ from: FROM, to: TO, isLocal: true }, (result) => results.push(result));
+    mesh.clock.pass(2_500);
+  }
+  expect(results).toEqual(["up", "refused"]);
+});
+
 test("one listening endpoint is enough", () => {
   const mesh = meshOf();
   const ports = service().ports.map((port) => ({ ...port, protocol: "tcp" as const }));
@@ -236,7 +251,7 @@ test("a port that the remote host has removed is refused, also over an open sess
   const mesh = meshOf();
   const { results, call } = callerOf(mesh);
   mesh.swapServer({ workloads: [] });
-  call(100);
+  call(2_300);
   expect(results).toEqual(["refused"]);
 });
 

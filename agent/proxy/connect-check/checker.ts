@@ -21,7 +21,8 @@ import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import { ALPN_CONNECT_CHECK } from "#agent/proxy/upstream/mesh-alpn.ts";
 import { isDown } from "#agent/resilience/host-health.ts";
-import { queryAgent } from "./client.ts";
+import { REDIAL_PAUSE_MS, UPDATE_MS_MAX } from "#agent/resilience/next-attempt.ts";
+import { type AgentReply, queryAgent } from "./client.ts";
 import { PROBE_TIMEOUT_MS, probe } from "./probe.ts";
 
 /**
@@ -109,14 +110,14 @@ export class ConnectChecker {
     }
     const preferred = this.#preferred.get(key);
     if (preferred === undefined) {
-      this.#scan(key, call, done);
+      this.#scan(key, call, done, nowMs);
       return;
     }
     let isScanning = false;
     const scan = (): void => {
       isScanning = true;
       this.#preferred.delete(key);
-      this.#scan(key, call, done);
+      this.#scan(key, call, done, nowMs);
     };
     const timer = deps.wheel.after(ROUND_MS, scan);
     this.#probeOne(preferred, call, (result) => {
@@ -126,32 +127,50 @@ export class ConnectChecker {
     });
   }
 
-  #scan(key: string, call: PendingConnect, done: OnConnectResult, waitedMs = 0): void {
-    const { view } = this.#proxy;
+  #scan(key: string, call: PendingConnect, done: OnConnectResult, startMs: number): void {
+    const { view, context, deps } = this.#proxy;
     const isElsewhere = call.isLocal || this.#isOfContainer(call);
     const dials = isElsewhere ? this.#dialsFrom(call) : this.#dialsOfApp(call);
     // No firewall rule can return "unreachable" to a remote client.
     const report: OnConnectResult = (result) =>
       done(result === "unreachable" && !call.isLocal ? "refused" : result);
-    if (dials === "unresolved" && waitedMs < LOOKUP_WAIT_MS)
-      this.#proxy.deps.wheel.after(LOOKUP_POLL_MS, () =>
-        this.#scan(key, call, done, waitedMs + LOOKUP_POLL_MS),
-      );
+    const scanAfter = (delayMs: number) =>
+      deps.wheel.after(delayMs, () => this.#scan(key, call, done, startMs));
+    let isSkewed = false;
+    const probeOne = (dial: DialTarget, onResult: OnConnectResult): void =>
+      this.#probeOne(dial, call, (result, reply) => {
+        const mayChange = this.#mayBeSkew(result, reply, startMs);
+        isSkewed ||= mayChange;
+        onResult(mayChange ? "refused" : result);
+      });
+    if (dials === "unresolved" && context.nowMs() - startMs < LOOKUP_WAIT_MS)
+      scanAfter(LOOKUP_POLL_MS);
     else if (dials === undefined || dials === "unresolved") report("up");
     else if (dials.length === 0) report("refused");
     else
-      new EndpointScan(
-        dials,
-        (dial, done) => this.#probeOne(dial, call, done),
-        this.#proxy.context,
-      ).start((result, listening) => {
+      new EndpointScan(dials, probeOne, context).start((result, listening) => {
         if (listening !== undefined && dials.length > 1 && view === this.#preferredIn)
           this.#preferred.set(key, listening);
-        report(result);
+        if (isSkewed && result === "refused") scanAfter(REDIAL_PAUSE_MS);
+        else report(result);
       });
   }
 
-  #probeOne(target: DialTarget, { isLocal, from }: PendingConnect, report: OnConnectResult): void {
+  /** True if the two agents may only have learned of a new or deleted Workload at different times. */
+  #mayBeSkew(result: ConnectResult, reply: AgentReply | undefined, startMs: number): boolean {
+    const { context, viewSinceMs } = this.#proxy;
+    const nowMs = context.nowMs();
+    if (nowMs - startMs >= UPDATE_MS_MAX) return false;
+    // An agent ends the handshake for an unknown workload, but for many other reasons too.
+    const isRejected = reply === "none" && result === "up";
+    return reply === "not_declared" || (isRejected && nowMs - viewSinceMs < UPDATE_MS_MAX);
+  }
+
+  #probeOne(
+    target: DialTarget,
+    { isLocal, from }: PendingConnect,
+    report: (result: ConnectResult, reply?: AgentReply) => void,
+  ): void {
     const dial = isLocal ? { ...target, source: from.address } : target;
     if (dial.is === "plain") probe(this.#proxy.context, dial, report);
     else queryAgent(this.#proxy.context, dial, report);

@@ -78,8 +78,9 @@ export function findListeningPeer(
   let otherwise: "none" | "no_reply" = "none";
   for (const peer of peers) {
     const target = dynamicTarget(peer, to.port, identity, ALPN_CONNECT_CHECK);
-    queryAgentOnce(context, target, (result, isReply) => {
+    queryAgentOnce(context, target, (result, reply) => {
       if (!pending.delete(peer)) return;
+      const isReply = reply !== "none";
       if (!isReply) {
         otherwise = "no_reply";
         view.warnOnce(

@@ -7,7 +7,7 @@ import { HELD_MAX, NewTasks, type NewTasksDeps, TASK_WAIT_MS } from "./new-tasks
 const ID = "73728949-7714-181a-9f7c-6558b33c0798";
 /** Each is a port, and also the cgroup id of the socket at that port. */
 const [TASK, OTHER, CLOSED] = [1, 2, 3];
-const NOTHING: AppliedTasks = { ids: [], ports: [], cgroupIds: [], classIds: [] };
+const NOTHING: AppliedTasks = { ids: [], cgroupIds: [], classIds: [] };
 
 function host(
   cgroup: Omit<TaskCgroup, "ageMs"> = { path: `nomad.slice/${ID}.app.scope`, cgroupIds: [TASK] },
@@ -18,6 +18,7 @@ function host(
     declared: [] as string[],
     unselected: [] as string[],
     applied: NOTHING,
+    ports: [] as number[],
     cgroups: [] as [string, string][],
   };
   type Kind = ReturnType<NewTasksDeps["kindOf"]>;
@@ -27,6 +28,7 @@ function host(
     host: () => ({ cgroupRoots: [], unselected: state.unselected, agentPorts: [5151] }),
     declared: () => state.declared,
     applied: () => state.applied,
+    redirectedPorts: () => state.ports,
     containers: () => ({ containers: [], cgroups: state.cgroups, isLive: true }),
     youngCgroups: () => [{ ...cgroup, ageMs: clock.nowMs() - startMs }],
     clientOf: ({ from }) => ({ uid: 0, cgroupId: from.port }),
@@ -61,7 +63,8 @@ test("a new task's port waits for its redirect, and its call also for its cgroup
     connect(OTHER, "declared_port", TASK),
   ];
   expect(toPorts.map((one) => one())).toEqual(["held", "held", "held"]);
-  state.applied = { ...NOTHING, ids: [ID], ports: [TASK] };
+  state.applied = { ...NOTHING, ids: [ID] };
+  state.ports = [TASK];
   expect([call, ...toPorts].map((one) => one())).toEqual(["held", "passed", "passed", "passed"]);
   state.applied = { ...state.applied, cgroupIds: [TASK] };
   expect(call()).toBe("passed");

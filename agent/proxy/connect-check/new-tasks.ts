@@ -28,6 +28,7 @@ export interface NewTasksDeps {
   host(): TaskHost | undefined;
   /** Undefined before this process has applied the redirect. */
   applied(): AppliedTasks | undefined;
+  redirectedPorts(): readonly number[];
   /** The ids of the tasks in the snapshot. */
   declared(): readonly string[];
   containers(): ContainerNames;
@@ -114,7 +115,7 @@ export class NewTasks {
     if (kind === "undeclared_port") return forPort;
     const forClient = this.#clientConditionOf(call, kind === "mesh");
     // The snapshot declares a port before the kernel has its rule.
-    if (kind === "mesh" || this.#deps.applied()?.ports.includes(call.to.port)) return forClient;
+    if (kind === "mesh" || this.#deps.redirectedPorts().includes(call.to.port)) return forClient;
     return (tasks) => forPort(tasks) || forClient?.(tasks) === true;
   }
 

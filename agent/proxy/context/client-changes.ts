@@ -102,6 +102,11 @@ export class ClientChanges {
     this.#checkLater();
   }
 
+  /** The apps' TCP ports that the kernel redirects now. */
+  get ports(): AppliedSelectors["ports"] {
+    return this.#current?.ports ?? [];
+  }
+
   get tasks(): AppliedSelectors["tasks"] {
     return this.#current?.tasks;
   }

@@ -102,6 +102,8 @@ export interface ProxyContext {
   readonly directConnections: Counter;
   /** The current view. Undefined until the first snapshot. */
   readonly view: MeshView | undefined;
+  /** When the thread got `view`, on its monotonic clock. */
+  readonly viewSinceMs: number;
 
   /** Returns the HTTP filters of an inbound or gateway port. */
   filterChain(inbound: Inbound): FilterChain;

@@ -207,6 +207,25 @@ spec:
     expect(await Promise.all(calls)).toEqual(calls.map(() => "hello"));
     await stopApp();
   });
+  test("reaches the app while the firewall still has the rules of its deleted Workload", async () => {
+    await startApp();
+    const lock = ["flock", mesh.stateOf("b"), "sh", "-c", "echo locked; sleep 6"];
+    mesh.hosts.spawn("b", lock, { uid: 0, log: "lock" });
+    await eventually("the rules are locked", () => mesh.log("lock").includes("locked"));
+    await mesh.meshctl("delete", "workload", "shop", "--yes");
+    await eventually(
+      "host b has the version",
+      async () => !(await mesh.endpointsAt("b")).includes(`${PORT}`),
+    );
+    const calls = CALLERS.filter(([, to]) => to !== "shop").map(async ([host, to]) => {
+      const command = ["bash", "-c", `cat </dev/tcp/${to}/${PORT}`];
+      const ran = await mesh.hosts.run(host, command, { uid: UID.outside }, 90_000);
+      return ran.stdout.trim() + ran.stderr;
+    });
+    expect(await Promise.all(calls)).toEqual(calls.map(() => "hello"));
+    await mesh.apply(SERVICE);
+    await stopApp();
+  });
   test('fails with "No route to host" when the server\'s host is down', async () => {
     const asRoot = { uid: 0, capabilities: ["net_admin"] };
     await mesh.hosts.run("b", ["ip", "link", "set", "eth0", "down"], asRoot);
