@@ -1,15 +1,18 @@
 // Translates Envoy's ext_authz filter to a CUSTOM AuthorizationPolicy.
 // https://www.envoyproxy.io/docs/envoy/latest/api-v3/extensions/filters/http/ext_authz/v3/ext_authz.proto
+
 import { STATUS_CODES } from "node:http";
 import type { ProtoMessage } from "#agent/api/extensions/proto-json.ts";
 import { CHECK_BODY_BYTES_MAX } from "#agent/api/ironmesh/mesh-config.ts";
 import type { Mapping } from "#agent/api/schema/document.ts";
+import { isHttpPort } from "#agent/api/schema/port-protocol.ts";
 import { findCluster, readGrpcService } from "./clusters.ts";
-import { type Draft, merged } from "./draft.ts";
+import { type Draft, distinct, merged } from "./draft.ts";
 import { readPatterns } from "./matchers.ts";
 import { type Patch, readPercent, unlessEmpty } from "./patch.ts";
 import { type Requests, toRules } from "./requests.ts";
 import { readInboundTarget, readListenerPort, readVariants, reportProxyHeaders } from "./scope.ts";
+import { portsOf } from "./workloads.ts";
 
 /** Never writes ALLOW, because that would admit requests that the workload's other ALLOW policies deny. */
 export function addPolicy(
@@ -27,12 +30,17 @@ export function addPolicy(
     provider,
     rules: toRules(requests),
   });
-  if (!readListenerPort(patch))
-    draft.report(patch, [
-      "todo",
-      `the ${action} policy also denies traffic that is not HTTP`,
-      "if the workloads have such ports, list them as `notPorts` in each rule",
-    ]);
+  if (readListenerPort(patch)) return;
+  const ports = portsOf(patch.workloads).flatMap(({ targetPort, protocol }) =>
+    protocol === undefined || isHttpPort({ protocol }) ? [] : targetPort,
+  );
+  draft.report(patch, [
+    ports.length > 0 ? "refuses" : "todo",
+    `the ${action} policy also denies traffic that is not HTTP`,
+    ports.length > 0
+      ? `list ${distinct(ports).join(", ")} as \`notPorts\` in each rule`
+      : "if the workloads have such ports, list them as `notPorts` in each rule",
+  ]);
 }
 
 export function translateExtAuthz(patch: Patch, draft: Draft): void {

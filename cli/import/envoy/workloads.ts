@@ -33,7 +33,7 @@ export function commonLabels(
 export const portsOf = (workloads: readonly Workload[]) =>
   workloads
     .flatMap(({ spec: { services = [] } }) => services.flatMap(({ ports }) => ports))
-    .map(({ port, targetPort = port }) => ({ port, targetPort }));
+    .map(({ port, targetPort = port, protocol }) => ({ port, targetPort, protocol }));
 
 /** `NAMESPACE/NAME` of the Gateways that are known to select none of these Workloads. */
 export const gatewaysWithout = (workloads: readonly Workload[], draft: Draft): string[] =>

@@ -203,6 +203,17 @@ test.each([
   expect(losses.some(({ reason }) => reason.startsWith("it calls"))).toBe(isMissing);
 });
 
+test("the import names the TCP ports that its policy would close", async () => {
+  const cache = `{${OWN}, kind: Workload, metadata: {name: cache, labels: {app: web}}, spec: {hosts: [a], serviceAccount: web, process: {user: redis}, services: [{name: cache, ports: [{port: 6379, protocol: TCP}]}]}}`;
+  const { losses } = await importInto(
+    [...MESH, validated(parse(cache))],
+    web(added(AUTHZ, grpc(), INBOUND)),
+  );
+  expect(losses.filter(changesTraffic)).toMatchObject([
+    { effect: "refuses", hint: "list 6379 as `notPorts` in each rule" },
+  ]);
+});
+
 test("the import reports an earlier result that it no longer writes", async () => {
   const { applied } = await importInto(MESH, edge(added(LOCAL, BUCKET)));
   const { losses } = await importInto(applied, edge(added(AUTHZ, grpc())));
