@@ -43,7 +43,6 @@ import type { FilteredExchange, StreamFilter } from "./stream-filter.ts";
 import { NO_FILTERS } from "./stream-filter.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
-const GATEWAY_TIMEOUT = 504;
 
 /** The downstream connection that an exchange serves. */
 export interface Downstream extends ClientConnection {
@@ -430,7 +429,7 @@ export class Exchange
   }
 
   /**
-   * Resets the connection. Once part of a response is sent, that is the only way to signal failure.
+   * Resets the connection. Once part of a response is sent, only gRPC has another way to signal failure.
    * If a filter still holds all of the response, the client gets `failure` instead.
    */
   cut(failure: Failure, flag: string = FAILURES.upstream_cut.flag): void {
@@ -440,7 +439,7 @@ export class Exchange
     }
     this.flags = flag;
     this.details = FAILURES.upstream_cut.details;
-    if (failure.status === GATEWAY_TIMEOUT && this.responseForwarder.endTimedOut(failure)) return;
+    if (this.responseForwarder.endWithStatus(failure)) return;
     this.finish();
     this.connection.breakOff();
   }

@@ -1,7 +1,9 @@
 // The response's direction of an Exchange: from the upstream or a local reply, through the stream
 // filters, to the ResponseWriter.
+
 import { hasMark } from "#agent/base/net/net.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
+import { grpcStatusOfHttp } from "#agent/protocol/grpc.ts";
 import type { ResponseHead } from "#agent/protocol/http1/head.ts";
 import { FAILURES, type Failure } from "#agent/proxy/upstream/failure.ts";
 import type { HttpUpstream } from "#agent/proxy/upstream/http-upstream.ts";
@@ -25,7 +27,7 @@ import { NO_FILTERS } from "./stream-filter.ts";
 import { isForwardableStatus, isValidUpgrade } from "./tunnel.ts";
 
 const UNAUTHORIZED = 401;
-const DEADLINE_EXCEEDED = 4;
+const SERVICE_UNAVAILABLE = 503;
 
 export class ResponseForwarder implements ResponseReceiver {
   readonly #exchange: ForwardedExchange;
@@ -283,9 +285,14 @@ export class ResponseForwarder implements ResponseReceiver {
     return true;
   }
 
-  /** A gRPC client would report a reset as INTERNAL. Returns false for any other response. */
-  endTimedOut(failure: Failure): boolean {
-    return this.#endWithTrailers({ ...localReply(failure), grpcStatus: DEADLINE_EXCEEDED });
+  /**
+   * Without a proxy, a gRPC client gets UNAVAILABLE or DEADLINE_EXCEEDED from a lost or slow server.
+   * It would report a reset as INTERNAL. Returns false if the response has not been ended.
+   */
+  endWithStatus(failure: Failure): boolean {
+    if (failure.status < SERVICE_UNAVAILABLE) return false;
+    const grpcStatus = Number(grpcStatusOfHttp(failure.status));
+    return this.#endWithTrailers({ ...localReply(failure), grpcStatus });
   }
 
   /** Ends a begun gRPC response with the reply's status. */

@@ -110,6 +110,17 @@ describe("the gRPC status", () => {
     expect(counted(denied, { response_code: "200", grpc_response_status: "7" })).toEqual([1, 1]);
   });
 
+  test("is UNAVAILABLE if the app dies during its response", () => {
+    const call = begun();
+    call.apps[0]?.headers(1, GRPC_HEAD, false);
+    call.apps[0]?.data(1, "\0\0\0\0\x01x");
+    settle(call.mesh);
+    call.apps[0]?.end.stream?.reset();
+    settle(call.mesh);
+    expect(call.client.take().at(-1)).toStartWith("HEADERS 1 grpc-status=14 ");
+    expect(counted(call, { grpc_response_status: "14" })).toEqual([1, 1]);
+  });
+
   test("is UNAVAILABLE if the app is down, and UNIMPLEMENTED without a route", () => {
     const down = grpcMesh();
     down.mesh.server.network.unlisten(8080);
