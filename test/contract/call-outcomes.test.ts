@@ -128,6 +128,7 @@ test.each<[string, string, Call]>([
   ["gRPC PERMISSION_DENIED", "denied", [200, "-", "7"]],
   ["429", "limited", [429, "RL"]],
   ["gRPC RESOURCE_EXHAUSTED", "limited", [200, "-", "8"]],
+  ["a gRPC call above a rate limit", "limited", [200, "RL", "14"]],
   ["500", "failed", [500, "-"]],
   ["a truncated response", "failed", [200, "UC"]],
   ["a reset without a response", "failed", [0, "LR"]],

@@ -52,7 +52,8 @@ function classifyTransfer(status: number, flags: string): Outcome {
 export function equivalentStatus(httpStatus: number, flags: string, grpcStatus?: string): number {
   // gRPC servers reject malformed headers with 4xx and INTERNAL.
   if (!grpcStatus || grpcStatus === "0" || httpStatus >= 400) return httpStatus;
-  // Without a route, the agent's 404 becomes UNIMPLEMENTED.
+  // As in Envoy, the agent's 429 becomes UNAVAILABLE, and its 404 without a route UNIMPLEMENTED.
+  if (flags === "RL") return 429;
   return flags === "NR" ? 404 : (HTTP_BY_GRPC_STATUS[Number(grpcStatus)] ?? 500);
 }
 

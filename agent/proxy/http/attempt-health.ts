@@ -1,8 +1,10 @@
 // Reports the responses and timeouts of one request's attempts to outlier detection. As in Envoy,
 // the gRPC status of a trailers-only response counts like its HTTP equivalent. Failures that the
 // client can cause count only with evidence against the endpoint (recent-successes.ts).
+
 import { GRPC_STATUSES } from "#agent/base/net/grpc-status.ts";
-import type { Stream } from "#agent/base/net/net.ts";
+import { hasMark, type Stream } from "#agent/base/net/net.ts";
+import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { AttemptFault } from "#agent/resilience/next-attempt.ts";
@@ -11,6 +13,7 @@ import type { AttemptedRequest } from "./attempted-request.ts";
 import type { ForwardPlan } from "./request/traffic-plan.ts";
 
 const HTTP_STATUSES = [...GRPC_STATUSES.values()].map(({ http }) => http);
+const BAD_REQUEST = 400;
 const DEADLINE_EXCEEDED = "4";
 const UNIMPLEMENTED = "12";
 /** A route's timeout does not count if the client took more of it to send the request. */
@@ -69,9 +72,10 @@ export class AttemptHealth {
     if (target !== undefined) this.#request.plan?.cluster?.report(target, verdict);
   }
 
-  reportStatus(status: number): void {
-    const { target } = this.#attempt;
+  reportStatus(received: number): void {
+    const { target, stream } = this.#attempt;
     const { plan, grpc } = this.#request;
+    const status = grpc.isFailed && hasMark(stream, MARK.clientError) ? BAD_REQUEST : received;
     const cluster = plan?.cluster;
     if (cluster === undefined || target === undefined) return;
     // gRPC servers reject malformed headers with 4xx and INTERNAL.

@@ -86,6 +86,7 @@ export class ResponseForwarder implements ResponseReceiver {
       return false;
     }
     if (exchange.attempts.retryOnStatus(head.status, isReusable)) return false;
+    if (exchange.grpc.isFailed) this.#forwardClientError();
     exchange.timing?.onResponse();
     if (exchange.entry !== undefined) {
       exchange.entry.responseStartMs = this.#context.nowMs();
@@ -105,6 +106,15 @@ export class ResponseForwarder implements ResponseReceiver {
     exchange.status = head.status;
     exchange.countMessages();
     return exchange.flushFilters(this.#pipeline.filters);
+  }
+
+  /** Of the 4xx statuses, only 429 becomes UNAVAILABLE. The flag distinguishes that from a failure. */
+  #forwardClientError(): void {
+    const exchange = this.#exchange;
+    if (!hasMark(exchange.attempts.stream, MARK.clientError)) return;
+    exchange.from.agent?.mark(MARK.clientError);
+    const { status, flag } = FAILURES.rate_limited;
+    if (exchange.grpc.status === grpcStatusOfHttp(status)) exchange.flags = flag;
   }
 
   #countResponse(status: number): void {
@@ -332,7 +342,10 @@ export class ResponseForwarder implements ResponseReceiver {
     let reply = given;
     for (const watcher of this.#exchange.filterState.watchers)
       reply = watcher.onLocalReply?.(reply) ?? reply;
-    if (isMeshError(reply)) this.#exchange.from.agent?.mark(MARK.meshError);
+    const { from, grpc } = this.#exchange;
+    if (isMeshError(reply)) from.agent?.mark(MARK.meshError);
+    if (grpc.isGrpc && reply.status >= 400 && reply.status < 500)
+      from.agent?.mark(MARK.clientError);
     return reply;
   }
 

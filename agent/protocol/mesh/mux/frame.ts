@@ -114,7 +114,13 @@ export type Role = "dialler" | "acceptor";
 /** Any other bit in a `mark` frame is a protocol error. */
 export const MARKS_FROM: Readonly<Record<Role, number>> = {
   dialler: MARK.lastAttempt,
-  acceptor: MARK.unprocessed | MARK.appReset | MARK.meshError | MARK.resent | MARK.buffered,
+  acceptor:
+    MARK.unprocessed |
+    MARK.appReset |
+    MARK.meshError |
+    MARK.resent |
+    MARK.buffered |
+    MARK.clientError,
 };
 
 interface FrameRule {

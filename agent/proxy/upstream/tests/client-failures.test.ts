@@ -1,7 +1,9 @@
 // Tests which failures of gRPC calls and which timeouts eject an endpoint. An ejection applies to
 // all clients of the agent, so one client must not be able to eject a healthy endpoint.
+
 import { expect, test } from "bun:test";
 import { TextEnd } from "#test/support/base/text-stream.ts";
+import { app as listen, responding } from "#test/support/http/http-conversation.ts";
 import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
 import { ADDRESSES, documents } from "#test/support/mesh/external-service.ts";
 
@@ -176,4 +178,23 @@ test.each([
     service.call(fields);
   }
   expect(service.ejections).toBe(0);
+});
+
+test("gRPC calls above the destination's rate limit eject nothing, and count as limited", () => {
+  const mesh = new DocumentMesh(
+    `{apiVersion: ironmesh.dev/v1, kind: RateLimit, metadata: {name: a}, spec: {limits: [{name: a, requests: 1, per: 1h}]}}
+---
+{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: a}, spec: {host: server, trafficPolicy: ${POLICY}}}`,
+    { sharesConnections: true },
+  );
+  listen(
+    mesh,
+    responding(() => "HTTP/1.1 200 OK\r\ngrpc-status: 0\r\ncontent-length: 0\r\n\r\n"),
+  );
+  for (let i = 0; i < 6; i++) {
+    mesh.dial("server", 80).send(`POST /a.A/Get HTTP/1.1\r\nhost: server\r\n${GRPC}\r\n`);
+    mesh.clock.pass(500);
+  }
+  expect(mesh.client.count("ironmesh_endpoint_ejections_total")).toBe(0);
+  expect(mesh.client.count("istio_requests_total", { response_flags: "RL" })).toBe(5);
 });

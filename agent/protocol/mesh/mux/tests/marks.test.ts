@@ -11,6 +11,7 @@ const SENDERS = [
   ["resent", "server"],
   ["lastAttempt", "client"],
   ["buffered", "server"],
+  ["clientError", "server"],
 ] as const;
 const OTHER = { client: "server", server: "client" } as const;
 
@@ -36,7 +37,7 @@ test.each(SENDERS)("the mark %s ends the session unless the %s sends it", (name,
   expect([receiver.stream?.agent?.marks, world.sessions[0]?.isOpen]).toEqual([0, false]);
 });
 
-test.each([64, 2 ** 31, 2 ** 31 + MARK.resent])("the unknown mark %d ends the session", (bits) => {
+test.each([128, 2 ** 31, 2 ** 31 + MARK.resent])("the unknown mark %d ends the session", (bits) => {
   const { world, receiver } = send("server", [bits]);
   expect([receiver.stream?.agent?.marks, world.sessions[0]?.isOpen]).toEqual([0, false]);
 });
