@@ -48,5 +48,5 @@ export interface AttemptedRequest extends UpstreamListener {
   armNext(): void;
   isPastDeadline(nowMs: number): boolean;
   fail(failure: Failure): void;
-  cut(failure: Failure): void;
+  cut(failure: Failure, flag?: string): void;
 }

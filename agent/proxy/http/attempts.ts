@@ -310,9 +310,14 @@ export class Attempts implements Waiter {
       this.health.reportTimeout("client");
       this.#exchange.giveUp(FAILURES.request_timeout);
     } else if (this.#exchange.state === "responding") {
-      this.health.reportLoss();
+      // Many servers end a response when they see their client's FIN.
+      const isCancelled = upstream?.hasHalfClosed === true;
+      if (!isCancelled) this.health.reportLoss();
       this.drop();
-      this.#exchange.cut(FAILURES.upstream_reset);
+      this.#exchange.cut(
+        FAILURES.upstream_reset,
+        isCancelled ? FAILURES.downstream_gone.flag : undefined,
+      );
     } else if (upstream === undefined || this.#recoverIfUnprocessed()) return;
     else if (upstream.hasHalfClosed && !upstream.hasResponse) this.#exchange.connection.hangUp();
     else this.#failed(resetFault(upstream, this.#context.nowMs()), FAILURES.upstream_reset);

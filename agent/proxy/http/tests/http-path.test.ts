@@ -214,6 +214,22 @@ describe("HTTP/1.1 on one connection", () => {
     expect(client.take()).toBe(ok());
   });
 
+  test("a response that its app ends at the client's FIN counts as cancelled, at both agents", () => {
+    const mesh = new MeshFixture();
+    const apps = app(mesh, () => "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n");
+    const client = dial(mesh);
+    client.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n");
+    settle(mesh);
+    client.stream?.endWrite();
+    settle(mesh);
+    apps[0]?.stream?.close();
+    settle(mesh);
+    const labels = { response_code: "200", response_flags: "DC" };
+    for (const host of [mesh.client, mesh.server])
+      expect(host.count("istio_requests_total", labels)).toBe(1);
+    expect(client.text).toEndWith("1\r\na\r\n");
+  });
+
   test("each request gets only its first 100 Continue", () => {
     const mesh = new MeshFixture();
     const interim = "HTTP/1.1 100 Continue\r\n\r\n";
