@@ -44,10 +44,12 @@ export class SendBuffer {
 
   /**
    * At the limit, retains the bytes of one more event and reports backpressure, until the peer has
-   * read them all.
+   * read them all. Raises the limit to at least `bytesMin`.
    */
-  waitAtLimit(): void {
-    if (this.#atLimit === "discarding" && this.#retainMax > 0) this.#atLimit = "waiting";
+  waitAtLimit(bytesMin = 0): void {
+    if (this.#atLimit !== "discarding" || this.#retainMax === 0) return;
+    this.#atLimit = "waiting";
+    this.#retainMax = Math.max(this.#retainMax, bytesMin);
   }
 
   /** The sent bytes now serve only peek(), so they are discarded at a smaller backlog. */

@@ -34,6 +34,9 @@ import { Retries } from "./retries.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
 
+/** A head and HTTP/2's default window. A stream that crosses a GOAWAY gets no more credit. */
+const REFUSED_BYTES_MAX = 131_072;
+
 type State = "idle" | "waiting" | "connecting" | "sent" | "backing_off";
 
 export class Attempts implements Waiter {
@@ -211,12 +214,7 @@ export class Attempts implements Waiter {
       return;
     }
     this.target = target;
-    if (
-      plan.pinned === undefined &&
-      target.dialHttp.is === "mesh" &&
-      cluster.view.targets.length > 1
-    )
-      this.#sendBuffer.waitAtLimit();
+    this.#retainUntilAccepted(target, plan.pinned === undefined && cluster.view.targets.length > 1);
     const perTryMs = plan.retry?.perTryTimeoutMs;
     if (perTryMs !== undefined) this.#tryDueMs = this.#context.nowMs() + perTryMs;
     const { connection } = this.#exchange;
@@ -232,6 +230,13 @@ export class Attempts implements Waiter {
       this.#use(cluster.dial(target, connection.preambleFor(cluster.view.greetings), source));
     } else if (cluster.wait(this)) this.#state = "waiting";
     else this.#exchange.fail(FAILURES.overflow);
+  }
+
+  /** A peer can refuse a request after it has taken the first bytes. Then all must be sent again. */
+  #retainUntilAccepted({ dialHttp }: Target, mayFailOver: boolean): void {
+    if (dialHttp.is === "mesh") {
+      if (mayFailOver) this.#sendBuffer.waitAtLimit();
+    } else if (dialHttp.wireProtocol === "http2") this.#sendBuffer.waitAtLimit(REFUSED_BYTES_MAX);
   }
 
   #limitDial(cluster: UpstreamCluster, target: Target): void {

@@ -1,6 +1,8 @@
 // Tests HTTP/2 clients and apps through two agents, including malformed frames and floods.
+
 import { describe, expect, test } from "bun:test";
 import { CODE, FLAG, FRAME, SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import { app, ok, responding, settle } from "#test/support/http/http-conversation.ts";
 import { blockOf, GET_FIELDS, Http2End, POST_FIELDS } from "#test/support/http/http2-end.ts";
 import {
@@ -446,6 +448,25 @@ describe("an HTTP/2 app", () => {
       "HEADERS 3 :status=204 END",
     ]);
     expect(apps[0]?.isClosed).toBe(true);
+  });
+
+  test("gets a large POST again that has crossed its GOAWAY", () => {
+    const { mesh, apps } = http2Mesh();
+    mesh.server.network.listen(8080, (stream) => {
+      const app = new Http2End("server").attach(stream);
+      app.isPolite = apps.push(app) > 1;
+    });
+    const client = new TextEnd();
+    client.attach(mesh.client.dialOut({ address: VIP, port: 80 }, client));
+    settle(mesh, 20);
+    client.send(
+      `POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 300000\r\n\r\n${"x".repeat(300_000)}`,
+    );
+    settle(mesh, 200);
+    apps[0]?.frame(FRAME.goaway, 0, 0, new Uint8Array(8));
+    settle(mesh, 200);
+    const data = apps[1]?.take().filter((frame) => frame.startsWith("DATA"));
+    expect([data?.join().match(/x/g)?.length, client.text]).toEqual([300_000, ""]);
   });
 
   test("gets no more concurrent streams than it allows, and the others use further connections", () => {
