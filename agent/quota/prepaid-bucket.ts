@@ -105,8 +105,11 @@ export class PrepaidBucket implements Requester {
   /** Negative tokens are a refund. */
   charge(tokens: number): void {
     const { table } = this.#deps;
-    if (tokens < 0) this.#distribute(-tokens);
-    else {
+    if (tokens < 0) {
+      this.#distribute(-tokens);
+      // A request that fails over needs its token at the next host now.
+      if (this.#surplus > 0) this.#enqueue();
+    } else {
       table.count(this.entry, "demand", Math.min(tokens, TOKENS_MAX));
       this.#debt += tokens - table.take(this.entry, tokens);
       this.refill();
