@@ -19,6 +19,7 @@ import { DENIED_RATIO } from "#agent/base/statistics/health.ts";
 import { PLAINTEXT } from "#agent/policy/explain/directory.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { figuresOf, isIdle, problemOf, rateHealth, refusedRatioOf } from "./edge-figures.ts";
+import { hasSuccess } from "./edge-outcomes.ts";
 import {
   countDenials,
   FIELD,
@@ -197,26 +198,33 @@ function countedOnce(history: History, window: Window): WindowSum[] {
 
 /** Where both ends reported the same traffic, picks one end's records. */
 function preferSourceReports(sums: readonly WindowSum[]): WindowSum[] {
-  const groups = Map.groupBy(sums, ({ record }) => {
-    const { source, destination, service, protocol } = record.facts;
-    return JSON.stringify([
-      source.identity,
-      service,
-      destination.namespace,
-      destination.workload,
-      protocol,
-    ]);
+  const callsKey = ({ record: { facts } }: WindowSum): string =>
+    JSON.stringify([facts.source.identity, facts.service, facts.protocol]);
+  const reported = new Set(
+    sums
+      .filter(({ record, sum }) => record.facts.reporter === "source" && !isIdle(sum))
+      .map(callsKey),
+  );
+  const groups = Map.groupBy(sums, (windowSum) => {
+    const { namespace, workload } = windowSum.record.facts.destination;
+    return `${callsKey(windowSum)} ${namespace}/${workload}`;
   });
   return [...groups.values()].flatMap((group) => {
     const bySource = group.filter(({ record }) => record.facts.reporter === "source");
     const byDestination = group.filter(({ record }) => record.facts.reporter === "destination");
     const isSourceSilent = bySource.every(({ sum }) => isIdle(sum));
     const isDestinationSilent = byDestination.every(({ sum }) => isIdle(sum));
-    return bySource.length > 0 && (!isSourceSilent || isDestinationSilent)
-      ? withDenials(withStalls(bySource, byDestination), byDestination)
-      : byDestination;
+    if (bySource.length > 0 && (!isSourceSilent || isDestinationSilent))
+      return withDenials(withStalls(bySource, byDestination), byDestination);
+    // No call of the client has ended at this workload, so these attempts were repeated elsewhere.
+    return byDestination.filter(
+      (failed) => !(hasOnlyFailed(failed.sum) && reported.has(callsKey(failed))),
+    );
   });
 }
+
+const hasOnlyFailed = (sum: Float64Array): boolean =>
+  !hasSuccess(sum) && rateHealth(sum) === "failing";
 
 /**
  * Replaces the source's stalls with the destination's. Only the destination sees whether the app has

@@ -448,3 +448,15 @@ describe("a host's breakdown", () => {
     expect(namesAfter("vm1", v1)).toEqual(["v1"]);
   });
 });
+
+test("a workload's failed attempts count only while their client reports no calls", () => {
+  const failedResponses = [{ status: 503, flags: "UF", count: 600 }];
+  report("vm3", [
+    sample("web", "shop", { reporter: "destination", destination: shopV2, failedResponses }),
+  ]);
+  clock.pass(10_000);
+  expect(graph().edges).toMatchObject([{ figures: { requests: 600, successRatio: 0 } }]);
+  report("vm1", [sample("web", "shop")]);
+  clock.pass(10_000);
+  expect(graph().edges).toMatchObject([{ figures: { requests: 600, successRatio: 1 } }]);
+});
