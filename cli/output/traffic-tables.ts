@@ -155,9 +155,10 @@ export function rateText(figures: Figures, protocol: EdgeView["protocol"]): stri
   const bytes = figures.sentBytesPerSecond + figures.receivedBytesPerSecond;
   const responses = figures.connections?.responsesPerSecond ?? 0;
   if (protocol === "tcp" && responses > 0) return `${decimal(responses)}/s, ${bytesText(bytes)}/s`;
+  if (protocol === "http" && figures.requestsPerSecond > 0)
+    return `${decimal(figures.requestsPerSecond)}/s`;
   if (figures.successRatio === undefined && !figures.refusedRatio)
     return bytes === 0 ? "-" : `${bytesText(bytes)}/s`;
-  if (protocol === "http") return `${decimal(figures.requestsPerSecond)}/s`;
   const opened = protocol === "udp" ? "flow/s" : "conn/s";
   return `${decimal(figures.connectionsPerSecond)} ${opened}, ${bytesText(bytes)}/s`;
 }
