@@ -121,9 +121,10 @@ export class RoutePrecedence {
     if (found === undefined) {
       problems.work?.spend(services.length * COMPARISON_WORK);
       const wider = services.find((one) => wildcardMatches(one.host, host));
+      const hasGateways = spec.gateways?.some((name) => name !== "mesh") === true;
       const reason =
         wider === undefined
-          ? "and there is no such service: the rules are unused"
+          ? `and there is no such service: the rules ${hasGateways ? "apply to it only at gateways" : "are unused"}`
           : `which is part of ${wider.host}, and connections to its ports carry no host name: write a ServiceEntry for ${host} with \`addresses\`, or the rules never apply`;
       problems.warn(title, path, `means ${host}, ${reason}`);
       return;
