@@ -71,6 +71,7 @@ export class Retries {
       const step = this.#claim(next, plan, cluster);
       if (step === undefined) continue;
       if (fault.reachedApp === "maybe" && step.is !== "retry") this.#resends++;
+      this.#failover.hasDialFailed = fault.cause === "connect_failure";
       return step;
     }
     return undefined;

@@ -13,6 +13,8 @@ export class Failover {
   tried = NONE;
   /** The hash that selects the endpoint, with consistent hashing. */
   hash: number | undefined;
+  /** Set if a retry follows a failed dial. It then prefers an ejected target to a tried one. */
+  hasDialFailed = false;
   #isPinned = false;
   /** The position of the last pod that did not get its whole connect timeout. */
   #slow: number | undefined;
@@ -26,6 +28,7 @@ export class Failover {
 
   forgetTried(): void {
     this.tried = NONE;
+    this.hasDialFailed = false;
     this.#slow = undefined;
   }
 
@@ -33,14 +36,19 @@ export class Failover {
   select(cluster: UpstreamCluster, pinned: Target | undefined): Target | undefined {
     this.#isPinned = pinned !== undefined;
     this.position = this.#isPinned ? -1 : cluster.pick(this.tried, this.hash);
+    if (this.hasDialFailed && !this.#isPinned && this.tried.includes(this.position)) {
+      const ejected = cluster.pickEjected(this.tried);
+      if (ejected >= 0) this.position = ejected;
+    }
     return pinned ?? cluster.target(this.position);
   }
 
-  /** Fails over to an untried target, or else to the pod that was only slow. */
+  /** Fails over to an untried target, or else to the pod that was only slow, or else to an ejected target. */
   next(cluster: UpstreamCluster): Target | undefined {
     let position = this.#pickUntried(cluster);
     if (position < 0) {
-      position = this.#slow ?? -1;
+      position =
+        this.#slow ?? (this.#isSpent ? -1 : cluster.pickEjected([...this.tried, this.position]));
       this.#slow = undefined;
     }
     if (position < 0) return undefined;
@@ -57,8 +65,12 @@ export class Failover {
     return true;
   }
 
+  get #isSpent(): boolean {
+    return this.#isPinned || this.count >= FAILOVERS_MAX;
+  }
+
   #pickUntried(cluster: UpstreamCluster): number {
-    if (this.#isPinned || this.count >= FAILOVERS_MAX) return -1;
+    if (this.#isSpent) return -1;
     const tried = [...this.tried, this.position];
     const position = cluster.pick(tried, this.hash);
     return tried.includes(position) ? -1 : position;

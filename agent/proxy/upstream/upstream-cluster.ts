@@ -10,7 +10,7 @@ import type { PreambleBytes } from "#agent/proxy/connection/upstream-preamble.ts
 import { Balancer } from "#agent/resilience/balancer.ts";
 import { isDown, vouchFor } from "#agent/resilience/host-health.ts";
 import { LocalityBalancer } from "#agent/resilience/locality-balancer.ts";
-import { OutlierDetector, type Verdict } from "#agent/resilience/outlier.ts";
+import { isEjected, OutlierDetector, type Verdict } from "#agent/resilience/outlier.ts";
 import { recentRequests, recordRequest } from "#agent/resilience/recent-requests.ts";
 import { RecentSuccesses } from "#agent/resilience/recent-successes.ts";
 import { retriesMax } from "#agent/resilience/retry.ts";
@@ -144,6 +144,23 @@ export class UpstreamCluster {
     if (lookups !== undefined)
       for (const name of lookups.names) this.#context.names.use(name, nowMs);
     return this.#balancer.pick(nowMs, tried, hash);
+  }
+
+  /**
+   * For work that no other endpoint can take: the position of an untried, ejected target, or -1. Below
+   * a maxEjectionPercent of 100, those endpoints cannot be ejected in its place.
+   */
+  pickEjected(tried: readonly number[]): number {
+    const { outlier, targets } = this.view;
+    if (outlier === undefined || outlier.maxEjectionPercent >= 100) return -1;
+    const { slots } = this.#context.deps;
+    const nowMs = this.#context.nowMs();
+    return targets.findIndex(
+      ({ endpoint }, position) =>
+        !tried.includes(position) &&
+        !isDown(slots, endpoint) &&
+        isEjected(slots.read(endpoint.slots.ejectedUntilMs), nowMs),
+    );
   }
 
   /** Returns the positions of all targets with the same locality priority as one of these. */

@@ -348,3 +348,32 @@ describe("TCP", () => {
     expect([accepted, client.closed?.is]).toEqual([1, "failed"]);
   });
 });
+
+test.each([
+  ["HTTP", "http", {}],
+  ["TCP", "tcp", {}],
+  ["HTTP without agents", "http", { mesh: undefined }],
+] as const)(
+  "an ejected app that has restarted takes over from the last other one: %s",
+  (_name, protocol, more) => {
+    const ports = service().ports.map((port) => ({ ...port, protocol }));
+    const client = {
+      services: [service({ ports })],
+      clusters: [cluster({ endpoints: [0, 1], outlier })],
+      endpoints: [endpoint(0, more), endpoint(1, more)],
+    };
+    const { mesh, hosts, listen } = serviceOn({ port: { protocol }, client });
+    for (const running of [1, 0]) {
+      const streams: Stream[] = [];
+      listen(running, (stream) => {
+        streams.push(stream);
+        collecting([], 2)(stream);
+      });
+      for (let i = 0; i < 6; i++) expect(sendRequest(mesh, post("hi"), 500)).toBe(ok());
+      expect(mesh.client.count("ironmesh_endpoint_ejections_total")).toBe(1);
+      hosts[running]?.network.unlisten(8080);
+      for (const stream of streams) stream.close();
+      settle(mesh);
+    }
+  },
+);
