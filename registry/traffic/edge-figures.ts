@@ -158,7 +158,7 @@ const FLAGS: Readonly<Record<string, string>> = {
   UO: "a connection pool limit",
   UC: "the upstream closed the connection early",
   UPE: "the app's response is not valid HTTP",
-  UT: "the route's timeout",
+  UT: "the route's timeout, or a gRPC deadline",
   SI: "the stream's idle timeout",
   DPE: "the client's request is not valid",
   DC: "the client disconnected",

@@ -460,8 +460,9 @@ export class Exchange
   abandon(isUndecided = false): void {
     if (this.state === "over" && !isUndecided) return;
     // A gRPC client cancels at its deadline, a little before the agent's own timer fires.
-    if (this.#context.nowMs() > this.startMs + this.grpc.timeoutMs / 2)
-      this.attempts.health.reportTimeout("client");
+    const elapsedMs = this.#context.nowMs() - this.startMs;
+    if (elapsedMs > this.grpc.timeoutMs / 2) this.attempts.health.reportTimeout("client");
+    this.grpc.onCancelled(elapsedMs);
     this.attempts.drop();
     this.flags = FAILURES.downstream_gone.flag;
     this.details = FAILURES.downstream_gone.details;

@@ -18,6 +18,9 @@ import { type WebCall, webCallOf } from "./grpc-web-call.ts";
 import type { ForwardPlan, LocalReply } from "./traffic-plan.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;
+const DEADLINE_EXCEEDED = "4";
+/** Clients round their grpc-timeout up, and the request may take longer to arrive than its cancellation. */
+const DEADLINE_SHARE_MIN = 0.8;
 
 let lastTimeout: { readonly ms: number; readonly field: Uint8Array } = {
   ms: NEVER,
@@ -106,6 +109,11 @@ export class GrpcCall {
   ended({ trailers, trailerBytes }: BodyReader): void {
     if (!this.isGrpc || trailerBytes === 0) return;
     this.status = statusInTrailers(trailers, trailerBytes) ?? this.status;
+  }
+
+  /** Records the status that the client has seen, if its deadline is why it has cancelled the call. */
+  onCancelled(elapsedMs: number): void {
+    if (elapsedMs >= DEADLINE_SHARE_MIN * this.timeoutMs) this.status ||= DEADLINE_EXCEEDED;
   }
 
   get isFailed(): boolean {

@@ -166,6 +166,23 @@ describe("the gRPC deadline", () => {
     }
   });
 
+  test.each([
+    [100, 0],
+    [940, 1],
+  ])("of 1 s, if its client cancels after %d ms, counts as exceeded %d times", (afterMs, count) => {
+    for (const hasHead of [true, false]) {
+      const call = begun({}, [["grpc-timeout", "1S"]]);
+      if (hasHead) call.apps[0]?.headers(1, GRPC_HEAD, false);
+      settle(call.mesh, afterMs);
+      call.client.word(FRAME.rstStream, 1, CODE.cancel);
+      settle(call.mesh);
+      expect(counted(call, { response_flags: "DC", grpc_response_status: "4" })).toEqual([
+        count,
+        count,
+      ]);
+    }
+  });
+
   test("ends a call during an injected delay, which then reaches no app", () => {
     const { mesh, client, apps } = grpcMesh();
     const fault = { delay: { percent: 100, ms: 1_000 } };
