@@ -16,8 +16,8 @@ export class FilterState {
   watchers = NO_WATCHERS;
   /** Undefined unless an access log, a tap or the client's agent needs the request's phases. */
   timing: RequestTiming | undefined;
-  /** As in Envoy, a client gets only one 100 Continue. Some send their body again for each. */
-  hasContinued = false;
+  /** The number of the last attempt with a 100 Continue. 0: the agent has sent its own. */
+  continuedBy: number | undefined;
 
   /** The pause that has just ended. Undefined on the first pass through the chain. */
   pause: Pause | undefined;
@@ -48,7 +48,7 @@ export class FilterState {
     this.pipeline.close();
     this.watchers = NO_WATCHERS;
     this.timing = undefined;
-    this.hasContinued = false;
+    this.continuedBy = undefined;
     this.pause = undefined;
     this.passedCount = 0;
     this.#objects = NONE;

@@ -123,8 +123,8 @@ const CONTINUE = bytesOf("HTTP/1.1 100 Continue\r\n\r\n");
  * response.
  */
 export function sendContinue(client: Stream, state: FilterState): boolean {
-  if (state.hasContinued) return true;
+  if (state.continuedBy !== undefined) return true;
   const written = client.write(CONTINUE, 0, CONTINUE.length);
-  state.hasContinued = written > 0;
+  if (written > 0) state.continuedBy = 0;
   return written <= 0 || written === CONTINUE.length;
 }

@@ -56,11 +56,13 @@ export class ResponseForwarder implements ResponseReceiver {
   /** Forwards a 1xx response, which is parsed in the thread's response head. */
   forwardInterim(bytes: Uint8Array, headEnd: number): void {
     const head = this.#context.responseHead;
-    const { filterState } = this.#exchange;
+    const { filterState, attempts } = this.#exchange;
     if (head.status === 100) {
       this.#request.onContinue();
-      if (filterState.hasContinued) return;
-      filterState.hasContinued = true;
+      // A filter or a retry must not add one, because some clients send their body again for each.
+      const { continuedBy = attempts.attempts } = filterState;
+      filterState.continuedBy = attempts.attempts;
+      if (continuedBy !== attempts.attempts) return;
     }
     // As in Envoy, a route's `remove` also applies to 103 Early Hints.
     for (const { remove } of this.#exchange.plan?.responseEdits ?? [])

@@ -230,20 +230,6 @@ describe("HTTP/1.1 on one connection", () => {
     expect(client.text).toEndWith("1\r\na\r\n");
   });
 
-  test("each request gets only its first 100 Continue", () => {
-    const mesh = new MeshFixture();
-    const interim = "HTTP/1.1 100 Continue\r\n\r\n";
-    app(mesh, (end) => (end.text.endsWith("body") ? interim + ok() : interim));
-    const client = dial(mesh);
-    for (let i = 0; i < 2; i++) {
-      client.send("PUT / HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: 4\r\n\r\n");
-      settle(mesh);
-      client.send("body");
-      settle(mesh);
-      expect(client.take()).toBe(interim + ok());
-    }
-  });
-
   test("an early response to an incomplete request reaches the client whole", () => {
     const mesh = new MeshFixture();
     app(mesh, (end) => (end.bytesReceived > 1000 ? undefined : status(413)));

@@ -115,6 +115,25 @@ describe("HTTP", () => {
     },
   );
 
+  test("a retry adds no second 100 Continue", () => {
+    const retry = {
+      attempts: 1,
+      on: [],
+      statusCodes: [503],
+      backoffBaseMs: 1,
+      perTryTimeoutMs: undefined,
+    };
+    const { mesh, listen } = serviceOn({
+      client: { services: [service({}, [forwardRoute({ retry })])] },
+    });
+    const interim = "HTTP/1.1 100 Continue\r\n\r\n";
+    const failed: string[] = [];
+    listen(0, collecting(failed, 2, `${interim}HTTP/1.1 503 No\r\ncontent-length: 0\r\n\r\n`));
+    listen(1, collecting([], 2, interim + ok()));
+    for (let i = 0; i < 4; i++) expect(sendRequest(mesh, post("hi"), 500)).toBe(interim + ok());
+    expect(failed).not.toBeEmpty();
+  });
+
   test("failovers do not use the retry budget", () => {
     const { mesh, listen } = serviceOn({ client: { services: [service()] } });
     listen(1, collecting([], 2));
