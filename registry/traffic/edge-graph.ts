@@ -15,6 +15,7 @@ import {
   UNKNOWN,
   WINDOW_SECONDS_MIN,
 } from "#agent/api/session/edges.ts";
+import { remainder } from "#agent/base/statistics/call-outcome.ts";
 import { DENIED_RATIO } from "#agent/base/statistics/health.ts";
 import { PLAINTEXT } from "#agent/policy/explain/directory.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
@@ -215,12 +216,22 @@ function preferSourceReports(sums: readonly WindowSum[]): WindowSum[] {
     const isSourceSilent = bySource.every(({ sum }) => isIdle(sum));
     const isDestinationSilent = byDestination.every(({ sum }) => isIdle(sum));
     if (bySource.length > 0 && (!isSourceSilent || isDestinationSilent))
-      return withDenials(withStalls(bySource, byDestination), byDestination);
+      return withDenials(withStalls(bySource, byDestination), byDestination).map(withoutRetries);
     // No call of the client has ended at this workload, so these attempts were repeated elsewhere.
     return byDestination.filter(
       (failed) => !(hasOnlyFailed(failed.sum) && reported.has(callsKey(failed))),
     );
   });
+}
+
+/** A connection that fails over counts once, at its last endpoint. */
+function withoutRetries(reported: WindowSum): WindowSum {
+  const retried = reported.sum[FIELD.retriedDials] ?? 0;
+  if (retried === 0) return reported;
+  const sum = reported.sum.slice();
+  for (const field of [FIELD.opened, FIELD.broken, FIELD.failedDials])
+    sum[field] = remainder(sum[field] ?? 0, retried);
+  return { ...reported, sum };
 }
 
 const hasOnlyFailed = (sum: Float64Array): boolean =>
@@ -264,6 +275,9 @@ function withDenials(
     sum[FIELD.opened] = Math.max(sum[FIELD.opened] ?? 0, sum[FIELD.denied] ?? 0);
     responses.push(...reported.responses);
   }
+  // This client learns of each failed dial, so a difference is only in the times of the reports.
+  if (bySource.some((reported) => reported.sum[FIELD.retriedDials] !== 0))
+    return [{ ...first, sum, responses }, ...others];
   const failedDials = (sums: readonly Pick<WindowSum, "sum">[]): number =>
     sums.reduce((all, reported) => all + (reported.sum[FIELD.failedDials] ?? 0), 0);
   const unseen = Math.max(0, failedDials(byDestination) - failedDials([{ sum }, ...others]));

@@ -29,6 +29,7 @@ const COUNTS = [
   "sentBytes",
   "receivedBytes",
   "failedDials",
+  "retriedDials",
   "resets",
   "responses",
   "blockingReads",

@@ -493,6 +493,7 @@ describe("each exception of the rules has a purpose", () => {
     ["clients without a pool become busy", [70, tcp({ opened: 2, responses: 2 })], [60, tcp({ ...POOL, opened: 900, responses: 900 })]],
     ["a pool's clients begin to download", [70, tcp(POOL)], [60, tcp({ ...CHURN, responses: 0 })]],
     ["a change causes 404s for 2 s", [70, http(5_000)], CHANGE, [5, http(5_000)], [5, http(3_250, 404, 1_750)], [20, http(5_000)]],
+    ["connections fail over", [30, [...tcp({ ...POOL, ...FAILED_DIALS, opened: 10, retriedDials: 5 }), ...tcp({ ...FAILED_DIALS, failedDials: 7, reporter: "destination" })]]],
     ["a busy pool grows", [70, tcp(POOL)], [60, tcp({ ...POOL, opened: 50 })]],
   ])("there is no alarm if %s", async (_name, ...phases) => {
     expect((await runPhases(phases)).codes).toEqual([]);

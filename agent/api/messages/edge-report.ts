@@ -63,6 +63,8 @@ const trafficCounts = z.strictObject({
   // The following counts are absent if they are 0, as on every HTTP edge.
   /** The part of `broken` that did not reach the endpoint. */
   failedDials: count.optional(),
+  /** The part of `failedDials` after which the client's connection failed over. */
+  retriedDials: count.optional(),
   /** Open connections that the server or the network reset. Some apps end so, so they are not `broken`. */
   resets: count.optional(),
   /** Responses on TCP connections. `latencies` has their times. */

@@ -90,6 +90,7 @@ export class ExpressionTags implements CallTags {
       traffic,
       responses: standard.responses,
       denied: () => standard.denied(),
+      retried: () => standard.retried(),
       opened() {
         for (const family of all) family.opened();
       },

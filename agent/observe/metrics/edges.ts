@@ -219,6 +219,8 @@ function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
       const outcome = closeOutcomeOf(labels["response_flags"] ?? "-");
       return outcome && countAs(outcome);
     }
+    case "ironmesh_tcp_connections_retried_total":
+      return countAs("retriedDials");
     case "ironmesh_tcp_connections_reset_total":
       return countAs("resets");
     case "ironmesh_tcp_response_duration_milliseconds":

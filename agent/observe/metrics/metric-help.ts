@@ -69,6 +69,8 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_requests_denied_total: "Requests that an AuthorizationPolicy denied.",
   ironmesh_retries_refused_total: "Retries beyond the retry budget.",
   ironmesh_route_requests_total: "Requests on routes with a statPrefix.",
+  ironmesh_tcp_connections_retried_total:
+    "Closed TCP connections that failed over to another endpoint.",
   ironmesh_tcp_connections_denied_total: "TCP connections that a policy denied.",
   ironmesh_tcp_connections_reset_total:
     "Open TCP connections that the server or the network reset.",

@@ -22,7 +22,7 @@ export interface FamilyTable {
 
 export type ConnectionCounters = Pick<
   ConnectionFamily,
-  "traffic" | "responses" | "opened" | "denied" | "addBytes" | "closed"
+  "traffic" | "responses" | "opened" | "denied" | "retried" | "addBytes" | "closed"
 >;
 
 /** Counts calls again, under the tags whose values are expressions. See expression-tags.ts. */
@@ -293,6 +293,11 @@ export class ConnectionFamily {
   /** Counts a connection that policy denied before it was opened. */
   denied(): void {
     this.#table.counter("ironmesh_tcp_connections_denied_total", this.#labels).add();
+  }
+
+  /** Counts an opened connection whose app was unreachable, and which is dialled again. closed() follows. */
+  retried(): void {
+    this.#table.counter("ironmesh_tcp_connections_retried_total", this.#labels).add();
   }
 
   /** As in Istio, `received` is bytes from downstream and `sent` is bytes to downstream. */

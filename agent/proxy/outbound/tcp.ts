@@ -349,6 +349,7 @@ class OutboundTcp implements RelayHooks, DialledConnection {
     return this.#dialler.onDialFailed(code);
   }
   onEndpointLeft(flags: "UF" | "-"): void {
+    if (flags === "UF") this.#family?.retried();
     this.#family?.closed(flags); // set if the connection to the endpoint's agent had opened
     this.#family = undefined;
   }

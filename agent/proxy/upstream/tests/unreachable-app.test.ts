@@ -281,6 +281,7 @@ describe("TCP", () => {
       expect(Math.max(...refusals())).toBeGreaterThan(0);
       const count = (name: string) => mesh.client.count(`istio_tcp_connections_${name}_total`);
       expect(count("opened")).toBe(count("closed"));
+      expect(mesh.client.count("ironmesh_tcp_connections_retried_total")).toBe(count("opened") - 3);
     },
   );
 
