@@ -17,6 +17,7 @@ import {
 } from "#agent/api/session/edges.ts";
 import { remainder } from "#agent/base/statistics/call-outcome.ts";
 import { DENIED_RATIO } from "#agent/base/statistics/health.ts";
+import { taskWorkloadOf } from "#agent/base/task-mark.ts";
 import { PLAINTEXT } from "#agent/policy/explain/directory.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { figuresOf, isIdle, problemOf, rateHealth, refusedRatioOf } from "./edge-figures.ts";
@@ -295,7 +296,7 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
   for (const { record, sum, responses } of sums) {
     const { source, destination, service, protocol, security } = record.facts;
     const isFromOutside = isIngress(record.facts);
-    const from = isFromOutside ? INGRESS : naming.caller(source);
+    const from = isFromOutside ? INGRESS : naming.client(record.facts);
     const to = isFromOutside ? naming.caller(destination) : naming.called(service, destination);
     // A gateway's own responses went nowhere, and its ingress edge has them.
     if (to === ELSEWHERE && security === UNKNOWN && gateways.has(from.id)) continue;
@@ -366,6 +367,21 @@ class Naming {
       this.#by === "service" ? (this.#facts.workload(namespace, name)?.services ?? []) : [];
     if (service !== undefined && this.#facts.services.has(service)) return this.service(service);
     return { id: `workload/${namespace}/${name}`, name, namespace, kind: "workload" };
+  }
+
+  /** A destination sees only an identity and a host. If several workloads have both, it cannot name one. */
+  client({ reporter, source }: SummedEdge["facts"]): Node {
+    const named = this.caller(source);
+    if (reporter === "source") return named;
+    const guessed = this.#facts.workload(source.namespace, source.workload);
+    const isAmbiguous = this.#facts
+      .workloadsOf(source.identity)
+      .some(
+        ({ namespace, name, labels, hosts }) =>
+          guessed?.hosts.isDisjointFrom(hosts) !== true &&
+          this.#workload(namespace, taskWorkloadOf(name, labels) ?? name).id !== named.id,
+      );
+    return isAmbiguous ? identityNode(source.identity, source.namespace) : named;
   }
 
   caller({ workload, namespace, identity }: EdgeEnd): Node {

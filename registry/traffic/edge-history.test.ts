@@ -460,3 +460,18 @@ test("a workload's failed attempts count only while their client reports no call
   clock.pass(10_000);
   expect(graph().edges).toMatchObject([{ figures: { requests: 600, successRatio: 1 } }]);
 });
+
+test("a destination's report names a shared service account, unless the host shows the workload", () => {
+  const known = sample("shop", "web", { reporter: "destination" });
+  report("vm1", [known, { ...known, source: { ...known.source, workload: UNKNOWN } }]);
+  clock.pass(10_000);
+  const clients = (by: "service" | "workload") =>
+    graph(60, by)
+      .edges.map(({ source }) => source)
+      .sort();
+  expect(clients("workload")).toEqual([
+    `identity/${known.source.identity}`,
+    "workload/default/shop",
+  ]);
+  expect(clients("service")).toEqual(["service/shop.default.mesh"]);
+});
