@@ -207,6 +207,8 @@ function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
     }
     case "ironmesh_requests_abandoned_total":
       return (edge, [count = 0]) => edge.addResponses(0, "DC", count);
+    case "ironmesh_late_responses_total": // these requests have counted as abandoned
+      return (edge, [count = 0]) => edge.addRequests("succeeded", -count);
     case "istio_request_duration_milliseconds":
       return (edge, grown) => edge.addLatencies(grown);
     case "istio_tcp_connections_opened_total":

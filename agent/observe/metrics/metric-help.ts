@@ -62,6 +62,7 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_rate_limit_shared_total: "Callers that had to share a rate limit bucket.",
   ironmesh_rate_limited_total: "Requests that a RateLimit rejected.",
   ironmesh_rls_checks_total: "Checks by external rate limit services.",
+  ironmesh_late_responses_total: "Successful responses to abandoned requests.",
   ironmesh_requests_abandoned_total:
     "Requests that still waited for the app after their client had closed.",
   ironmesh_request_stalls_total:

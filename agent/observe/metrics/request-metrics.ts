@@ -196,6 +196,11 @@ export class RequestFamily {
     this.#table.counter("ironmesh_requests_abandoned_total", this.#labels).add();
   }
 
+  /** Counts an abandoned request that has ended as a success, which its client has probably not read. */
+  succeededLate(): void {
+    this.#table.counter("ironmesh_late_responses_total", this.#labels).add();
+  }
+
   #messageCounter(name: string): Counter {
     return this.#table.counter(name, { ...this.#labels, request_protocol: "grpc" });
   }

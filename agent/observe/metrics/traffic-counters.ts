@@ -131,7 +131,8 @@ export class TrafficCounters {
     const failedResponses = [...this.#failedResponses.values()]
       .sort((a, b) => b.count - a.count)
       .slice(0, FAILURES_PER_EDGE_MAX);
-    const requests = this.#requests;
+    // A report may read a late response before the request that it cancels out.
+    const requests = Math.max(0, this.#requests);
     return { requests, ...this.#outcomes, failedResponses, latencies, ...this.#connections };
   }
 

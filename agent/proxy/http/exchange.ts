@@ -370,6 +370,11 @@ export class Exchange
     this.#countStall();
   }
 
+  /** True if the client had half-closed while it waited for over a second. */
+  get isAbandoned(): boolean {
+    return this.#stall.isAbandoned;
+  }
+
   #countStall(): void {
     const isWaiting =
       this.state === "trying" || this.state === "delayed" || this.paused !== undefined;

@@ -2,7 +2,7 @@
 // traces, the access log and the flight recorder.
 
 import type { Stream } from "#agent/base/net/net.ts";
-import { classifyCall } from "#agent/base/statistics/call-outcome.ts";
+import { classifyCall, weightOf } from "#agent/base/statistics/call-outcome.ts";
 import type { Exchange } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
@@ -33,9 +33,13 @@ export function endRequest(
     exchange.grpc.label,
   );
   handler.ingress?.countRequest(exchange.status, exchange.flags, exchange.grpc.label);
+  let outcome = classifyCall(exchange.status, exchange.flags, exchange.grpc.label);
+  if (exchange.isAbandoned && weightOf(outcome, "status") === "success") {
+    family.succeededLate();
+    outcome = "unanswered";
+  }
   const { breakdown } = family;
   if (breakdown !== undefined) {
-    const outcome = classifyCall(exchange.status, exchange.flags, exchange.grpc.label);
     breakdown.countRoute(exchange.plan?.name, outcome, nowMs - exchange.startMs);
     // A request that ends during a backoff has no attempt left to count.
     if (nowMs >= exchange.attemptStartMs)

@@ -8,12 +8,12 @@ export type StallEvent = "stalled" | "abandoned";
 export class StallTimer {
   dueMs = Number.POSITIVE_INFINITY;
   #startMs = 0;
-  #isAbandoned = false;
+  isAbandoned = false;
 
   start(nowMs: number): void {
     this.#startMs = nowMs;
     this.dueMs = nowMs + STALL.afterMs;
-    this.#isAbandoned = false;
+    this.isAbandoned = false;
   }
 
   /** Reports the events that are due, and moves `dueMs` on. */
@@ -23,8 +23,8 @@ export class StallTimer {
     this.dueMs = nowMs + (isEarly ? STALL.everyMs : STALL.laterEveryMs);
     if (isEarly) report("stalled");
     // A frozen app ignores its client's FIN, so the request does not end when the client gives up.
-    if (this.#isAbandoned || !hasHalfClosed) return;
-    this.#isAbandoned = true;
+    if (this.isAbandoned || !hasHalfClosed) return;
+    this.isAbandoned = true;
     report("abandoned");
   }
 }
