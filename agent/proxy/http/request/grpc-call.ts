@@ -37,12 +37,15 @@ export class GrpcCall {
   hasStatus = false;
   /** Set if the client uses gRPC-Web and the app gRPC. */
   web: WebCall | undefined;
+  /** Any other response would look complete with trailers, for example to a cache. */
+  #hasGrpcResponse = false;
   readonly #requests = new MessageCounter();
   readonly #responses = new MessageCounter();
 
   forget(): void {
     this.isGrpc = false;
     this.hasStatus = false;
+    this.#hasGrpcResponse = false;
     this.timeoutMs = NEVER;
     this.status = "";
     this.web = undefined;
@@ -88,7 +91,8 @@ export class GrpcCall {
     body.watcher = undefined;
     if (!this.isGrpc) return;
     this.#responses.begin();
-    if (isGrpc(head)) body.watcher = this.#responses;
+    this.#hasGrpcResponse = isGrpc(head);
+    if (this.#hasGrpcResponse) body.watcher = this.#responses;
   }
 
   /** Reads the status from a response head, for trailers-only responses. */
@@ -127,7 +131,7 @@ export class GrpcCall {
 
   /** The last chunk and the trailers that end a begun response with the reply's status. */
   endWith({ grpcStatus, body }: LocalReply): Uint8Array | undefined {
-    if (!this.isGrpc || this.web !== undefined || !grpcStatus) return undefined;
+    if (!this.#hasGrpcResponse || this.web !== undefined || !grpcStatus) return undefined;
     this.status = `${grpcStatus}`;
     return bytesOf(
       `0\r\ngrpc-status: ${grpcStatus}\r\ngrpc-message: ${grpcMessage(body.trim())}\r\n\r\n`,

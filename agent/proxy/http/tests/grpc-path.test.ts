@@ -183,6 +183,14 @@ describe("the gRPC deadline", () => {
     }
   });
 
+  test("resets a begun response that is not gRPC, so that it cannot look complete", () => {
+    const call = begun({}, [["grpc-timeout", "300m"]]);
+    call.apps[0]?.headers(1, [[":status", "200"]], false);
+    call.apps[0]?.data(1, "<html>");
+    settle(call.mesh, 400);
+    expect(call.client.take().at(-1)).toStartWith("RST 1 ");
+  });
+
   test("ends a call during an injected delay, which then reaches no app", () => {
     const { mesh, client, apps } = grpcMesh();
     const fault = { delay: { percent: 100, ms: 1_000 } };
