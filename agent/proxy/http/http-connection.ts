@@ -52,6 +52,9 @@ import { countMessages, countRetry, countStall, endRequest } from "./request-end
 import { QueuedRouting } from "./routing-queue.ts";
 import { openTunnel, type Upgrade } from "./tunnel.ts";
 
+/** One mark for each of these, so that tiny frames cannot cause a flood of marks. */
+const BUFFERED_MARK_BYTES = 16_384;
+
 /** The first byte of a ClientHello (RFC 8446 5.1). */
 const TLS_HANDSHAKE = 22;
 
@@ -145,7 +148,8 @@ export class HttpConnection
       buffered.add(bytes, start, end);
       if (!(buffered instanceof PausedRequest)) return;
       if (buffered.deliverBody(bytes, start, end) === true) this.#decide(buffered);
-      else this.#stream.agent?.mark(MARK.buffered);
+      else if (buffered.length % BUFFERED_MARK_BYTES < end - start)
+        this.#stream.agent?.mark(MARK.buffered);
     } else if (buffered.addToHead(bytes, start, end, this.#headLimits))
       this.#takeBuffered(buffered);
   }
