@@ -107,10 +107,13 @@ function arrivingRules(family: Family): readonly string[] {
 
 function leavingRules({ digit, ip }: Family): readonly string[] {
   const key = `${ip} daddr . tcp dport . tcp sport`;
-  return HEADER_WORDS.map(
-    (words) =>
-      `${withData(words)} ${key} @fresh${digit} delete @fresh${digit} { ${key} } add @began_greeting { tcp sport counter };`,
-  );
+  const count = (opening: string): string =>
+    `${key} @fresh${digit} delete @fresh${digit} { ${key} } add @began_${opening} { tcp sport counter };`;
+  return HEADER_WORDS.flatMap((words) => [
+    // An HTTP/2 server may send its SETTINGS first: a length, the type 4, no flags and the stream 0.
+    `tcp doff ${words} @th,${words * 32 + 24},48 0x040000000000 ${count("http2")}`,
+    `${withData(words)} ${count("greeting")}`,
+  ]);
 }
 
 function openingRules(): string {

@@ -29,6 +29,7 @@ const status = (host: HostName, uid: number, port: number, more = ""): Promise<s
   sh(host, uid, `curl -s -m 5 -o /dev/null -w '%{http_code}' ${more} http://${ADDRESS.b}:${port}/`);
 const EVERY_PORT = `curl -s -m 5 -w '%{http_code} ' http://${ADDRESS.b}:${APPS}/ --next -sk -m 5 -w '%{http_code} ' https://${ADDRESS.b}:${APPS + 2}/
   curl -s -m 5 --http2-prior-knowledge http://${ADDRESS.b}:${APPS + 4}/
+  timeout 5 head -c 9 < /dev/tcp/${ADDRESS.b}/${APPS + 4} > /dev/null
   timeout 5 head -c 4 < /dev/tcp/${ADDRESS.b}/${APPS + 1}
   exec 3<> /dev/udp/${ADDRESS.b}/${APPS + 3}; echo -n hi >&3; timeout 3 head -c 2 <&3`;
 
