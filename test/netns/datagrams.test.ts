@@ -2,7 +2,7 @@
 // left alone, and that removal leaves nothing behind.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { hostRunner } from "#agent/os/process/exec.ts";
-import { DNS_MARK, RESERVED_CALLER, UDP_MARK } from "#agent/os/sys/marks.ts";
+import { DNS_MARK, RESERVED_CALLER, udpMark } from "#agent/os/sys/marks.ts";
 import { applyRedirect, redirectStatus, updateEndpoints } from "#agent/redirect/backends/apply.ts";
 import { removeGuarded } from "#agent/redirect/guard/apply.ts";
 import { applyGuard } from "#agent/redirect/guard/guard.ts";
@@ -379,7 +379,7 @@ function suite(backend: Backend): void {
     // Any user can run tools that set packet marks, including the marks of DNS capture and of
     // redirected datagrams.
     const tool = await lab.actor("host", UNMANAGED_UID, "+net_raw");
-    for (const mark of [DNS_MARK, UDP_MARK + 15_101])
+    for (const mark of [DNS_MARK, udpMark(15_101)])
       for (const address of ["127.0.0.1", "::1", HOST.ip])
         expect(await tool.send<string>({ act: "sendMarked", address, port: APP, mark })).toBe(
           "marked",

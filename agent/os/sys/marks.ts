@@ -3,38 +3,56 @@
 
 export type Family = "ip" | "ip6";
 
-/** "IM": set only on DNS packets of users other than the agent. */
-export const DNS_MARK = 0x494d;
+/**
+ * Other programs test single bits of a mark, so ours leave these clear:
+ *   0x80 AWS VPC CNI, 0xf00 Cilium, 0x2000 CNI portmap and netavark, 0xc000 kube-proxy,
+ *   0xff0000 Tailscale, Weave and Calico
+ * Each of ours has the bits of MESH_MARK, which set it apart from the numbers that operators choose.
+ */
+const MESH_MARK = 0x4000_1000;
+
+/** Set only on DNS packets of users other than the agent. */
+export const DNS_MARK = MESH_MARK | 0x04;
+
+/** Within UDP_MASK: set only on datagrams to declared UDP ports. Alone, it names no listener. */
+export const UDP_MARK = MESH_MARK | 0x0800_0000;
+
+/** All bits except the ten that name a listener. */
+export const UDP_MASK = 0xf8ff_ff80;
 
 /**
- * "UM" plus the outbound listener's port: set only on datagrams to declared UDP ports. The port
- * identifies their workload.
+ * The mark of datagrams for the agent's listener at `port`, which identifies their workload. All
+ * listeners must be within 1,023 consecutive ports.
  */
-export const UDP_MARK = 0x554d_0000;
-
-export const UDP_MASK = 0xffff_0000;
+export function udpMark(port: number): number {
+  const index = (port % 1_023) + 1;
+  return UDP_MARK | ((index >> 7) << 24) | (index & 0x7f);
+}
 
 /**
- * "IA": set on the agent's traffic to an app on a client's behalf. The kernel copies it to the
- * app's replies (tcp_fwmark_accept), which are addressed to the client but must stay on this host.
+ * Set on the agent's traffic to an app on a client's behalf. The kernel copies it to the app's
+ * replies (tcp_fwmark_accept), which are addressed to the client but must stay on this host.
  */
-export const APP_MARK = 0x4941;
+export const APP_MARK = MESH_MARK | 0x08;
 
 /**
- * "IC": upper half of the mark on containers' packets that are routed to this host; the other marks
- * fill the lower half. With src_valid_mark, which wg-quick(8) sets, the kernel's reverse path check
- * also uses the mark, and drops packets whose source is then local. The routing rules for these
- * marks therefore also match the bridge.
+ * Combined with the mark of containers' packets that are routed to this host. With src_valid_mark,
+ * which wg-quick(8) sets, the kernel's reverse path check also uses the mark, and drops packets whose
+ * source is then local. The routing rules for these marks therefore also match the bridge.
  */
-export const CONTAINER_MARK = 0x4943_0000;
+export const CONTAINER_MARK = MESH_MARK | 0x1000_0000;
 
-/** "IP": replaces APP_MARK where a container may reply. No routing rule matches it. */
-export const PUBLISHED_MARK = 0x4950;
+/** Matches a mark with and without CONTAINER_MARK. */
+export const ANY_ORIGIN_MASK = 0xefff_ffff;
+
+/** Replaces APP_MARK where a container may reply. No routing rule matches it. */
+export const PUBLISHED_MARK = MESH_MARK | 0x0c;
 
 /** The same, for clients that may be on the replying container's own bridge. */
-export const NEIGHBOUR_MARK = 0x1_4950;
+export const NEIGHBOUR_MARK = PUBLISHED_MARK | 0x0100_0000;
 
-export const PUBLISHED_MASK = 0xffff;
+/** Matches both, also with PROBE_BIT. */
+export const PUBLISHED_MASK = 0xdeff_ffff;
 
 /** A bit in the mark of a connect check's probe, whose handshake the rules keep from completing. */
 export const PROBE_BIT = 0x2000_0000;
@@ -52,31 +70,31 @@ export const APP_ZONE = 18_765;
  */
 export const RESERVED_CALLER = { ip: "240.240.255.254", ip6: "2001:2::fffe" } as const;
 
-/** "IR" and "IU": set only as the agent's verdict on a queued packet. */
-export const REFUSED_MARK = 0x4952;
+/** Set only as the agent's verdict on a queued packet. */
+export const REFUSED_MARK = MESH_MARK | 0x10;
 
-export const UNREACHABLE_MARK = 0x4955;
+export const UNREACHABLE_MARK = MESH_MARK | 0x14;
 
-/** "IY": the agent's verdict on a queued SYN to a workload's dynamic port. */
-export const DYNAMIC_MARK = 0x4959;
+/** The agent's verdict on a queued SYN to a workload's dynamic port. */
+export const DYNAMIC_MARK = MESH_MARK | 0x18;
 
-/** "IZ": set on the agent's connection to a dynamic port if it needs no APP_MARK. */
-export const DYNAMIC_APP_MARK = 0x495a;
+/** Set on the agent's connection to a dynamic port if it needs no APP_MARK. */
+export const DYNAMIC_APP_MARK = MESH_MARK | 0x1c;
 
-/** "IS": the guard passed this datagram to the agent (agent/redirect/guard/udp-sessions.ts). */
-export const SESSION_MARK = 0x4953;
+/** The guard passed this datagram to the agent (agent/redirect/guard/udp-sessions.ts). */
+export const SESSION_MARK = MESH_MARK | 0x20;
 
 /**
- * "IB": the redirect has left this container's packet alone, because a firewall blocks its way to
+ * The redirect has left this container's packet alone, because a firewall blocks its way to
  * the agent. The guard lets it pass.
  */
-export const BYPASS_MARK = 0x4942;
+export const BYPASS_MARK = MESH_MARK | 0x24;
 
 /**
- * "IT": set on replies that the agent sends to local programs on a server's behalf
+ * Set on replies that the agent sends to local programs on a server's behalf
  * (agent/os/udp/raw-sender.ts).
  */
-export const REPLY_MARK = 0x4954;
+export const REPLY_MARK = MESH_MARK | 0x28;
 
 /** Number of the NFQUEUE in which SYNs wait for the agent's verdict. */
 export const HOLD_QUEUE = 15_006;

@@ -28,7 +28,7 @@ export function discardChains(
   { allowed, replies, declared }: DatagramRules,
   rule: MakeRule,
 ): GuardChain[] {
-  // No listener has port 0, so the redirect never sets this mark.
+  // This mark names no listener, so the redirect never sets it.
   const mark = hex(UDP_MARK);
   const byApp = `meta skuid != ${plan.guard.agentUid}`;
   return [

@@ -5,7 +5,7 @@
 // Only flows that this host starts afterwards are therefore affected, and never replies to that program.
 //
 // To another port (SIP): a STRICT port sends no plaintext to the host of one of its clients.
-import { APP_MARK, PUBLISHED_MARK, UDP_MARK, UDP_MASK } from "#agent/os/sys/marks.ts";
+import { APP_MARK, PUBLISHED_MARK, UDP_MARK, UDP_MASK, udpMark } from "#agent/os/sys/marks.ts";
 import type { GuardPlan, RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { CALLERS_MAX, CALLERS_SECONDS, hex } from "#agent/redirect/plan/rules.ts";
 import type { GuardChain, MakeRule } from "./chain.ts";
@@ -33,7 +33,7 @@ export const CHECK_OTHER_PORTS = "jump other_ports";
 
 /** The redirect delivers a datagram with this mark to the inbound listener. */
 export const addressedMark = ({ listenerPorts }: GuardPlan): number =>
-  UDP_MARK + (listenerPorts.at(-1)?.[0] ?? 0);
+  udpMark(listenerPorts.at(-1)?.[0] ?? 0);
 
 /**
  * Matches datagrams from those hosts to those ports. Conntrack may take them for replies, although

@@ -12,14 +12,12 @@ import type { Chain, Match, Rule, Verdict } from "./rules.ts";
 const isSupported = ({ backend, containerBridges }: RedirectInput): boolean =>
   backend === "nft" && containerBridges.length > 0;
 
-const markOf = ({ containerPort }: RedirectInput): number => CONTAINER_MARK + containerPort;
-
 /** The TPROXY rule for containers' datagrams. */
 export const fromContainers = (input: RedirectInput): Rule[] =>
   isSupported(input)
     ? [
         {
-          matches: [udp, { is: "not_in_loopback" }, { is: "marked", mark: markOf(input) }],
+          matches: [udp, { is: "not_in_loopback" }, { is: "marked", mark: CONTAINER_MARK }],
           verdict: { is: "tproxy", port: input.containerPort },
           why: "datagrams of containers",
         },
@@ -32,7 +30,7 @@ export const fromContainers = (input: RedirectInput): Rule[] =>
  */
 export function planContainerDatagrams(input: RedirectInput, withDns: boolean): Chain[] {
   if (!isSupported(input)) return [];
-  const mark = { is: "mark", mark: markOf(input) } as const;
+  const mark = { is: "mark", mark: CONTAINER_MARK } as const;
   const apps = rangesOf(input.workloads.flatMap((workload) => workload.udpPorts ?? []));
   const take = (verdict: Verdict, why: string, ...matches: readonly Match[]): Rule[] =>
     input.containerBridges.map((name) => ({
@@ -86,7 +84,7 @@ export function planContainerDatagrams(input: RedirectInput, withDns: boolean): 
       name: "udp_probe_result",
       table: "last",
       entry: { hook: "input", matches: [udp, { is: "not_in_loopback" }] },
-      rules: arrivalRules("datagrams", [udp, { is: "marked", mark: markOf(input) }]),
+      rules: arrivalRules("datagrams", [udp, { is: "marked", mark: CONTAINER_MARK }]),
     },
   ];
 }

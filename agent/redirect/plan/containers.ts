@@ -15,7 +15,7 @@ import type { RedirectInput } from "./input.ts";
 import { appPorts, dnsPorts, local, rangesOf, tcp, toApps, toOthers, udp } from "./parts.ts";
 import type { Chain, DynamicSetName, Match, PortRange, Rule, Verdict } from "./rules.ts";
 
-const NAMES_MARK = CONTAINER_MARK + DNS_MARK;
+const NAMES_MARK = CONTAINER_MARK | DNS_MARK;
 
 /** Must precede the rules for other machines. */
 export const fromContainers = (input: RedirectInput): Rule[] =>

@@ -18,7 +18,7 @@
 //   tasks_out, tasks_in      see new-tasks.ts
 //   clients         connections that a stale conntrack entry sends to another workload's listener -> reset
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
-import { DNS_MARK, DNS_TABLE, type Family } from "#agent/os/sys/marks.ts";
+import { ANY_ORIGIN_MASK, DNS_MARK, DNS_TABLE, type Family } from "#agent/os/sys/marks.ts";
 import {
   fromContainers,
   holdContainers,
@@ -385,8 +385,7 @@ const planDnsIn = ({ dnsPort }: RedirectInput): Chain => ({
   table: "mangle",
   entry: {
     hook: "prerouting",
-    // The mask also matches containers' queries (CONTAINER_MARK).
-    matches: [udp, dnsPorts, { is: "marked", mark: DNS_MARK, mask: 0xffff }],
+    matches: [udp, dnsPorts, { is: "marked", mark: DNS_MARK, mask: ANY_ORIGIN_MASK }],
   },
   rules: [
     {

@@ -69,7 +69,7 @@ export const planPublished = (input: RedirectInput): Chain[] =>
                   { is: "in_interface", name },
                   { is: "connection_marked", mark: PUBLISHED_MARK },
                 ],
-                verdict: { is: "mark", mark: CONTAINER_MARK + APP_MARK },
+                verdict: { is: "mark", mark: CONTAINER_MARK | APP_MARK },
                 why: "replies from containers",
               }),
             ),

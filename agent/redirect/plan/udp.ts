@@ -1,7 +1,7 @@
 // Plans the UDP redirect: local datagrams to declared UDP ports and virtual IPs, and other hosts'
 // datagrams to a workload's port.
 
-import { APP_MARK, SESSION_MARK, UDP_MARK, UDP_MASK } from "#agent/os/sys/marks.ts";
+import { APP_MARK, SESSION_MARK, UDP_MARK, UDP_MASK, udpMark } from "#agent/os/sys/marks.ts";
 import { fromContainers, planContainerDatagrams } from "./container-udp.ts";
 import type { RedirectInput } from "./input.ts";
 import {
@@ -66,7 +66,7 @@ export function planUdp(
       verdict: toUdpOwner,
       why: "virtual IPs",
     });
-  const mark = (port: number): Verdict => ({ is: "mark", mark: UDP_MARK + port });
+  const mark = (port: number): Verdict => ({ is: "mark", mark: udpMark(port) });
   // Setting a mark does not end the chain. The last matching rule wins, so the order is reversed.
   const owners: Rule[] = [
     {
@@ -119,7 +119,7 @@ function arrivalRules(input: RedirectInput, ports: readonly PortRange[]): Rule[]
   ];
   const arrivals = listeners.map(
     ({ name, port }): Rule => ({
-      matches: [udp, { is: "in_loopback" }, { is: "marked", mark: UDP_MARK + port }],
+      matches: [udp, { is: "in_loopback" }, { is: "marked", mark: udpMark(port) }],
       verdict: { is: "tproxy", port },
       why: `datagrams of ${name}`,
     }),
