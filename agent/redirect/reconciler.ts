@@ -23,7 +23,7 @@ import type { SupportedInput } from "./guard/capabilities.ts";
 import { restoreConntrackEntries } from "./guard/conntrack-restore.ts";
 import { OpenPorts } from "./guard/fail-open-ports.ts";
 import { FIREWALLD } from "./guard/firewalld.ts";
-import { restartGrace, restrictToSupported } from "./guard/guard.ts";
+import { listAntiSpoofing, restartGrace, restrictToSupported } from "./guard/guard.ts";
 import type { GuardOwnerConfig } from "./guard/owner-process.ts";
 import { listRefused } from "./guard/refused.ts";
 import { isRemoved } from "./guard/removal.ts";
@@ -130,7 +130,7 @@ export class RedirectReconciler {
       listRefused: (seconds) => listRefused(seconds, deps.runner),
       remove: () => this.#open.close(),
       isRemoved: () => isRemoved(this.#guardOwner),
-      repair: () => this.#repair(),
+      repair: async () => void (await this.repair()),
       restoreConntrack: () => this.#restoreConntrack(),
     });
     this.#old = new OldConnections({
@@ -176,6 +176,11 @@ export class RedirectReconciler {
   }
   get guard(): RedirectPlan["guard"] | undefined {
     return this.#applied?.rules.guard;
+  }
+  /** The rules, unless they are known not to be in effect. */
+  get settled(): RedirectPlan | undefined {
+    const isOff = this.#isStopped || this.hasFailed || this.isRemoved || this.isWithheld;
+    return isOff || !this.isIntact ? undefined : this.#applied?.rules;
   }
   get plan(): RedirectPlan | undefined {
     return this.#applied?.whole();
@@ -225,7 +230,7 @@ export class RedirectReconciler {
           const routed = await failIfKilled(this.#runner, async (watched) =>
             ok(await routeDevices(families, watched)),
           );
-          if (!routed.ok) void this.#repair();
+          if (!routed.ok) void this.repair();
         },
         () => {
           this.#addresses = ""; // the next change of the host tries again
@@ -275,7 +280,7 @@ export class RedirectReconciler {
   /** Resumes after stop(). */
   resume(): void {
     this.#isStopped = false;
-    void this.#repair();
+    void this.repair();
   }
 
   #cancel(): void {
@@ -283,10 +288,23 @@ export class RedirectReconciler {
     this.#driftDetector.stop();
   }
 
-  /** Compares everything with the kernel, rather than only the changes of a config version. */
-  async #repair(): Promise<void> {
-    await this.#queue.run(async () => {
-      if (this.#snapshot === undefined || this.#isStopped) return;
+  /** See listAntiSpoofing(). Returns false if the rules are not ours to change now. */
+  listAntiSpoofing(devices: readonly string[], replaces: boolean): Promise<boolean> {
+    const list = async (): Promise<boolean> => {
+      if (this.settled === undefined) return false;
+      await listAntiSpoofing(devices, replaces, this.#guardOwner, this.#runner);
+      return true;
+    };
+    return this.#queue.run(() => withRedirectLock(this.#guardOwner, list, () => false));
+  }
+
+  /**
+   * Compares everything with the kernel, rather than only the changes of a config version. Returns
+   * true if it had to change something.
+   */
+  repair(): Promise<boolean> {
+    return this.#queue.run(async () => {
+      if (this.#snapshot === undefined || this.#isStopped) return false;
       const hadProblem = this.problem;
       const repaired = await this.#reconcile(this.#snapshot, true);
       if (!repaired.ok && repaired.error !== hadProblem)
@@ -294,6 +312,7 @@ export class RedirectReconciler {
           reason: repaired.error,
         });
       this.#deps.onRepaired?.();
+      return this.#hasChanged;
     });
   }
 

@@ -6,8 +6,8 @@ import { AGENT_UID, canRun, HOST, Lab } from "./support/lab.ts";
 import { APP_PORT, BACKENDS, planned, REVIEWS_UID, VIP4, VIP6 } from "./support/redirect-plan.ts";
 
 const CASES = [
-  [BACKENDS[0], { output: 8, postrouting: 1, prerouting: 4, input: 2, forward: 2 }],
-  [BACKENDS[2], { output: 9, postrouting: 1, prerouting: 5, input: 2, forward: 2 }],
+  [BACKENDS[0], { output: 8, postrouting: 1, prerouting: 5, input: 2, forward: 2 }],
+  [BACKENDS[2], { output: 9, postrouting: 1, prerouting: 6, input: 2, forward: 2 }],
 ] as const;
 
 describe.skipIf(!canRun("base chains")).each(CASES.map((one) => [one[0].name, ...one] as const))(

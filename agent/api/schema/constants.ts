@@ -5,6 +5,9 @@ export const OUTBOUND_PORT_FIRST = 15101;
 
 export const OUTBOUND_PORT_LAST = 15199;
 
+/** The agent listens here only during its self-test. */
+export const SELF_TEST_PORT = 15198;
+
 export const DEFAULT_NAMESPACE = "default";
 
 /** Policies in this namespace apply to every namespace. */

@@ -108,6 +108,7 @@ export interface AgentWarning {
     | "container_runtime_unreachable"
     | "host_is_clone"
     | "jwks_fetch_failed"
+    | "local_path_blocked"
     | "redirect_failed"
     | "metric_series_overflow"
     | "metrics_certificate_failed"

@@ -6,6 +6,8 @@ export interface ReadinessFacts {
   readonly isStopping: boolean;
   /** True if every thread serves the snapshot, and the redirect is in place. */
   readonly isServing: boolean;
+  /** Set if the host's firewall blocks the mesh's traffic within the host. */
+  readonly blocked?: string | undefined;
   readonly snapshot: Pick<Snapshot, "host"> | undefined;
   readonly certificates: readonly { readonly identity: string; readonly notAfterMs: number }[];
   /** Set if the host has gateways, and none can serve. */
@@ -19,6 +21,7 @@ export function notReadyReason(facts: ReadinessFacts): string | undefined {
   if (facts.isStopping) return "the agent is shutting down";
   if (!facts.isServing || snapshot === undefined)
     return "no snapshot is served yet, or the redirect is being restored";
+  if (facts.blocked !== undefined) return facts.blocked;
   // Workloads other than gateways do not count. A namespace's writer could otherwise take the whole
   // host out of its load balancer.
   const { identity } = snapshot.host;

@@ -65,6 +65,7 @@ export function adminSource(options: AgentOptions, deps: StatusDeps): AdminSourc
       notReadyReason({
         isStopping: deps.subsystems.isStopping,
         isServing: activator.isReady,
+        blocked: host.redirect.blocked,
         snapshot: control()?.applier.snapshot,
         certificates: control()?.identities.identities ?? [],
         gatewayReason: deps.gateways.value?.notReadyReason,

@@ -29,6 +29,7 @@ import { DNS_CAPTURE_CHAIN } from "#agent/redirect/guard/dns.ts";
 import { RedirectReconciler, type RedirectReconcilerDeps } from "#agent/redirect/reconciler.ts";
 import { type RedirectSettings, WITHHELD } from "#agent/redirect/redirect-input.ts";
 import { ResolvedCache } from "#agent/redirect/resolved-cache.ts";
+import { SelfTest } from "#agent/redirect/self-test.ts";
 
 export interface HostRedirectFacts {
   readonly hasIpv6: boolean;
@@ -66,6 +67,7 @@ export class HostRedirect implements Subsystem {
   readonly #kernel = new KernelRules();
   readonly #resolved = new ResolvedCache(hostRunner());
   readonly #conntrackRefresh: ConntrackRefresh;
+  readonly #selfTest: SelfTest;
   #lease: DnsLease | undefined;
   /** True once the DNS lease has started, or none is needed. */
   #isCapturing = false;
@@ -117,9 +119,17 @@ export class HostRedirect implements Subsystem {
           // The first update() may have failed, and no further version need come.
           if (this.#closed === undefined && !this.#reconciler.hasFailed) this.#startLease();
           this.#resolved.flush();
+          void this.#selfTest.task.request();
         },
       },
     );
+    this.#selfTest = new SelfTest({
+      ...deps,
+      reconciler: this.#reconciler,
+      runner: hostRunner(),
+      resolvers: () => (this.#isCapturing ? this.#resolvers : []),
+      onChange: () => this.#updateLease(),
+    });
     this.#rulesCheck = new PeriodicTask({}, deps, () => this.#keepClosed());
   }
 
@@ -179,7 +189,12 @@ export class HostRedirect implements Subsystem {
   }
 
   get warning(): AgentWarning | undefined {
-    return this.#closed && SNAPSHOT_LOST;
+    return this.#closed === undefined ? this.#selfTest.warning : SNAPSHOT_LOST;
+  }
+
+  /** Says which of the mesh's paths another program's rule blocks, if any. */
+  get blocked(): string | undefined {
+    return this.#selfTest.warning?.message;
   }
 
   /**
@@ -216,6 +231,7 @@ export class HostRedirect implements Subsystem {
     this.#conntrackRefresh.start();
     if (applied.ok) {
       if (this.#isCapturing) this.#lease?.renewNow();
+      if (!this.#isCapturing) void this.#selfTest.task.request();
       this.#startLease();
       if (this.#resolvers.length > 0) this.#resolved.update(snapshot);
     } else this.#deps.log.error("failed to apply the redirect rules", { reason: applied.error });
@@ -224,6 +240,7 @@ export class HostRedirect implements Subsystem {
   /** Call when another program may have changed rules, routes, users or slices. */
   hostChanged(): void {
     this.#reconciler.hostChanged();
+    void this.#selfTest.task.request();
   }
 
   /**
@@ -239,10 +256,14 @@ export class HostRedirect implements Subsystem {
     const applied = await this.#reconciler.useResolvers(resolvers, hasSets);
     if (!applied.ok)
       this.#deps.log.error("failed to redirect DNS to the agent", { reason: applied.error });
-    else if (this.#isCapturing) {
-      this.#lease?.use(resolvers);
-      this.#resolved.flush();
-    }
+    else this.#updateLease();
+    void this.#selfTest.task.request();
+  }
+
+  #updateLease(): void {
+    if (!this.#isCapturing) return;
+    this.#lease?.use(this.#resolvers.filter((one) => this.#selfTest.canCapture(one)));
+    this.#resolved.flush();
   }
 
   #takeOverLease(): void {
@@ -288,12 +309,14 @@ export class HostRedirect implements Subsystem {
   /** Stops reconciling during an upgrade, because the successor may have different rules. */
   pause(): void {
     this.#rulesCheck.stop();
+    this.#selfTest.task.stop();
     this.#reconciler.stop();
   }
 
   /** Resumes reconciling after a failed upgrade. */
   resume(): void {
     this.#reconciler.resume();
+    this.#selfTest.task.start();
     this.#keepClosed();
   }
 

@@ -1,5 +1,6 @@
 // Enables the sysctls that let apps see their clients' addresses. The kernel must give an app's
 // replies the fwmark of the request, or they would leave the host.
+import { readText } from "#agent/io/host-files.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 
 export const CALLER_SYSCTLS = [
@@ -9,6 +10,10 @@ export const CALLER_SYSCTLS = [
 ] as const;
 
 export const pathOf = (sysctl: string): string => `/proc/sys/${sysctl.replaceAll(".", "/")}`;
+
+/** True if all of them are on. One that this kernel lacks counts as on. */
+export const preservesSources = (): boolean =>
+  CALLER_SYSCTLS.every((sysctl) => readText(pathOf(sysctl))?.trim() !== "0");
 
 /**
  * Must be off, for IPv6 too. If two redirected connections would collide, NAT changes the later

@@ -17,6 +17,25 @@ export function hostAddresses(): readonly string[] {
     .filter((address) => !isLoopback(address) && !/^(?:fe80:|169\.254\.)/.test(address));
 }
 
+export interface DeviceAddress {
+  readonly name: string;
+  readonly address: string;
+}
+
+/** The first address of each family on each device, except loopback and link-local ones. */
+export const deviceAddresses = (): DeviceAddress[] =>
+  Object.entries(networkInterfaces()).flatMap(([name, all = []]) =>
+    ["IPv4", "IPv6"].flatMap((family) => {
+      const first = all.find(
+        (one) => one.family === family && !one.internal && !one.address.startsWith("fe80:"),
+      );
+      // Other names are labels of addresses, or unsafe in a firewall rule.
+      return first !== undefined && /^[\w.+=@-]+$/.test(name)
+        ? [{ name, address: first.address }]
+        : [];
+    }),
+  );
+
 /**
  * Addresses at which local programs can reach each other. Excludes link-local addresses, which need
  * a zone.

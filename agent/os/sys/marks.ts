@@ -96,6 +96,21 @@ export const BYPASS_MARK = MESH_MARK | 0x24;
  */
 export const REPLY_MARK = MESH_MARK | 0x28;
 
+/** Set on the self-test's sockets, which the redirect then treats like a program's. */
+export const SELF_TEST_MARK = MESH_MARK | 0x2c;
+
+/**
+ * SO_PRIORITY of the self-test's sockets, which their packets keep while their mark changes:
+ *   unchanged  the guard does not rewrite them (agent/redirect/guard/anti-spoofing.ts)
+ *   rewritten  it rewrites them as on a host with anti-spoofing rules
+ *   traced     it treats them as usual, and reports their path to `nft monitor trace`
+ */
+export const SELF_TEST_PRIORITY = {
+  unchanged: 0x494d_0001,
+  rewritten: 0x494d_0002,
+  traced: 0x494d_0003,
+} as const;
+
 /** Number of the NFQUEUE in which SYNs wait for the agent's verdict. */
 export const HOLD_QUEUE = 15_006;
 

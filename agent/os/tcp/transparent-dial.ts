@@ -4,8 +4,7 @@
 import { networkInterfaces } from "node:os";
 import { isIpv6Text, isLinkLocal, isLoopback } from "#agent/base/net/ip-text.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
-import { readText } from "#agent/io/host-files.ts";
-import { CALLER_SYSCTLS, pathOf } from "#agent/os/host/fwmark-accept.ts";
+import { preservesSources } from "#agent/os/host/fwmark-accept.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import type { DialFrom } from "#agent/os/loop/socket.ts";
 import { isLocalAddress } from "#agent/os/netlink/route.ts";
@@ -22,7 +21,7 @@ const MISSING_FOR_MS = 20;
 /** Maximum number of addresses cached as local or foreign. */
 const REMEMBERED_MAX = 4_096;
 /** Documentation addresses, which no host has (RFC 5737, RFC 3849). */
-const FOREIGN_ADDRESS = { ip: "192.0.2.1", ip6: "2001:db8::1" } as const;
+export const FOREIGN_ADDRESS = { ip: "192.0.2.1", ip6: "2001:db8::1" } as const;
 
 /**
  * The source address that apps see:
@@ -102,7 +101,7 @@ export class AppDials {
     this.#refreshedMs = nowMs;
     this.#own.clear();
     this.#deviceListeners.clear();
-    const isAllowed = CALLER_SYSCTLS.every(isOn);
+    const isAllowed = preservesSources();
     this.#bestMode = isAllowed ? "caller" : "reserved";
     this.#mode = { ip: this.#modeOf("ip", isAllowed), ip6: this.#modeOf("ip6", isAllowed) };
   }
@@ -121,11 +120,6 @@ export class AppDials {
     }
     return isOwn;
   }
-}
-
-/** A sysctl that this kernel lacks counts as on. */
-function isOn(sysctl: string): boolean {
-  return readText(pathOf(sysctl))?.trim() !== "0";
 }
 
 /** Returns a non-loopback address of this host if it has one, because an app may trust loopback. */

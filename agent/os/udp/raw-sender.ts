@@ -207,7 +207,7 @@ function writeU16(bytes: Uint8Array, at: number, value: number): void {
 }
 
 /** RFC 791; the kernel fills in length and checksum. */
-function ipv4Head(source: Uint8Array, target: Uint8Array, ports: Uint8Array): Uint8Array {
+export function ipv4Head(source: Uint8Array, target: Uint8Array, ports: Uint8Array): Uint8Array {
   const head = new Uint8Array(IPV4_BYTES + UDP_BYTES);
   head[0] = 0x45;
   head[8] = TTL;
@@ -219,7 +219,7 @@ function ipv4Head(source: Uint8Array, target: Uint8Array, ports: Uint8Array): Ui
 }
 
 /** RFC 8200 3. */
-function ipv6Head(source: Uint8Array, target: Uint8Array, ports: Uint8Array): Uint8Array {
+export function ipv6Head(source: Uint8Array, target: Uint8Array, ports: Uint8Array): Uint8Array {
   const head = new Uint8Array(IPV6_BYTES + UDP_BYTES);
   head[0] = 0x60;
   head[6] = IPPROTO_UDP;

@@ -94,7 +94,7 @@ export class DnsServer {
     const query = parseQuery(bytes, 0, bytes.length);
     const questionEnd = findQuestionEnd(bytes);
     if (questionEnd === undefined) {
-      this.counts.ignored++;
+      if (bytes.length > 0) this.counts.ignored++; // the redirect's self-test sends empty datagrams
       return;
     }
     const pending: PendingQuery = {

@@ -8,7 +8,15 @@ import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import type { EndpointChanges, FirewallBackend } from "./firewall-backend.ts";
 import { applySets, destroySets, restoreSets, setChanges, undoSets } from "./ipset.ts";
-import { chainName, endpointElement, iptablesText, setName, TABLES, tablesOf } from "./iptables.ts";
+import {
+  CHAIN_PREFIX,
+  chainName,
+  endpointElement,
+  iptablesText,
+  setName,
+  TABLES,
+  tablesOf,
+} from "./iptables.ts";
 import {
   hasMadeTable,
   holdsOurs,
@@ -161,13 +169,22 @@ async function removeFamily(
   const isUnreadable = variant === "legacy" && result.stderr.includes("_tables_names");
   if (result.code === 127 || isUnreadable) return ok(undefined);
   // Without IPv6 in the kernel there is nothing to remove.
-  if (result.code !== 0) return family === "ip6" ? ok(undefined) : err(execError(argv, result));
+  if (result.code !== 0)
+    return family === "ip6" || (variant === "nft" && (await hasNoChains(runner)))
+      ? ok(undefined)
+      : err(execError(argv, result));
   const now = readState(result.stdout);
   const done = await restore(family, variant, restoreTextFor(new Map(), now), runner);
   if (!done.ok) return done;
   const made = TABLES.filter((table) => hasMadeTable(now.get(table)));
   if (variant !== "legacy") await removeMadeTables(family, made, runner);
   return ok(undefined);
+}
+
+/** iptables-save fails on rules that another program wrote into its tables, as Tailscale can. */
+async function hasNoChains(runner: Runner): Promise<boolean> {
+  const { code, stdout } = await runner.run(["nft", "list", "chains", "ip"]);
+  return code === 0 && !stdout.includes(CHAIN_PREFIX);
 }
 
 async function iptablesDifferences(

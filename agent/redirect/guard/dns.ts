@@ -4,7 +4,7 @@
 // This capture must also end with the agent, so it has a lease like the redirect's (dns-lease.ts).
 // Only its owner can change the guard's table through netlink. The agent therefore renews the lease
 // by an empty datagram to each resolver, which the guard records and drops.
-import { DNS_MARK } from "#agent/os/sys/marks.ts";
+import { DNS_MARK, SELF_TEST_MARK } from "#agent/os/sys/marks.ts";
 import { toSocket } from "#agent/redirect/backends/nft.ts";
 import { GUARD_LEASE_PORTS, LIFETIMES } from "#agent/redirect/dns-lease.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
@@ -48,7 +48,8 @@ export function dnsCaptureChains(
       hook: `type route hook output priority ${PRIORITY}; policy accept;`,
       rules: [
         rule("meta l4proto != udp return", ""),
-        rule(`meta mark ${mark} meta skuid ${guard.agentUid} goto dns_lease`, ""),
+        rule(`meta mark ${mark} meta skuid ${guard.agentUid} udp dport != 53 goto dns_lease`, ""),
+        rule(`meta mark ${hex(SELF_TEST_MARK)} drop`, "not redirected"),
         ...families.map((ip) =>
           rule(
             `${unmarkedQuery} ${ip} daddr @resolvers_${ip} meta mark set ${mark} ct mark set ${mark}`,

@@ -1,4 +1,5 @@
 // Applies, compares and removes the guard on this host. Its rules are defined in ruleset.ts.
+
 import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
@@ -8,6 +9,7 @@ import { hookDifferences } from "#agent/redirect/backends/nft-hooks.ts";
 import { readTable, type TableView } from "#agent/redirect/backends/nft-kernel.ts";
 import type { AddressPort, RedirectInput } from "#agent/redirect/plan/input.ts";
 import { planRedirect, type RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { antiSpoofingCommand } from "./anti-spoofing.ts";
 import {
   OWNERS_NEED,
   probeOwners,
@@ -165,6 +167,18 @@ export const restartGrace = (
   runner: Runner,
 ): Promise<Result<unknown, string>> =>
   changeElements((form) => restartGraceCommands(GUARD_TABLE[form]), guardOwner, runner);
+
+/** See antiSpoofingCommand(). It reports no error, because the self-test probes the effect. */
+export async function listAntiSpoofing(
+  devices: readonly string[],
+  replaces: boolean,
+  guardOwner: GuardOwnerConfig,
+  runner: Runner,
+): Promise<void> {
+  const command = antiSpoofingCommand(GUARD_TABLE.owned, devices, replaces);
+  if (isGuardOwnerAlive(guardOwner)) await sendToGuardOwner(guardOwner, [command], runner);
+  else await runner.run(["nft", command]);
+}
 
 async function untilGone(endpoints: readonly AddressPort[], runner: Runner): Promise<void> {
   // The last element that was sent to the owner process.

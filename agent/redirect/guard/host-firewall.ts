@@ -4,6 +4,7 @@
 import { REFUSED_MARK } from "#agent/os/sys/marks.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
+import { ANTI_SPOOFING } from "./anti-spoofing.ts";
 import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
 import { admit } from "./firewalld.ts";
 
@@ -96,11 +97,17 @@ export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardCha
       name: "orig_dst_in_end",
       hook: end("input"),
       rules: [
+        rule(`iif "lo" ${ANTI_SPOOFING.restore}`, ""),
         rule('iif "lo" return', "checked on output"),
+        rule(ANTI_SPOOFING.learn, ""),
         rule(`${OPENS} jump admit`, ""),
         ...restore,
       ],
     },
-    { name: "orig_dst_out_end", hook: end("output"), rules: restore },
+    {
+      name: "orig_dst_out_end",
+      hook: end("output"),
+      rules: [rule(`oif "lo" ${ANTI_SPOOFING.restore}`, ""), ...restore],
+    },
   ];
 }

@@ -2,6 +2,7 @@
 // captured but did not, regardless of the state of conntrack and the NAT chains. It therefore
 // checks the packet itself: a redirected packet already has the agent's port when the guard sees
 // it. The rules are static; only the elements of their sets change.
+
 import {
   APP_MARK,
   APP_ZONE,
@@ -21,6 +22,7 @@ import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { CALLERS_MAX, CALLERS_SECONDS, hex } from "#agent/redirect/plan/rules.ts";
 import { comment, readStamp } from "#agent/redirect/plan/stamp.ts";
+import { ANTI_SPOOFING, antiSpoofingChains, antiSpoofingSets } from "./anti-spoofing.ts";
 import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
 import { defaultDenyChains } from "./default-deny.ts";
 import { dnsCaptureChains, dnsCaptureSets } from "./dns.ts";
@@ -141,7 +143,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
   const udp = plan.guard.hasUdp ? udpRules(plan, form, rule) : undefined;
   const redirected = form === "copy" ? [] : [rule(TO_REDIRECTED_DST, "")];
   return [
-    ...(form === "copy" ? [] : origDstChains(plan, rule)),
+    ...(form === "copy" ? [] : [...antiSpoofingChains(plan, rule), ...origDstChains(plan, rule)]),
     unknownFlowDropChain(rule),
     rejectChain(rule),
     ...egressChains(plan, rule),
@@ -158,8 +160,12 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
     ...(form === "copy" ? [] : [misroutedChain(plan, rule)]),
     ...(udp?.chains ?? []),
     ...(plan.resolvers.length > 0 ? [dnsChain(rule)] : []),
-    ...(form === "copy" ? [] : containerChains(plan, rule)),
-    ...(form === "copy" ? [] : tproxyChains(plan, rule, conflictRules(plan, rule, "return"))),
+    ...(form === "copy"
+      ? []
+      : [
+          ...containerChains(plan, rule),
+          ...tproxyChains(plan, rule, conflictRules(plan, rule, "return")),
+        ]),
     ...(form === "owned" ? [zoneChain(rule), ...dnsCaptureChains(plan, rule)] : []),
     ...(form === "copy" ? [] : bridgedDnsChains(plan)),
     ...(form === "owned" ? sessionChains(plan, rule, conflictRules(plan, rule, "return")) : []),
@@ -170,6 +176,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
         ...redirected,
         ...conflictRules(plan, rule, "goto port_conflict"),
         rule(PASS_LOOPBACK, ""),
+        ...(form === "copy" ? [] : ANTI_SPOOFING.toAgent.map((text) => rule(text, ""))),
         ...allowTproxied(rule),
         rule(`iif != "lo" ${OPENS} tcp dport @tcp_ports goto refuse`, "workloads"),
         ...refuseVirtualIps(plan, rule, `${OPENS} `),
@@ -202,6 +209,7 @@ function baseChains(
   } else {
     inbound.push(rule(TO_ORIG_DST.input, ""));
     outbound.push(checkLocal(rule), rule(UNKNOWN_FLOW, ""), rule(TO_ORIG_DST.output, ""));
+    outbound.push(rule(ANTI_SPOOFING.fromApp, ""));
   }
   return [
     { name: "hook_out", hook: output, rules: outbound },
@@ -220,6 +228,7 @@ const zoneChain = (rule: MakeRule): GuardChain => ({
   hook: "type filter hook output priority -302; policy accept;",
   rules: [
     "meta mark 0 return",
+    ANTI_SPOOFING.trace,
     `meta mark ${hex(APP_MARK)} meta l4proto tcp ct original zone set ${APP_ZONE} return`,
     `meta mark ${hex(APP_MARK)} meta l4proto udp ct zone set ${APP_ZONE}`,
     `meta mark & ${hex(PUBLISHED_MASK)} == ${hex(PUBLISHED_MARK)} ct original zone set ${APP_ZONE}`,
@@ -570,6 +579,7 @@ function skeleton(plan: RedirectPlan, form: GuardForm, exists: boolean): string[
         `set ${name} { ${type} size ${CALLERS_MAX}; flags dynamic,timeout; timeout ${CALLERS_SECONDS}s; }`,
     ),
     ...admittedSets(),
+    ...(form === "copy" ? [] : antiSpoofingSets()),
     ...memberHostSets(),
     ...publishedSets(),
     ...connectionSets(),

@@ -17,8 +17,15 @@
 //   nfqueue_out, nfqueue_in  see nfqueue.ts
 //   tasks_out, tasks_in      see new-tasks.ts
 //   clients         connections that a stale conntrack entry sends to another workload's listener -> reset
+import { SELF_TEST_PORT } from "#agent/api/schema/constants.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
-import { ANY_ORIGIN_MASK, DNS_MARK, DNS_TABLE, type Family } from "#agent/os/sys/marks.ts";
+import {
+  ANY_ORIGIN_MASK,
+  DNS_MARK,
+  DNS_TABLE,
+  type Family,
+  SELF_TEST_MARK,
+} from "#agent/os/sys/marks.ts";
 import {
   fromContainers,
   holdContainers,
@@ -58,7 +65,7 @@ import {
   udp,
 } from "./parts.ts";
 import { planPublished } from "./published-ports.ts";
-import type { Chain, PortRange, Rule } from "./rules.ts";
+import type { Chain, Match, PortRange, Rule, Verdict } from "./rules.ts";
 import { broadcastPortsOf, planUdp, udpPorts } from "./udp.ts";
 
 export interface Route {
@@ -153,7 +160,7 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
         outbound: [...holdOwnRanges(input), ...holdPeerRanges(input)],
         inbound: [...holdContainers(input), ...holdOwnRanges(input)],
       }),
-      before(toDynamicPorts(input, toOwner), planOut(input, withDns)),
+      before([selfTestDial(input), ...toDynamicPorts(input, toOwner)], planOut(input, withDns)),
       withRefused(input, planOwner(input)),
       ...planContainers(input, withDns),
       before(probeRefusals(input), withRefused(input, planIn(input))),
@@ -240,6 +247,15 @@ const before = (rules: readonly Rule[], chain: Chain): Chain => ({
   rules: [...rules, ...chain.rules],
 });
 const toOwner = { is: "call", chain: "owner" } as const;
+
+/** The probes of agent/redirect/self-test.ts take a program's path, although the agent sends them. */
+const selfTest = (input: RedirectInput, protocol: Match, verdict: Verdict): Rule => ({
+  matches: [protocol, { is: "marked", mark: SELF_TEST_MARK }, ...exempt(input).matches],
+  verdict,
+  why: "self-test",
+});
+const selfTestDial = (input: RedirectInput): Rule =>
+  selfTest(input, tcp, { is: "redirect", port: SELF_TEST_PORT });
 
 function planOut(input: RedirectInput, withDns: boolean): Chain {
   const apps = appPorts(input);
@@ -356,6 +372,8 @@ const planDns = (input: RedirectInput): Chain => ({
   table: "mangle",
   entry: { hook: "output", matches: [udp, dnsPorts] },
   rules: [
+    selfTest(input, udp, { is: "mark_connection", mark: DNS_MARK }),
+    selfTest(input, udp, { is: "mark", mark: DNS_MARK }),
     exempt(input),
     {
       matches: [udp, { is: "connection_marked", mark: DNS_MARK }],

@@ -17,6 +17,7 @@ export class HostRedirect implements Pick<Real, keyof Real> {
   readonly summary = "redirect by nft";
   readonly failure = [];
   readonly warning = undefined;
+  readonly blocked = undefined;
   readonly isAbsent = false;
   isReady = false;
   readonly #deps: ConstructorParameters<typeof Real>[2];

@@ -1,0 +1,133 @@
+// Lets the mesh's own packets pass other programs' anti-spoofing rules (docs/design/redirect.md).
+//
+// Such a rule ties addresses to a device: Tailscale drops 100.64.0.0/10 unless it arrives by its
+// tunnel. Between the agent and a local program, packets have those addresses on loopback. The guard
+// therefore gives them loopback addresses while they pass the host's rules, and then restores the
+// real ones from conntrack. The host's rules still see each connection where it enters or starts.
+import {
+  APP_MARK,
+  DNS_MARK,
+  REPLY_MARK,
+  SELF_TEST_PRIORITY,
+  UDP_MARK,
+  UDP_MASK,
+} from "#agent/os/sys/marks.ts";
+import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { CALLERS_MAX, hex, LOOPBACK } from "#agent/redirect/plan/rules.ts";
+import type { GuardChain, MakeRule } from "./chain.ts";
+
+const FAMILIES = ["ip", "ip6"] as const;
+/** After defragmentation, and before the raw table. */
+const BEFORE_RAW = -390;
+/** Both ports of a rewritten packet, so that it reaches no app if the guard disappears meanwhile. */
+const PORT = 15_005;
+/** Conntrack has the packet's real addresses. */
+const TRACKED = "ct state new,established";
+/** `lo` in this set enables the rewrite. The self-test fills it (agent/redirect/self-test.ts). */
+const DEVICES = "antispoof_devices";
+/** The addresses from which the host's rules have accepted packets on those devices. */
+const clients = (ip: string): string => `antispoof_clients_${ip}`;
+const priority = (value: number): string =>
+  `meta priority "${(value >> 16).toString(16)}:${value & 0xffff}"`;
+
+export const antiSpoofingSets = (): string[] => [
+  `set ${DEVICES} { type ifname; }`,
+  ...Object.entries({ ip: "ipv4_addr", ip6: "ipv6_addr" }).map(
+    ([ip, type]) =>
+      `set ${clients(ip)} { type ${type}; size ${CALLERS_MAX}; flags dynamic,timeout; timeout 1h; }`,
+  ),
+];
+
+/** One line of nft that adds `devices`. `replaces`: it first removes all devices and clients. */
+export const antiSpoofingCommand = (
+  table: string,
+  devices: readonly string[],
+  replaces: boolean,
+): string =>
+  [
+    ...(replaces ? [DEVICES, ...FAMILIES.map(clients)] : []).map(
+      (set) => `flush set ${table} ${set}`,
+    ),
+    ...devices.map((name) => `add element ${table} ${DEVICES} { "${name}" }`),
+  ].join("; ");
+
+/** Rules for the guard's other chains. */
+export const ANTI_SPOOFING = {
+  /** TPROXY and the guard need the real addresses of these datagrams until `input`. */
+  toAgent: [hex(DNS_MARK), `& ${hex(UDP_MASK)} == ${hex(UDP_MARK)}`].map(
+    (mark) =>
+      `iif "lo" meta mark ${mark} iifname @${DEVICES} socket transparent 1 goto to_loopback`,
+  ),
+  /** A VPN's kill switch rejects packets for other hosts that do not leave by its tunnel. */
+  fromApp: `meta mark ${hex(APP_MARK)} oif "lo" oifname @${DEVICES} meta l4proto tcp ct direction reply goto to_loopback`,
+  /** NAT has already set the destination of a redirected packet again. */
+  restore: `th sport ${PORT} goto from_loopback`,
+  learn: `iifname @${DEVICES} jump antispoof_learn`,
+  trace: `${priority(SELF_TEST_PRIORITY.traced)} meta nftrace set 1`,
+};
+
+export function antiSpoofingChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
+  const chain = (name: string, rules: readonly string[], hook = ""): GuardChain => ({
+    name,
+    hook,
+    rules: rules.map((text) => rule(text, "")),
+  });
+  const ofApp = `meta mark ${hex(APP_MARK)}`;
+  const redirected = [...guard.listenerPorts, [guard.dnsPort, guard.dnsPort]].map(
+    ([first, last]) =>
+      `ct status dnat meta l4proto tcp ct reply proto-src ${first === last ? first : `${first}-${last}`}`,
+  );
+  const ours = [
+    `${ofApp} meta l4proto tcp ct direction reply`,
+    ...redirected,
+    `meta mark ${hex(REPLY_MARK)}`,
+    `${ofApp} meta l4proto udp fib daddr type != local`,
+    // The agent's other requests keep their addresses, so the host's rules can still deny a client.
+    ...FAMILIES.map((ip) => `${ip} saddr @${clients(ip)} update @${clients(ip)} { ${ip} saddr }`),
+    `${ofApp} ip daddr 127.0.0.0/8`,
+    `${ofApp} ip6 daddr ::1`,
+  ];
+  return [
+    chain("to_loopback", [
+      `${priority(SELF_TEST_PRIORITY.unchanged)} return`,
+      ...eachProtocol(
+        (ip) =>
+          `${TRACKED} ${ip} saddr set ${LOOPBACK[ip]} ${ip} daddr set ${LOOPBACK[ip]} th sport set ${PORT} th dport set ${PORT} return`,
+      ),
+    ]),
+    // On loopback all NAT is done, so a packet has the reverse of the other direction's addresses.
+    chain(
+      "from_loopback",
+      Object.entries({ reply: "original", original: "reply" }).flatMap(([direction, other]) =>
+        eachProtocol(
+          (ip) =>
+            `ct direction ${direction} ${ip} saddr ${LOOPBACK[ip]} ${ip} saddr set ct ${other} ${ip} daddr ${ip} daddr set ct ${other} ${ip} saddr th sport set ct ${other} proto-dst th dport set ct ${other} proto-src return`,
+        ),
+      ),
+    ),
+    chain(
+      "antispoof_learn",
+      FAMILIES.map((ip) => `update @${clients(ip)} { ${ip} saddr }`),
+    ),
+    chain(
+      "antispoof_select",
+      ours.map((match) => `${match} goto to_loopback`),
+    ),
+    chain(
+      "antispoof_in",
+      [
+        'iif != "lo" return',
+        `iifname @${DEVICES} goto antispoof_select`,
+        `${priority(SELF_TEST_PRIORITY.rewritten)} goto antispoof_select`,
+        // These do not wait for the self-test, because a lost response delays a lookup by 5 s.
+        `meta mark ${hex(REPLY_MARK)} udp sport 53 goto to_loopback`,
+      ],
+      `type filter hook prerouting priority ${BEFORE_RAW}; policy accept;`,
+    ),
+  ];
+}
+
+const eachProtocol = (text: (ip: (typeof FAMILIES)[number]) => string): string[] =>
+  ["tcp", "udp"].flatMap((protocol) =>
+    FAMILIES.map((ip) => `meta l4proto ${protocol} ${text(ip)}`),
+  );
