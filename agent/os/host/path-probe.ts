@@ -24,7 +24,6 @@ export type LocalPath =
 
 const IPPROTO_UDP = 17;
 const IPPROTO_RAW = 255;
-const SO_PRIORITY = 12;
 const SO_ATTACH_FILTER = 26;
 const SO_NAME_LO = 0x6f6c;
 const [LENGTH_AT, VALUE_AT, DATA_AT] = [32, 48, 64];
@@ -65,7 +64,7 @@ export class PathProbe {
     const isOpen =
       this.#set(client, C.SOL_SOCKET, C.SO_MARK, isApp ? APP_MARK : SELF_TEST_MARK) &&
       this.#set(client, C.SOL_SOCKET, C.SO_LINGER, 1, 0) &&
-      (!isApp || this.#bindTransparent(client, path.from)) &&
+      (!isApp || path.from === path.to || this.#bindTransparent(client, path.from)) &&
       this.#call("bind", server, address, port) &&
       this.#libc.listen(server, 8) === 0;
     if (!isOpen) return undefined;
@@ -147,7 +146,7 @@ export class PathProbe {
     const family = this.#isIpv6 ? C.AF_INET6 : C.AF_INET;
     const fd = this.#libc.socket(family, type | C.SOCK_FLAGS, protocol);
     if (fd >= 0) this.#descriptors.push(fd);
-    this.#set(fd, C.SOL_SOCKET, SO_PRIORITY, this.#priority);
+    this.#set(fd, C.SOL_SOCKET, C.SO_PRIORITY, this.#priority);
     return fd;
   }
 

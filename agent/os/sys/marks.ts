@@ -96,6 +96,9 @@ export const BYPASS_MARK = MESH_MARK | 0x24;
  */
 export const REPLY_MARK = MESH_MARK | 0x28;
 
+/** Their SO_PRIORITY. Unlike the mark, it survives wg-quick(8), which restores that of the request. */
+export const REPLY_PRIORITY = 0x494d_0004;
+
 /** Set on the self-test's sockets, which the redirect then treats like a program's. */
 export const SELF_TEST_MARK = MESH_MARK | 0x2c;
 
@@ -110,6 +113,9 @@ export const SELF_TEST_PRIORITY = {
   rewritten: 0x494d_0002,
   traced: 0x494d_0003,
 } as const;
+
+/** Both ports of a packet that the guard has rewritten, so that it reaches no app in that state. */
+export const REWRITTEN_PORT = 15_005;
 
 /** Number of the NFQUEUE in which SYNs wait for the agent's verdict. */
 export const HOLD_QUEUE = 15_006;

@@ -11,12 +11,13 @@ import {
   AF_INET,
   AF_INET6,
   SO_MARK,
+  SO_PRIORITY,
   SOCK_FLAGS,
   SOCK_RAW,
   SOL_IPV6,
   SOL_SOCKET,
 } from "#agent/os/sys/libc.ts";
-import { REPLY_MARK } from "#agent/os/sys/marks.ts";
+import { REPLY_MARK, REPLY_PRIORITY } from "#agent/os/sys/marks.ts";
 import { setSendBuffer } from "./udp-socket.ts";
 
 const IPPROTO_RAW = 255;
@@ -71,6 +72,7 @@ export class RawSockets {
     if (fd < 0) return fd; // each send() then fails, and is counted
     if (family === AF_INET6) setOption(this.#loop, fd, SOL_IPV6, IPV6_HDRINCL, 1);
     setOption(this.#loop, fd, SOL_SOCKET, SO_MARK, REPLY_MARK);
+    setOption(this.#loop, fd, SOL_SOCKET, SO_PRIORITY, REPLY_PRIORITY);
     setSendBuffer(this.#loop, fd);
     this.#loop.hold(fd); // so that it is closed if this thread dies
     return fd;

@@ -4,9 +4,11 @@
 // tunnel. Between the agent and a local program, packets have those addresses on loopback. The guard
 // therefore gives them loopback addresses while they pass the host's rules, and then restores the
 // real ones from conntrack. The host's rules still see each connection where it enters or starts.
+
 import {
   APP_MARK,
   DNS_MARK,
+  REWRITTEN_PORT as PORT,
   REPLY_MARK,
   SELF_TEST_PRIORITY,
   UDP_MARK,
@@ -14,21 +16,21 @@ import {
 } from "#agent/os/sys/marks.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { CALLERS_MAX, hex, LOOPBACK } from "#agent/redirect/plan/rules.ts";
-import type { GuardChain, MakeRule } from "./chain.ts";
+import { type GuardChain, type MakeRule, priority } from "./chain.ts";
+import { LOCAL_LABEL } from "./egress.ts";
 
 const FAMILIES = ["ip", "ip6"] as const;
 /** After defragmentation, and before the raw table. */
 const BEFORE_RAW = -390;
-/** Both ports of a rewritten packet, so that it reaches no app if the guard disappears meanwhile. */
-const PORT = 15_005;
 /** Conntrack has the packet's real addresses. */
 const TRACKED = "ct state new,established";
 /** `lo` in this set enables the rewrite. The self-test fills it (agent/redirect/self-test.ts). */
 const DEVICES = "antispoof_devices";
 /** The addresses from which the host's rules have accepted packets on those devices. */
 const clients = (ip: string): string => `antispoof_clients_${ip}`;
-const priority = (value: number): string =>
-  `meta priority "${(value >> 16).toString(16)}:${value & 0xffff}"`;
+
+/** kube-proxy admits only loopback sources to an app on loopback, on output and on input. */
+const TO_LOOPBACK_APP = `ip daddr 127.0.0.0/8 ip saddr != 127.0.0.0/8 ct direction original ct label ${LOCAL_LABEL}`;
 
 export const antiSpoofingSets = (): string[] => [
   `set ${DEVICES} { type ifname; }`,
@@ -58,8 +60,7 @@ export const ANTI_SPOOFING = {
     (mark) =>
       `iif "lo" meta mark ${mark} iifname @${DEVICES} socket transparent 1 goto to_loopback`,
   ),
-  /** A VPN's kill switch rejects packets for other hosts that do not leave by its tunnel. */
-  fromApp: `meta mark ${hex(APP_MARK)} oif "lo" oifname @${DEVICES} meta l4proto tcp ct direction reply goto to_loopback`,
+  output: `oif "lo" oifname @${DEVICES} jump antispoof_out`,
   /** NAT has already set the destination of a redirected packet again. */
   restore: `th sport ${PORT} goto from_loopback`,
   learn: `iifname @${DEVICES} jump antispoof_learn`,
@@ -84,8 +85,7 @@ export function antiSpoofingChains({ guard }: RedirectPlan, rule: MakeRule): Gua
     `${ofApp} meta l4proto udp fib daddr type != local`,
     // The agent's other requests keep their addresses, so the host's rules can still deny a client.
     ...FAMILIES.map((ip) => `${ip} saddr @${clients(ip)} update @${clients(ip)} { ${ip} saddr }`),
-    `${ofApp} ip daddr 127.0.0.0/8`,
-    `${ofApp} ip6 daddr ::1`,
+    TO_LOOPBACK_APP,
   ];
   return [
     chain("to_loopback", [
@@ -113,6 +113,11 @@ export function antiSpoofingChains({ guard }: RedirectPlan, rule: MakeRule): Gua
       "antispoof_select",
       ours.map((match) => `${match} goto to_loopback`),
     ),
+    chain("antispoof_out", [
+      // A VPN's kill switch rejects packets for other hosts that do not leave by its tunnel.
+      `${ofApp} meta l4proto tcp ct direction reply goto to_loopback`,
+      `${TO_LOOPBACK_APP} goto to_loopback`,
+    ]),
     chain(
       "antispoof_in",
       [

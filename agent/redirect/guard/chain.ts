@@ -14,3 +14,7 @@ export const OPENS = "tcp flags & (syn | ack) == syn";
 /** The key of the sets of connections. `ip` is "ip" or "ip6". */
 export const connectionKey = (ip: string): string =>
   `${ip} saddr . ${ip} daddr . tcp sport . tcp dport`;
+
+/** Matches a value of SO_PRIORITY. */
+export const priority = (value: number): string =>
+  `meta priority "${(value >> 16).toString(16)}:${value & 0xffff}"`;

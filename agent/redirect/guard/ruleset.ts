@@ -10,6 +10,7 @@ import {
   PUBLISHED_MARK,
   PUBLISHED_MASK,
   REPLY_MARK,
+  REPLY_PRIORITY,
   RESERVED_CALLER,
   UDP_MARK,
   UDP_MASK,
@@ -23,7 +24,7 @@ import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { CALLERS_MAX, CALLERS_SECONDS, hex } from "#agent/redirect/plan/rules.ts";
 import { comment, readStamp } from "#agent/redirect/plan/stamp.ts";
 import { ANTI_SPOOFING, antiSpoofingChains, antiSpoofingSets } from "./anti-spoofing.ts";
-import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
+import { type GuardChain, type MakeRule, OPENS, priority } from "./chain.ts";
 import { defaultDenyChains } from "./default-deny.ts";
 import { dnsCaptureChains, dnsCaptureSets } from "./dns.ts";
 import { dynamicChains, dynamicSets } from "./dynamic-ports.ts";
@@ -131,9 +132,9 @@ const PASS_LOOPBACK = 'iif "lo" meta l4proto tcp return';
 
 const FORWARD_HOOK = "type filter hook forward priority -1; policy accept;";
 
-function hooksOf(type: string, priority: typeof GUARD_PRIORITY): [string, string] {
+function hooksOf(type: string, priorities: typeof GUARD_PRIORITY): [string, string] {
   const text = (hook: "input" | "output"): string =>
-    `type ${type} hook ${hook} priority ${priority[hook]}; policy accept;`;
+    `type ${type} hook ${hook} priority ${priorities[hook]}; policy accept;`;
   return [text("input"), text("output")];
 }
 
@@ -209,7 +210,7 @@ function baseChains(
   } else {
     inbound.push(rule(TO_ORIG_DST.input, ""));
     outbound.push(checkLocal(rule), rule(UNKNOWN_FLOW, ""), rule(TO_ORIG_DST.output, ""));
-    outbound.push(rule(ANTI_SPOOFING.fromApp, ""));
+    outbound.push(rule(ANTI_SPOOFING.output, ""));
   }
   return [
     { name: "hook_out", hook: output, rules: outbound },
@@ -508,6 +509,7 @@ function udpRules(
       : [
           ...replyRules(plan, rule),
           rule(`meta mark ${hex(REPLY_MARK)} ct label set ${REPLIED_LABEL}`, "replies to programs"),
+          rule(ANTI_SPOOFING.output, ""),
         ]),
     ...allowed,
     ...(form === "copy" ? [] : [rule(LABELLED_DATAGRAM, "containers")]),
@@ -517,6 +519,7 @@ function udpRules(
   const discard = { allowed, replies: unmarkedReplies(plan), declared: DECLARED_DATAGRAMS };
   const arrived = [
     rule("socket transparent 1 return", "redirected"),
+    rule(`iif "lo" ${priority(REPLY_PRIORITY)} return`, "replies to programs"),
     rule(`iif "lo" ${marked} goto refuse`, "half of the redirect is gone"),
     rule('iif "lo" return', "checked on output"),
     ...fromMemberHosts(plan).map((match) => rule(`${match} goto refuse`, "no reply")),

@@ -134,7 +134,7 @@ const failures = (results: readonly string[]): string[] =>
   results.filter((result) => result.includes("failed"));
 
 /** Tunnels and repairs take a moment. A timeout shows the difference. */
-async function untilEqual<T>(poll: () => Promise<T>, wanted: T): Promise<void> {
+async function untilEqual(poll: () => Promise<unknown>, wanted: unknown): Promise<void> {
   const isEqual = async () => isDeepStrictEqual(await poll(), wanted);
   await eventually("the same results", isEqual, 15_000).catch(async () =>
     expect(await poll()).toEqual(wanted),

@@ -125,6 +125,7 @@ export interface NameRecords {
 function serveNames(address: string, data: string): Promise<void> {
   const socket = createSocket("udp4");
   socket.on("message", (bytes, from) => {
+    if (bytes.length === 0) return; // an agent's self-test, while its routing rules are repaired
     const { id = 0, questions = [] } = decode(bytes);
     const [question] = questions;
     const name = question?.name.toLowerCase() ?? "";
