@@ -230,8 +230,8 @@ export class ThreadListeners {
       for (const listener of listeners) listener.retire();
       this.#byPort.delete(port);
     }
-    for (const one of workloads)
-      if (!this.#byPort.has(one.port)) this.#byPort.set(one.port, this.#open(one));
+    for (const [index, one] of workloads.entries())
+      if (!this.#byPort.has(one.port)) this.#byPort.set(one.port, this.#open(one, index));
     this.#store.retireRest("connections");
     this.#updateFallback(false);
   }
@@ -283,9 +283,9 @@ export class ThreadListeners {
     this.#mesh = undefined;
   }
 
-  #open({ port, workload }: WorkloadListener) {
+  #open({ port, workload }: WorkloadListener, index: number) {
     const listeners = this.#loopbacks.map((address) =>
-      this.#listen({ workload }, address, port, {
+      this.#listen({ workload, index }, address, port, {
         onAccept: (stream, original) => {
           this.#calls.redirected.record(stream, original, workload);
           const found = this.#indexOf.get(port);

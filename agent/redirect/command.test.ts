@@ -56,8 +56,8 @@ test("a conflicting Workload does not keep others from being redirected and guar
   const { snapshot } = JSON.parse(readFileSync(golden, "utf8")) as { snapshot: Snapshot };
   const [first] = snapshot.workloads;
   if (first?.ports[0] === undefined) throw new Error("the golden snapshot has no workload");
-  const ssh = { ...first, name: "ssh", selector: { is: "uid", uid: 777 }, outboundPort: 15_198 };
-  const twin = { ...first, name: "twin", ports: [], outboundPort: 15_199 };
+  const ssh = { ...first, name: "ssh", selector: { is: "uid", uid: 777 }, outboundPort: 14_578 };
+  const twin = { ...first, name: "twin", ports: [], outboundPort: 14_994 };
   const ports = [
     { ...first.ports[0], appPort: 22 },
     { ...first.ports[0], appPort: 8_022 },

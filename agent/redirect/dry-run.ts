@@ -1,7 +1,7 @@
 // Dry run of the redirect, to check a host's kernel and programs before it joins. A plan that uses
 // every feature is applied and compared in an empty network namespace.
 
-import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "#agent/api/schema/constants.ts";
+import { LISTENER_RANGE, OUTBOUND_PORT_FIRST } from "#agent/api/schema/constants.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { hasOnlyCgroupV1 } from "#agent/os/host/slice.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
@@ -110,7 +110,7 @@ function sampleInput(
     meshPort: 15_008,
     dnsPort: 15_053,
     containerBridges: ["docker0"],
-    listenerRange: [OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST],
+    listenerRange: LISTENER_RANGE,
     resolvers: dns ? RESOLVERS : [],
     vip4: VIP4_RANGE,
     vip6: VIP6_RANGE,

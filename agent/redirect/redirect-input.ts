@@ -1,7 +1,7 @@
 // Builds the redirect's input from a snapshot: which processes belong to which workload on this
 // host, and which ports and endpoints are captured.
 
-import { OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST } from "#agent/api/schema/constants.ts";
+import { LISTENER_RANGE } from "#agent/api/schema/constants.ts";
 import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import { parseListenAddress } from "#agent/base/net/listen-address.ts";
@@ -41,8 +41,6 @@ export interface RedirectSettings extends Omit<AgentPorts, "listenerRange">, Rul
   readonly guardPipe: string;
 }
 
-const OUTBOUND_PORTS = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
-
 /**
  * The settings of the guard's owner process. It also reserves the agent's ports against other
  * users, because the agent cannot run if one is taken.
@@ -50,14 +48,15 @@ const OUTBOUND_PORTS = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
 export function guardOwnerConfigOf(settings: RedirectSettings): GuardOwnerConfig {
   const { guardPipe, agentUid, hostListenerPort, meshPort, dnsPort } = settings;
   const { inboundPort, containerPort } = settings;
-  const outbound = Array.from({ length: OUTBOUND_PORTS }, (_, at) => OUTBOUND_PORT_FIRST + at);
-  const both = [hostListenerPort, inboundPort, ...outbound];
+  const [first, last] = LISTENER_RANGE;
+  const outbound = Array.from({ length: last - first + 1 }, (_, at) => first + at);
+  const both = [hostListenerPort, inboundPort, containerPort, dnsPort, ...outbound];
   return {
     path: guardPipe,
     uid: agentUid,
     ports: {
-      tcp: [...both, containerPort, meshPort, dnsPort],
-      udp: [...both, containerPort, dnsPort],
+      tcp: [meshPort, ...both],
+      udp: both,
     },
   };
 }
@@ -238,8 +237,6 @@ export const bridgesOf = ({ host }: Snapshot, owners: HostOwners): readonly stri
 
 const pairOf = (address: string, port: number, isUdp: boolean): AddressPort =>
   isUdp ? [address, port, "udp"] : [address, port];
-
-const LISTENER_RANGE = [OUTBOUND_PORT_FIRST, OUTBOUND_PORT_LAST] as const;
 
 /** Returns the reason why this owner's processes cannot be the workload, if any. */
 function refuseOwner(

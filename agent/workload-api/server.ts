@@ -1,6 +1,7 @@
 // Serves the SPIFFE Workload API on the main thread (docs/design/trust.md). Every local user can
 // connect, so each tenant has its own share of the connections and of the thread's time.
 
+import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import { stackOf } from "#agent/base/errors.ts";
 import { FairSet } from "#agent/base/fair-set.ts";
@@ -35,7 +36,7 @@ export interface ApiState {
 }
 
 /** At this limit, the tenant with the most connections loses its oldest. */
-const CONNECTIONS_MAX = 512;
+const CONNECTIONS_MAX = 2 * WORKLOADS_PER_HOST_MAX;
 /** A token is one millisecond, so a tenant gets about a tenth of the thread. */
 const THREAD_TIME: Budget = { burst: 500, refillMs: 10 };
 /** The estimated time of the runtime's work for a connection, and of a call's asynchronous part. */

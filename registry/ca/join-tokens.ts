@@ -98,9 +98,6 @@ export function problemsOfAccounts(
   const problems: Problem[] = [];
   const report = (path: string, reason: string) =>
     problems.push({ path, reason, severity: "error" });
-  if (serviceAccounts.length > TOKEN_ACCOUNTS_MAX) {
-    report("serviceAccounts", `has more than ${TOKEN_ACCOUNTS_MAX} items`);
-  }
   if (new Set([...existingAccounts, ...serviceAccounts]).size > HOST_ACCOUNTS_MAX) {
     report("serviceAccounts", `a host can have at most ${HOST_ACCOUNTS_MAX}: remove some first`);
   }
@@ -124,6 +121,9 @@ function problemsOfGrant(
   const problems: Problem[] = [];
   const report = (path: string, reason: string) =>
     problems.push({ path, reason, severity: "error" });
+  if (serviceAccounts.length > TOKEN_ACCOUNTS_MAX) {
+    report("serviceAccounts", `has more than ${TOKEN_ACCOUNTS_MAX} items`);
+  }
   if (group === undefined && !isHostName(host))
     report("host", "must be a name of lower-case DNS labels, such as `vm-1`");
   if (group !== undefined && !isNamePattern(host))

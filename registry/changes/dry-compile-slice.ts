@@ -5,11 +5,7 @@
 
 import { kindOf, kindsWith } from "#agent/api/kinds.ts";
 import { canonicalJson, readWorkload, titleOf } from "#agent/api/resource.ts";
-import {
-  OUTBOUND_PORT_FIRST,
-  OUTBOUND_PORT_LAST,
-  ROOT_NAMESPACE,
-} from "#agent/api/schema/constants.ts";
+import { ROOT_NAMESPACE, WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { CatalogService } from "#agent/api/session/session.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
@@ -36,7 +32,6 @@ export const POLICY_KINDS: ReadonlySet<string> = new Set(kindsWith("appliesTo", 
 const MEMBERS: ReadonlySet<string> = new Set(kindsWith("appliesTo", "endpoints"));
 /** Kinds, other than services, that rules refer to by name. */
 const NAMED: ReadonlySet<string> = new Set(kindsWith("isReferenced", true));
-const WORKLOADS_PER_HOST_MAX = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
 
 export interface Slice {
   /** Hosts that represent all hosts. */

@@ -2,8 +2,8 @@
 // transaction. A result of undefined means that the host does not exist; no audit line means no
 // change.
 
+import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import { WHOLE_HOST } from "#agent/api/session/drain.ts";
-import { READY_MAX } from "#agent/api/session/session.ts";
 import { generationOf } from "#registry/ca/membership-serial.ts";
 import { withNextGeneration } from "#registry/revocation/ended-identities.ts";
 import { AUDIT_INFIX, AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
@@ -109,7 +109,7 @@ export const reportReadiness = (
     const ready = [...new Set([...before, ...report.ready])]
       .filter((one) => !report.unready.includes(one))
       .sort()
-      .slice(0, READY_MAX);
+      .slice(0, WORKLOADS_PER_HOST_MAX);
     const actions = [
       ...ready
         .filter((one) => !before.includes(one))

@@ -3,6 +3,7 @@
 // Loopback requests without a host certificate are unlimited, since a local user can stop the
 // server anyway.
 
+import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import { networkOf } from "#agent/base/net/ip-text.ts";
@@ -19,10 +20,10 @@ export const CONNECTIONS: Budget = { burst: 500, refillMs: 20 };
  */
 const REFUSAL_COST = 20;
 export const REQUESTS: Budget = { burst: 500, refillMs: 20 };
-/** A host with 64 workloads requests 65 certificates, and each of them again if one is rejected. */
-export const CERTIFICATES: Budget = { burst: 256, refillMs: 2_000 };
-/** Covers the sustained rate that an agent allows to 99 workloads. */
-const JWT_SVIDS: Budget = { burst: 256, refillMs: 50 };
+/** A full host requests a certificate for each workload, and each again if one is rejected. */
+export const CERTIFICATES: Budget = { burst: 3 * WORKLOADS_PER_HOST_MAX, refillMs: 400 };
+/** Covers the sustained rate that an agent allows to the workloads of a full host. */
+const JWT_SVIDS: Budget = { burst: 2 * WORKLOADS_PER_HOST_MAX, refillMs: 9 };
 /**
  * Rejected joins per address, each of which costs a request to Consul. Each stored token has its
  * own limit; unknown tokens share one.

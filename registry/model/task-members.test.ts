@@ -180,13 +180,13 @@ test("tasks that share a container share an identity, and never have two", () =>
   ]);
 });
 
-test("a host accepts 99 workloads; further tasks are an error and break nothing", () => {
+test("a host accepts 512 workloads; further tasks are an error and break nothing", () => {
   const { sent, reasons } = meshOf(
     [rule()],
-    Array.from({ length: 100 }, (_, i) => task(i)),
+    Array.from({ length: 513 }, (_, i) => task(i)),
   );
-  expect(sent).toHaveLength(99);
-  expect(reasons).toEqual(["task f/99 has no identity: host vm1 has 99 workloads already"]);
+  expect(sent).toHaveLength(512);
+  expect(reasons).toEqual(["task f/512 has no identity: host vm1 has 512 workloads already"]);
 });
 
 test("each unprotected task counts once, also beyond the listed errors", () => {
@@ -242,27 +242,27 @@ test("a host's findings count once, and only for its own started tasks", () => {
 });
 
 const DB = rule("db", { mesos: { principal: "marathon", name: "db" } });
-const dbTask = task(500, { facts: { principal: "marathon", name: "db" } });
+const dbTask = task(900, { facts: { principal: "marathon", name: "db" } });
 const dbOn = (sent: readonly ResourceDocument[]) =>
   sent.filter(({ metadata }) => metadata.labels?.["app"] === "db").map(readWorkload);
 
 test("a task's ports keep their policies when another executor claims its container", () => {
   const { sent } = meshOf([rule(), DB], [task(1, { cgroups: dbTask.cgroups }), dbTask]);
   expect(dbOn(sent)).toMatchObject([
-    { process: { cgroups: [] }, services: [{ ports: [{ targetPort: 31_500 }] }] },
+    { process: { cgroups: [] }, services: [{ ports: [{ targetPort: 31_900 }] }] },
   ]);
 });
 
 test("the tasks of an older TaskWorkload cannot push those of another off a host", () => {
-  const flood = Array.from({ length: 120 }, (_, i) => task(i));
+  const flood = Array.from({ length: 600 }, (_, i) => task(i));
   const { sent } = meshOf([rule(), DB], [...flood, dbTask]);
-  expect([sent.length, dbOn(sent).length]).toEqual([99, 1]);
+  expect([sent.length, dbOn(sent).length]).toEqual([512, 1]);
 });
 
 test("an agent accepts a version that replaces most of its tasks at once", () => {
   const allocator = new PortAllocator();
-  for (const first of [0, 50, 200, 210]) {
-    const tasks = Array.from({ length: 90 }, (_, i) => task(first + i));
+  for (const first of [0, 250, 1_000, 1_050]) {
+    const tasks = Array.from({ length: 500 }, (_, i) => task(first + i));
     const ports = allocator.draft();
     const { snapshot } = compile({
       epoch: 1,
@@ -275,7 +275,7 @@ test("an agent accepts a version that replaces most of its tasks at once", () =>
       resources: meshOf([rule()], tasks).sent,
       slots: new SlotAllocator(0, 10_000).draft(),
     });
-    expect(new Set(snapshot.workloads.map((one) => one.outboundPort)).size).toBe(90);
+    expect(new Set(snapshot.workloads.map((one) => one.outboundPort)).size).toBe(500);
     allocator.adopt(ports.change());
   }
 });

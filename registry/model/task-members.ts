@@ -15,11 +15,7 @@ import {
   readWorkload,
   titleOf,
 } from "#agent/api/resource.ts";
-import {
-  isAgentPort,
-  OUTBOUND_PORT_FIRST,
-  OUTBOUND_PORT_LAST,
-} from "#agent/api/schema/constants.ts";
+import { isAgentPort, WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { LOCATIONS_ANNOTATION, TASK_LABEL, taskName } from "#agent/base/task-mark.ts";
@@ -31,7 +27,6 @@ import type { HostRecord, MeshState, StoredResource } from "#registry/store/stor
 import { ageOf } from "./group-members.ts";
 import { boundedProblems, NO_TASKS, type StartedTask, type TaskReport } from "./task-report.ts";
 
-const WORKLOADS_PER_HOST_MAX = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
 /** A service's endpoints must fit into one config unit, and all Workloads into one version. */
 const TASKS_PER_RULE_MAX = 1_000;
 const TASKS_MAX = 10_000;
@@ -233,7 +228,7 @@ class Members {
       capacity.set(rule, (capacity.get(rule) ?? 0) - 1);
       return workload;
     }
-    const holder = ports.get(shared) ?? "the agent: remove 15000-15999 from the platform's ports";
+    const holder = ports.get(shared) ?? "the agent: remove 14481-15999 from the platform's ports";
     // Nomad schedules the successor on a static port while its predecessor shuts down.
     if (!task.isPending || holder !== titleOf(rule))
       reportError(`has no identity: port ${shared} of host ${host.name} belongs to ${holder}`);

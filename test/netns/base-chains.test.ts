@@ -44,7 +44,7 @@ describe.skipIf(!canRun("base chains")).each(CASES.map((one) => [one[0].name, ..
         lab.actor("host", REVIEWS_UID),
         lab.actor("peer", 0),
       ]);
-      for (const port of [15_006, 15_101])
+      for (const port of [15_006, 14_481])
         await agent.send({ act: "listenRedirected", address: "::", port });
       for (const [client, address] of [
         [local, VIP4],

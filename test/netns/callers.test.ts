@@ -35,7 +35,7 @@ function suite(backend: Backend): void {
       lab.actor("host", UNMANAGED_UID),
     ]);
     for (const address of ["127.0.0.1", "::1"])
-      for (const port of [15_001, 15_101, 15_102])
+      for (const port of [15_001, 14_481, 14_482])
         await agent.send({ act: "listenRedirected", address, port, resets: true });
     const endpoints = [[PEER.ip, 80] as const, [PEER.ip6, 80] as const];
     // Includes the guard, because it changes how the host's filters see a redirected packet.
@@ -64,18 +64,18 @@ function suite(backend: Backend): void {
 
   for (const address of [VIP4, VIP6, PEER.ip, PEER.ip6]) {
     test(`another user who reuses the source port of a reset connection does not inherit its identity (${address})`, async () => {
-      expect(await take(reviews, unmanaged, address, 15_101)).toContain("ECONNREFUSED");
-      expect(await take(reviews, ratings, address, 15_101)).toContain("ECONNREFUSED");
-      expect(await take(ratings, reviews, address, 15_102)).toContain("ECONNREFUSED");
+      expect(await take(reviews, unmanaged, address, 14_481)).toContain("ECONNREFUSED");
+      expect(await take(reviews, ratings, address, 14_481)).toContain("ECONNREFUSED");
+      expect(await take(ratings, reviews, address, 14_482)).toContain("ECONNREFUSED");
       expect(await take(unmanaged, reviews, address, 15_001)).toContain("ECONNREFUSED");
       expect(await arrived()).toEqual({});
     });
 
     test(`the same user may reuse the source port (${address})`, async () => {
-      await take(reviews, reviews, address, 15_101);
-      expect(await isSeen(address, 15_101)).toBe(true);
-      await take(ratings, ratings, address, 15_102);
-      expect(await isSeen(address, 15_102)).toBe(true);
+      await take(reviews, reviews, address, 14_481);
+      expect(await isSeen(address, 14_481)).toBe(true);
+      await take(ratings, ratings, address, 14_482);
+      expect(await isSeen(address, 14_482)).toBe(true);
       await take(unmanaged, unmanaged, address, 15_001);
       expect(await isSeen(address, 15_001)).toBe(true);
     });
@@ -85,9 +85,9 @@ function suite(backend: Backend): void {
     await agent.send({ act: "noteCalls" });
     for (const address of [VIP4, VIP6, PEER.ip, PEER.ip6])
       for (const [first, second, at, next] of [
-        [reviews, unmanaged, 15_101, 15_001],
-        [unmanaged, ratings, 15_001, 15_102],
-        [ratings, reviews, 15_102, 15_101],
+        [reviews, unmanaged, 14_481, 15_001],
+        [unmanaged, ratings, 15_001, 14_482],
+        [ratings, reviews, 14_482, 14_481],
       ] as const) {
         expect(await take(first, second, address, at)).not.toContain("ECONNREFUSED");
         expect(await isSeen(address, next)).toBe(true);

@@ -27,7 +27,7 @@ describe.skipIf(!canRun("rules for cgroups") || lacks !== undefined)("rules for 
 
   const planFor = (path: string) => {
     const owner = { is: "cgroup", path, inode: statSync(`${root}/${path}`).ino } as const;
-    const task = { name: "shop/jobs", outboundPort: 15_110, owner, appPorts: [8_000] };
+    const task = { name: "shop/jobs", outboundPort: 14_490, owner, appPorts: [8_000] };
     const workloads = [...inputFor(BACKENDS[2]).workloads, task];
     return planned(BACKENDS[2], { workloads, resolvers: [PEER.ip] });
   };

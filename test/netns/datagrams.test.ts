@@ -54,7 +54,7 @@ function suite(backend: Backend): void {
     workloads: [
       {
         name: "default/reviews",
-        outboundPort: 15_101,
+        outboundPort: 14_481,
         owner: { is: "uid", uid: REVIEWS_UID },
         appPorts: [],
         udpPorts: [APP, HIDDEN],
@@ -62,7 +62,7 @@ function suite(backend: Backend): void {
       },
       {
         name: "default/ratings",
-        outboundPort: 15_102,
+        outboundPort: 14_482,
         owner: { is: "gid", gid: RATINGS_UID },
         appPorts: [],
       },
@@ -89,7 +89,7 @@ function suite(backend: Backend): void {
   };
   const agentListens = async (): Promise<void> => {
     for (const address of ["127.0.0.1", "::1"])
-      for (const port of [15_001, 15_006, 15_101, 15_102])
+      for (const port of [15_001, 15_006, 14_481, 14_482])
         expect(await agent.send<string>({ act: "listenDatagrams", address, port })).toBe(
           "listening",
         );
@@ -143,8 +143,8 @@ function suite(backend: Backend): void {
 
   test("a datagram to a declared port reaches its sender's listener with its original destination, which is the reply's source", async () => {
     for (const [listener, actor] of [
-      [15_101, reviews],
-      [15_102, ratings],
+      [14_481, reviews],
+      [14_482, ratings],
       [15_001, unmanaged],
     ] as const)
       for (const [address, port] of [
@@ -163,7 +163,7 @@ function suite(backend: Backend): void {
       [PEER.ip, APP],
       [PEER.ip6, APP],
     ] as const) {
-      const what = `udp 15101 <- ${address}:${port}`;
+      const what = `udp 14481 <- ${address}:${port}`;
       const was = (await seen(agent))[what] ?? 0;
       expect(await reviews.send<string>({ act: "bound", address, port, text: "to" })).toBe("to");
       expect({ [what]: (await seen(agent))[what] }).toEqual({ [what]: was + 1 });
@@ -350,7 +350,7 @@ function suite(backend: Backend): void {
     const one: readonly AddressPort[] = [[PEER.ip, UNDECLARED, "udp"]];
     const change = { add: one, remove: [] };
     expect((await updateEndpoints(backend.backend, change, lab.runner)).ok).toBe(true);
-    await expectRedirectedTo(15_101, reviews, PEER.ip, UNDECLARED);
+    await expectRedirectedTo(14_481, reviews, PEER.ip, UNDECLARED);
     const back = { add: [], remove: one };
     expect((await updateEndpoints(backend.backend, back, lab.runner)).ok).toBe(true);
     expect(await redirectStatus(plan, lab.runner)).toEqual({ ok: true, value: [] });
@@ -379,7 +379,7 @@ function suite(backend: Backend): void {
     // Any user can run tools that set packet marks, including the marks of DNS capture and of
     // redirected datagrams.
     const tool = await lab.actor("host", UNMANAGED_UID, "+net_raw");
-    for (const mark of [DNS_MARK, udpMark(15_101)])
+    for (const mark of [DNS_MARK, udpMark(14_481)])
       for (const address of ["127.0.0.1", "::1", HOST.ip])
         expect(await tool.send<string>({ act: "sendMarked", address, port: APP, mark })).toBe(
           "marked",
@@ -475,7 +475,7 @@ function suite(backend: Backend): void {
   test("with the agent dead, declared datagrams reach neither another user's socket on its port nor a peer", async () => {
     agent.kill();
     await agent.ended;
-    expect(await unmanaged.send<string>({ act: "echoDatagrams", port: 15_101 })).toBe("listening");
+    expect(await unmanaged.send<string>({ act: "echoDatagrams", port: 14_481 })).toBe("listening");
     const allCounts = () => Promise.all([unmanaged, peer, reviews].map(seen));
     const was = await allCounts();
     for (const [actor, address, port] of [

@@ -47,7 +47,7 @@ async function check(lab: Lab, { backend, hasNft }: (typeof CASES)[number]): Pro
         [20_400, 65_535],
       ],
       sshPorts: [SSH_PORT],
-      workloads: [{ name: "default/task", outboundPort: 15_101, owner, appPorts }],
+      workloads: [{ name: "default/task", outboundPort: 14_481, owner, appPorts }],
     });
     expect(await applyGuarded(plan, undefined, lab.guard, runner)).toMatchObject({ ok: true });
     if (hasNft) expect(await guardedStatus(plan, runner)).toEqual({ ok: true, value: [] });

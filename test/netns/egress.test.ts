@@ -52,8 +52,8 @@ class Scene {
       await this.peer.send({ act: "listenPlain", address: "::", port });
     await this.client.send({ act: "listenPlain", address: "::", port: APP_PORT });
     for (const [address, port] of [
-      ["127.0.0.1", 15_101],
-      ["::1", 15_101],
+      ["127.0.0.1", 14_481],
+      ["::1", 14_481],
       ["::", 15_007],
     ])
       await this.agent.send({ act: "listenRedirected", address, port, echoes: true });

@@ -53,7 +53,7 @@ for (const backend of BACKENDS_TRIED) {
     ]);
     callers = { reviews, ratings, stranger };
     agent = await lab.actor("host", AGENT_UID);
-    for (const port of [15_001, 15_101, 15_102])
+    for (const port of [15_001, 14_481, 14_482])
       await agent.send({ act: "listenRedirected", address: "127.0.0.1", port, echoes: true });
     await peer.send({ act: "listenPlain", address: PEER.ip, port: UNDECLARED_PORT });
     expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
@@ -62,10 +62,10 @@ for (const backend of BACKENDS_TRIED) {
 
   test(`connections that share a source port keep their listeners after a conntrack flush, with ${backend.name}`, async () => {
     const all = [
-      ["reviews", 7_001, "a at 15101 for 7001"],
-      ["reviews", 7_002, "a at 15101 for 7002"],
-      ["reviews", 7_003, "a at 15101 for 7003"],
-      ["ratings", 7_004, "a at 15102 for 7004"],
+      ["reviews", 7_001, "a at 14481 for 7001"],
+      ["reviews", 7_002, "a at 14481 for 7002"],
+      ["reviews", 7_003, "a at 14481 for 7003"],
+      ["ratings", 7_004, "a at 14482 for 7004"],
       ["stranger", UNDECLARED_PORT, "a"],
     ] as const;
     for (const [user, port] of all) expect(await call(user, port)).toBe("connected");

@@ -115,7 +115,7 @@ function suite(backend: Backend): void {
     for (const port of [PEER_PORT, OTHER_PORT])
       await peer.send({ act: "listenPlain", address: "::", port });
     for (const address of ["127.0.0.1", "::1"])
-      for (const port of [15_001, 15_101, 15_102])
+      for (const port of [15_001, 14_481, 14_482])
         await agent.send({ act: "listenRedirected", address, port });
     await agent.send({ act: "listenRedirected", address: "::", port: 15_006 });
     linkLocal = `${/inet6 (fe80:[^/]+)/.exec(await run("ip -6 addr show dev eth0"))?.[1]}%eth0`;
@@ -185,7 +185,7 @@ function suite(backend: Backend): void {
       workloads: [
         {
           name: "default/reviews",
-          outboundPort: 15_101,
+          outboundPort: 14_481,
           owner: { is: "uid", uid: REVIEWS_UID },
           appPorts: [APP_PORT, SHARED_PORT],
         },
@@ -400,7 +400,7 @@ async function checkWithoutNft(lab: Lab, backend: Backend): Promise<void> {
     workloads: [
       {
         name: "default/reviews",
-        outboundPort: 15_101,
+        outboundPort: 14_481,
         owner: { is: "uid", uid: REVIEWS_UID },
         appPorts: [APP_PORT, SHARED_PORT],
         udpPorts: [UDP_PORT],

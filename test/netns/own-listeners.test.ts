@@ -33,7 +33,7 @@ function suite(backend: Backend): void {
       lab.actor("host", UNMANAGED_UID),
     ]);
     for (const address of ADDRESSES)
-      await agent.send({ act: "listenRedirected", address, port: 15_101 });
+      await agent.send({ act: "listenRedirected", address, port: 14_481 });
     const [first, ...others] = inputFor(backend).workloads;
     if (first === undefined) throw new Error("the plan has workloads");
     const listensAt = ADDRESSES.map((address) => [address, PORT] as const);
@@ -49,7 +49,7 @@ function suite(backend: Backend): void {
     test(`${address} is redirected to the agent only for that workload's programs`, async () => {
       expect(await dial(unmanaged, address)).toEqual({ ECONNREFUSED: 1 });
       expect(await dial(reviews, address)).toEqual({ connected: 1 });
-      const at = `15101 <- ${address}:${PORT}`;
+      const at = `14481 <- ${address}:${PORT}`;
       const seen = (): Promise<Record<string, number>> => agent.send({ act: "seen" });
       await eventually(async () => (await seen())[at] === 1, 2_000);
       expect((await seen())[at]).toBe(1);

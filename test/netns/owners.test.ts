@@ -25,7 +25,7 @@ const USER = "somebody";
 const LATE_UID = 54_311;
 
 function workload(name: string, selector: ProcessSelector, outboundPort: number): LocalWorkload {
-  const ports = [{ appAddress: HOST.ip, appPort: APP_PORT + outboundPort - 15_101 }];
+  const ports = [{ appAddress: HOST.ip, appPort: APP_PORT + outboundPort - 14_481 }];
   const authorization = { deny: [], allow: [] };
   return { name, namespace: "default", selector, outboundPort, ports, authorization } as never;
 }
@@ -36,9 +36,9 @@ const snapshot: Snapshot = {
   outboundPolicy: "allow_any",
   host: { name: "vm1", identity: "", addresses: [HOST.ip] },
   workloads: [
-    workload("reviews", { is: "uid", uid: REVIEWS_UID }, 15_101),
-    workload("batch", { is: "slice", slice: SLICE }, 15_102),
-    workload("late", { is: "user", user: USER }, 15_103),
+    workload("reviews", { is: "uid", uid: REVIEWS_UID }, 14_481),
+    workload("batch", { is: "slice", slice: SLICE }, 14_482),
+    workload("late", { is: "user", user: USER }, 14_483),
   ],
   services: [],
   clusters: [],
@@ -63,7 +63,7 @@ describe.skipIf(!can)("workloads whose user or slice is missing", () => {
   beforeAll(async () => {
     lab = await Lab.up();
     agent = await lab.actor("host", AGENT_UID);
-    for (const port of [15_001, 15_101, 15_102, 15_103])
+    for (const port of [15_001, 14_481, 14_482, 14_483])
       await agent.send({ act: "listenRedirected", address: "127.0.0.1", port });
     await agent.send({ act: "listenRedirected", address: "::", port: 15_006 });
     // The reconciler would start it with reserved ports, which it binds outside the lab's namespace.
@@ -179,7 +179,7 @@ describe.skipIf(!can)("workloads whose user or slice is missing", () => {
       lab.actor("host", LATE_UID),
       lab.actor("peer", 0),
     ]);
-    expect(await listenerOf(reviews)).toBe("15101");
+    expect(await listenerOf(reviews)).toBe("14481");
     expect(await listenerOf(unmanaged)).toBe("15001");
     await peer.send({ act: "dial", address: HOST.ip, port: APP_PORT + 1, times: 1 });
     const arrived = `15006 <- ${HOST.ip}:${APP_PORT + 1}`;
@@ -189,13 +189,13 @@ describe.skipIf(!can)("workloads whose user or slice is missing", () => {
   test("a new slice is picked up by the next poll", async () => {
     mkdirSync(slice);
     await poll(["workload default/late"]);
-    expect(await reachesListener(await inSlice(), "15102")).toBe(true);
+    expect(await reachesListener(await inSlice(), "14482")).toBe(true);
   });
 
   test("a new user is picked up by the next poll, and later polls change nothing", async () => {
     users.set(USER, LATE_UID);
     await poll([]);
-    expect(await reachesListener(await lab.actor("host", LATE_UID), "15103")).toBe(true);
+    expect(await reachesListener(await lab.actor("host", LATE_UID), "14483")).toBe(true);
     await reconciler.apply(snapshot); // waits for the IPv6 rules, which are applied after the IPv4 ones
     const still = await lab.dump();
     clock.pass(20_000);
@@ -210,7 +210,7 @@ describe.skipIf(!can)("workloads whose user or slice is missing", () => {
     mkdirSync(slice);
     await poll([]);
     const first = await inSlice();
-    expect(await reachesListener(first, "15102")).toBe(true);
+    expect(await reachesListener(first, "14482")).toBe(true);
     first.kill();
     await first.ended;
     // Recreates the slice between two polls. The path is the same, but the old rule no longer
@@ -220,7 +220,7 @@ describe.skipIf(!can)("workloads whose user or slice is missing", () => {
     const second = await inSlice();
     expect(await listenerOf(second)).toBe("15001");
     await poll([]);
-    expect(await reachesListener(second, "15102")).toBe(true);
+    expect(await reachesListener(second, "14482")).toBe(true);
   });
 
   test("a host change does not reapply an older version after a queued newer one", async () => {

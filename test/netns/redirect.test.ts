@@ -55,7 +55,7 @@ function suite(backend: Backend): void {
     await unmanaged.send({ act: "listenPlain", address: HOST.ip, port: 2_222 });
     await reviews.send({ act: "listenPlain", address: "::", port: APP_PORT });
     for (const address of ["127.0.0.1", "::1"]) {
-      for (const port of [15_001, 15_101, 15_102])
+      for (const port of [15_001, 14_481, 14_482])
         await agent.send({ act: "listenRedirected", address, port });
     }
     await agent.send({ act: "listenRedirected", address: "::", port: 15_006 });
@@ -105,10 +105,10 @@ function suite(backend: Backend): void {
     ]);
     expect(all.map((outcome) => outcome["connected"])).toEqual([500, 500, 100, 50]);
     const wanted = {
-      [`15101 <- ${VIP4}:80`]: 500,
-      [`15102 <- ${VIP4}:80`]: 500,
+      [`14481 <- ${VIP4}:80`]: 500,
+      [`14482 <- ${VIP4}:80`]: 500,
       [`15001 <- ${VIP4}:80`]: 100,
-      [`15101 <- ${VIP6}:80`]: 50,
+      [`14481 <- ${VIP6}:80`]: 50,
     };
     const hasAll = async (): Promise<boolean> =>
       JSON.stringify(Object.entries(await seen()).sort()) ===
@@ -119,11 +119,11 @@ function suite(backend: Backend): void {
 
   test("a direct connection to a listener is recognizable by its original destination, at any address", async () => {
     const dials: [Actor, string, number][] = [
-      [unmanaged, "127.0.0.1", 15_101],
-      [unmanaged, HOST.ip, 15_101],
-      [unmanaged, HOST.ip6, 15_101],
-      [unmanaged, "::1", 15_102],
-      [peer, HOST.ip, 15_102],
+      [unmanaged, "127.0.0.1", 14_481],
+      [unmanaged, HOST.ip, 14_481],
+      [unmanaged, HOST.ip6, 14_481],
+      [unmanaged, "::1", 14_482],
+      [peer, HOST.ip, 14_482],
       [peer, HOST.ip6, 15_001],
     ];
     for (const [actor, address, port] of dials) {
@@ -131,9 +131,9 @@ function suite(backend: Backend): void {
       const what = `15006 <- ${address}:${port}`;
       expect(await eventually(async () => (await seen())[what] === 1, 1_000)).toBe(true);
     }
-    expect(await dial(unmanaged, VIP4, 15_101)).toEqual({ connected: 1 });
+    expect(await dial(unmanaged, VIP4, 14_481)).toEqual({ connected: 1 });
     expect(
-      await eventually(async () => (await seen())[`15001 <- ${VIP4}:15101`] === 1, 1_000),
+      await eventually(async () => (await seen())[`15001 <- ${VIP4}:14481`] === 1, 1_000),
     ).toBe(true);
   });
 
@@ -174,7 +174,7 @@ function suite(backend: Backend): void {
       ).toBe(true);
       // A socket that is bound to a device is redirected too.
       expect(await ratings.send<string>({ act: "bound", address, port: 7_100 })).toBe("accepted");
-      expect((await seen())[`15102 <- ${address}:7100`]).toBe(1);
+      expect((await seen())[`14482 <- ${address}:7100`]).toBe(1);
     }
     expect(await updateEndpoints(backend.backend, { add: [], remove: both }, lab.runner)).toEqual({
       ok: true,
@@ -186,7 +186,7 @@ function suite(backend: Backend): void {
   });
 
   test("another user who listens on a port of the dead agent gets no connection", async () => {
-    const freePort = "15103";
+    const freePort = "14483";
     expect(
       await unmanaged.send<string>({
         act: "listenPlain",
@@ -225,7 +225,7 @@ function suite(backend: Backend): void {
     await peer.send({ act: "listenPlain", address: "::", port: 7_101 });
     await dial(reviews, PEER.ip, 7_100);
     expect(
-      await eventually(async () => (await seen())[`15101 <- ${PEER.ip}:7100`] === 1, 1_000),
+      await eventually(async () => (await seen())[`14481 <- ${PEER.ip}:7100`] === 1, 1_000),
     ).toBe(true);
     const count = JSON.stringify(await seen());
     expect(await dial(reviews, PEER.ip, 7_101)).toEqual({ connected: 1 });
@@ -250,7 +250,7 @@ function suite(backend: Backend): void {
       workloads: [
         {
           name: "default/all",
-          outboundPort: 15_101,
+          outboundPort: 14_481,
           owner: { is: "uid", uid: REVIEWS_UID },
           appPorts: [APP_PORT],
           udpPorts: [5_140],
@@ -282,7 +282,7 @@ function suite(backend: Backend): void {
       workloads: [
         {
           name: "default/gone",
-          outboundPort: 15_104,
+          outboundPort: 14_484,
           owner: { is: "slice", slice: "im-rd-no-such.slice" },
           appPorts: [],
         },

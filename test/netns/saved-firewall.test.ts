@@ -32,7 +32,7 @@ for (const backend of can ? BACKENDS : [])
         workloads: [
           {
             name: "default/reviews",
-            outboundPort: 15_101,
+            outboundPort: 14_481,
             owner,
             appPorts: [APP_PORT],
             udpPorts: [53],

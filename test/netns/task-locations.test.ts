@@ -14,7 +14,7 @@ const hostAfter = (setUp: string) =>
 test("a cgroup that nft cannot match costs only its workload's identity, not the whole redirect", async () => {
   const owner = { is: "cgroup", path: "docker/1f0c", inode: 1 } as const;
   const { workloads: declared } = inputFor(BACKENDS[2]);
-  const task = { name: "shop/jobs", outboundPort: 15_110, owner, appPorts: [8_000] };
+  const task = { name: "shop/jobs", outboundPort: 14_490, owner, appPorts: [8_000] };
   const input = inputFor(BACKENDS[2], { workloads: [...declared, task] });
   const unified = await supportedInput(input, hostAfter("mount -t cgroup2 none /sys/fs/cgroup"));
   expect([unified.input.workloads, unified.weakness]).toEqual([input.workloads, undefined]);

@@ -1,10 +1,11 @@
 // Parses a Workload's `dynamicPorts`. Agents load this file, so it imports no schema.
+import { OUTBOUND_PORT_FIRST } from "#agent/api/schema/constants.ts";
 import { type PortRange, subtractRanges } from "#agent/base/net/port-ranges.ts";
 
 /** SSH and the mesh's own ports must not depend on a responsive agent. */
 const NEVER_DYNAMIC: readonly PortRange[] = [
   [22, 22],
-  [15_001, 15_199],
+  [OUTBOUND_PORT_FIRST, 15_053],
   [15_946, 15_947],
 ];
 

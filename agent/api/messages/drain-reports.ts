@@ -1,12 +1,11 @@
 // Schemas of an agent's replies for `meshctl host drain` and `undrain`.
 
 import * as z from "zod";
+import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import { EDGES_PER_REPORT_MAX } from "#agent/api/session/edges.ts";
 import { REPORT_TEXT_CHARS_MAX } from "#agent/api/session/host-report.ts";
 import type { Parsed } from "./parsed.ts";
 
-/** A host has fewer workloads than this. */
-const WORKLOADS_MAX = 100;
 const count = z.int().nonnegative();
 /** `NAMESPACE/NAME` */
 const workload = z.string().max(320);
@@ -24,7 +23,7 @@ export type RemainingTraffic = Parsed<typeof remainingTraffic>;
 
 export const drainReport = z.object({
   /** The drained workloads. */
-  workloads: z.array(remainingTraffic).max(WORKLOADS_MAX),
+  workloads: z.array(remainingTraffic).max(WORKLOADS_PER_HOST_MAX),
   /** Connections of old agent processes, whose workloads are unknown. */
   oldConnections: count,
 });
@@ -65,4 +64,4 @@ const appHealth = z.object({
 });
 export type AppHealth = Parsed<typeof appHealth>;
 
-export const appsReport = z.array(appHealth).max(WORKLOADS_MAX);
+export const appsReport = z.array(appHealth).max(WORKLOADS_PER_HOST_MAX);

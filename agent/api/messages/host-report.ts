@@ -2,11 +2,11 @@
 // than the server.
 
 import * as z from "zod";
+import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import {
   REPORT_CERTIFICATES_MAX,
   REPORT_PROBLEMS_MAX,
   REPORT_TEXT_CHARS_MAX,
-  TASK_PROBLEMS_MAX,
   WARNINGS_MAX,
 } from "#agent/api/session/host-report.ts";
 import type { Parsed } from "./parsed.ts";
@@ -42,7 +42,7 @@ export const taskProblemsReport = z.strictObject({
   /** `workload` is `NAMESPACE/NAME`. */
   problems: z
     .array(z.strictObject({ workload: z.string().max(128), reason: text }))
-    .max(TASK_PROBLEMS_MAX),
+    .max(WORKLOADS_PER_HOST_MAX),
 });
 /** The host's tasks that the redirect cannot match. It replaces the session's previous report. */
 export type TaskProblemsReport = Parsed<typeof taskProblemsReport>;

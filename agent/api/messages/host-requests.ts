@@ -1,10 +1,11 @@
 // Schemas of the hosts' HTTP requests. Unknown fields are dropped, because the agent may be newer.
 
 import * as z from "zod";
+import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import { port } from "#agent/api/schema/schema-parts.ts";
 import { AUDIENCES_RULE, areAudiences } from "#agent/api/security/svid.ts";
 import { NOTE_CHARS_MAX, NOTES_MAX, PROBES_MAX, STEP_EVENTS } from "#agent/api/session/adoption.ts";
-import { ADDRESSES_MAX, PORT_CONFLICTS_MAX, READY_MAX } from "#agent/api/session/session.ts";
+import { ADDRESSES_MAX, PORT_CONFLICTS_MAX } from "#agent/api/session/session.ts";
 import type { Parsed } from "./parsed.ts";
 
 /** Limit on the identities that a host requests at once. */
@@ -54,7 +55,7 @@ export type AddressesRequest = Parsed<typeof addressesBody>;
 
 const workloadNames = z
   .array(z.string().regex(/^[a-z0-9-]{1,63}\/[a-z0-9-]{1,63}$/))
-  .max(READY_MAX);
+  .max(WORKLOADS_PER_HOST_MAX);
 
 export const readinessBody = z.object({
   ready: workloadNames,

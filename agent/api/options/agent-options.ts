@@ -76,7 +76,7 @@ const ACCOUNT_DIRECTORY = {
 };
 
 /** Contains the default ports of the agent and the server. */
-const MESH_PORTS = { first: 15_000, last: 15_999 };
+const MESH_PORTS = { first: 14_481, last: 15_999 };
 const DENIED_RANGE = {
   expected: `a range of ports such as 20000-32000, outside the mesh's own ports (${MESH_PORTS.first}-${MESH_PORTS.last})`,
   parse(text: string): readonly [first: number, last: number] | undefined {

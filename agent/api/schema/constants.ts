@@ -1,12 +1,20 @@
 // Well-known names and ports that both the schemas and the rest of the mesh use.
 
-/** Range of the outbound listeners on loopback, one for each local workload. */
-export const OUTBOUND_PORT_FIRST = 15101;
+/**
+ * Range of the outbound listeners on loopback, one for each local workload. It lies below the other
+ * ports, because RabbitMQ and the gateways between sites have ports above them.
+ */
+export const OUTBOUND_PORT_FIRST = 14481;
 
-export const OUTBOUND_PORT_LAST = 15199;
+export const OUTBOUND_PORT_LAST = 14992;
+
+export const WORKLOADS_PER_HOST_MAX = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
 
 /** The agent listens here only during its self-test. */
-export const SELF_TEST_PORT = 15198;
+export const SELF_TEST_PORT = OUTBOUND_PORT_LAST + 1;
+
+/** Those ports, and a last one that stays closed: refused connections are redirected to it. */
+export const LISTENER_RANGE = [OUTBOUND_PORT_FIRST, SELF_TEST_PORT + 1] as const;
 
 export const DEFAULT_NAMESPACE = "default";
 
@@ -31,4 +39,4 @@ export const MESH_LIMITS_MAX = 512;
 /** True for a port on which an agent listens by default (docs/operations/ports.md). */
 export const isAgentPort = (port: number): boolean =>
   [15001, 15006, 15007, 15053, MESH_PORT, METRICS_PORT, GOSSIP_PORT].includes(port) ||
-  (OUTBOUND_PORT_FIRST <= port && port <= OUTBOUND_PORT_LAST);
+  (LISTENER_RANGE[0] <= port && port <= LISTENER_RANGE[1]);

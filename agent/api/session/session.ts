@@ -62,9 +62,6 @@ export interface AddressesResponse {
   readonly addresses: readonly string[];
 }
 
-/** The maximum number of workloads on a host. */
-export const READY_MAX = 99;
-
 /** A piece of configuration addressed by the SHA-256 (hex) of its body's UTF-8 bytes. */
 export interface ConfigUnit {
   readonly hash: string;

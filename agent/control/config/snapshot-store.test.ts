@@ -70,14 +70,14 @@ test("an agent of another build loads the sources but not the compiled snapshot"
 test("an agent upgrade keeps the workloads' ports, which the kernel rules still use", async () => {
   expect(await store.loadPorts()).toEqual([]);
   const workloads = [
-    { namespace: "default", name: "b", outboundPort: 15102, ports: [] },
-    { namespace: "default", name: "a", outboundPort: 15101, ports: [] },
+    { namespace: "default", name: "b", outboundPort: 14482, ports: [] },
+    { namespace: "default", name: "a", outboundPort: 14481, ports: [] },
   ];
   const snapshot = { ...compiled.snapshot, workloads } as unknown as typeof compiled.snapshot;
   await store.save(sources, { ...compiled, snapshot });
   expect(await open("9.9.9").loadPorts()).toEqual([
-    ["default/b", 15102],
-    ["default/a", 15101],
+    ["default/b", 14482],
+    ["default/a", 14481],
   ]);
 });
 

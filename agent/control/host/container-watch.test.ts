@@ -15,7 +15,7 @@ const workloads = (...selectors: readonly ProcessSelector[]): Pick<Snapshot, "wo
     serviceAccount: "",
     labels: {},
     selector,
-    outboundPort: 15_101 + i,
+    outboundPort: 14_481 + i,
     ports: [],
     authorization: { deny: [], allow: [] },
   })),

@@ -25,7 +25,7 @@ function setUp(kernel: OwnNetwork[], containers: 0 | 1 = 0) {
       identity: "",
       serviceAccount: "",
       labels: {},
-      outboundPort: 15_101 + i,
+      outboundPort: 14_481 + i,
       ports: [],
       authorization: { deny: [], allow: [] },
       selector: { is: "cgroups", cgroups: [`mesos/${i}`] } as const,

@@ -221,7 +221,7 @@ test("redirected connections are collected from all threads, and a missing reply
   const { threads, thread, clock } = start(2);
   const call = {
     from: { address: "10.0.0.1", port: 40_000 },
-    at: { address: "127.0.0.1", port: 15_101 },
+    at: { address: "127.0.0.1", port: 14_481 },
     to: { address: "10.0.0.2", port: 80 },
   };
   const all = threads.redirectedCalls();

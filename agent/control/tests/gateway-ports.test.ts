@@ -28,7 +28,7 @@ test("no gateway shares a port with the agent that serves it", () => {
     15_021,
     15_443,
     OUTBOUND_PORT_FIRST - 1,
-    OUTBOUND_PORT_LAST + 1,
+    OUTBOUND_PORT_LAST + 3,
   ])
     expect([port, gatewayPort.safeParse(port).success]).toEqual([port, true]);
 });

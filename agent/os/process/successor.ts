@@ -16,15 +16,15 @@ import { FDS_MAX, FdPassing } from "#agent/os/tcp/fd-passing.ts";
 import { readMemoryFile } from "./memory-file.ts";
 import type { NamedDescriptor } from "./sd-notify.ts";
 
-/** Variable with the names of the passed sockets, in the order of sending. */
-const NAMES = "IRONMESH_HANDED_OVER";
+/** Variable with the number of the passed sockets. */
+const COUNT = "IRONMESH_HANDED_OVER";
 /**
  * The child's end of the pair, which it never closes. Deno's node:fs keeps its own entry for an
  * inherited number, and would use the pair in place of the next file that gets this number.
  */
 const CHANNEL_FD = 3;
-const SOCKETS_MAX = 4_096;
-/** The first descriptor: a file with the state that is not on disk. */
+const SOCKETS_MAX = 65_536;
+/** The first descriptor: a file with the state that is not on disk, and the sockets' names. */
 const UNSTORED = "unstored-state";
 const NO_RESOURCES =
   "cannot pass the sockets: check the agent's memory and its limit of open files";
@@ -55,6 +55,12 @@ export interface SuccessorTarget {
   readonly canaryMs?: number;
 }
 
+interface HandedOver {
+  readonly unstored: readonly FileGroup[];
+  /** In the order of sending. */
+  readonly names: readonly string[];
+}
+
 interface SuccessorOptions {
   readonly withinMs: number;
   readonly env: Readonly<Record<string, string>>;
@@ -76,7 +82,8 @@ export async function startSuccessor(
   if (sockets.length > SOCKETS_MAX) return err(`too many sockets to hand over: ${sockets.length}`);
   const passing = fdPassing();
   const channel = passing.openMailbox();
-  const state = passing.createFile(UNSTORED, [Buffer.from(JSON.stringify(unstored))]);
+  const handed: HandedOver = { unstored, names: sockets.map(({ name }) => name) };
+  const state = passing.createFile(UNSTORED, [Buffer.from(JSON.stringify(handed))]);
   try {
     if (channel === undefined || state === undefined) return err(NO_RESOURCES);
     const fds = [state, ...sockets.map(({ fd }) => fd)];
@@ -92,7 +99,7 @@ export async function startSuccessor(
         ...env,
         ...(target?.canaryMs === undefined ? {} : { [CANARY]: `${target.canaryMs}` }),
         [SEED]: seed.join(),
-        [NAMES]: JSON.stringify(sockets.map(({ name }) => name)),
+        [COUNT]: `${sockets.length}`,
       },
     });
     return await untilServing(child, channel.writer, withinMs);
@@ -142,14 +149,6 @@ export interface Predecessor {
   notifyServing(): void;
 }
 
-function parseNames(text: string): readonly string[] {
-  const names: unknown = JSON.parse(text);
-  if (!Array.isArray(names) || !names.every((name) => typeof name === "string")) {
-    throw new Error(`${NAMES} is malformed: start meshctl agent without it`);
-  }
-  return names;
-}
-
 /** The parent queued all of them before it started this process. */
 function receiveAll(count: number): readonly number[] {
   const fds: number[] = [];
@@ -157,7 +156,7 @@ function receiveAll(count: number): readonly number[] {
     const message = fdPassing().receiveDescriptors(CHANNEL_FD);
     if (typeof message === "string" || !message.isWhole)
       throw new Error(
-        `the sockets of ${NAMES} did not arrive: raise the limit of open files, or unset it`,
+        `the sockets of ${COUNT} did not arrive: raise the limit of open files, or unset it`,
       );
     fds.push(...message.fds);
   }
@@ -166,19 +165,21 @@ function receiveAll(count: number): readonly number[] {
 
 /** Returns undefined if this process was not started by an agent. Call it once. */
 export function findPredecessor(): Predecessor | undefined {
-  const text = process.env[NAMES];
-  delete process.env[NAMES]; // our own children are not successors
+  const text = process.env[COUNT];
+  delete process.env[COUNT]; // our own children are not successors
   const canaryMs = Number(process.env[CANARY]) || undefined;
   delete process.env[CANARY];
   const [, low, high] = /^(-?\d+),(-?\d+)$/.exec(process.env[SEED] ?? "") ?? [];
   delete process.env[SEED];
   if (text === undefined) return undefined;
   if (low === undefined)
-    throw new Error(`${SEED} is missing or malformed: start meshctl agent without ${NAMES}`);
+    throw new Error(`${SEED} is missing or malformed: start meshctl agent without ${COUNT}`);
   openLibc().fcntl(CHANNEL_FD, F_SETFD, FD_CLOEXEC);
-  const names = parseNames(text);
-  const [state = -1, ...fds] = receiveAll(1 + names.length);
-  const unstored = JSON.parse(Buffer.from(readMemoryFile(state)).toString()) as FileGroup[];
+  if (!/^\d+$/.test(text)) throw new Error(`${COUNT} is malformed: start meshctl agent without it`);
+  const [state = -1, ...fds] = receiveAll(1 + Number(text));
+  const { unstored, names } = JSON.parse(
+    Buffer.from(readMemoryFile(state)).toString(),
+  ) as HandedOver;
   fdPassing().close(state);
   return {
     sockets: names.map((name, at) => ({ name, fd: fds[at] ?? -1 })),

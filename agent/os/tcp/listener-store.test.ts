@@ -128,7 +128,7 @@ test("stored listeners go to their own thread, or to another if there are fewer 
   expect(storedOfThread(0, 1, kept).map(({ fd }) => fd)).toEqual([3, 4, 5]);
 });
 
-const datagramsOf = { datagramsOf: "default/client 15101" };
+const datagramsOf = { datagramsOf: "default/client 14481" };
 const sendDatagram = (port: number, text: string): Promise<void> => {
   const socket = createSocket("udp4");
   return new Promise((resolve) =>

@@ -19,7 +19,7 @@ import { endListener } from "./listening-socket.ts";
 
 /**
  * The purpose of a listener. A workload's listener is reused only for that workload, because queued
- * connections were admitted under its identity.
+ * connections were admitted under its identity. `index` is its position among the workloads.
  */
 export type Purpose =
   | "outbound"
@@ -27,12 +27,12 @@ export type Purpose =
   | "mesh"
   | "dns"
   | "gateway"
-  | { readonly workload: string }
+  | { readonly workload: string; readonly index?: number }
   /**
    * The datagram socket that accompanies a TCP listener, identified by owner and port. Datagrams
    * queue in it like connections.
    */
-  | { readonly datagramsOf: string };
+  | { readonly datagramsOf: string; readonly index?: number | undefined };
 
 type OpenNew = (loop: Loop, address: string, port: number) => Result<number, string>;
 
@@ -46,6 +46,12 @@ export interface ListenerStoreConfig {
   /** Opens nothing before the first config version, even if no descriptor was stored. */
   readonly waits?: boolean;
 }
+
+/**
+ * Thread N stores the listeners of this many workloads, divided by N, because the manager has room
+ * for 4,096. The first thread stores all, so each port keeps a queue during a restart.
+ */
+const STORED_WORKLOADS = 128;
 
 const F_DUPFD_CLOEXEC = 1_030;
 
@@ -176,7 +182,9 @@ export class ListenerStore {
   /** Stores a copy of a newly opened socket with the manager, and returns `fd`. */
   store(purpose: Purpose, fd: number): number {
     const name = nameOf(this.#thread, purpose);
-    this.#notifier?.notify(["FDSTORE=1", `FDNAME=${name}`], fd);
+    const index = typeof purpose === "string" ? 0 : (purpose.index ?? 0);
+    if (index * this.#thread < STORED_WORKLOADS)
+      this.#notifier?.notify(["FDSTORE=1", `FDNAME=${name}`], fd);
     this.#names.set(fd, name);
     return fd;
   }

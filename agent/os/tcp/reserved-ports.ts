@@ -29,13 +29,15 @@ let memory: Arena | undefined;
 
 /**
  * Returns the reserving sockets. The ports stay reserved while any process has a copy. Ports used
- * by another process are skipped.
+ * by another process are skipped. So are the last ones if the process may open too few files.
  */
-export const reservePorts = ({ uid, tcp, udp }: ReservedPorts): number[] =>
-  [
-    ...tcp.map((port) => reserve(SOCK_STREAM, port, uid)),
-    ...udp.map((port) => reserve(SOCK_DGRAM, port, uid)),
+export function reservePorts({ uid, tcp, udp }: ReservedPorts): number[] {
+  const portsMax = openLibc().getdtablesize() / 6;
+  return [
+    ...tcp.slice(0, portsMax).map((port) => reserve(SOCK_STREAM, port, uid)),
+    ...udp.slice(0, portsMax).map((port) => reserve(SOCK_DGRAM, port, uid)),
   ].filter((fd) => fd !== undefined);
+}
 
 function reserve(type: number, port: number, uid: number): number | undefined {
   memory ??= mapArena(4_096);

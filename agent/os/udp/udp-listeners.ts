@@ -80,7 +80,7 @@ export class UdpListeners {
         this.#to.bug(error);
       }
     };
-    const purpose = { datagramsOf: `${workload} ${port}` };
+    const purpose = { datagramsOf: `${workload} ${port}`, index: this.#indexOf.get(port)?.index };
     return addresses.flatMap((address) => {
       const own = this.#store.open(purpose, address, port, openTransparent);
       const fds = [own, ...this.#store.takeOthers(purpose, address, port)];

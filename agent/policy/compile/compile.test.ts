@@ -168,17 +168,17 @@ test("an HBONE endpoint is tunnelled with its declared account, and unsupported 
   ]);
 });
 
-test("the hundredth workload of a host is refused", () => {
-  const workloads = Array.from({ length: 100 }, (_, i) => ({
+test("the 513th workload of a host is refused", () => {
+  const workloads = Array.from({ length: 513 }, (_, i) => ({
     apiVersion: "ironmesh.dev/v1",
     kind: "Workload",
     metadata: { name: `w${i}`, namespace: "default" },
     spec: { hosts: ["vm1"], serviceAccount: "a", process: { uid: 1000 + i } },
   }));
   const { problems, snapshot } = compile(inputWith(workloads));
-  expect(snapshot.workloads.length).toBe(99);
+  expect(snapshot.workloads.length).toBe(512);
   expect(problems.map((p) => p.reason)).toEqual([
-    "is one workload too many for vm1: the limit is 99 per host",
+    "is one workload too many for vm1: the limit is 512 per host",
   ]);
 });
 

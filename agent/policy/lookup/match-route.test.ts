@@ -181,7 +181,7 @@ const workload = (namespace: string, labels: Record<string, string>) => ({
   serviceAccount: "",
   labels,
   selector: { is: "uid" as const, uid: 1 },
-  outboundPort: 15101,
+  outboundPort: 14481,
   ports: [],
   authorization: { deny: [], allow: [] },
 });

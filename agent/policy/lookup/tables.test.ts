@@ -136,8 +136,8 @@ describe("outbound", () => {
   });
 
   test("a workload's own listener is recognised", () => {
-    expect(tables.isListenerPort(15101)).toBe(true);
-    expect(tables.isListenerPort(15102)).toBe(false);
+    expect(tables.isListenerPort(14481)).toBe(true);
+    expect(tables.isListenerPort(14482)).toBe(false);
   });
 });
 

@@ -148,7 +148,7 @@ describe("a UDP flow", () => {
     mesh.swapClient({ outboundPolicy });
     mesh.caller.swap();
     const to = { address: "10.0.0.2", port: 8_080 };
-    mesh.caller.takeOutbound(captured({ address: "10.0.0.1", port: 5_000 }, to, "late"), 15_101, 0);
+    mesh.caller.takeOutbound(captured({ address: "10.0.0.1", port: 5_000 }, to, "late"), 14_481, 0);
     mesh.settle();
     expect(mesh.texts()).toEqual([...texts]);
   });
@@ -204,7 +204,7 @@ describe("a container", () => {
     const mesh = new UdpMesh();
     const { workloads = [] } = mesh.server.plane.view?.snapshot ?? {};
     const jobs = { is: "container", container: "jobs" } as const;
-    const named = workload("jobs", { selector: jobs, outboundPort: 15_102 });
+    const named = workload("jobs", { selector: jobs, outboundPort: 14_482 });
     mesh.swapServer({ workloads: [...workloads, named] });
     mesh.called.swap();
     const from = { address: "172.17.0.2", port: 5_000 };

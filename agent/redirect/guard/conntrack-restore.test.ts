@@ -29,7 +29,7 @@ const plan = {
     containerBridges: [],
     listenerPorts: [
       [15_001, 15_001],
-      [15_101, 15_199],
+      [14_481, 14_994],
     ],
   },
   endpoints: [
@@ -69,16 +69,16 @@ test("a program's connection is matched by the agent's end, also for IPv6 socket
   expect(
     of(
       line("10.0.0.1:40000", "240.240.0.7:80", 1000),
-      line("127.0.0.1:15101", "10.0.0.1:40000", AGENT),
+      line("127.0.0.1:14481", "10.0.0.1:40000", AGENT),
       line("[::ffff:10.0.0.1]:40001", "[::ffff:10.0.0.2]:5432", 1000),
       line("127.0.0.1:15001", "10.0.0.1:40001", AGENT),
       line("[fd00::1]:40002", "[fd00::2]:80", 1000),
-      line("[::1]:15102", "[fd00::1]:40002", AGENT),
+      line("[::1]:14482", "[fd00::1]:40002", AGENT),
     ).map(({ from, to, redirectedTo }) => [from, to, redirectedTo].map((end) => end?.port)),
   ).toEqual([
-    [40_000, 80, 15_101],
+    [40_000, 80, 14_481],
     [40_001, 5432, 15_001],
-    [40_002, 80, 15_102],
+    [40_002, 80, 14_482],
   ]);
 });
 
@@ -102,7 +102,7 @@ test("connections to guarded destinations without an end at the agent are lost, 
 
 test("a connection that is still connecting is left alone", () => {
   const connecting = line("10.0.0.1:40000", "10.0.0.2:5432", 1000).replace("ESTAB", "SYN-SENT");
-  const stray = line("127.0.0.1:15101", "10.0.0.1:61234", AGENT);
+  const stray = line("127.0.0.1:14481", "10.0.0.1:61234", AGENT);
   for (const lines of [[connecting], [connecting, stray]])
     expect(briefly(find([], ...lines))).toEqual({ found: [], lost: [] });
 });
@@ -113,18 +113,18 @@ test("connections from one port are distinguished by destination, even if the re
     line("10.0.0.1:40000", "10.0.0.3:5432", 1000),
     line("10.0.0.1:40000", "10.0.0.4:5432", 1001),
     line("10.0.0.1:40000", "192.0.2.1:443", 1002),
-    line("127.0.0.1:15101", "10.0.0.1:40000", AGENT),
-    line("127.0.0.1:15101", "10.0.0.1:61234", AGENT),
-    line("127.0.0.1:15102", "10.0.0.1:40000", AGENT),
+    line("127.0.0.1:14481", "10.0.0.1:40000", AGENT),
+    line("127.0.0.1:14481", "10.0.0.1:61234", AGENT),
+    line("127.0.0.1:14482", "10.0.0.1:40000", AGENT),
   ];
   const calls = [
-    call(61_234, 15_101, "10.0.0.3"),
-    call(40_000, 15_102, "10.0.0.4"),
-    call(40_000, 15_101, "10.0.0.2"),
-    call(50_000, 15_101, "10.0.0.2"), // This connection has ended.
+    call(61_234, 14_481, "10.0.0.3"),
+    call(40_000, 14_482, "10.0.0.4"),
+    call(40_000, 14_481, "10.0.0.2"),
+    call(50_000, 14_481, "10.0.0.2"), // This connection has ended.
   ];
   expect(briefly(find(calls, ...lines))).toEqual({
-    found: ["40000 10.0.0.2 15101 ", "40000 10.0.0.3 15101 61234", "40000 10.0.0.4 15102 "],
+    found: ["40000 10.0.0.2 14481 ", "40000 10.0.0.3 14481 61234", "40000 10.0.0.4 14482 "],
     lost: [],
   });
   // Without the threads' lists their destinations are unknown.
@@ -139,23 +139,23 @@ test("connections of a thread that has not replied are neither reset nor allowed
     line("10.0.0.1:40000", "10.0.0.2:5432", 1000),
     line("10.0.0.1:40000", "10.0.0.3:5432", 1000),
     line("10.0.0.1:40002", "10.0.0.4:5432", 1000),
-    line("127.0.0.1:15101", "10.0.0.1:40000", AGENT),
-    line("127.0.0.1:15101", "10.0.0.1:61234", AGENT),
+    line("127.0.0.1:14481", "10.0.0.1:40000", AGENT),
+    line("127.0.0.1:14481", "10.0.0.1:61234", AGENT),
   ].join("\n");
-  const calls = [call(40_000, 15_101, "10.0.0.2")];
+  const calls = [call(40_000, 14_481, "10.0.0.2")];
   expect(
     briefly(findUntracked({ sockets: readSockets(listed), calls, isWhole: false, own }, plan)),
   ).toEqual({
-    found: ["40000 10.0.0.2 15101 "],
+    found: ["40000 10.0.0.2 14481 "],
     lost: [],
   });
 });
 
 test("a connection whose port the redirect changed is restored only if a thread knows its destination", () => {
   const client = line("10.0.0.1:40000", "10.0.0.3:5432", 1000);
-  const end = line("127.0.0.1:15101", "10.0.0.1:61234", AGENT);
-  expect(briefly(find([call(61_234, 15_101, "10.0.0.3")], client, end))).toEqual({
-    found: ["40000 10.0.0.3 15101 61234"],
+  const end = line("127.0.0.1:14481", "10.0.0.1:61234", AGENT);
+  expect(briefly(find([call(61_234, 14_481, "10.0.0.3")], client, end))).toEqual({
+    found: ["40000 10.0.0.3 14481 61234"],
     lost: [],
   });
   expect(briefly(find([], client, end))).toEqual({ found: [], lost: ["40000 10.0.0.3"] });
@@ -166,27 +166,27 @@ test("two connections with changed ports to one destination are ambiguous, and c
     line("10.0.0.1:40000", "10.0.0.3:5432", 1000),
     line("10.0.0.1:40002", "10.0.0.3:5432", 1000),
     line("10.0.0.1:40004", "10.0.0.3:5432", 1000),
-    ...[61_234, 61_235, 40_004].map((port) => line("127.0.0.1:15101", `10.0.0.1:${port}`, AGENT)),
+    ...[61_234, 61_235, 40_004].map((port) => line("127.0.0.1:14481", `10.0.0.1:${port}`, AGENT)),
   ];
-  const calls = [61_234, 61_235, 40_004].map((port) => call(port, 15_101, "10.0.0.3"));
+  const calls = [61_234, 61_235, 40_004].map((port) => call(port, 14_481, "10.0.0.3"));
   expect(briefly(find(calls, ...listed))).toEqual({
-    found: ["40004 10.0.0.3 15101 "],
+    found: ["40004 10.0.0.3 14481 "],
     lost: ["40000 10.0.0.3", "40002 10.0.0.3"],
   });
 });
 
 test("a connection that the agent has not yet accepted is restored, though old kernels show no owner", () => {
   const client = line("10.0.0.1:40000", "10.0.0.2:5432", 1000);
-  const waiting = "ESTAB 5 0 127.0.0.1:15101 10.0.0.1:40000 ino:0 sk:2 <->";
+  const waiting = "ESTAB 5 0 127.0.0.1:14481 10.0.0.1:40000 ino:0 sk:2 <->";
   expect(briefly(find([], client, waiting))).toEqual({
-    found: ["40000 10.0.0.2 15101 "],
+    found: ["40000 10.0.0.2 14481 "],
     lost: [],
   });
 });
 
 test("another user's ownerless sockets cannot pass for the agent's end", () => {
   const client = line("10.0.0.1:40000", "10.0.0.2:5432", 1000);
-  for (const end of ["SYN-RECV 0 0 127.0.0.1:15101", "ESTAB 0 0 127.0.0.9:15101"])
+  for (const end of ["SYN-RECV 0 0 127.0.0.1:14481", "ESTAB 0 0 127.0.0.9:14481"])
     expect(find([], client, `${end} 10.0.0.1:40000 ino:0 sk:2`).found).toEqual([]);
 });
 

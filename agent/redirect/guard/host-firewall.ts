@@ -43,7 +43,7 @@ export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardCha
   const all = `${Math.min(...ports)}-${Math.max(...ports)}`;
   // One rule for each range, because a set of ranges needs a tree lookup. Workloads' ports come first.
   const listeners = listenerPorts
-    .toSorted(([a], [b]) => b - a)
+    .toSorted(([a], [b]) => a - b)
     .map(([first, last]) => (first === last ? `${first}` : `${first}-${last}`));
   const toOriginal = listeners.flatMap((range) =>
     ["ip", "ip6"].map((ip) =>

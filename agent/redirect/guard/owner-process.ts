@@ -27,6 +27,12 @@ export interface GuardOwnerConfig {
 }
 
 /**
+ * nft waits with select(2), so its own descriptors must be below 1,024. These hold duplicates until
+ * it starts, and the reserved sockets follow them.
+ */
+const FREED_FDS = [3, 4, 5, 6, 7, 8, 9];
+
+/**
  * Opens the pipe for reading and writing, so that it never sees end of file. The lock keeps a
  * second process from stealing commands. A killed one may hold the lock for a moment longer.
  * `systemctl kill` signals it together with the agent, so it ignores the same signals.
@@ -34,7 +40,7 @@ export interface GuardOwnerConfig {
 const SCRIPT = `trap '' HUP USR1 USR2; umask 077; [ -p "$1" ] || mkfifo "$1" || exit
 exec 0<>"$1" || exit
 ! command -v flock || flock -w 2 0 || exit
-exec nft -i`;
+exec nft -i ${FREED_FDS.map((fd) => `${fd}<&-`).join(" ")}`;
 /** Generous, because a booting host is busy. Traffic is redirected meanwhile. */
 const STARTS_WITHIN_MS = 10_000;
 const POLL_MS = 10;
@@ -82,7 +88,8 @@ async function connectToOwner(
         ];
   const reserved =
     config.ports === undefined ? [] : reservePorts({ ...config.ports, uid: config.uid });
-  runner.detach([...asAgent, "sh", "-c", SCRIPT, "sh", config.path], reserved);
+  const duplicates = FREED_FDS.flatMap(() => reserved.slice(0, 1));
+  runner.detach([...asAgent, "sh", "-c", SCRIPT, "sh", config.path], [...duplicates, ...reserved]);
   for (const fd of reserved) closeListener(fd); // Deno's closeSync() handles only descriptors opened by node:fs
   for (let waitedMs = 0; waitedMs < STARTS_WITHIN_MS; waitedMs += POLL_MS) {
     await wait(POLL_MS);

@@ -24,7 +24,7 @@ const planOf = (endpoints: readonly AddressPort[], tcpPorts: readonly number[]):
     openPorts: [],
     listenerPorts: [
       [15_001, 15_001],
-      [15_101, 15_199],
+      [14_481, 14_994],
       [15_006, 15_006],
     ],
     containerPort: 15_007,

@@ -1,5 +1,6 @@
 // The redirect's input and its validation. Everything that ends up in a firewall command is
 // validated here, once.
+import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
 import type { Problem } from "#agent/base/result.ts";
@@ -108,8 +109,6 @@ export interface RedirectInput {
   readonly runsTasks?: boolean | undefined;
 }
 
-/** Each workload needs its own listener port. */
-const WORKLOADS_MAX = 99;
 /** Maximum elements of a kernel set; also its `maxelem`. */
 export const ENDPOINTS_MAX = 65_536;
 export const RESOLVERS_MAX = 8;
@@ -358,8 +357,10 @@ function checkExclusions({ mode, exclusions }: RedirectInput): Problem[] {
 
 function checkBounds(input: RedirectInput): Problem[] {
   const problems: Problem[] = [];
-  if (input.workloads.length > WORKLOADS_MAX)
-    problems.push(problem("workloads", `more than ${WORKLOADS_MAX} workloads on one host`));
+  if (input.workloads.length > WORKLOADS_PER_HOST_MAX)
+    problems.push(
+      problem("workloads", `more than ${WORKLOADS_PER_HOST_MAX} workloads on one host`),
+    );
   if (input.endpoints.length > ENDPOINTS_MAX)
     problems.push(problem("endpoints", `more than ${ENDPOINTS_MAX} endpoints`));
   if (input.resolvers.length > RESOLVERS_MAX)

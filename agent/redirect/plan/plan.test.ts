@@ -16,19 +16,19 @@ const INPUT: RedirectInput = {
   workloads: [
     {
       name: "default/reviews",
-      outboundPort: 15_101,
+      outboundPort: 14_481,
       owner: { is: "uid", uid: 1_234 },
       appPorts: [9_080, 9_081],
     },
     {
       name: "default/ratings",
-      outboundPort: 15_102,
+      outboundPort: 14_482,
       owner: { is: "gid", gid: 1_300 },
       appPorts: [8_000],
     },
     {
       name: "default/batch",
-      outboundPort: 15_103,
+      outboundPort: 14_483,
       owner: { is: "slice", slice: "mesh-batch.slice" },
       appPorts: [],
     },
@@ -39,7 +39,7 @@ const INPUT: RedirectInput = {
   containerBridges: ["docker0"],
   meshPort: 15_008,
   dnsPort: 15_053,
-  listenerRange: [15_101, 15_199],
+  listenerRange: [14_481, 14_994],
   resolvers: ["10.0.0.53", "fd00::53"],
   vip4: "240.240.0.0/16",
   vip6: "2001:2::/48",
@@ -108,7 +108,7 @@ test("more ports than a multiport match takes are split over rules", () => {
   const workloads = [
     {
       name: "default/many",
-      outboundPort: 15_101,
+      outboundPort: 14_481,
       owner: { is: "uid", uid: 1_234 } as const,
       appPorts,
     },
@@ -144,7 +144,7 @@ test("a workload whose owner is not on this host gets no identity, but its ports
   for (const backend of ["iptables", "nft"] as const) {
     const text = textOf({ backend, ...workloads(undefined) });
     expect(text).not.toContain("default/reviews");
-    expect(text).not.toContain("15101 "); // No rule uses its listener port. The range of all listener ports stays.
+    expect(text).not.toContain("14481 "); // No rule uses its listener port. The range of all listener ports stays.
     expect(text).toContain(backend === "nft" ? "9080-9081" : "9080:9081");
     expect(text).toContain("default/ratings is gid 1300");
   }
@@ -179,7 +179,7 @@ describe("an impossible plan is rejected with a reason", () => {
     workloads: [
       {
         name: "default/w",
-        outboundPort: 15_101,
+        outboundPort: 14_481,
         owner: { is: "uid", uid: 1_234 } as const,
         appPorts: [80],
         ...changes,
@@ -201,7 +201,7 @@ describe("an impossible plan is rejected with a reason", () => {
           ...INPUT.workloads,
           {
             name: "default/twin",
-            outboundPort: 15_110,
+            outboundPort: 14_490,
             owner: { is: "uid", uid: 1_234 },
             appPorts: [],
           },
@@ -216,7 +216,7 @@ describe("an impossible plan is rejected with a reason", () => {
           ...INPUT.workloads,
           {
             name: "default/twin",
-            outboundPort: 15_101,
+            outboundPort: 14_481,
             owner: { is: "uid", uid: 9 },
             appPorts: [],
           },

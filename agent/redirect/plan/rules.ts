@@ -156,6 +156,7 @@ export type ChainName =
   | "udp_out"
   | "udp_owner"
   | "udp_in"
+  | `udp_in_${string}`
   | "udp_bridged"
   | "udp_containers"
   | "udp_pin_dst_in"

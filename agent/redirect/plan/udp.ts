@@ -1,7 +1,14 @@
 // Plans the UDP redirect: local datagrams to declared UDP ports and virtual IPs, and other hosts'
 // datagrams to a workload's port.
 
-import { APP_MARK, SESSION_MARK, UDP_MARK, UDP_MASK, udpMark } from "#agent/os/sys/marks.ts";
+import {
+  APP_MARK,
+  REWRITTEN_PORT,
+  SESSION_MARK,
+  UDP_MARK,
+  UDP_MASK,
+  udpMark,
+} from "#agent/os/sys/marks.ts";
 import { fromContainers, planContainerDatagrams } from "./container-udp.ts";
 import type { RedirectInput } from "./input.ts";
 import {
@@ -85,6 +92,7 @@ export function planUdp(
   const ofContainers = fromContainers(input);
   return [
     ...(ports.length + ofContainers.length > 0 ? [planBridged(input, ports, ofContainers)] : []),
+    ...planListeners(input, ports),
     { name: "udp_owner", table: "mangle", entry: undefined, rules: owners },
     {
       name: "udp_out",
@@ -109,21 +117,74 @@ export function planUdp(
   ];
 }
 
-/** Delivers marked local datagrams, and those of other hosts, to the agent's sockets. */
-function arrivalRules(input: RedirectInput, ports: readonly PortRange[]): Rule[] {
+/** wg-quick(8) gives a reply the mark of its request, and can do so before iptables sees it. */
+const REWRITTEN_REPLIES: Rule = {
+  matches: [
+    udp,
+    ...(["from_ports", "to_ports"] as const).map((is) => ({
+      is,
+      ports: rangesOf([REWRITTEN_PORT]),
+    })),
+  ],
+  verdict: { is: "return" },
+  why: "replies to programs",
+};
+
+/** The marks of one group differ only outside this mask. */
+const GROUP_MASK = 0xffff_fff0;
+
+/**
+ * Delivers marked local datagrams to their listeners. These are in groups, so that a datagram passes
+ * few rules also on a host with hundreds of workloads. The last chain calls the others.
+ */
+function planListeners(input: RedirectInput, ports: readonly PortRange[]): Chain[] {
   const listeners = [
     ...input.workloads.map(({ name, outboundPort }) => ({ name, port: outboundPort })),
     { name: "other processes", port: input.hostListenerPort },
     // The guard sets this mark (agent/redirect/guard/udp-replies.ts).
     ...(ports.length > 0 ? [{ name: "STRICT ports to members", port: input.inboundPort }] : []),
   ];
-  const arrivals = listeners.map(
-    ({ name, port }): Rule => ({
-      matches: [udp, { is: "in_loopback" }, { is: "marked", mark: udpMark(port) }],
-      verdict: { is: "tproxy", port },
-      why: `datagrams of ${name}`,
-    }),
-  );
+  const groups = [...Map.groupBy(listeners, ({ port }) => udpMark(port) & GROUP_MASK)];
+  const called = { table: "mangle", entry: undefined } as const;
+  const nameOf = (mark: number) => `udp_in_${mark.toString(16)}` as const;
+  return [
+    ...groups.map(
+      ([mark, members]): Chain => ({
+        ...called,
+        name: nameOf(mark),
+        rules: members.map(({ name, port }) => ({
+          matches: [udp, { is: "marked", mark: udpMark(port) }],
+          verdict: { is: "tproxy", port },
+          why: `datagrams of ${name}`,
+        })),
+      }),
+    ),
+    {
+      ...called,
+      name: "udp_in_local",
+      rules: [
+        REWRITTEN_REPLIES,
+        ...groups.map(
+          ([mark]): Rule => ({
+            matches: [{ is: "marked", mark, mask: GROUP_MASK }],
+            verdict: { is: "call", chain: nameOf(mark) },
+            why: "",
+          }),
+        ),
+      ],
+    },
+  ];
+}
+
+/** Delivers marked local datagrams, and those of other hosts, to the agent's sockets. */
+function arrivalRules(input: RedirectInput, ports: readonly PortRange[]): Rule[] {
+  const arrivals: Rule[] = [
+    {
+      matches: [udp, { is: "in_loopback" }, redirected],
+      verdict: { is: "call", chain: "udp_in_local" },
+      why: "local programs",
+    },
+  ];
   if (ports.length > 0) {
     const fromOthers: readonly Match[] = [
       udp,

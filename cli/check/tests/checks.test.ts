@@ -147,7 +147,7 @@ test("kernel checks: version, SYN cookies, io_uring, ephemeral ports that overla
   expect(only(withKernel({ uringDisabled: 2 })).level).toBe("warning");
   const overlap = only(withKernel({ portRange: [1_024, 60_999], reservedPorts: "15000-15060,80" }));
   expect(overlap.hint).toStartWith(
-    "sysctl -w net.ipv4.ip_local_reserved_ports=15000-15060,80,15946,15101",
+    "sysctl -w net.ipv4.ip_local_reserved_ports=15000-15060,80,15946,14481",
   );
   expect(only(withKernel({ portRange: [50_000, 50_999] })).message).toContain("only 1000 ports");
   const hidden = { ...healthy.kernel, hidesCallers: ["net.ipv4.fwmark_reflect"] };

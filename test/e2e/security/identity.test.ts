@@ -142,7 +142,7 @@ describe.skipIf(!can)("identity", () => {
 
   test("a direct connection to an agent's listener is rejected and counted, for every address and client", async () => {
     const name = "ironmesh_listener_direct_connections_total";
-    const listeners = [15_001, 15_006, 15_101];
+    const listeners = [15_001, 15_006, 14_481];
     const before = await mesh.metric("a", name);
     let cut = 0;
     for (const port of listeners) {

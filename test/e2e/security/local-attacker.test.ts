@@ -54,8 +54,8 @@ describe.skipIf(!can)("an unprivileged local user", () => {
   test("cannot bind the agent's current or future ports, even while it is dead", async () => {
     const neighbour = await mesh.remote("b", UID.unmanaged);
     await mesh.kill("b");
-    const ofTcp = [15_001, 15_006, 15_007, 15_008, 15_053, 15_101, 15_104, 15_199];
-    const ofUdp = [15_001, 15_006, 15_101, 15_104, 15_199];
+    const ofTcp = [15_001, 15_006, 15_007, 15_008, 15_053, 14_481, 14_484, 14_994];
+    const ofUdp = [15_001, 15_006, 14_481, 14_484, 14_994];
     const targets = ["0.0.0.0", "127.0.0.1", "::1", "::"].flatMap((address) => [
       ...ofTcp.map((port) => ({ protocol: "tcp", address, port }) as const),
       ...ofUdp.map((port) => ({ protocol: "udp", address, port }) as const),

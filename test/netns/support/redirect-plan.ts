@@ -43,13 +43,13 @@ export function inputFor(backend: Backend, changes: Partial<RedirectInput> = {})
     workloads: [
       {
         name: "default/reviews",
-        outboundPort: 15_101,
+        outboundPort: 14_481,
         owner: { is: "uid", uid: REVIEWS_UID },
         appPorts: [APP_PORT],
       },
       {
         name: "default/ratings",
-        outboundPort: 15_102,
+        outboundPort: 14_482,
         owner: { is: "gid", gid: RATINGS_UID },
         appPorts: [],
       },
@@ -60,7 +60,7 @@ export function inputFor(backend: Backend, changes: Partial<RedirectInput> = {})
     containerBridges: [],
     meshPort: 15_008,
     dnsPort: 15_053,
-    listenerRange: [15_101, 15_199],
+    listenerRange: [14_481, 14_994],
     resolvers: [],
     vip4: "240.240.0.0/16",
     vip6: "2001:2::/48",

@@ -63,7 +63,7 @@ export const agentFacts = (more: Partial<AgentFacts> = {}): AgentFacts => ({
         identity: IDENTITY,
         serviceAccount: "reviews",
         labels: {},
-        outboundPort: 15_101,
+        outboundPort: 14_481,
         selector: { is: "uid", uid: APP_UID },
         ports: [
           {
@@ -140,7 +140,7 @@ export const healthyFacts = (more: Partial<Facts> = {}): Facts => ({
     { ...AGENT, name: "meshctl", args: ["/usr/local/bin/meshctl", "agent"] },
   ],
   sockets: [
-    ...[15_001, 15_006, 15_007, 15_008, 15_020, 15_053, 15_101, 15_946].map((port) =>
+    ...[15_001, 15_006, 15_007, 15_008, 15_020, 15_053, 14_481, 15_946].map((port) =>
       listening(port),
     ),
     listening(15_946, { protocol: "udp" }),

@@ -148,7 +148,7 @@ export const workload = (name: string, changes: Partial<LocalWorkload> = {}): Lo
   serviceAccount: name,
   labels: { app: name },
   selector: { is: "user", user: name },
-  outboundPort: 15101,
+  outboundPort: 14481,
   ports: [],
   authorization: { deny: [], allow: [] },
   ...changes,

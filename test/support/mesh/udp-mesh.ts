@@ -24,7 +24,7 @@ import {
   VIP,
 } from "./mesh-fixture.ts";
 
-const LISTENER = 15_101;
+const LISTENER = 14_481;
 const TO = { address: VIP, port: 80 };
 const APP = "10.0.0.2:8080";
 const PLAIN_CLIENT = "10.0.0.9";

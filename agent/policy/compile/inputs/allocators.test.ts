@@ -37,17 +37,17 @@ test("released blocks are reused only when no fresh one is left, oldest first, a
   expect(allocator.adopt(draft.change())).toEqual([0, 1, 2, 3, 4, 5, 6, 7, 8, 9]);
 });
 
-test("workloads keep their port across a restart, and 99 ports exist", () => {
+test("workloads keep their port across a restart, and 512 ports exist", () => {
   const allocator = new PortAllocator([
-    ["default/a", 15105],
+    ["default/a", 14485],
     ["default/outside", 80],
   ]);
   const draft = allocator.draft();
-  expect(draft.take("default/a")).toBe(15105);
-  const ports = Array.from({ length: 99 }, (_, i) => draft.take(`default/w${i}`));
-  expect(new Set(ports).size).toBe(99);
+  expect(draft.take("default/a")).toBe(14485);
+  const ports = Array.from({ length: 512 }, (_, i) => draft.take(`default/w${i}`));
+  expect(new Set(ports).size).toBe(512);
   expect(ports.filter((port) => port === undefined).length).toBe(1);
-  expect(ports.includes(15105)).toBe(false);
+  expect(ports.includes(14485)).toBe(false);
   expect(ports.includes(OUTBOUND_PORT_FIRST)).toBe(true);
 });
 

@@ -30,7 +30,7 @@ export interface AllocatorChange {
 
 /** Maps each key to the first slot of its block. */
 export type SlotDraft = Pick<NumberDraft, "take" | "allocated" | "change">;
-/** Maps each local workload (`NAMESPACE/NAME`) to one of the 99 outbound ports. */
+/** Maps each local workload (`NAMESPACE/NAME`) to one of the outbound ports. */
 export type PortDraft = Pick<NumberDraft, "take" | "keepOnly" | "change">;
 
 /** Allocates the numbers `first`, `first + step`, ... up to `last`, by key. */

@@ -2,6 +2,7 @@
 
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
 import type { ServiceEntrySpec } from "#agent/api/networking/service-entry.ts";
+import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import { spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import { readTaskLocations } from "#agent/base/task-mark.ts";
@@ -113,7 +114,7 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
       deps.problems.error(
         title,
         "spec.hosts",
-        `is one workload too many for ${deps.host.name}: the limit is 99 per host`,
+        `is one workload too many for ${deps.host.name}: the limit is ${WORKLOADS_PER_HOST_MAX} per host`,
       );
       continue;
     }

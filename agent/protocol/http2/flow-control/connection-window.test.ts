@@ -210,9 +210,9 @@ test("queued content takes no more memory than its size, whatever the sizes of i
 });
 
 test.each([
-  ["127.0.0.1:15101", 7, true],
-  ["127.0.0.1:15101", 8, false],
-  ["::1:15101", 8, false],
+  ["127.0.0.1:14481", 7, true],
+  ["127.0.0.1:14481", 8, false],
+  ["::1:14481", 8, false],
   ["10.0.0.1:15006", 8, false],
   ["10.0.0.2:15006", 8, true],
 ])("a window at %s grows within its first MiB if %d MiB are reserved: %p", (end, mib, grows) => {

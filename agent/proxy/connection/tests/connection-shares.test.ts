@@ -47,7 +47,7 @@ function meshOf(protocol: Protocol = "http", userOf = (): number | undefined => 
   if (port === undefined) throw new Error("the fixture's service has no port");
   const ports = [port, { ...port, port: 81, name: "tcp", protocol: "tcp" as const }];
   mesh.swapClient({
-    workloads: [workload("client"), workload("greedy", { outboundPort: 15102 })],
+    workloads: [workload("client"), workload("greedy", { outboundPort: 14482 })],
     services: [service({ ports })],
   });
   const inbound = serverWorkload().ports.map((one) => ({ ...one, protocol }));
@@ -322,7 +322,7 @@ test("silent connections on one thread are evicted for clients on another", () =
     };
     threads.push(new Host(mesh.fabric, "10.0.0.1", options, mesh.bugs));
   }
-  const workloads = [workload("client"), workload("greedy", { outboundPort: 15102 })];
+  const workloads = [workload("client"), workload("greedy", { outboundPort: 14482 })];
   for (const { plane } of threads) plane.swap(snapshot("10.0.0.1", { workloads }));
   const [first, second] = threads;
   const dial = (host: Host | undefined, at: number): TextEnd => {

@@ -386,7 +386,7 @@ describe("inbound access", () => {
     const mesh = new MeshFixture();
     for (const to of [
       undefined,
-      { address: VIP, port: 15101 },
+      { address: VIP, port: 14481 },
       { address: "1.2.3.4", port: 15001 },
     ]) {
       const end = new TextEnd();
@@ -490,7 +490,7 @@ describe("draining and updates", () => {
     const slots = { connections: 20, pending: 21, requests: 22, retries: 23 };
     const swap = (): void =>
       mesh.swapClient({
-        workloads: [workload("client"), workload("lax", { namespace: "lax", outboundPort: 15102 })],
+        workloads: [workload("client"), workload("lax", { namespace: "lax", outboundPort: 14482 })],
         services: [service({ ports: port ? [{ ...port, inNamespace: { lax: own } }] : [] })],
         clusters: [cluster(), cluster({ endpoints: [1], slots })],
         endpoints: [endpoint(0), endpoint(1, { address: "10.0.0.2", mesh: undefined })],

@@ -6,7 +6,7 @@ import { UdpMesh } from "#test/support/mesh/udp-mesh.ts";
 import { captured } from "#test/support/network/memory-datagrams.ts";
 
 const first = workload("client");
-const workloads = [first, { ...first, name: "twin", outboundPort: 15_102 }];
+const workloads = [first, { ...first, name: "twin", outboundPort: 14_482 }];
 const TO = { address: VIP, port: 80 };
 const CALLERS = [0, 1, 0, 1];
 
@@ -45,7 +45,7 @@ test("UDP flows are logged with their own workload", () => {
   mesh.caller.swap();
   for (const [i, caller] of CALLERS.entries()) {
     const from = { address: "127.0.0.1", port: 5_000 + i };
-    mesh.caller.takeOutbound(captured(from, TO, "a"), 15_101 + caller, caller);
+    mesh.caller.takeOutbound(captured(from, TO, "a"), 14_481 + caller, caller);
   }
   mesh.settle(600_000);
   expectBoth(mesh);

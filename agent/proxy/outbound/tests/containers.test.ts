@@ -18,11 +18,11 @@ import {
 const APP = { address: "10.0.0.2", port: 8080 };
 const named = workload("named", {
   selector: { is: "container", container: "jobs" },
-  outboundPort: 15103,
+  outboundPort: 14483,
 });
 const jobs = workload("jobs", {
   selector: { is: "network", network: "172.18.0.0/16" },
-  outboundPort: 15102,
+  outboundPort: 14482,
 });
 
 /**

@@ -101,7 +101,7 @@ test.each([
       text,
     );
     mesh.flowFiles.client = memoryFlowFile(); // or it would continue the first flow
-    mesh.planeOf(mesh.client, second).takeOutbound(request, 15_101, 0);
+    mesh.planeOf(mesh.client, second).takeOutbound(request, 14_481, 0);
     mesh.settle();
     expect(second.replies.splice(0)).toHaveLength(1);
     expect([await arrives(5_000), second.replies.length > 0]).toEqual(reached);

@@ -27,7 +27,7 @@ function start() {
   const to = { address: service?.vip4 ?? "", port: 53 };
   return {
     send: (text: string) =>
-      udp.takeOutbound(captured({ address: "127.0.0.1", port: 5_000 }, to, text), 15_101, 0),
+      udp.takeOutbound(captured({ address: "127.0.0.1", port: 5_000 }, to, text), 14_481, 0),
     resolveTo: (...addresses: string[]) =>
       mesh.client.plane.onNamesResolved([
         { name: "dns.example", positions: addresses, first: addresses[0] },

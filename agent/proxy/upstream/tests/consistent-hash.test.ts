@@ -125,7 +125,7 @@ describe("UDP flows", () => {
     const send = (flows: readonly { address: string; port: number }[]): string[] =>
       flows.map((from) => {
         cable.sent.length = 0;
-        udp.takeOutbound(captured(from, TO, "count"), 15_101, 0);
+        udp.takeOutbound(captured(from, TO, "count"), 14_481, 0);
         mesh.clock.pass(10);
         return cable.sent.map(({ path }) => path.split(">")[1]).join();
       });

@@ -11,15 +11,15 @@ import { BACKENDS, planned, VIP4 } from "#test/netns/support/redirect-plan.ts";
 
 /** `PROTOCOL USER[@SOURCE] DESTINATION [QUEUE'S VERDICT]`, its result, and another for `--mode all`. */
 const PACKETS: readonly (readonly [packet: string, result: string, inModeAll?: string])[] = [
-  ["tcp web vip:80", "queued by web, agent@lo:15101 from lo"],
+  ["tcp web vip:80", "queued by web, agent@lo:14481 from lo"],
   ["tcp other vip:81", "queued by other, agent@lo:15001 from lo"],
-  ["tcp web peer:80", "queued by web, agent@lo:15101 from host"],
+  ["tcp web peer:80", "queued by web, agent@lo:14481 from host"],
   ["tcp other host:80", "queued by other, agent@lo:15001 from host"],
   ["tcp web host:81", "other@host:81 from host"],
-  ["tcp web peer:81", "remote@peer:81 from host", "queued by web, agent@lo:15101 from host"],
+  ["tcp web peer:81", "remote@peer:81 from host", "queued by web, agent@lo:14481 from host"],
   ["tcp web peer:82", "ECONNREFUSED"],
   ["tcp other peer:81", "remote@peer:81 from host"],
-  ["tcp other lo:15101", "agent@lo:15006 from lo"],
+  ["tcp other lo:14481", "agent@lo:15006 from lo"],
   ["tcp web peer:53", "agent@lo:15053 from host"],
   ["tcp web vip:80 refused", "queued by web, ECONNREFUSED"],
   ["tcp web peer:80 unreachable", "queued by web, EHOSTUNREACH"],
@@ -29,7 +29,7 @@ const PACKETS: readonly (readonly [packet: string, result: string, inModeAll?: s
   ["tcp remote host:81", "other@host:81 from peer"],
   ["tcp agent peer:80", "remote@peer:80 from host"],
   ["tcp agent@peer:90 host:80", "web@host:80 from peer"],
-  ["udp web vip:80", "agent@lo:15101 from lo"],
+  ["udp web vip:80", "agent@lo:14481 from lo"],
   ["udp other peer:80", "agent@lo:15001 from host"],
   ["udp other host:80", "agent@lo:15001 from host"],
   ["udp web peer:81", "remote@peer:81 from host"],
@@ -45,7 +45,7 @@ const PACKETS: readonly (readonly [packet: string, result: string, inModeAll?: s
   ["udp web@any:80 peer:90", "agent@peer:90 from host"],
   ["udp web@any:80 peer:81", "remote@peer:81 from host"],
 ];
-const LISTENERS = `agent@lo:15001 agent@any:15006 agent@lo:15053 agent@lo:15101 web@any:80
+const LISTENERS = `agent@lo:15001 agent@any:15006 agent@lo:15053 agent@lo:14481 web@any:80
   other@any:81 remote@peer:53 remote@peer:80 remote@peer:81`.split(/\s+/);
 const ADDRESSES = { any: "0.0.0.0", lo: "127.0.0.1", host: HOST.ip, peer: PEER.ip, vip: VIP4 };
 const UIDS = { agent: AGENT_UID, web: 1_001, other: 1_002, remote: 1_003 };
@@ -59,7 +59,7 @@ export function planOf(mode: Mode) {
   const owner = { is: "uid", uid: UIDS.web } as const;
   return planned(BACKENDS[2], {
     mode,
-    workloads: [{ name: "web", outboundPort: 15_101, owner, appPorts: [80], udpPorts: [80] }],
+    workloads: [{ name: "web", outboundPort: 14_481, owner, appPorts: [80], udpPorts: [80] }],
     endpoints: (["tcp", "udp"] as const).map((protocol) => [PEER.ip, 80, protocol]),
     capturesVipDatagrams: true,
     resolvers: [PEER.ip],
