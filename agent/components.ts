@@ -275,6 +275,7 @@ function addHost(options: AgentOptions, core: Traffic, agent: Later) {
       revocations,
       sendHeartbeats: (plan) => threads.sendHeartbeats(plan),
       onChange: () => threads.hostsChanged(),
+      onMembers: () => host.redirect.onMembersChanged(),
       ownReadiness: () => host.probes.value,
       onReadiness: () => threads.sendSnapshot(),
       onAnnouncement: (...args) => control()?.announcements.receive(...args),
@@ -284,6 +285,7 @@ function addHost(options: AgentOptions, core: Traffic, agent: Later) {
     ...core,
     isSupervised: notifier !== undefined,
     redirectedCalls: () => upgrade.generations.older.withRedirectedCalls(threads.redirectedCalls()),
+    meshAddress: () => pool.addressOf(threads.snapshot?.host.name ?? ""),
     onResolvers: (resolvers) => threads.useHostNames(namesConfig(resolvers)),
     reportReadiness: async (request) =>
       (await control()?.client.post("/v1/readiness", request)) ??

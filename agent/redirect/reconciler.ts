@@ -41,6 +41,7 @@ import {
   usersOf,
 } from "./redirect-input.ts";
 import { isWithheld, optionsInForce, storeOptions } from "./undo-records.ts";
+import { VirtualSources, type VirtualSourcesDeps } from "./virtual-sources.ts";
 
 /** Poll interval for users and slices that were added, removed or recreated. */
 const POLL_EVERY_MS = 1_000;
@@ -63,6 +64,7 @@ export interface RedirectReconcilerDeps {
   /** Connections of local programs that were redirected to this agent. */
   redirectedCalls(): Promise<ReportedCalls>;
   hostAddresses(): readonly string[];
+  readonly meshAddress: VirtualSourcesDeps["meshAddress"];
   readonly files: StateFiles;
   readonly runner: Runner;
   readonly owners: HostOwners;
@@ -92,6 +94,7 @@ export class RedirectReconciler {
   readonly #driftDetector: DriftDetector;
   readonly #old: OldConnections;
   readonly #open: OpenPorts;
+  readonly #sources: VirtualSources;
   #snapshot: Snapshot | undefined;
   /** The newest snapshot, which may still wait in the queue. A change of the host must not queue an older one behind it. */
   #newest: Snapshot | undefined;
@@ -125,6 +128,7 @@ export class RedirectReconciler {
     this.#deps = deps;
     this.#runner = deps.runner;
     this.#open = new OpenPorts(deps.runner);
+    this.#sources = new VirtualSources(deps);
     this.#driftDetector = new DriftDetector({
       ...deps,
       listRefused: (seconds) => listRefused(seconds, deps.runner),
@@ -211,9 +215,16 @@ export class RedirectReconciler {
    * host.
    */
   hostChanged(): void {
+    void this.updateSources();
     this.#driftDetector.checkNow();
     this.#updateDeviceRoutes();
     if (!this.#polls.isStopped) this.#pollOwners();
+  }
+
+  /** See VirtualSources. */
+  async updateSources(mayBeNew = false): Promise<void> {
+    if (this.#applied === undefined || this.#isStopped || this.isRemoved || this.isWithheld) return;
+    await this.#sources.update(this.#applied.rules.routes, mayBeNew);
   }
 
   /** Updates the per-device routes after an address change. A full apply does this too. */
@@ -252,6 +263,7 @@ export class RedirectReconciler {
     if (result.ok && !this.isRemoved && !this.isWithheld)
       await this.#old.update(snapshot, isRepair);
     if (!this.#isStopped) this.#resumeChecks(snapshot, result.ok);
+    if (result.ok) await this.updateSources(isRepair || this.#hasChanged);
     return result.ok ? ok(undefined) : result;
   }
 

@@ -1,4 +1,5 @@
 // Wires a data thread's data path in three layers: logs and shared memory, transports, and the proxy.
+
 import { MESH_ALPN_STREAMS, MESH_ALPNS } from "#agent/api/session/mesh-wire.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { stackOf } from "#agent/base/errors.ts";
@@ -20,6 +21,7 @@ import { threadResources } from "#agent/os/sys/ffi.ts";
 import { SYNC_SIGNATURE_CHECKS } from "#agent/os/sys/runtime.ts";
 import { ownThreadId } from "#agent/os/sys/thread-time.ts";
 import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
+import { OwnSources } from "#agent/os/tcp/source-address.ts";
 import { AppDials } from "#agent/os/tcp/transparent-dial.ts";
 import { threadCalls } from "#agent/os/thread-listeners.ts";
 import { readChallenge } from "#agent/os/tls/challenge-files.ts";
@@ -56,6 +58,7 @@ export function makeDataPath(context: ThreadContext) {
   const transports: ReturnType<typeof makeTransports> = makeTransports(core, () => receivers);
   const { network, http2, handover, streams } = transports;
   const decisions = new DenialLog(newDenialLogConfig(), { wallMs: () => loop.wallMs(), log });
+  const sources = new OwnSources(loop);
   const plane = new DataPlane(
     {
       ...DATA_PLANE_DEFAULTS,
@@ -85,6 +88,7 @@ export function makeDataPath(context: ThreadContext) {
       },
       terminateMeshTls: core.meshTls.terminate,
       isLocalAddress: (address) => isLocalAddress(loop, address),
+      defaultSourceTo: (address) => sources.effective(undefined, address),
       hasUnaccepted: (listener) => hasUnaccepted(loop, listener),
       listenerUidAt: (listener) => listenerUidAt(loop, listener),
       ownerOf: (from, to, isUdp) => ownerOf(loop, from, to, isUdp),

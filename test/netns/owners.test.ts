@@ -113,6 +113,7 @@ describe.skipIf(!can)("workloads whose user or slice is missing", () => {
           deleteUnreplied: async () => 0,
         },
         redirectedCalls: async () => ({ calls: [], isWhole: true }),
+        meshAddress: () => undefined,
         hostAddresses: () => [],
         log: SILENT_LOG,
       },

@@ -84,7 +84,7 @@ const consistentHash = fields(
       .literal(true, { error: "must be true, or left out" })
       .optional()
       .describe(
-        "Hashes the client address of an HTTP request, TCP connection or UDP flow. A gateway behind trusted proxies uses the address that they report for each request. A loopback client, which includes every caller of a virtual IP, is hashed by its host's first address.",
+        "Hashes the client address of an HTTP request, TCP connection or UDP flow. A gateway behind trusted proxies uses the address that they report for each request. A loopback client is hashed by its host's first address.",
       ),
     ringHash: fields({ minimumRingSize: hashTableSize })
       .optional()

@@ -39,6 +39,8 @@ export interface GossipPoolDeps
   sendHeartbeats(plan: HeartbeatPlan | undefined): void;
   /** Called when a host is marked down or up. */
   onChange(): void;
+  /** Called when the member list has changed. */
+  onMembers?(): void;
 }
 
 export class GossipPool implements Subsystem {
@@ -61,7 +63,13 @@ export class GossipPool implements Subsystem {
   constructor(config: GossipPoolConfig, deps: GossipPoolDeps) {
     this.#config = config;
     this.#deps = deps;
-    this.list = new PoolList({ ...deps, onChange: (pool) => this.#session?.update(pool) });
+    this.list = new PoolList({
+      ...deps,
+      onChange: (pool) => {
+        this.#session?.update(pool);
+        deps.onMembers?.();
+      },
+    });
     this.readiness = new ReadinessOverrides(deps);
     this.#hosts = new HostHealthTable(deps);
     this.#crossNetworkHosts = new CrossNetworkHosts({
@@ -78,6 +86,10 @@ export class GossipPool implements Subsystem {
 
   get warning(): GossipSession["warning"] {
     return this.#session?.warning;
+  }
+
+  addressOf(host: string): string | undefined {
+    return this.list.pool?.roster.get(host)?.address;
   }
 
   apply(snapshot: Snapshot): void {

@@ -41,6 +41,8 @@ export interface HostDeps extends RuntimeDeps {
   };
   /** Of this process and of all old processes. */
   readonly redirectedCalls: ConstructorParameters<typeof HostRedirect>[2]["redirectedCalls"];
+  /** See VirtualSourcesDeps. */
+  meshAddress(): string | undefined;
   onResolvers(names: HostDns): void;
   reportReadiness(request: ReadinessRequest): ReturnType<ReadinessDeps["report"]>;
   /** The snapshot that the data threads serve. */

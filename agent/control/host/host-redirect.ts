@@ -80,7 +80,7 @@ export class HostRedirect implements Subsystem {
     { isSupervised, ...facts }: HostRedirectFacts,
     deps: Pick<
       RedirectReconcilerDeps,
-      "timers" | "log" | "files" | "redirectedCalls" | "owners" | "onApplied"
+      "timers" | "log" | "files" | "redirectedCalls" | "owners" | "onApplied" | "meshAddress"
     > & { isServingAgent(): boolean; isRestarting(): boolean },
   ) {
     const { redirect, mode, excludeUids, excludeCidrs, excludePorts } = options;
@@ -241,6 +241,11 @@ export class HostRedirect implements Subsystem {
   hostChanged(): void {
     this.#reconciler.hostChanged();
     void this.#selfTest.task.request();
+  }
+
+  /** The member list has this host's mesh address. */
+  onMembersChanged(): void {
+    void this.#reconciler.updateSources();
   }
 
   /**

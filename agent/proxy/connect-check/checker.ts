@@ -12,6 +12,7 @@ import { isIstioPeer } from "#agent/policy/clusters.ts";
 import type { InboundAt } from "#agent/policy/lookup/tables.ts";
 import type { Destination } from "#agent/policy/routing.ts";
 import type { ServicePort } from "#agent/policy/snapshot.ts";
+import { programSource } from "#agent/proxy/connection/program-source.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import { appTarget, inboundFor } from "#agent/proxy/context/arrival.ts";
 import { goesToOriginal } from "#agent/proxy/context/cluster-view.ts";
@@ -168,10 +169,11 @@ export class ConnectChecker {
 
   #probeOne(
     target: DialTarget,
-    { isLocal, from }: PendingConnect,
+    { isLocal, from, to }: PendingConnect,
     report: (result: ConnectResult, reply?: AgentReply) => void,
   ): void {
-    const dial = isLocal ? { ...target, source: from.address } : target;
+    const source = programSource(from.address, to.address, this.#proxy.deps);
+    const dial = isLocal ? { ...target, source } : target;
     if (dial.is === "plain") probe(this.#proxy.context, dial, report);
     else queryAgent(this.#proxy.context, dial, report);
   }

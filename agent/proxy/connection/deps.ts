@@ -44,6 +44,8 @@ export interface DataPlaneDeps {
   readonly tokens: TokenDeps;
   /** True if the address currently belongs to this host, regardless of the snapshot. */
   isLocalAddress(address: string): boolean;
+  /** The local address that the kernel gives a socket to `address`, unless its program binds one. */
+  defaultSourceTo(address: string): string | undefined;
   /** True if connections wait in the accept queue of this host's TCP listener. */
   hasUnaccepted(listener: OriginalDestination): boolean;
   /** The owner of this host's TCP listener at that address. Undefined: there is none. */

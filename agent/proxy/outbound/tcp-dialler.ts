@@ -2,9 +2,11 @@
 //
 // Outlier detection counts whether the app was reached. Behind another agent, only the app's first
 // byte or its FIN proves that (ADR 99).
+
 import type { Timer } from "#agent/base/clock.ts";
 import { type DialTarget, isPrivilegedPort, type Stream } from "#agent/base/net/net.ts";
 import { SYN_RETRIES_MS } from "#agent/proxy/connection/config.ts";
+import { programSource } from "#agent/proxy/connection/program-source.ts";
 import type { Relay } from "#agent/proxy/connection/relay.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import { dialFault } from "#agent/proxy/upstream/attempt-faults.ts";
@@ -25,6 +27,7 @@ const LOST_TIMEOUT_MS = 200;
 export interface DialledConnection {
   readonly relay: Relay | undefined;
   readonly isOfGateway: boolean;
+  readonly dialledAddress: string;
   /** Called before another attempt. `flags` say how the previous one has ended. */
   onEndpointLeft(flags: "UF" | "-"): void;
 }
@@ -200,7 +203,7 @@ export class TcpDialler {
         if (this.#failover.abandonSlowDial(cluster)) this.#connection.relay?.failDial("ETIMEDOUT");
       });
     const facts = {
-      source: peerAddress,
+      source: programSource(peerAddress, this.#connection.dialledAddress, this.#context.deps),
       // A gateway's client must not appear as root on the gateway's host.
       isPrivileged: !this.#connection.isOfGateway && isPrivilegedPort(peerPort),
       isOnlyEndpoint: pinned !== undefined || cluster.view.targets.length <= 1,

@@ -230,6 +230,10 @@ class OutboundTcp implements RelayHooks, DialledConnection {
     this.#dialler = new TcpDialler(this, proxy.context, tcpPlan, stream);
   }
 
+  get dialledAddress(): string {
+    return this.#original.address;
+  }
+
   get isOfGateway(): boolean {
     return this.#gateway !== undefined;
   }

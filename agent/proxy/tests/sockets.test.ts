@@ -108,6 +108,7 @@ describe.each([
         hasUnaccepted: () => false,
         listenerUidAt: () => undefined,
         terminateMeshTls: () => {},
+        defaultSourceTo: () => undefined,
         isLocalAddress: () => false,
         ownerOf: () => undefined,
         useName: () => {},

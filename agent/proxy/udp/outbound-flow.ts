@@ -11,6 +11,7 @@ import { FlowFamily } from "#agent/observe/metrics/flow-metrics.ts";
 import type { GatewayMetrics } from "#agent/observe/metrics/gateway-metrics.ts";
 import { type Traffic, UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
 import type { Share } from "#agent/proxy/connection/caller-shares.ts";
+import { programSource } from "#agent/proxy/connection/program-source.ts";
 import { endpointParty } from "#agent/proxy/context/destination.ts";
 import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
@@ -247,8 +248,9 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
    */
   #fromProgram(dial: MeshTarget): MeshTarget {
     if (this.#dial?.of !== dial) {
-      const { from, gatewayClient } = this.#ends;
-      const source = gatewayClient || isLoopback(from.address) ? undefined : from.address;
+      const { from, original, gatewayClient } = this.#ends;
+      const own = programSource(from.address, original.address, this.#udp.proxy.deps);
+      const source = gatewayClient || isLoopback(own) ? undefined : own;
       this.#dial = { of: dial, as: { ...dial, source } };
     }
     return this.#dial.as;

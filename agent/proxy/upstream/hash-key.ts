@@ -28,8 +28,7 @@ export class HashKey {
   /** Returns the hash for a TCP connection or a UDP flow. */
   ofSource(address: string): number | undefined {
     if (this.#by.is !== "source_ip") return undefined;
-    // A program that dials a virtual IP has one of these source addresses, which are the same on
-    // every host.
+    // These source addresses are the same on every host.
     const isOfNoHost = isLoopback(address) || isVirtual(address);
     return keyHash(isOfNoHost ? this.#hostAddress : address);
   }

@@ -16,7 +16,7 @@ import {
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex, LOOPBACK } from "#agent/redirect/plan/rules.ts";
 
-const FLAG: Record<Family, string> = { ip: "-4", ip6: "-6" };
+export const FLAG: Record<Family, string> = { ip: "-4", ip6: "-6" };
 /** As ip-rule(8) writes them. */
 const MARKS = {
   app: hex(APP_MARK),
@@ -140,7 +140,7 @@ function ourRule(family: Family, rule: ListedRule): string[] {
     : [];
 }
 
-async function list<T>(
+export async function list<T>(
   runner: Runner,
   family: Family,
   args: readonly string[],
@@ -191,8 +191,8 @@ function addition(line: string, priorities: KernelRoutes["priorities"]): string[
     const preference = line.includes(" pref ") ? [] : ["pref", `${priorities[family]}`];
     return ["ip", flag, "rule", "add", ...line.split(" ").slice(2), ...preference, ...PROTOCOL];
   }
-  // Programs that dial a virtual IP get 127.0.0.1 as their source. Without this it would be the
-  // virtual IP itself.
+  // A program's source would otherwise be the virtual IP that it dials. The agent then sets the
+  // host's address (agent/redirect/virtual-sources.ts).
   const source = family === "ip" && table === "local" ? ["src", "127.0.0.1"] : [];
   return [
     "ip",

@@ -134,6 +134,7 @@ export function planeOf(
     hasUnaccepted: () => false,
     listenerUidAt: () => undefined,
     terminateMeshTls: () => {},
+    defaultSourceTo: () => undefined,
     isLocalAddress: () => false,
     ownerOf: () => undefined,
     useName: () => {},

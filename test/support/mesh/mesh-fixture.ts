@@ -362,6 +362,7 @@ export class Host {
         hasUnaccepted: () => false,
         listenerUidAt: () => options.listenerUid,
         terminateMeshTls: (_stream, _hello, _settings, client) => client.refused("tls_error"),
+        defaultSourceTo: () => undefined,
         isLocalAddress: (one) => options.localAddresses?.includes(one) ?? false,
         ownerOf: (from) => {
           const uid = options.userOf?.(from);

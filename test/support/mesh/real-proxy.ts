@@ -99,6 +99,7 @@ export function realPlane(
     hasUnaccepted: () => false,
     listenerUidAt: () => undefined,
     terminateMeshTls: meshTls.terminate,
+    defaultSourceTo: () => undefined,
     isLocalAddress: () => false,
     ownerOf: () => undefined,
     useName: () => {},

@@ -89,5 +89,6 @@ export class HostRedirect implements Pick<Real, keyof Real> {
   readonly handOver = this.pause;
   closePorts(): void {}
   hostChanged(): void {}
+  onMembersChanged(): void {}
   async useResolvers(): Promise<void> {}
 }
