@@ -56,7 +56,7 @@ describe("a DNS response", () => {
     const chain = [a("192.0.2.1", 50, "c.example"), alias(NAME, "B.example", 90)];
     expect(read(response([...chain, alias("b.example", "c.example", 20)]))).toEqual({
       ok: true,
-      value: { addresses: ["192.0.2.1"], ttlSeconds: 20 },
+      value: { addresses: ["192.0.2.1"], aliases: ["B.example", "c.example"], ttlSeconds: 20 },
     });
     const circle = [alias(NAME, "b.example"), alias("b.example", NAME)];
     expect(read(response(circle))).toEqual({ ok: false, error: "a broken CNAME chain" });
@@ -72,7 +72,7 @@ describe("a DNS response", () => {
       });
     expect(read(response([alias(NAME, "b.example")]))).toEqual({
       ok: true,
-      value: { addresses: [], ttlSeconds: 0 },
+      value: { addresses: [], aliases: ["b.example"], ttlSeconds: 0 },
     });
   });
 

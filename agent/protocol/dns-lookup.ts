@@ -4,13 +4,16 @@ import { type Answer, decode, encode, type Packet, RECURSION_DESIRED } from "dns
 import { err, ok, type Result } from "#agent/base/result.ts";
 
 export type AddressType = "A" | "AAAA";
+export type LookupType = AddressType | "PTR";
 
 export interface LookedUp {
   /**
    * In the order of the response. Empty if the name does not exist or has no address of this
-   * family.
+   * family. For PTR, these are host names.
    */
   readonly addresses: readonly string[];
+  /** The targets of the CNAME chain, in order. Absent: the name is no alias. */
+  readonly aliases?: readonly string[];
   /**
    * The shortest TTL along the CNAME chain. Without addresses, the zone's negative TTL. 0 if none
    * is given.
@@ -32,7 +35,7 @@ const RESPONSE_CODES: Readonly<Record<number, string>> = {
 const NXDOMAIN = 3;
 
 /** Encodes a query with id 0, which the sender replaces. `name` has no trailing dot. */
-export const writeLookup = (name: string, type: AddressType): Uint8Array =>
+export const writeLookup = (name: string, type: LookupType): Uint8Array =>
   encode({
     type: "query",
     id: 0,
@@ -65,7 +68,7 @@ export const questionEndOf = (name: string): number =>
 export function readLookup(
   message: Uint8Array,
   name: string,
-  type: AddressType,
+  type: LookupType,
 ): Result<LookedUp, string> {
   const code = (message[3] ?? 0) & 15;
   if (message.length >= HEADER_BYTES && code !== 0 && code !== NXDOMAIN)
@@ -80,16 +83,17 @@ export function readLookup(
   if (((message[2] as number) & 2) !== 0) return err("truncated");
   const found = followAliases(packet.answers ?? [], name.toLowerCase(), type);
   if (found === undefined) return err("a broken CNAME chain");
-  return ok(found.addresses.length > 0 ? found : { addresses: [], ttlSeconds: absentFor(packet) });
+  return ok(found.addresses.length > 0 ? found : { ...found, ttlSeconds: absentFor(packet) });
 }
 
 /** Follows the CNAME chain. Returns undefined if it loops or is too long. */
 function followAliases(
   answers: readonly Answer[],
   name: string,
-  type: AddressType,
+  type: LookupType,
 ): LookedUp | undefined {
   let owner = name;
+  const aliases: string[] = [];
   let ttlSeconds = Number.POSITIVE_INFINITY;
   for (let step = 0; step <= ALIASES_MAX; step++) {
     const own = answers.filter((one) => one.name.toLowerCase() === owner);
@@ -99,10 +103,12 @@ function followAliases(
       addresses.push(one.data);
       ttlSeconds = Math.min(ttlSeconds, one.ttl ?? 0);
     }
-    if (addresses.length > 0) return { addresses: [...new Set(addresses)], ttlSeconds };
+    const chain = step === 0 ? {} : { aliases };
+    if (addresses.length > 0) return { addresses: [...new Set(addresses)], ttlSeconds, ...chain };
     const alias = own.find((one) => one.type === "CNAME");
-    if (alias?.type !== "CNAME") return { addresses: [], ttlSeconds: 0 };
+    if (alias?.type !== "CNAME") return { addresses: [], ttlSeconds: 0, ...chain };
     ttlSeconds = Math.min(ttlSeconds, alias.ttl ?? 0);
+    aliases.push(alias.data);
     owner = alias.data.toLowerCase();
   }
   return undefined;

@@ -30,6 +30,7 @@ const NAME_BYTES_MAX = 255;
 /** Maximum addresses per response. A mesh name has one or two. */
 const ADDRESSES_MAX = 64;
 const TYPE_A = 1;
+export const TYPE_PTR = 12;
 const TYPE_AAAA = 28;
 const CLASS_IN = 1;
 
@@ -137,12 +138,25 @@ export type DnsResponse =
    * Addresses of the query's family, as text. An empty list is NODATA: the name exists but has no
    * such record.
    */
-  | { readonly is: "addresses"; readonly addresses: readonly string[]; readonly ttlSeconds: number }
+  | {
+      readonly is: "addresses";
+      readonly addresses: readonly string[];
+      readonly ttlSeconds: number;
+      /** The targets of a CNAME chain. The last one owns the addresses. */
+      readonly aliases?: readonly string[];
+    }
+  | { readonly is: "pointers"; readonly names: readonly string[]; readonly ttlSeconds: number }
   | { readonly is: "no_such_name" }
   | { readonly is: "server_failure" }
   | { readonly is: "refused" };
 
-const RCODES = { addresses: 0, server_failure: 2, no_such_name: 3, refused: 5 } as const;
+const RCODES = {
+  addresses: 0,
+  pointers: 0,
+  server_failure: 2,
+  no_such_name: 3,
+  refused: 5,
+} as const;
 
 /**
  * Encodes a response. Over UDP, one that exceeds the client's limit is truncated (TC), so that the
@@ -160,11 +174,14 @@ export function writeResponse(
     type: "response",
     flags: AUTHORITATIVE_ANSWER | recursion | RCODES[response.is],
     questions: [{ name: query.originalName, type: typeOf(query) }],
-    answers: response.is === "addresses" ? recordsOf(query, response) : [],
+    answers: recordsOf(query, response),
     additionals: query.hasEdns ? [OPT] : [],
   };
   const bytes = encode(packet);
   if (transport === "tcp" || bytes.length <= query.udpBytesMax) return bytes;
+  // dns-packet compresses no names, so the real chain may have fitted. Some clients cannot use TCP.
+  if (response.is === "addresses" && response.aliases !== undefined && response.aliases.length > 1)
+    return writeResponse(query, { ...response, aliases: response.aliases.slice(-1) }, transport);
   return encode({ ...packet, flags: (packet.flags ?? 0) | TRUNCATED_RESPONSE, answers: [] });
 }
 
@@ -183,13 +200,28 @@ const OPT: OptAnswer = {
 const typeOf = (query: DnsQuery): RecordType =>
   query.type === "other" ? (`UNKNOWN_${query.typeNumber}` as RecordType) : query.type;
 
-function recordsOf(query: DnsQuery, response: DnsResponse & { is: "addresses" }): Answer[] {
-  if (query.type === "other") return [];
-  const type = query.type;
-  return response.addresses
-    .slice(0, ADDRESSES_MAX)
-    .map((data) => ({ type, name: query.originalName, ttl: response.ttlSeconds, data }));
+function recordsOf({ type, originalName }: DnsQuery, response: DnsResponse): Answer[] {
+  if (!("ttlSeconds" in response)) return [];
+  const ttl = response.ttlSeconds;
+  let name = originalName;
+  if (response.is === "pointers") {
+    const names = response.names.filter(isPlainName).slice(0, ADDRESSES_MAX);
+    return names.map((data) => ({ type: "PTR", name, ttl, data }));
+  }
+  if (type === "other") return [];
+  const records: Answer[] = [];
+  for (const data of response.aliases?.filter(isPlainName) ?? []) {
+    records.push({ type: "CNAME", name, ttl, data });
+    name = data;
+  }
+  for (const data of response.addresses.slice(0, ADDRESSES_MAX))
+    records.push({ type, name, ttl, data });
+  return records;
 }
+
+/** Other names from a resolver may not survive the conversion to text and back. */
+const isPlainName = (name: string): boolean =>
+  name.length < NAME_BYTES_MAX - 1 && /^(?:[\w-]{1,63}\.)+$/.test(`${name}.`);
 
 /**
  * Builds a response without records from the query's bytes, for a question that cannot be encoded

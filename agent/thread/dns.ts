@@ -11,7 +11,7 @@ import { ForwardSocket } from "#agent/os/udp/dns-sockets.ts";
 import { RawSockets } from "#agent/os/udp/raw-sender.ts";
 import { openTransparent, UdpListener } from "#agent/os/udp/udp-listener.ts";
 import type { Forwarders } from "#agent/proxy/dns/forwarder.ts";
-import { DnsServer, type ResolveName } from "#agent/proxy/dns/server.ts";
+import { DnsServer, type RealHostAt, type ResolveName } from "#agent/proxy/dns/server.ts";
 import { DnsTcpServer, forwardOverTcp } from "#agent/proxy/dns/tcp-server.ts";
 
 export const forwardersOf = (loop: Loop, network: Network): Forwarders => ({
@@ -45,7 +45,7 @@ export function serveDnsDatagrams(
 }
 
 export interface ThreadDns {
-  update(resolve: ResolveName): void;
+  update(resolve: ResolveName, realHostAt: RealHostAt): void;
   /** The sockets to pass to a successor. */
   sockets(): readonly NamedDescriptor[];
   handOver(): void;
@@ -64,10 +64,12 @@ export function startDns(
   config: ThreadConfig & { readonly dns: NonNullable<ThreadConfig["dns"]> },
 ): ThreadDns {
   let resolve: ResolveName = () => "not_ours";
+  let realHostAt: RealHostAt = () => undefined;
   const names = new DnsServer(
     config, // read at each query
     {
       resolveName: (name) => resolve(name),
+      realHostAt: (address) => realHostAt(address),
       timers: loop.wheel,
       randomId,
       forwarders: forwardersOf(loop, network),
@@ -93,8 +95,8 @@ export function startDns(
     }
   };
   return {
-    update: (next) => {
-      resolve = next;
+    update: (...next) => {
+      [resolve, realHostAt] = next;
       if (listeners.length === 0) begin();
     },
     sockets: () => listeners.map(({ fd }) => store.describe(fd)),

@@ -4,7 +4,7 @@ import { LazySubsystem, loadNeeded } from "#agent/control/state/subsystem.ts";
 import type { SnapshotPiece } from "#agent/policy/lookup/snapshot-chunks.ts";
 import { SnapshotAssembly } from "#agent/policy/lookup/snapshot-chunks.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
-import { namesOf } from "#agent/proxy/dns/server.ts";
+import { namesOf, realHostsOf } from "#agent/proxy/dns/server.ts";
 import { compression, HTTP_FILTERS, oidc, plugins, quota } from "#agent/proxy/filters/chain.ts";
 import { LazyFilter } from "#agent/proxy/filters/factory.ts";
 import type { ListeningThread } from "./listeners.ts";
@@ -49,7 +49,7 @@ export function snapshotReceiver(thread: ListeningThread, onReplaced: () => void
     modules.update(snapshot);
     plane.swap(snapshot);
     if (plane.isReplaced) return; // its listeners belong to the successor
-    names?.update(namesOf(snapshot));
+    names?.update(namesOf(snapshot), realHostsOf(snapshot));
     const workloads = snapshot.workloads.map(({ outboundPort: port, namespace, name }) => ({
       port,
       workload: `${namespace}/${name}`,

@@ -4,8 +4,8 @@
 import type { Timers } from "#agent/base/clock.ts";
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import {
-  type AddressType,
   type LookedUp,
+  type LookupType,
   questionEndOf,
   readLookup,
   writeLookup,
@@ -26,7 +26,7 @@ export type LookupOutcome =
 
 export interface Question {
   readonly name: string;
-  readonly type: AddressType;
+  readonly type: LookupType;
   /** Skips a resolver that returns a virtual IP. It has forwarded the query to an agent. */
   readonly isOutsideMesh?: boolean;
 }

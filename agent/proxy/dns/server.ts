@@ -1,12 +1,22 @@
 // The agent's DNS proxy. It resolves mesh names from the snapshot, and forwards all other queries
 // unchanged to the resolver that the program addressed. It keeps working when all config servers
 // are down. RFC 1035; RFC 5452 (random ids and ports).
-import { labelOf, type Part } from "#agent/policy/lookup/snapshot-parts.ts";
+import { isIpv6Text, isVirtual } from "#agent/base/net/ip-text.ts";
+import { labelOf, PART_KEYS, type Part } from "#agent/policy/lookup/snapshot-parts.ts";
+import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { idsAt, type PackedTable, readRow } from "#agent/policy/packed-table.ts";
 import type { Service, Snapshot } from "#agent/policy/snapshot.ts";
-import { type DnsQuery, parseQuery, writeResponse } from "#agent/protocol/dns.ts";
+import {
+  type DnsQuery,
+  type DnsResponse,
+  parseQuery,
+  TYPE_PTR,
+  writeResponse,
+} from "#agent/protocol/dns.ts";
+import { addressOfReverseName } from "#agent/protocol/dns-reverse.ts";
 import { DnsExchange, RESOLVER_TIMEOUT_MS } from "./forwarder.ts";
 import type { LookupDeps } from "./lookup.ts";
+import { RealNames } from "./real-names.ts";
 import { ZoneNames } from "./zone-names.ts";
 
 /**
@@ -45,9 +55,13 @@ export interface DnsServerConfig {
    */
   readonly searchDomains: readonly string[];
   readonly hasIpv6: boolean;
+  /** Resolvers that never forward to this agent, so they know the real addresses of mesh names. */
+  readonly resolvers?: readonly string[];
 }
 export interface DnsServerDeps extends LookupDeps {
   readonly resolveName: ResolveName;
+  /** The name in real DNS that a virtual IP stands for, if any. */
+  readonly realHostAt?: RealHostAt;
 }
 
 export interface DnsCounts {
@@ -66,6 +80,7 @@ export class DnsServer {
   readonly #config: DnsServerConfig;
   readonly #deps: DnsServerDeps;
   readonly #zones: ZoneNames;
+  readonly #real: RealNames;
   /** Oldest first. */
   readonly #forwards = new Set<{ giveUp(): void }>();
 
@@ -73,6 +88,7 @@ export class DnsServer {
     this.#config = config;
     this.#deps = deps;
     this.#zones = new ZoneNames(deps);
+    this.#real = new RealNames(deps);
   }
 
   get pending(): number {
@@ -108,7 +124,24 @@ export class DnsServer {
     };
     const ours = query.ok && query.value.isPlain ? this.#find(query.value.name) : undefined;
     if (query.ok && ours !== undefined) this.#respondForMeshName(pending, query.value, ours);
+    else if (query.ok && query.value.isPlain && query.value.typeNumber === TYPE_PTR)
+      this.#respondForAddress(pending, query.value);
     else this.#forward(pending);
+  }
+
+  /** A virtual IP has the PTR records of the address that it replaces. */
+  #respondForAddress(pending: PendingQuery, query: DnsQuery): void {
+    const address = canonicalAddress(addressOfReverseName(query.name) ?? "") ?? "";
+    const host = this.#deps.realHostAt?.(address);
+    if (host === undefined) {
+      this.#forward(pending);
+      return;
+    }
+    const resolvers = [...new Set([...pending.resolvers, ...(this.#config.resolvers ?? [])])];
+    this.#real.findPointers(host, isIpv6Text(address), resolvers, (names) => {
+      this.counts[names === undefined ? "failed" : "mesh"]++;
+      pending.reply(writeResponse(query, pointerResponse(names), pending.transport));
+    });
   }
 
   #find(name: string): Found | undefined {
@@ -134,12 +167,14 @@ export class DnsServer {
     { addresses, isAppended }: Found,
   ): void {
     const { transport, reply } = pending;
-    const fromMesh = (found: readonly string[]): void => {
+    const fromMesh = (found: readonly string[], aliases: readonly string[] = []): void => {
       this.counts.mesh++;
       const meshResponse = {
         is: "addresses",
         addresses: found,
-        ttlSeconds: MESH_NAME_TTL_SECONDS,
+        aliases,
+        // A cache would give the virtual IP to the canonical name's clients, or its real address to ours.
+        ttlSeconds: aliases.length === 0 ? MESH_NAME_TTL_SECONDS : 0,
       } as const;
       reply(writeResponse(query, meshResponse, transport));
     };
@@ -160,7 +195,10 @@ export class DnsServer {
     // Most programs dial the first address, so the responses begin at a random one.
     const first = all.length > 1 ? this.#deps.randomId() % all.length : 0;
     const found = [...all.slice(first), ...all.slice(0, first)];
-    if (!isAppended) fromMesh(found);
+    // An empty response has no CNAME, because a client could follow it to the real address.
+    if (this.#deps.realHostAt?.(found[0] ?? "") === query.name)
+      this.#real.findAliases(query.name, pending.resolvers, (aliases) => fromMesh(found, aliases));
+    else if (!isAppended) fromMesh(found);
     else
       this.#zones.check(query.name, pending.resolvers, (inZone) => {
         if (inZone === "absent") fromMesh(found);
@@ -209,6 +247,12 @@ export class DnsServer {
     };
     tryResolver(0);
   }
+}
+
+function pointerResponse(names: readonly string[] | undefined): DnsResponse {
+  if (names === undefined) return { is: "server_failure" };
+  if (names.length === 0) return { is: "no_such_name" };
+  return { is: "pointers", names, ttlSeconds: MESH_NAME_TTL_SECONDS };
 }
 
 interface PendingQuery {
@@ -318,5 +362,32 @@ function packedNames(table: PackedTable): ResolveName {
       if (found !== "not_ours") return found;
     }
     return "not_ours";
+  };
+}
+
+export type RealHostAt = (address: string) => string | undefined;
+
+/** Maximum cached results of realHostsOf(). */
+const REAL_HOSTS_MAX = 4_096;
+
+/** Builds DnsServerDeps.realHostAt, once per snapshot. Unlike Tables, it leaves no part unpacked. */
+export function realHostsOf({ services, parts }: Snapshot): RealHostAt {
+  const known = new Map<string, string | undefined>();
+  const find: RealHostAt = (address) => {
+    const packed =
+      parts &&
+      idsAt(parts.table, PART_KEYS.address(address)).flatMap(
+        (id) => readRow<Part>(parts.table, id)?.services ?? [],
+      );
+    const real = [...services, ...(packed ?? [])].filter(
+      ({ undeclaredPorts }) => undeclaredPorts === "host",
+    );
+    return real.find(({ vip4, vip6 }) => vip4 === address || vip6 === address)?.host;
+  };
+  return (address) => {
+    if (!isVirtual(address)) return undefined;
+    if (known.size >= REAL_HOSTS_MAX) known.clear();
+    if (!known.has(address)) known.set(address, find(address));
+    return known.get(address);
   };
 }

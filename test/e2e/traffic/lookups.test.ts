@@ -95,10 +95,8 @@ if (can)
       for (let i = 0; i < 12; i++)
         bodies.add((await mesh.curl(`http://api.lookup.test/${i}`)).body);
       expect([...bodies].sort()).toEqual([ADDRESS.c, ADDRESS6.c].sort());
-      expect([
-        await queryCount("api.lookup.test A"),
-        await queryCount("api.lookup.test AAAA"),
-      ]).toEqual([1, 1]);
+      // The DNS proxy also sends A queries, to find the name's CNAME.
+      expect(await queryCount("api.lookup.test AAAA")).toBe(1);
       expect(await queryCount("unused.lookup.test A")).toBe(0);
       expect(await lineOf("api")).toMatch(
         /10\.79\.1\.3:7101 \(api\.lookup\.test:7101: \d+s old, for 5m, from 10\.79\.1\.3\)/,
@@ -116,7 +114,7 @@ if (can)
       const args = ["-sS", "-m", "10", "telnet://db.lookup.test:5432"];
       const { stdout } = await mesh.hosts.run("a", ["curl", ...args], { uid: UID.client });
       expect(stdout).toBe("ready\n");
-      expect(await queryCount("db.lookup.test A")).toBe(0);
+      expect(await queryCount("db.lookup.test AAAA")).toBe(0);
     });
 
     test("TLS passes through by SNI to the first address of a DNS_ROUND_ROBIN name", async () => {
