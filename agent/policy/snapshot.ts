@@ -5,7 +5,7 @@
 // Per-agent counters live in shared slots (base/slots.ts). The snapshot holds their indices, which
 // stay the same for a cluster or endpoint across snapshots (SlotAllocator).
 
-import type { FailClosedResource } from "#agent/api/session/session.ts";
+import type { FailClosedResource, ReleasedAddress } from "#agent/api/session/session.ts";
 import type { AuditSettings } from "#agent/api/telemetry/audit-sinks.ts";
 import type { KeepaliveTimes } from "#agent/base/net/net.ts";
 import type { PortRange } from "#agent/base/net/port-ranges.ts";
@@ -52,6 +52,8 @@ export interface Snapshot {
    * Absent: the lists above are complete.
    */
   readonly parts?: SnapshotParts | undefined;
+  /** Absent: none. */
+  readonly released?: readonly ReleasedAddress[] | undefined;
   /** Set by withReadiness(), never by the compiler. */
   readonly readinessOverrides?: ReadinessByKey | undefined;
   /** Rollouts in progress, which send requests to both versions. Absent: none. */
@@ -133,9 +135,13 @@ export interface HostView extends SidecarScope {
 /** Packs an index into Snapshot.services and a port into one number. */
 export const hiddenKey = (service: number, port: number): number => service * 65_536 + port;
 
-/** True if any service, packed or not, has Service.undeclaredPorts. */
-export const passesThrough = ({ services, parts }: Snapshot): boolean =>
-  parts?.passesThrough ?? services.some(({ undeclaredPorts }) => undeclaredPorts !== undefined);
+/** True if any service, packed or not, has Service.undeclaredPorts, or an address is released. */
+export const passesThrough = ({ services, parts, released }: Snapshot): boolean =>
+  released !== undefined ||
+  (parts?.passesThrough ?? services.some(({ undeclaredPorts }) => undeclaredPorts !== undefined));
+
+/** What a virtual IP's undeclared ports lead to. */
+export type PassingService = Pick<Service, "host" | "undeclaredPorts" | "ports">;
 
 export interface Service {
   /** Canonical host, `NAME.NAMESPACE.mesh`, or a ServiceEntry's host as written. */

@@ -271,7 +271,7 @@ export class DataPlane implements ProxyContext {
    * host, including addresses that no snapshot lists (a second address on lo, or one just added).
    */
   #isReachable(stream: Stream, view: MeshView, original: OriginalDestination): boolean {
-    if (view.isMeshOnly(original.address)) {
+    if (view.isMeshOnly(original)) {
       this.refuse(stream, "no_service", { destination: original });
       return false;
     }
@@ -529,7 +529,7 @@ export class DataPlane implements ProxyContext {
     cluster: Cluster,
     original: OriginalDestination,
   ): UpstreamCluster | undefined {
-    if (client.mesh.isMeshOnly(original.address) || client.mesh.ownPortAt(original) !== undefined)
+    if (client.mesh.isMeshOnly(original) || client.mesh.ownPortAt(original) !== undefined)
       return undefined;
     const key = `${clusterKeyOf(cluster)} ${original.address} ${original.port}`;
     return this.clusters.get(client.identity, key, () =>

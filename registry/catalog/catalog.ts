@@ -4,7 +4,12 @@
 
 import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import type { AddressClaim, CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
+import type {
+  AddressClaim,
+  CatalogEndpoint,
+  CatalogService,
+  ReleasedAddress,
+} from "#agent/api/session/session.ts";
 import type { Problem } from "#agent/base/result.ts";
 import type { Reservation } from "./virtual-addresses.ts";
 
@@ -44,6 +49,8 @@ export interface CatalogView {
   readonly shards?: ReadonlyMap<string, readonly (readonly CatalogEndpoint[])[]>;
   /** Changed virtual IP reservations. Store them with the change that caused them. */
   readonly reservationsChanged: readonly Reservation[];
+  /** Absent: none. */
+  readonly released?: readonly ReleasedAddress[];
   /** Declarations that have no effect yet, each with the reason. */
   readonly warnings: readonly Problem[];
 }

@@ -21,6 +21,7 @@ import { addDiscovered, hostOfDiscovered, type RowResolver } from "./discovered.
 import type { Draft, Gathered } from "./draft.ts";
 import { canonicalHost, serviceHostOf } from "./draft.ts";
 import { Drains } from "./drained.ts";
+import { findEncryptedPorts } from "./encrypted-ports.ts";
 import { allocateVirtualIps, VIRTUAL_ADDRESSES_MAX, vip4Of, vip6Of } from "./virtual-addresses.ts";
 
 /**
@@ -48,12 +49,13 @@ export function buildWithResolver(
     hosts,
     input.nowMs,
     (host) => drafts.get(host)?.source,
+    findEncryptedPorts(input.resources, drafts),
   );
   if (!allocation.ok) {
     const reason = `no virtual address is free for another service: at most ${VIRTUAL_ADDRESSES_MAX}, and a removed service keeps its own for a day`;
     return err([{ path: "", reason, severity: "error" }]);
   }
-  const { indexOf, changed } = allocation.value;
+  const { indexOf, changed, released } = allocation.value;
   const sorted = [...drafts.values()].sort((a, b) => (a.host < b.host ? -1 : 1));
   const former = formerOwners(input.hosts);
   const drains = new Drains(input.hosts);
@@ -79,6 +81,7 @@ export function buildWithResolver(
     endpoints,
     shards,
     reservationsChanged: changed,
+    ...(released.length > 0 && { released }),
     warnings,
   };
   return ok({ catalog, resolve });

@@ -96,7 +96,18 @@ export class Candidates {
     if (!made.ok) return made;
     const { catalog } = made.value;
     const reservationsChanged = withAllocations(reserved, catalog.reservationsChanged);
-    return ok({ ...made.value, catalog: { ...catalog, reservationsChanged } });
+    // A host that reverts needs the addresses of the change's ServiceEntries as released ones.
+    const ports = new Map(stored.allocations.map((row) => [row.service, row.encryptedPorts]));
+    const final = reservationsChanged.every((row) =>
+      isSameJson(row.encryptedPorts, ports.get(row.service)),
+    )
+      ? made
+      : this.make({
+          ...stored,
+          allocations: withAllocations(stored.allocations, reservationsChanged),
+        });
+    if (!final.ok) return final;
+    return ok({ ...final.value, catalog: { ...final.value.catalog, reservationsChanged } });
   }
 
   #build(stored: MeshState, overlay?: Overlay<Publication>): Result<Candidate, readonly Problem[]> {

@@ -123,6 +123,7 @@ export function dryCompileHost(
       resources: part?.resources ?? publication.documentsFor(name),
       services: part?.services ?? catalog.services,
       endpoints: part?.services.length === 0 ? new Map() : catalog.endpoints,
+      released: catalog.released,
       slots,
       ports: new PortAllocator().draft(),
     },

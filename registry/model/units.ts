@@ -376,6 +376,8 @@ export class UnitBuilder {
       const scope: Scope = { is: "hosts", hosts: new Set([name]) };
       units.push({ unit: unitOf({ is: "tasks", taskHost }), scope });
     }
+    const { released } = catalog;
+    if (released) units.push({ unit: unitOf({ is: "released", released }), scope: ALL });
     for (const service of catalog.services) {
       const made = this.#ofService(service, catalog);
       units.push(made.ofService);

@@ -5,6 +5,7 @@ import { afterAll, afterEach, beforeAll, expect, spyOn, test } from "bun:test";
 import type { ApplyResponse, ListResponse } from "#agent/api/operator/operator-api.ts";
 import type { StagedChanges, StagedView } from "#agent/api/staging/staged-change.ts";
 import { ExportSwitch } from "#registry/audit/export-switch.ts";
+import { Candidates } from "#registry/changes/candidates.ts";
 import { keyOf } from "#registry/store/store.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { apiRequest } from "#test/support/server/config-server-client.ts";
@@ -295,4 +296,23 @@ test("the MeshConfig makes staging the default, and a restarted server rolls bac
   await until("rolled_back");
   expect((await decide("promote")).body.error.message).toContain("too late");
   expect([await isStored("late"), await isStored("now")]).toEqual([false, true]);
+});
+
+test("a staged ServiceEntry's address passes through on a host that reverts, and after the rollback", async () => {
+  using stored = spyOn(Candidates.prototype, "markStored");
+  const publication = () => stored.mock.lastCall?.[0].publication;
+  const released = expect.objectContaining({
+    body: expect.stringMatching(/"released".*api\.example/),
+  });
+  const spec = { hosts: ["api.example"], resolution: "DNS", ports: [{ number: 80, name: "http" }] };
+  await apply("staged=1", {
+    ...policy("api", "default", spec),
+    apiVersion: "networking.istio.io/v1",
+    kind: "ServiceEntry",
+  });
+  expect(stored.mock.calls[0]?.[0].publication.overlay?.stored.unitsFor("a")).toContainEqual(
+    released,
+  );
+  await decide("abort");
+  expect(publication()?.unitsFor("a")).toContainEqual(released);
 });

@@ -318,6 +318,8 @@ export interface Allocation {
   readonly freedAtMs?: number;
   /** The discovery source of the service. */
   readonly source?: string;
+  /** See Reservation. */
+  readonly encryptedPorts?: readonly number[];
 }
 
 /** A store retains the resources of this many changes for `meshctl resource undo`, at up to 64 KB each. */

@@ -83,6 +83,7 @@ export type UnitBody =
       readonly endpoints: readonly CatalogEndpoint[];
     }
   | { readonly is: "mesh"; readonly mesh: MeshSettings }
+  | { readonly is: "released"; readonly released: readonly ReleasedAddress[] }
   /** The drains of this host; see drain.ts. */
   | { readonly is: "drain"; readonly drained: readonly string[] }
   | { readonly is: "tasks"; readonly taskHost: TaskHost }
@@ -168,6 +169,15 @@ export interface CatalogService {
     readonly name: string;
     readonly protocol: string;
   }[];
+}
+
+/**
+ * The virtual IPs of a host that no ServiceEntry declares any more. They pass traffic through to the
+ * name's real addresses, because a program may never resolve the name again.
+ */
+export interface ReleasedAddress extends Pick<CatalogService, "host" | "vip4" | "vip6"> {
+  /** The mesh may have encrypted the traffic to these ports, so they are closed. */
+  readonly encryptedPorts: readonly number[];
 }
 
 /** Service port -> the port the app listens on. */

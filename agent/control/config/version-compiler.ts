@@ -194,7 +194,7 @@ export async function compileParts(
 /** `unknownKinds` lists the unit kinds that this build does not support. */
 type CompileParts = Pick<
   CompileInput,
-  "mesh" | "resources" | "services" | "endpoints" | "drained" | "taskHost"
+  "mesh" | "resources" | "services" | "endpoints" | "drained" | "taskHost" | "released"
 > & {
   readonly unknownKinds: readonly string[];
 };
@@ -220,6 +220,7 @@ const withUnknownKinds = (snapshot: Snapshot, unknownKinds: readonly string[]): 
 function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
   let mesh: MeshSettings | undefined;
   let taskHost: CompileInput["taskHost"];
+  let released: CompileInput["released"];
   let drained: readonly string[] | undefined;
   const resources: ResourceDocument[] = [];
   const services: CatalogService[] = [];
@@ -242,6 +243,9 @@ function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
       case "drain":
         drained = body.drained;
         break;
+      case "released":
+        released = body.released;
+        break;
       case "tasks":
         taskHost = body.taskHost;
         break;
@@ -260,6 +264,7 @@ function sortUnits(bodies: readonly UnitBody[]): CompileParts | undefined {
       endpoints,
       drained,
       taskHost,
+      released,
       unknownKinds: [...unknownKinds],
     }
   );

@@ -63,8 +63,13 @@ export class DnsCache implements Subsystem {
   /**
    * Call before the threads receive the snapshot, so that the names they request are already known.
    */
-  apply({ services, endpoints, parts }: Pick<Snapshot, "services" | "endpoints" | "parts">): void {
-    this.#passing = new Set(passingHosts(services));
+  apply({
+    services,
+    endpoints,
+    parts,
+    released = [],
+  }: Pick<Snapshot, "services" | "endpoints" | "parts" | "released">): void {
+    this.#passing = new Set([...passingHosts(services), ...released.map(({ host }) => host)]);
     this.#packed = parts?.table;
     const lookups = endpoints.filter(({ lookup }) => lookup !== undefined);
     this.#endpoints = Map.groupBy(lookups, ({ address }) => address);

@@ -65,6 +65,7 @@ export interface CompileInput {
   /** This host's drains. Absent: none. */
   readonly drained?: readonly string[] | undefined;
   readonly taskHost?: Snapshot["taskHost"];
+  readonly released?: Snapshot["released"];
   readonly resources: readonly ResourceDocument[];
   readonly services: readonly CatalogService[];
   /** Keyed by the service's host. */
@@ -180,6 +181,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
       },
       workloads: withOpaqueDenied(scopedWorkloads, [...gateways, ...udpGateways], problems),
       ...(isDrained ? { isDrained } : {}),
+      ...(input.released && { released: input.released }),
       ...(input.taskHost && { taskHost: input.taskHost }),
       ...(gateways.length === 0 ? {} : { gateways }),
       ...(udpGateways.length === 0 ? {} : { udpGateways }),

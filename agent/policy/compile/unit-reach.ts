@@ -6,6 +6,7 @@
 import { isKindWith, type KindWith, kindOf } from "#agent/api/kinds.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { UnitBody } from "#agent/api/session/session.ts";
+import { textsIn, valuesAt } from "#agent/base/json-search.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
 import { labelOf } from "#agent/policy/lookup/snapshot-parts.ts";
 import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
@@ -47,6 +48,7 @@ export function reachOf(body: UnitBody, context?: ReachContext): Reach {
     case "resource":
       return ofResource(body.resource, context);
     case "drain":
+    case "released":
     case "tasks":
     case "step":
     case "fallback":
@@ -134,18 +136,3 @@ function ofHosts(hosts: unknown, is: Reach["is"] = "part"): Reach {
 const labelsIn = (value: unknown): string[] => [
   ...new Set(textsIn(value).map((text) => labelOf(text.toLowerCase().replace(/^.*\//s, "")))),
 ];
-
-function textsIn(value: unknown): string[] {
-  if (typeof value === "string") return [value];
-  return typeof value === "object" && value !== null ? Object.values(value).flatMap(textsIn) : [];
-}
-
-/** The values of all fields with these names, at any depth. */
-function valuesAt(value: unknown, names: readonly string[], found: unknown[] = []): unknown[] {
-  if (typeof value !== "object" || value === null) return found;
-  for (const [name, field] of Object.entries(value)) {
-    if (names.includes(name)) found.push(field);
-    valuesAt(field, names, found);
-  }
-  return found;
-}

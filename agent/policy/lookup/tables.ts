@@ -22,6 +22,7 @@ import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { HttpRoute, TcpRoute } from "#agent/policy/routing.ts";
 import type {
   DynamicPeer,
+  PassingService,
   PortView,
   Service,
   ServicePort,
@@ -166,11 +167,16 @@ export class Tables {
     return service === undefined ? undefined : portOf(this.snapshot, service, port, false);
   }
 
-  /** Returns the service of a virtual IP, if traffic to its undeclared ports passes through. */
-  passingServiceAt(address: string): Service | undefined {
+  /** Returns the service of a virtual IP, if traffic to this undeclared port passes through. */
+  passingServiceAt(address: string, port: number): PassingService | undefined {
     if (!isVirtual(address)) return undefined;
     const service = this.snapshot.services[this.#serviceAt(address) ?? -1];
-    return service?.undeclaredPorts === undefined ? undefined : service;
+    if (service !== undefined) return service.undeclaredPorts === undefined ? undefined : service;
+    const released = this.snapshot.released?.find(
+      ({ vip4, vip6 }) => vip4 === address || vip6 === address,
+    );
+    if (released === undefined || released.encryptedPorts.includes(port)) return undefined;
+    return { host: released.host, undeclaredPorts: "host", ports: [] };
   }
 
   /** Like serviceAt(), for UDP. */
@@ -250,7 +256,7 @@ export class Tables {
   }
   /** A ServiceEntry for one name leaves its other ports and other clients to a wildcard that covers it. */
   wildcardAbove(
-    service: Service | undefined,
+    service: PassingService | undefined,
     port: number,
     scope?: ServiceScope,
   ): ServiceAt | undefined {

@@ -215,7 +215,7 @@ export class ConnectChecker {
       const target = endpointPlan(client, destination.endpoint, to.address)?.pinned;
       return target && this.#dialsTo([target]);
     }
-    if (view.isMeshOnly(to.address)) return [];
+    if (view.isMeshOnly(to)) return [];
     return client.outboundPolicy === "registry_only"
       ? undefined
       : this.#dialsOfOriginal(client, call);

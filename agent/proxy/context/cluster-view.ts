@@ -233,7 +233,7 @@ export function originalView(
     const { serverName } = by.plain.tls ?? {};
     const differs = differsOf(cluster, at);
     const { addresses, names } = isVirtual(original.address)
-      ? realAddressesOf(mesh.tables, hostNames, original.address)
+      ? realAddressesOf(mesh.tables, hostNames, original)
       : { addresses: [original.address], names: [] };
     const endpoints = addresses
       .filter((address) => address === original.address || !mesh.isOwnAddress(address))
@@ -266,7 +266,7 @@ export function undeclaredPortView(
   const { address: vip, port, isFromHost, isUdp } = undeclared;
   const view = passThroughView(undeclared);
   const by = { identity, plain: {}, connectTimeoutMs: view.limits.connectTimeoutMs };
-  const { addresses, names } = realAddressesOf(tables, hostNames, vip);
+  const { addresses, names } = realAddressesOf(tables, hostNames, undeclared);
   const endpoints = addresses.flatMap((address) => {
     const plain = { ...unknownEndpointAt({ address, port }), ...(isUdp ? { isUdp } : {}) };
     if (mesh.ownPortAt(plain, isUdp) !== undefined) return withLocalPolicy(mesh, plain) ?? [];
@@ -276,7 +276,7 @@ export function undeclaredPortView(
   const renew = (): ClusterView => undeclaredPortView(mesh, identity, hostNames, undeclared);
   return {
     ...view,
-    name: `PassthroughCluster|${tables.passingServiceAt(vip)?.host ?? vip}:${port}`,
+    name: `PassthroughCluster|${tables.passingServiceAt(vip, port)?.host ?? vip}:${port}`,
     undeclared,
     targets: endpoints.map((endpoint) => targetOf(endpoint, by)),
     groups: endpoints.map((_, at) => ({ priority: at, weight: 1, positions: [at] })),

@@ -43,7 +43,7 @@ export function resolveDestination(
     return { is: "unknown" };
   if (endpoint !== undefined) return { is: "endpoint", endpoint };
   const around = isVirtual(address)
-    ? tables.wildcardAbove(tables.passingServiceAt(address), port, client)
+    ? tables.wildcardAbove(tables.passingServiceAt(address, port), port, client)
     : tables.fallbackService(address, port, client);
   return around === undefined ? { is: "unknown" } : serviceInScope(view, around, client);
 }

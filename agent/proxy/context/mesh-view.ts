@@ -215,9 +215,9 @@ export class MeshView {
     this.#clusterCache.warnOnce(message, hint);
   }
 
-  /** True for a virtual IP that passes nothing through (Service.undeclaredPorts). */
-  isMeshOnly(address: string): boolean {
-    return isVirtual(address) && this.tables.passingServiceAt(address) === undefined;
+  /** True for a virtual IP that does not pass this port through (Service.undeclaredPorts). */
+  isMeshOnly({ address, port }: OriginalDestination): boolean {
+    return isVirtual(address) && this.tables.passingServiceAt(address, port) === undefined;
   }
 
   /**

@@ -2,9 +2,10 @@
 // not handle (Service.undeclaredPorts).
 
 import { isIpv6Text } from "#agent/base/net/ip-text.ts";
+import type { OriginalDestination } from "#agent/base/net/net.ts";
 import type { Tables } from "#agent/policy/lookup/tables.ts";
 import { isDiscoveredName } from "#agent/policy/match/hosts.ts";
-import type { Service, Snapshot } from "#agent/policy/snapshot.ts";
+import type { PassingService, Snapshot } from "#agent/policy/snapshot.ts";
 import type { ResolvedHosts } from "#agent/proxy/connection/resolved-hosts.ts";
 import { keyHash } from "#agent/resilience/consistent-hash.ts";
 
@@ -21,9 +22,9 @@ export interface RealAddresses {
 export function realAddressesOf(
   tables: Tables,
   hostNames: ResolvedHosts,
-  vip: string,
+  { address: vip, port }: OriginalDestination,
 ): RealAddresses {
-  const service = tables.passingServiceAt(vip);
+  const service = tables.passingServiceAt(vip, port);
   if (service === undefined) return { addresses: [], names: [] };
   const isByHost = service.undeclaredPorts === "host";
   const listed = isByHost ? [] : endpointAddresses(tables.snapshot, service);
@@ -37,7 +38,10 @@ export function realAddressesOf(
 }
 
 /** Each host begins at another endpoint, so that their traffic spreads. */
-function endpointAddresses({ clusters, endpoints, host }: Snapshot, { ports }: Service): string[] {
+function endpointAddresses(
+  { clusters, endpoints, host }: Snapshot,
+  { ports }: PassingService,
+): string[] {
   const indices = ports.flatMap(({ cluster }) => clusters[cluster]?.endpoints ?? []);
   const direct = indices.flatMap((at) => endpoints[at] ?? []).filter(({ mesh }) => !mesh?.gateways);
   const all = [...new Set(direct.map(({ address }) => address))];

@@ -371,7 +371,7 @@ export type RealHostAt = (address: string) => string | undefined;
 const REAL_HOSTS_MAX = 4_096;
 
 /** Builds DnsServerDeps.realHostAt, once per snapshot. Unlike Tables, it leaves no part unpacked. */
-export function realHostsOf({ services, parts }: Snapshot): RealHostAt {
+export function realHostsOf({ services, parts, released = [] }: Snapshot): RealHostAt {
   const known = new Map<string, string | undefined>();
   const find: RealHostAt = (address) => {
     const packed =
@@ -382,7 +382,8 @@ export function realHostsOf({ services, parts }: Snapshot): RealHostAt {
     const real = [...services, ...(packed ?? [])].filter(
       ({ undeclaredPorts }) => undeclaredPorts === "host",
     );
-    return real.find(({ vip4, vip6 }) => vip4 === address || vip6 === address)?.host;
+    return [...real, ...released].find(({ vip4, vip6 }) => vip4 === address || vip6 === address)
+      ?.host;
   };
   return (address) => {
     if (!isVirtual(address)) return undefined;

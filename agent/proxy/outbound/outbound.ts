@@ -286,8 +286,9 @@ class OutboundHandler implements RequestHandler {
     // A new connection would be rejected, or be served as an inbound one. See Routing.#byHost().
     this.isUnusable =
       destination.is === "unknown" &&
-      (isVirtual(original.address) || view.ownPortAt(original) !== undefined);
-    const isOpaque = portOf(view, destination)?.protocol === "tcp";
+      (view.isMeshOnly(original) || view.ownPortAt(original) !== undefined);
+    const isPassedThrough = destination.is === "unknown" && isVirtual(original.address);
+    const isOpaque = isPassedThrough || portOf(view, destination)?.protocol === "tcp";
     this.isObsolete =
       this.isUnusable || isOpaque || this.#isDrained || this.#client.identity !== this.#identity;
   }

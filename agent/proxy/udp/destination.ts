@@ -45,7 +45,7 @@ export function udpPlanFor(
     const cluster = client.cluster(tables.clusterFor(client.workload, servicePort));
     return cluster && { cluster, pinned: undefined };
   }
-  if (tables.passingServiceAt(address) !== undefined && client.outboundPolicy === "allow_any")
+  if (tables.passingServiceAt(address, port) !== undefined && client.outboundPolicy === "allow_any")
     return { cluster: proxy.passThrough(client, { address, port }, from, true), pinned: undefined };
   const endpoint =
     tables.udpEndpointAt(address, port) ?? localEndpoint(proxy, client, address, port);

@@ -2,7 +2,6 @@
 // destination. An outbound request is routed by the dialled service, by its Host, or as passthrough.
 
 import { addressText } from "#agent/base/net/address-text.ts";
-import { isVirtual } from "#agent/base/net/ip-text.ts";
 import type { OriginalDestination, Stream } from "#agent/base/net/net.ts";
 import type { GroupCounters } from "#agent/observe/calls/call-recorder.ts";
 import { defaultHttpRoute } from "#agent/policy/default-route.ts";
@@ -87,7 +86,7 @@ export abstract class RouteSteps {
   }
 
   route(head: RequestHead, request: ActiveRequest): ForwardPlan | LocalReply | Pause {
-    const found = this.find(head, request.filterState);
+    const found = this.find(head, request.filterState, request.from);
     if (!("action" in found)) return found;
     return this.#fault(found, head, request.from) ?? this.balance(found, head, request);
   }
@@ -109,6 +108,7 @@ export abstract class RouteSteps {
   abstract find(
     head: RequestHead,
     state: FilterState,
+    from: Stream,
   ): HttpRoute | ForwardPlan | LocalReply | Pause;
 
   abstract peersOf(from: Stream): Peers;
@@ -318,7 +318,11 @@ export class Routing extends RouteSteps {
     };
   }
 
-  find(head: RequestHead, state: FilterState): HttpRoute | ForwardPlan | LocalReply | Pause {
+  find(
+    head: RequestHead,
+    state: FilterState,
+    from: Stream,
+  ): HttpRoute | ForwardPlan | LocalReply | Pause {
     this.proxy.headView.token = undefined;
     // HTTP/1.1 has no scheme. As in Envoy, a local proxy that terminated TLS can report it.
     if (!this.isHttp2 && head.joined("x-forwarded-proto") === "https") head.scheme = "https";
@@ -332,7 +336,7 @@ export class Routing extends RouteSteps {
     if (resolved.is === "endpoint") return this.#toEndpoint(resolved.endpoint, head);
     return resolved.is === "listener"
       ? this.#routeOnListener(resolved.listener, head, state)
-      : this.#byHost(head, state);
+      : this.#byHost(head, state, from);
   }
 
   /**
@@ -400,7 +404,11 @@ export class Routing extends RouteSteps {
     return this.client.planFor(this.#endpointPlan, authority, this.isHttp2);
   }
 
-  #byHost(head: RequestHead, state: FilterState): HttpRoute | ForwardPlan | LocalReply | Pause {
+  #byHost(
+    head: RequestHead,
+    state: FilterState,
+    from: Stream,
+  ): HttpRoute | ForwardPlan | LocalReply | Pause {
     const { mesh } = this.client;
     const at = mesh.tables.serviceByHost(head.authority, this.#original.port, this.client);
     const port = at && mesh.snapshot.services[at.service]?.ports[at.portIndex];
@@ -408,14 +416,14 @@ export class Routing extends RouteSteps {
       return this.#routeOf(mesh.snapshot.services[at.service], port, state);
     // The service was deleted while the connection was open. Its virtual IP is now unassigned, and
     // local to this host.
-    if (isVirtual(this.#original.address)) return localReply(FAILURES.no_route);
+    if (mesh.isMeshOnly(this.#original)) return localReply(FAILURES.no_route);
     // The port was declared on this host meanwhile. The client must reconnect, so that the port's
     // policies apply.
     this.#isOwnPort ??= mesh.ownPortAt(this.#original) !== undefined;
     if (this.#isOwnPort) return localReply(FAILURES.no_route);
     this.#record(undefined);
     if (this.client.outboundPolicy === "registry_only") return this.#notMesh();
-    const cluster = this.proxy.passThrough(this.client, this.#original);
+    const cluster = this.proxy.passThrough(this.client, this.#original, from.peerAddress);
     return plainPlan("passthrough", cluster);
   }
 
