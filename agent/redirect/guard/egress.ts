@@ -4,7 +4,9 @@
 // connection was never redirected. Missing conntrack state is no evidence, so it never lets a
 // packet pass. Local packets are checked in `output` and containers' packets in `forward`, because
 // the kernel cannot send a reset from `postrouting`.
+
 import { APP_MARK, BYPASS_MARK, REPLY_MARK } from "#agent/os/sys/marks.ts";
+import { portsText } from "#agent/redirect/backends/nft.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex, LOOPBACK } from "#agent/redirect/plan/rules.ts";
 import { connectionKey, type GuardChain, type MakeRule, OPENS } from "./chain.ts";
@@ -157,13 +159,13 @@ export const misroutedChain = ({ guard }: RedirectPlan, rule: MakeRule): GuardCh
     rule('oif "lo" return', ""),
     rule(`meta mark ${hex(APP_MARK)} drop`, "replies to the agent"),
     // If a program's address leaves the host, the agent's replies would follow it in plaintext.
-    ...FAMILIES.flatMap((ip) => {
-      const range = ip === "ip" ? guard.vip4 : guard.vip6;
-      return [
-        `meta mark ${hex(REPLY_MARK)} ${ip} saddr ${range}`,
-        `${ip} saddr ${LOOPBACK[ip]} ct original ${ip} daddr ${range}`,
-      ].map((reply) => rule(`${reply} oifname != @bridges drop`, "replies of virtual IPs"));
-    }),
+    ...[
+      `meta mark ${hex(REPLY_MARK)} fib saddr type != local`,
+      ...FAMILIES.flatMap((ip) => [
+        `meta mark ${hex(REPLY_MARK)} ${ip} saddr ${ip === "ip" ? guard.vip4 : guard.vip6}`,
+        `${ip} saddr ${LOOPBACK[ip]} tcp sport ${portsText(guard.listenerPorts.slice(0, -1))}`,
+      ]),
+    ].map((reply) => rule(`${reply} oifname != @bridges drop`, "replies to programs")),
     // Forwarded packets have no owner, so they do not match.
     ...(guard.hasUdp
       ? [
