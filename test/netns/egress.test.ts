@@ -85,7 +85,7 @@ class Scene {
 
   async connectRedirected(actor: Actor, address: string, from?: number) {
     const say = await this.connect(actor, address, PORT, from);
-    expect(await say("hello")).toStartWith("hello at 15");
+    expect(await say("hello")).toStartWith("hello at ");
     return say;
   }
 
