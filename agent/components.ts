@@ -225,7 +225,6 @@ const lazyRelyingParty = (core: Core, threads: DataThreads) =>
     ({ workloads }) => workloads.some(({ oidc }) => oidc !== undefined),
     async () => {
       const { RelyingParty } = await import("./control/identity/oidc/relying-party.ts");
-      (await import("./os/tls/trust/fetch-cas.ts")).enableFetchCas();
       return new RelyingParty({
         ...core,
         client: () => core.control()?.client,

@@ -20,7 +20,6 @@ import { switchToOwnerOf } from "#agent/os/process/directory-owner.ts";
 import { Notifier, openServiceManager } from "#agent/os/process/sd-notify.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { collectOnGrowth } from "#agent/os/sys/memory.ts";
-import { enableFetchCas } from "#agent/os/tls/trust/fetch-cas.ts";
 import type { RegistryConfig, RegistryDeps } from "./core/config.ts";
 import { readDashboardCredentials } from "./core/dashboard-port.ts";
 import { VaultClient, VaultRejection } from "./credentials/vault/vault-client.ts";
@@ -46,7 +45,6 @@ const STOP_MAX_MS = 10_000;
  * operator go to stdout, the log to stderr.
  */
 export async function runServer(options: ServerOptions): Promise<number> {
-  enableFetchCas();
   const deps = systemDeps(options.logLevel);
   const { log } = deps;
   const stopped = new Promise<void>((resolve) => {

@@ -1,15 +1,32 @@
 // The HTTP/1.1 client for control traffic, on node:http and node:https. It verifies a TLS peer
 // during the handshake, so a rejected peer receives no byte of the request. It follows no redirect.
-import type { Agent, IncomingHttpHeaders, IncomingMessage, RequestOptions } from "node:http";
+// All our HTTP calls to the outside use it, and so share the forward proxy and the host's CAs.
+import type {
+  Agent,
+  AgentOptions,
+  IncomingHttpHeaders,
+  IncomingMessage,
+  RequestOptions,
+} from "node:http";
 import type { Duplex } from "node:stream";
 import { codeOf, messageOf } from "#agent/base/errors.ts";
+import { dialProxy, dialTls, refusalText } from "./external/forward-proxy.ts";
+import { readHostCas } from "./external/host-cas.ts";
+import {
+  authorityOf,
+  type Destination,
+  type ForwardProxy,
+  proxyFor,
+} from "./external/proxy-environment.ts";
 
 /** Web application firewalls commonly deny requests without a User-Agent. */
 const USER_AGENT = "ironmesh";
+/** For the connections of a shared pool, which no single request can cancel. */
+const PROXY_DIAL_TIMEOUT_MS = 30_000;
 
 /** PEM texts and the checks of node:tls. No option turns verification off. */
 export interface ClientTls {
-  /** Default: the runtime's CAs. */
+  /** Default: the host's CAs. */
   readonly ca?: string | string[];
   readonly cert?: string;
   readonly key?: string;
@@ -30,6 +47,8 @@ export type HttpPeer =
       /** Undefined means plaintext. */
       readonly tls: ClientTls | undefined;
       readonly localAddress?: string | undefined;
+      /** The peer is inside the mesh, so HTTPS_PROXY and HTTP_PROXY do not apply. */
+      readonly isDirect?: true;
     }
   | { readonly socketPath: string }
   /** An open connection whose peer the caller has verified. */
@@ -45,7 +64,7 @@ export interface HttpRequest {
   readonly body?: string | Uint8Array | undefined;
   /** Ends the request, also while its response is read. */
   readonly signal?: AbortSignal | undefined;
-  /** Uses this connection pool, or the runtime's. By default each request has its own connection. */
+  /** Uses this pool of createPool(), or the runtime's. Default: a connection for each request. */
   readonly keepAlive?: boolean | Agent;
 }
 
@@ -86,14 +105,15 @@ export function targetOf(url: URL, tls: ClientTls = {}) {
   };
 }
 
-/** Resolves for every status. Rejects with an HttpError, or with the reason of `signal`. */
+/** Resolves for every status. Rejects with an HttpError, the reason of `signal`, or as proxyFor(). */
 export async function httpRequest(
   request: HttpRequest,
   { timeoutMs, bytesMax }: HttpLimits,
 ): Promise<HttpResponse> {
+  const via = proxyNoteOf(request.peer);
   const deadline = new AbortController();
   const expire = () =>
-    deadline.abort(new HttpError("timeout", `no response within ${timeoutMs} ms`));
+    deadline.abort(new HttpError("timeout", `no response within ${timeoutMs} ms${via}`));
   const timer = setTimeout(expire, timeoutMs);
   const signal = AbortSignal.any([deadline.signal, ...(request.signal ? [request.signal] : [])]);
   try {
@@ -117,18 +137,88 @@ export async function httpRequest(
  * Resolves when the response's head has arrived, for callers that stream the body. They must bound
  * the time through `signal`, and read or destroy the response. Rejects as httpRequest() does.
  */
-export function openResponse(
+export async function openResponse(
   request: HttpRequest & { readonly signal: AbortSignal },
 ): Promise<IncomingMessage> {
   const { peer, path, method = "GET", body, signal, keepAlive = false } = request;
   const isTls = "tls" in peer && peer.tls !== undefined;
   const length = body === undefined ? {} : { "content-length": Buffer.byteLength(body) };
+  const route = routeOf(peer);
   const headers = { "user-agent": USER_AGENT, ...request.headers, ...length };
+  const options = { ...optionsOf(peer, keepAlive), path, method, headers };
+  if (route === undefined) {
+    const ca = isTls && peer.tls?.ca === undefined ? { ca: await readHostCas() } : {};
+    return send(isTls, { ...options, ...ca }, body, signal);
+  }
+  const { proxy, destination } = route;
+  const agent = typeof keepAlive === "object" ? keepAlive : createPool(peer, {}, signal);
+  if (isTls) return send(isTls, { ...options, agent }, body, signal);
+  // Most proxies deny CONNECT to port 80, so plain HTTP uses the absolute form (RFC 9112 3.2.2).
+  const absolute = {
+    path: `http://${authorityOf(destination)}${path}`,
+    headers: { ...headers, ...proxy.headers },
+  };
+  const response = await send(isTls, { ...options, ...absolute, agent }, body, signal);
+  if (response.statusCode !== 407) return response;
+  response.destroy();
+  throw new HttpError("no_response", `${proxy.label}: ${refusalText(407, destination)}`);
+}
+
+/** Undefined: the connection is direct. */
+function routeOf(
+  peer: HttpPeer,
+): { proxy: ForwardProxy; destination: Destination; tls: ClientTls | undefined } | undefined {
+  if (!("host" in peer) || peer.isDirect) return undefined;
+  const { host, tls, port = tls === undefined ? 80 : 443 } = peer;
+  const destination = { host, port, isTls: tls !== undefined };
+  const proxy = proxyFor(destination);
+  return proxy && { proxy, destination, tls };
+}
+
+/** For error messages: " through the proxy ...", or nothing for a direct connection. */
+export function proxyNoteOf(peer: HttpPeer): string {
+  const route = routeOf(peer);
+  return route === undefined ? "" : ` through ${route.proxy.label}`;
+}
+
+/** A connection pool for one peer. `signal` ends its attempts to connect through a proxy. */
+export function createPool(peer: HttpPeer, options: AgentOptions, signal?: AbortSignal): Agent {
+  const isTls = "tls" in peer && peer.tls !== undefined;
+  const pool: Agent = new (process.getBuiltinModule(isTls ? "node:https" : "node:http").Agent)(
+    options,
+  );
+  const route = routeOf(peer);
+  if (route === undefined) return pool;
+  const { proxy, destination, tls } = route;
+  const dial = async (deadline: AbortSignal): Promise<Duplex> => {
+    const checks = tls && { ...tls, host: destination.host, ca: tls.ca ?? (await readHostCas()) };
+    const socket = await dialProxy(proxy, destination, deadline);
+    try {
+      return checks === undefined ? socket : await dialTls({ ...checks, socket }, deadline);
+    } catch (cause) {
+      socket.destroy();
+      throw cause;
+    }
+  };
+  const createConnection = (_: unknown, done: (error: unknown, socket?: Duplex) => void): void =>
+    void dial(signal ?? AbortSignal.timeout(PROXY_DIAL_TIMEOUT_MS)).then(
+      (socket) => done(null, socket),
+      done,
+    );
+  return Object.assign(pool, { createConnection });
+}
+
+function send(
+  isTls: boolean,
+  options: RequestOptions,
+  body: HttpRequest["body"],
+  signal: AbortSignal,
+): Promise<IncomingMessage> {
   return new Promise((resolve, reject) => {
     signal.throwIfAborted();
     // Loaded lazily, to keep it out of the agent's startup.
     const http = process.getBuiltinModule(isTls ? "node:https" : "node:http");
-    const sent = http.request({ ...optionsOf(peer, keepAlive), path, method, headers });
+    const sent = http.request(options);
     let response: IncomingMessage | undefined;
     const abort = (): void => {
       if (response?.readableEnded === true) return; // a pool may have reused the connection

@@ -1,7 +1,6 @@
 // Fetches a token issuer's JWKS (RFC 7517), directly or through its discovery document (OpenID
 // Connect Discovery 1.0). Responses are limited in time and size, and only the keys are read from
 // them.
-import { readFile } from "node:fs/promises";
 import type { IncomingMessage } from "node:http";
 import { isMapping } from "#agent/api/schema/document.ts";
 import {
@@ -12,7 +11,6 @@ import {
 } from "#agent/api/security/jwks.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { HOST_CA_BUNDLES } from "#agent/io/distribution.ts";
 import { openResponse, readBody, targetOf } from "#agent/io/http-client.ts";
 
 export interface KeyServerAddress {
@@ -24,7 +22,7 @@ export interface FetchOptions {
   readonly timeoutMs: number;
   /**
    * The endpoints of a URL's host if it is a mesh service. If empty, the host name is resolved
-   * normally.
+   * normally, or passed to the forward proxy.
    */
   endpointsOf(url: URL): readonly KeyServerAddress[];
 }
@@ -97,29 +95,19 @@ async function getFromSome(
   throw failure;
 }
 
-async function get(
+function get(
   url: URL,
   endpoint: KeyServerAddress | undefined,
   signal: AbortSignal,
 ): Promise<IncomingMessage> {
-  const ca = url.protocol === "https:" ? await readSystemCas() : undefined;
-  const { peer, path } = targetOf(url, {
-    servername: url.hostname,
-    ...(ca === undefined ? {} : { ca }),
-  });
+  const { peer, path } = targetOf(url, endpoint && { servername: url.hostname });
   return openResponse({
-    peer: endpoint === undefined ? peer : { ...peer, host: endpoint.address, port: endpoint.port },
+    peer:
+      endpoint === undefined
+        ? peer
+        : { ...peer, host: endpoint.address, port: endpoint.port, isDirect: true },
     path,
     headers: { host: url.host, accept: "application/json" },
     signal,
   });
-}
-
-/** The host's CA bundle as PEM, or undefined if it has none. The runtime's own list lacks company CAs. */
-export async function readSystemCas(): Promise<string | undefined> {
-  for (const path of [process.env["SSL_CERT_FILE"] ?? "", ...HOST_CA_BUNDLES]) {
-    const text = await readFile(path, "utf8").catch(() => "");
-    if (text.includes("BEGIN CERTIFICATE")) return text;
-  }
-  return undefined;
 }

@@ -1,5 +1,6 @@
 // Leads a client that trusts only a retired root to the mesh's current root. Each rotation leaves a
 // statement, signed under the old root, that names the new one. This needs no root key (ADR 125).
+import type { Socket } from "node:net";
 import { connect } from "node:tls";
 import {
   parseRootsResponse,
@@ -55,11 +56,20 @@ function successorIn(payload: string): Successor | undefined {
 
 /**
  * Sends no secret, and does not verify the server: trust only the result of findSuccessor().
- * Resolves to undefined after any failure.
+ * Resolves to undefined after any failure. `socket` is an open connection to the server.
  */
-export async function fetchUnverifiedRoots(server: URL): Promise<RootsResponse | undefined> {
+export async function fetchUnverifiedRoots(
+  server: URL,
+  socket?: Socket,
+): Promise<RootsResponse | undefined> {
   const { host, port = 443 } = targetOf(server).peer;
-  const connection = connect({ host, port, minVersion: "TLSv1.3", rejectUnauthorized: false });
+  const connection = connect({
+    host,
+    port,
+    ...(socket && { socket }),
+    minVersion: "TLSv1.3",
+    rejectUnauthorized: false,
+  });
   const deadline = setTimeout(() => connection.destroy(), LIMITS.timeoutMs);
   try {
     await new Promise((resolve, reject) =>
@@ -89,7 +99,8 @@ export async function fetchSuccessor(
   server: URL,
   trusted: readonly string[],
   nowMs: number,
+  socket?: Socket,
 ): Promise<Successor | undefined> {
-  const response = await fetchUnverifiedRoots(server);
+  const response = await fetchUnverifiedRoots(server, socket);
   return response && findSuccessor(response, trusted, nowMs);
 }

@@ -4,6 +4,7 @@
 import { Lazy } from "#agent/base/lazy.ts";
 import { LazySubsystem } from "#agent/control/state/subsystem.ts";
 import type { ToThread } from "#agent/control/supervisor/thread-messages.ts";
+import { isProxyVariable } from "#agent/io/external/proxy-environment.ts";
 import type { OpenLogExport } from "#agent/observe/logs/access-outputs.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
@@ -46,7 +47,9 @@ export class ThreadTelemetry {
       exporter: await this.#exporter.load(),
       random: new SystemRandom(),
       preciseWallMs: () => this.#loop.preciseWallMs(),
-      variable: (name) => (Object.hasOwn(process.env, name) ? process.env[name] : undefined),
+      // A tag must not send the forward proxy's password to a collector.
+      variable: (name) =>
+        Object.hasOwn(process.env, name) && !isProxyVariable(name) ? process.env[name] : undefined,
     });
   }
 

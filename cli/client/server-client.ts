@@ -129,7 +129,7 @@ export class ServerClient {
     for (const url of [this.#url, ...others])
       try {
         const timeoutMs = this.#timeoutMs ?? (failure ? FALLBACK_TIMEOUT_MS : undefined);
-        const socket = await dialServer(url, caPem, { timeoutMs, onNewRoot });
+        const socket = await dialServer(url, caPem, { timeoutMs, onNewRoot, mayUseProxy: true });
         // A concurrent request may have switched already.
         if (failure && url.host !== this.#url.host)
           this.#warn?.(`warning: ${messageOf(failure)}; using ${url.host}`);

@@ -12,6 +12,7 @@ import {
 import { readPeerChain } from "#agent/pki/pem.ts";
 import { fetchSuccessor } from "#agent/pki/root-succession.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { dialDirectOrProxy } from "./server-route.ts";
 
 export const CONNECT_TIMEOUT_MS = 10_000;
 
@@ -46,7 +47,18 @@ export class ServerNotTrusted extends CommandFailure {
   }
 }
 
+class ServerUnreachable extends CommandFailure {
+  constructor(url: URL, why: string) {
+    super(
+      `cannot reach the config server at ${url.host}: ${why}`,
+      "on the server's machine, check `systemctl status ironmesh-server` and the firewall",
+    );
+  }
+}
+
 export interface DialOptions {
+  /** For an operator's commands. A host's commands connect directly, as its agent does. */
+  readonly mayUseProxy?: true;
   /** Default CONNECT_TIMEOUT_MS. */
   readonly timeoutMs?: number | undefined;
   /** The host's own certificate in PEM, for host-only endpoints. */
@@ -83,7 +95,8 @@ export async function dialServer(
 
 /** Throws after a compromise, because the thief could name a successor too. */
 async function plannedSuccessor(url: URL, hashes: readonly string[]): Promise<string | undefined> {
-  const successor = await fetchSuccessor(url, hashes, Date.now());
+  const socket = await dialDirectOrProxy(url, CONNECT_TIMEOUT_MS).catch(() => undefined);
+  const successor = await fetchSuccessor(url, hashes, Date.now(), socket);
   if (successor?.isCompromised)
     throw new ServerNotTrusted(url, "the mesh has replaced a compromised root");
   return successor?.successorPem;
@@ -117,7 +130,7 @@ async function dialUnder(url: URL, caPem: string, options: DialOptions): Promise
  * successor, and throws otherwise. No secret is sent.
  */
 export async function fetchRoot(url: URL, caSha256: string): Promise<string> {
-  const socket = await handshake(url, undefined);
+  const socket = await handshake(url, undefined, { mayUseProxy: true });
   try {
     for (const anchor of claimedAnchors(readPeerChain(socket)))
       if (sha256OfAnchor(anchor) === caSha256) return anchor;
@@ -132,21 +145,21 @@ export async function fetchRoot(url: URL, caSha256: string): Promise<string> {
   );
 }
 
-function handshake(
+async function handshake(
   url: URL,
   caPem: string | undefined,
-  { timeoutMs = CONNECT_TIMEOUT_MS, own }: DialOptions = {},
+  { timeoutMs = CONNECT_TIMEOUT_MS, own, mayUseProxy }: DialOptions,
 ): Promise<TLSSocket> {
+  const opened =
+    mayUseProxy &&
+    (await dialDirectOrProxy(url, timeoutMs).catch((cause: Error) => {
+      throw new ServerUnreachable(url, cause.message);
+    }));
   return new Promise((resolve, reject) => {
     const host = url.hostname.replace(/^\[|\]$/g, "");
     const fail = (why: string): void => {
       socket.destroy();
-      reject(
-        new CommandFailure(
-          `cannot reach the config server at ${url.host}: ${why}`,
-          "on the server's machine, check `systemctl status ironmesh-server` and the firewall",
-        ),
-      );
+      reject(new ServerUnreachable(url, why));
     };
     const timer = setTimeout(() => fail(`no TLS handshake within ${timeoutMs} ms`), timeoutMs);
     const socket = connect(
@@ -156,6 +169,7 @@ function handshake(
         minVersion: "TLSv1.3",
         ca: caPem === undefined ? [] : [caPem],
         ...own,
+        ...(opened && { socket: opened }),
         // dialServer() does the checks. The default check would reject a SPIFFE certificate, which
         // has no host name.
         rejectUnauthorized: false,

@@ -102,7 +102,7 @@ test("excess authorizations, URLs without TLS, oversized responses and redirects
   const cases: readonly (readonly [Record<string, StubResponse>, string])[] = [
     [ordered({ authorizations: Array(50).fill(`${url}/proof`) }), "that were not ordered"],
     [ordered({ authorizations: ["http://127.0.0.1:1/latest/meta-data"] }), "URL without TLS"],
-    [{ "/proof": { body: "x".repeat(2_000_000) } }, "maxContentLength"],
+    [{ "/proof": { body: "x".repeat(2_000_000) } }, "response larger than"],
     [{ "/dir": { status: 302, body: {}, fields: { location: `${url}/proof` } } }, "newAccount"],
   ];
   const before = responses;

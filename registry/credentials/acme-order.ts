@@ -1,17 +1,17 @@
 // Orders one certificate by ACME (RFC 8555) with the HTTP-01 challenge. The acme-client package
 // implements the protocol; the caller publishes the challenge responses.
-import { Agent } from "node:https";
-import { rootCertificates } from "node:tls";
 import type { Authorization } from "acme-client";
 import { messageOf } from "#agent/base/errors.ts";
 import { CHALLENGE_TOKEN } from "#agent/base/net/acme-challenge.ts";
 import { Serial } from "#agent/base/serial.ts";
+import { readHostCas } from "#agent/io/external/host-cas.ts";
+import { httpRequest, targetOf } from "#agent/io/http-client.ts";
 
 /** The ACME server to order from. */
 export interface AcmeServer {
   /** URL of its directory. */
   readonly directory: string;
-  /** PEM roots for verifying its TLS certificate. Absent: the public roots. */
+  /** PEM roots for verifying its TLS certificate, besides the host's CAs. */
   readonly roots?: string | undefined;
 }
 export interface AcmeAccount {
@@ -47,7 +47,7 @@ export class AcmeFailure extends Error {
   }
 }
 
-const REQUEST_TIMEOUT_MS = 30_000;
+const LIMITS = { timeoutMs: 30_000, bytesMax: 1_048_576 };
 /**
  * No request starts later than this into an order, because the claim (certificate-orders.ts) must
  * outlast the order.
@@ -55,7 +55,6 @@ const REQUEST_TIMEOUT_MS = 30_000;
 const REQUESTS_FOR_MS = 300_000;
 /** Backoff for polling the ACME server's status: about a minute in total. */
 const POLLS = { backoffAttempts: 10, backoffMin: 1_000, backoffMax: 10_000 } as const;
-const RESPONSE_BYTES_MAX = 1_048_576;
 const RETRY_AFTER_MAX_MS = 7 * 86_400_000;
 
 export async function makeAccountKey(): Promise<string> {
@@ -145,21 +144,29 @@ function withServer<T>({ roots }: AcmeServer, use: (acme: Package) => Promise<T>
     interceptors.request.clear();
     interceptors.response.clear();
     let retryAfter: string | undefined;
-    interceptors.response.use((response) => {
-      retryAfter = response.headers["retry-after"] ?? undefined;
-      return response;
-    });
     const untilMs = Date.now() + REQUESTS_FOR_MS;
-    interceptors.request.use((config) => {
+    const tls = roots ? { ca: [await readHostCas(), roots] } : {};
+    // The package's own transport has other rules for proxies and CAs.
+    defaults.adapter = async (config) => {
       if (config.url?.startsWith("https://") !== true)
         throw new AcmeFailure(`the ACME server sent a URL without TLS: ${config.url}`);
       if (Date.now() > untilMs) throw new AcmeFailure("the ACME order timed out after 5 minutes");
-      return config;
-    });
-    defaults.timeout = REQUEST_TIMEOUT_MS;
-    defaults.maxContentLength = RESPONSE_BYTES_MAX;
-    defaults.maxRedirects = 0;
-    defaults.httpsAgent = new Agent({ ca: [...rootCertificates, ...(roots ? [roots] : [])] });
+      const request = {
+        ...targetOf(new URL(config.url), tls),
+        method: config.method?.toUpperCase(),
+        headers: config.headers.toJSON(true) as Record<string, string>,
+        body: config.data as string | undefined,
+      };
+      const { status, headers, body } = await httpRequest(request, LIMITS);
+      retryAfter = headers["retry-after"];
+      return {
+        status,
+        statusText: "",
+        headers: headers as Record<string, string>,
+        data: String(body),
+        config,
+      };
+    };
     try {
       return await use(acme);
     } catch (error) {

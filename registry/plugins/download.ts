@@ -1,6 +1,6 @@
 // Downloads one URL within a size limit and a deadline. It follows redirects, which release pages
 // and OCI registries use for their content.
-import { type HttpResponse, httpRequest, targetOf } from "#agent/io/http-client.ts";
+import { type HttpResponse, httpRequest, proxyNoteOf, targetOf } from "#agent/io/http-client.ts";
 
 /** For one module with all its requests. It is shorter than the CLI's timeout for `apply`. */
 export const FETCH_TIMEOUT_MS = 25_000;
@@ -9,7 +9,7 @@ const REDIRECTS = [301, 302, 303, 307, 308];
 
 export interface Transport {
   readonly signal: AbortSignal;
-  /** PEM. Absent: the runtime's CAs. */
+  /** PEM. Absent: the host's CAs. */
   readonly ca?: string[];
 }
 
@@ -38,5 +38,7 @@ export async function download(
 /** Throws unless the status is 200. */
 export function bodyOf({ status, body }: HttpResponse, url: URL): Buffer {
   if (status === 200) return body;
-  throw new Error(`${url.host} responded with status ${status} for ${url.pathname}`);
+  throw new Error(
+    `${url.host} responded with status ${status} for ${url.pathname}${proxyNoteOf(targetOf(url).peer)}`,
+  );
 }

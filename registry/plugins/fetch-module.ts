@@ -2,12 +2,12 @@
 import { constants, existsSync } from "node:fs";
 import { open, realpath } from "node:fs/promises";
 import { join, resolve } from "node:path";
-import { rootCertificates } from "node:tls";
 import { fileURLToPath } from "node:url";
 import * as z from "zod";
 import { type ModuleSource, parseModuleUrl } from "#agent/api/extensions/module-source.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { readHostCas } from "#agent/io/external/host-cas.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import { MODULE_BYTES_MAX } from "#agent/plugin/sandbox/module.ts";
 import { bodyOf, download, FETCH_TIMEOUT_MS, type Transport } from "./download.ts";
@@ -51,7 +51,7 @@ async function fetchBytes(
   const hasCa = pluginDir !== undefined && existsSync(join(pluginDir, "ca.pem"));
   const transport: Transport = {
     signal: AbortSignal.timeout(FETCH_TIMEOUT_MS),
-    ...(hasCa && { ca: [...rootCertificates, String(await readWithin(pluginDir, "ca.pem"))] }),
+    ...(hasCa && { ca: [await readHostCas(), String(await readWithin(pluginDir, "ca.pem"))] }),
   };
   if (location.is === "http")
     return {

@@ -137,10 +137,11 @@ function underDeno(deno: string): void {
   });
 
   test("the chains of company CAs get the expected verdicts", () => {
-    suites([
-      "test/differential/certificate-chains.test.ts",
-      "agent/os/tls/trust/fetch-cas.test.ts",
-    ]);
+    suites(["test/differential/certificate-chains.test.ts"]);
+  });
+
+  test("calls to the outside use a forward proxy and the host's CAs", () => {
+    suites(["test/differential/forward-proxy.test.ts", "registry/credentials/acme-order.test.ts"]);
   });
 
   test("gateways terminate client TLS, request client certificates and keep a matching key pair", () => {

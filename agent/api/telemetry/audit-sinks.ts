@@ -27,7 +27,7 @@ const tls = fields({
     .max(32_768)
     .regex(CERTIFICATES, { error: "must be PEM certificates: paste the file's content" })
     .optional()
-    .describe("PEM certificates of the collector's CA. Default: the public CAs."),
+    .describe("PEM certificates of the collector's CA. Default: the host's CAs."),
 })
   .optional()
   .describe("The collector's certificate must be valid for the host of its address.");

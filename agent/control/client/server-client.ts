@@ -85,7 +85,7 @@ export async function postJson(
     const { peer, path } = targetOf(url);
     const response = await httpRequest(
       {
-        peer: { ...peer, tls: checks, localAddress },
+        peer: { ...peer, tls: checks, localAddress, isDirect: true },
         method: "POST",
         path,
         headers: { "content-type": "application/json", ...processHeader() },

@@ -3,6 +3,7 @@
 import { type PublicKey, parseKeySet } from "#agent/api/security/jwks.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { ServerClient } from "#agent/control/client/server-client.ts";
+import { destinationOf, proxyFor } from "#agent/io/external/proxy-environment.ts";
 import { fetchKeys, type KeyServerAddress } from "#agent/pki/fetch-keys.ts";
 import { labelOf, snapshotWith } from "#agent/policy/lookup/snapshot-parts.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
@@ -43,7 +44,10 @@ function endpointsOf(url: URL, snapshot: Snapshot): readonly KeyServerAddress[] 
   const name = url.hostname.toLowerCase().replace(/\.$/, "");
   const { services, clusters, endpoints } = snapshotWith(snapshot, labelOf(name));
   const service = services.find(({ names }) => names.includes(name));
-  const port = Number(url.port || (url.protocol === "https:" ? 443 : 80));
+  const destination = destinationOf(url);
+  // A ServiceEntry does not make an external issuer reachable without the forward proxy.
+  if (service?.isExternal && proxyFor(destination) !== undefined) return [];
+  const { port } = destination;
   const cluster = clusters[service?.ports.find((one) => one.port === port)?.cluster ?? -1];
   return (cluster?.endpoints ?? [])
     .flatMap((index) => endpoints[index] ?? [])

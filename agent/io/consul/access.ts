@@ -10,7 +10,7 @@ export interface ConsulAccess {
   readonly token?: string | undefined;
   /** `USER:PASSWORD`, for a proxy with basic authentication. */
   readonly login?: string | undefined;
-  /** A PEM file, or a directory of them. Default: the runtime's CAs. */
+  /** A PEM file, or a directory of them. Default: the host's CAs. */
   readonly caFile?: string | undefined;
   /** The client certificate, followed by its intermediates, in PEM. */
   readonly certFile?: string | undefined;

@@ -1,10 +1,10 @@
 // Sends requests to Consul's HTTP API, for the config server and for `meshctl resource import consul`.
-import { Agent as HttpAgent } from "node:http";
-import { Agent as HttpsAgent } from "node:https";
+import type { Agent } from "node:http";
 import { isIP } from "node:net";
 import { checkServerIdentity, type PeerCertificate } from "node:tls";
 import {
   type ClientTls,
+  createPool,
   type HttpLimits,
   type HttpPeer,
   type HttpRequest,
@@ -35,7 +35,7 @@ export interface ConsulResponse extends Omit<HttpResponse, "body"> {
 interface Pool {
   readonly tls: ConsulTls | undefined;
   readonly peer: HttpPeer;
-  readonly agent: HttpAgent;
+  readonly agent: Agent;
   requests: number;
 }
 
@@ -81,10 +81,10 @@ export class ConsulHttp {
   #poolFor(tls: ConsulTls | undefined): Pool {
     const current = this.#pools.at(-1);
     if (current !== undefined && current.tls === tls) return current;
-    const Agent = this.#config.url.startsWith("https:") ? HttpsAgent : HttpAgent;
+    const peer = peerOf(this.#config, tls);
     // A resumed TLS session would skip the check of Consul's name.
     const options = { keepAlive: true, maxSockets: SOCKETS_MAX, maxCachedSessions: 0 };
-    const pool = { tls, peer: peerOf(this.#config, tls), agent: new Agent(options), requests: 0 };
+    const pool = { tls, peer, agent: createPool(peer, options), requests: 0 };
     this.#pools = [...this.#pools, pool];
     return pool;
   }

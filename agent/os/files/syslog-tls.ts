@@ -5,9 +5,11 @@
 //   handshake -> write -> the server stays connected for SETTLE_MS -> close_notify -> the server closes
 //
 // A server reads close_notify only after all messages. Any other order of events fails the batch.
+// It uses no forward proxy, whose own close would confirm a batch that the server never read.
 import { connect as connectTcp, isIP, type Socket } from "node:net";
 import { Duplex } from "node:stream";
 import { connect, type TLSSocket } from "node:tls";
+import { readHostCas } from "#agent/io/external/host-cas.ts";
 import type { ClientTls } from "#agent/io/http-client.ts";
 import { octetCounted, serverOf, syslogHeader } from "./syslog.ts";
 
@@ -26,12 +28,13 @@ export interface SyslogTarget {
 
 /** Resolves once the server has read all lines. After a rejection, it may have any part of them. */
 export async function sendOverTls(target: SyslogTarget, lines: readonly string[]): Promise<void> {
+  const ca = target.tls.ca ?? (await readHostCas());
   target.signal.throwIfAborted();
   const server = serverOf(new URL(target.address), 6514);
   const name = isIP(server.host) === 0 ? { servername: server.host } : {};
   const tcp = connectTcp(server);
   try {
-    const options = { ...server, ...name, ...target.tls, rejectUnauthorized: true };
+    const options = { ...server, ...name, ...target.tls, ca, rejectUnauthorized: true };
     await transfer(tcp, connect({ ...options, socket: streamOf(tcp) }), target, lines);
   } finally {
     tcp.on("error", () => undefined).destroy(); // a late error concerns no batch

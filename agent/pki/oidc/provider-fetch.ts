@@ -2,7 +2,6 @@
 // response size limit.
 import { messageOf } from "#agent/base/errors.ts";
 import { openResponse, readBody, targetOf } from "#agent/io/http-client.ts";
-import { readSystemCas } from "#agent/pki/fetch-keys.ts";
 import { normalizedBody } from "./provider-response.ts";
 
 const RESPONSE_BYTES_MAX = 1_048_576;
@@ -37,34 +36,21 @@ export const providerFetch =
     if (!isSafeUrl(target) || (target.protocol === "http:" && issuer.startsWith("https:")))
       throw new ProviderUnavailable(`${target.origin} is not https`);
     try {
-      return caPem === undefined || target.protocol === "http:"
-        ? await fetchPublic(target, options)
-        : await fetchPrivate(target, options, caPem);
+      return await request(target, options, caPem);
     } catch (cause) {
       const reason = messageOf(cause);
       throw new ProviderUnavailable(`${target.origin}${target.pathname}: ${reason}`);
     }
   };
 
-/**
- * Uses fetch(), which honours HTTPS_PROXY and NO_PROXY. For `tls` under Deno, see
- * agent/os/tls/trust/fetch-cas.ts.
- */
-async function fetchPublic(target: URL, options: FetchOptions): Promise<Response> {
-  const ca = await readSystemCas();
-  const init = { ...options, redirect: "manual", ...(ca === undefined ? {} : { tls: { ca } }) };
-  const { body, status, headers } = await fetch(target, init as RequestInit);
-  return new Response(body && normalizedBody(await readBody(body, RESPONSE_BYTES_MAX)), {
-    status,
-    headers,
-  });
-}
-
-/** Uses node:https, which accepts a custom CA on every runtime. */
-async function fetchPrivate(target: URL, options: FetchOptions, ca: string): Promise<Response> {
+async function request(
+  target: URL,
+  options: FetchOptions,
+  ca: string | undefined,
+): Promise<Response> {
   const { body, method, headers: sent, signal } = options;
   const response = await openResponse({
-    ...targetOf(target, { ca }),
+    ...targetOf(target, ca === undefined ? {} : { ca }),
     method,
     headers: sent,
     body: body === undefined || body === null ? undefined : String(body),
@@ -74,7 +60,9 @@ async function fetchPrivate(target: URL, options: FetchOptions, ca: string): Pro
     name,
     String(value),
   ]);
-  return new Response(normalizedBody(await readBody(response, RESPONSE_BYTES_MAX)), {
+  const bytes = await readBody(response, RESPONSE_BYTES_MAX);
+  // A Response of status 204 must have no body.
+  return new Response(bytes.length === 0 ? null : normalizedBody(bytes), {
     status: response.statusCode ?? 502,
     headers,
   });

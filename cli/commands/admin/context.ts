@@ -83,7 +83,8 @@ const addSetServer: AddCommand = (context, { terminal }) => {
     .action(async (text, options) => {
       const { env } = terminal;
       const url = parseServerUrl(text);
-      (await dialServer(url, chooseContext(env, options.context).caPem)).destroy();
+      const { caPem } = chooseContext(env, options.context);
+      (await dialServer(url, caPem, { mayUseProxy: true })).destroy();
       const name = contextName(env, options.context) ?? "";
       updateContext(contextsFile(env), name, { server: url.origin });
       terminal.out(`context ${name} now uses ${url.origin}`);

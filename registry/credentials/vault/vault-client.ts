@@ -5,7 +5,6 @@ import * as z from "zod";
 import { messageOf } from "#agent/base/errors.ts";
 import { parseExternalJson } from "#agent/base/format/external-json.ts";
 import { httpRequest, targetOf } from "#agent/io/http-client.ts";
-import { readSystemCas } from "#agent/pki/fetch-keys.ts";
 import type { VaultConfig } from "./vault-config.ts";
 
 const LIMITS = { timeoutMs: 10_000, bytesMax: 262_144 };
@@ -88,7 +87,7 @@ export class VaultClient {
 
   async #send(url: URL, token: string | undefined, body: object | undefined) {
     const { caFile, namespace } = this.#config;
-    const ca = await (caFile === undefined ? readSystemCas() : readFile(caFile, "utf8"));
+    const ca = caFile === undefined ? undefined : await readFile(caFile, "utf8");
     // An empty list would select the runtime's CAs.
     if (ca?.includes("BEGIN CERTIFICATE") === false)
       throw new Error(`${caFile} has no certificate`);

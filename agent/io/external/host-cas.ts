@@ -1,0 +1,15 @@
+// The CAs that verify the servers outside the mesh which agents and config servers call.
+import { readFile } from "node:fs/promises";
+import { HOST_CA_BUNDLES } from "#agent/io/distribution.ts";
+
+/**
+ * Returns SSL_CERT_FILE or the distribution's bundle as PEM. It reads the file at each call, so a new
+ * CA needs no restart. Only a host without a bundle gets the runtime's list, which lacks company CAs.
+ */
+export async function readHostCas(): Promise<string> {
+  for (const path of [process.env["SSL_CERT_FILE"] ?? "", ...HOST_CA_BUNDLES]) {
+    const text = await readFile(path, "utf8").catch(() => "");
+    if (text.includes("BEGIN CERTIFICATE")) return text;
+  }
+  return process.getBuiltinModule("node:tls").rootCertificates.join("\n");
+}
