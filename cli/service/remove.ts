@@ -20,6 +20,7 @@ import { isPackaged } from "./packaged.ts";
 import { isSystemdHost, restartResolved, run, runOrFail } from "./system.ts";
 import {
   AGENT_CONFIG,
+  AGENT_ENVIRONMENT,
   AGENT_FILES,
   AGENT_UNIT,
   AGENT_USER,
@@ -123,6 +124,7 @@ export function removeFiles(options: AgentOptions, isPurged: boolean): readonly 
   remove(WORKLOAD_API_DIR);
   remove(LOG_DIR); // the unit created it; a custom --log-dir belongs to the operator
   remove(AGENT_CONFIG);
+  remove(AGENT_ENVIRONMENT);
   remove(JOIN_TOKEN_FILE);
   remove(HOLD_FILE);
   removeIfEmpty(dirname(AGENT_CONFIG));

@@ -36,6 +36,7 @@ import undoUnit from "#systemd/ironmesh-undo.service" with { type: "text" };
 
 export const EXECUTABLE = "/usr/local/bin/meshctl";
 export const AGENT_CONFIG = "/etc/ironmesh/agent.conf";
+export const AGENT_ENVIRONMENT = "/etc/ironmesh/agent.env";
 /** While this file exists, a package does not start its build (systemd/packages/on-host.sh). */
 export const HOLD_FILE = "/etc/ironmesh/hold-upgrades";
 export const AGENT_UNIT = "ironmesh-agent.service";

@@ -216,13 +216,13 @@ after_removal() {
 
 purge() {
   for file in $settings; do rm -f "$file" "$file.removed"; done
-  rm -rf "$state/agent" "$state/agent.joining" "$state/agent.joined" "$config" "$hold" /etc/ironmesh/join-token /var/log/ironmesh-agent /run/ironmesh-workload
+  rm -rf "$state/agent" "$state/agent.joining" "$state/agent.joined" "$config" "$hold" /etc/ironmesh/agent.env /etc/ironmesh/join-token /var/log/ironmesh-agent /run/ironmesh-workload
   forget_unit join agent redirect containers
   ! getent passwd ironmesh >/dev/null || userdel ironmesh
   if [ -e "$state/server/store.sqlite" ]; then
     notice "$state/server stays, because it holds the mesh's CA. If no host needs it any more: rm -r $state/server"
   else
-    rm -rf "$state/server" /etc/ironmesh/server.conf
+    rm -rf "$state/server" /etc/ironmesh/server.conf /etc/ironmesh/server.env
     forget_unit server
     ! getent passwd ironmesh-server >/dev/null || userdel ironmesh-server
   fi

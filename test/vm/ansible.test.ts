@@ -29,6 +29,8 @@ const machine = (name: string): Machine => {
   return found;
 };
 
+/** Nothing listens there, and the mesh must work all the same. */
+const PROXY = "http://mesh:a$b%2F'c@127.0.0.1:1";
 const example = (name: string): string => `${ansible.collection}/examples/bookstore/${name}`;
 
 beforeAll(async () => {
@@ -54,6 +56,7 @@ beforeAll(async () => {
     mesh_agent_binary: script,
     mesh_server_binary: script,
     mesh_deno: requireDeno(),
+    mesh_environment: { HTTPS_PROXY: PROXY },
     mesh_server_client_secrets: { "wiki-login": "a client secret" },
   };
   mkdirSync(example("host_vars"));
@@ -118,6 +121,13 @@ test.skipIf(!isHere)("one playbook takes three bare machines to a meshed booksto
     "curl -s -o /dev/null -w '%{http_code}' http://reviews:9080/reviews/0",
   );
   expect(direct).toBe("403"); // only productpage may
+});
+
+test.skipIf(!isHere)("the roles pass the proxy to both services", async () => {
+  for (const unit of ["ironmesh-agent", "ironmesh-server"]) {
+    const environment = `xargs -0 -n1 </proc/$(systemctl show -p MainPID --value ${unit})/environ`;
+    expect((await machine("a").sh(environment)).split("\n")).toContain(`HTTPS_PROXY=${PROXY}`);
+  }
 });
 
 test.skipIf(!isHere)("the role stores the client secrets", async () => {

@@ -3,6 +3,7 @@ mesh_agent_binary: "{{ mesh_binary | default('') }}"
 mesh_agent_deno: "{{ mesh_deno | default('') }}"
 mesh_agent_hold_upgrades: false
 mesh_agent_options: []
+mesh_agent_environment: "{{ mesh_environment | default({}) }}"
 mesh_agent_host: "{{ inventory_hostname }}"
 mesh_agent_service_accounts: []
 mesh_agent_exclusive_service_accounts: false

@@ -13,6 +13,9 @@ argument_specs:
         type: bool
         default: false
         description: Installs a new package without starting it. `meshctl upgrade` starts it later. Needs mesh_package.
+      mesh_agent_environment:
+        type: dict
+        description: The variables of /etc/ironmesh/agent.env, such as HTTPS_PROXY and NO_PROXY. Defaults to `mesh_environment`.
       mesh_agent_options:
         type: list
         elements: str

@@ -192,6 +192,29 @@
     argv: [/lib/systemd/systemd-sysctl, /etc/sysctl.d/ironmesh-agent.conf]
   changed_when: mesh_agent_units is changed
 
+- name: Install the environment
+  ansible.builtin.copy:
+    content: |
+      # Managed by Ansible. Change mesh_agent_environment instead of this file.
+      {% for name, value in mesh_agent_environment | dictsort %}
+      {{ name }}={{ value | string | to_json(ensure_ascii=false) }}
+      {% endfor %}
+    dest: /etc/ironmesh/agent.env
+    owner: root
+    group: root
+    mode: "0600"
+  when: mesh_agent_environment | length > 0
+  no_log: true
+  diff: false
+  notify: Restart the agent
+
+- name: Remove an unused environment
+  ansible.builtin.file:
+    path: /etc/ironmesh/agent.env
+    state: absent
+  when: mesh_agent_environment | length == 0
+  notify: Restart the agent
+
 - name: Install the configuration
   ansible.builtin.template:
     src: agent.conf.j2

@@ -2,6 +2,7 @@
 mesh_server_binary: "{{ mesh_binary | default('') }}"
 mesh_server_deno: "{{ mesh_deno | default('') }}"
 mesh_server_options: []
+mesh_server_environment: "{{ mesh_environment | default({}) }}"
 mesh_server_plugin_files: ""
 mesh_server_cacerts: ""
 mesh_server_cluster: "{{ groups['mesh_server'] | default([inventory_hostname]) }}"

@@ -9,6 +9,9 @@ argument_specs:
       mesh_server_deno:
         type: path
         description: Deno's executable on the control node, if the binary is meshctl-deno and the host lacks Deno. Defaults to mesh_deno.
+      mesh_server_environment:
+        type: dict
+        description: The variables of /etc/ironmesh/server.env, such as HTTPS_PROXY and NO_PROXY. Defaults to `mesh_environment`.
       mesh_server_options:
         type: list
         elements: str

@@ -135,6 +135,29 @@
   ansible.builtin.include_tasks: sources.yml
   when: mesh_server_has_sources
 
+- name: Install the environment
+  ansible.builtin.copy:
+    content: |
+      # Managed by Ansible. Change mesh_server_environment instead of this file.
+      {% for name, value in mesh_server_environment | dictsort %}
+      {{ name }}={{ value | string | to_json(ensure_ascii=false) }}
+      {% endfor %}
+    dest: /etc/ironmesh/server.env
+    owner: root
+    group: root
+    mode: "0600"
+  when: mesh_server_environment | length > 0
+  no_log: true
+  diff: false
+  notify: Restart the server
+
+- name: Remove an unused environment
+  ansible.builtin.file:
+    path: /etc/ironmesh/server.env
+    state: absent
+  when: mesh_server_environment | length == 0
+  notify: Restart the server
+
 - name: Install the configuration
   ansible.builtin.template:
     src: server.conf.j2

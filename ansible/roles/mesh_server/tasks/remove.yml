@@ -32,7 +32,7 @@
   loop: >-
     {{
       ['/etc/systemd/system/ironmesh-server.service', '/etc/sysusers.d/ironmesh-server.conf',
-       '/etc/tmpfiles.d/ironmesh-server.conf', '/etc/ironmesh/server.conf',
+       '/etc/tmpfiles.d/ironmesh-server.conf', '/etc/ironmesh/server.conf', '/etc/ironmesh/server.env',
        mesh_server_vault_credential_file, mesh_server_contexts]
       + (mesh_server_credentials | map('regex_replace', '^', '/etc/ironmesh/') | list)
       + ([] if mesh_server_agent.stat.exists else ['/usr/local/bin/meshctl', '/etc/ironmesh'])
