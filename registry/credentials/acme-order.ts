@@ -16,8 +16,6 @@ export interface AcmeServer {
 }
 export interface AcmeAccount {
   readonly keyPem: string;
-  /** Absent: the account is created with the first order. */
-  readonly url?: string | undefined;
   readonly email?: string | undefined;
 }
 export interface Challenge {
@@ -33,7 +31,6 @@ export interface Ordered {
   /** PEM. */
   readonly certificate: string;
   readonly key: string;
-  readonly accountUrl: string;
 }
 
 /** The ACME server rejected a request or did not respond. The message comes from the server. */
@@ -85,13 +82,15 @@ export async function orderCertificate(
       directoryUrl: server.directory,
       accountKey: account.keyPem,
       ...POLLS,
-      ...(account.url === undefined ? {} : { accountUrl: account.url }),
     });
-    if (account.url === undefined)
-      await client.createAccount({
-        termsOfServiceAgreed: true,
-        ...(account.email === undefined ? {} : { contact: [`mailto:${account.email}`] }),
-      });
+    // This finds the key's account, or registers it (RFC 8555 7.3.1). With a stored account URL, a CA
+    // that has lost its data would reject every order with accountDoesNotExist.
+    // The public client.createAccount() would then send an update, which Pebble rejects as empty.
+    const { api } = client as unknown as { api: { createAccount(data: object): Promise<unknown> } };
+    await api.createAccount({
+      termsOfServiceAgreed: true,
+      ...(account.email === undefined ? {} : { contact: [`mailto:${account.email}`] }),
+    });
     const identifiers = hosts.map((value) => ({ type: "dns", value }));
     const order = await client.createOrder({ identifiers });
     if (order.authorizations.length > hosts.length)
@@ -116,7 +115,7 @@ export async function orderCertificate(
       await crypto.createPrivateEcdsaKey(),
     );
     const certificate = await client.getCertificate(await client.finalizeOrder(order, csr));
-    return { certificate, key: String(key), accountUrl: client.getAccountUrl() };
+    return { certificate, key: String(key) };
   });
 }
 

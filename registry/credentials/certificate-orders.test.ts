@@ -71,14 +71,14 @@ const secrets = async () => (await store.access()).secrets;
 const certificate = async () =>
   secretCodec.read<StoredCredential>(await secrets(), secretOf("shop"))?.certificate;
 
-const order: typeof orderCertificate = async (hosts, _server, { url }, { publish }) => {
+const order: typeof orderCertificate = async (hosts, _server, _account, { publish }) => {
   ordered.push(hosts.join());
   await publish([{ token: "a-token-for-the-shop", keyAuthorization: "yes" }]);
   await duringValidation();
   if (refusal !== undefined) throw refusal;
   const names = given ?? hosts;
   const { certificates, keyPem } = await testLeaf(ca, names, lifeMs + clock.passedMs);
-  return { certificate: certificates.join(""), key: keyPem, accountUrl: url ?? "https://acme/1" };
+  return { certificate: certificates.join(""), key: keyPem };
 };
 const makeOrders = () =>
   new CertificateOrders({

@@ -139,10 +139,6 @@ export class CertificateOrders {
         putSecrets: [
           secretCodec.seal(secretOf(name), stored),
           secretCodec.seal(orderOf(name), rest),
-          secretCodec.seal(accountOf(order.server), {
-            keyPem: account.keyPem,
-            url: got.accountUrl,
-          }),
         ],
         actions: [`get certificate for secret ${name} by ACME`],
       });

@@ -29,7 +29,6 @@ export interface StoredCredential extends Pick<CredentialView, "certificate"> {
 
 export interface Account {
   readonly keyPem: string;
-  readonly url?: string;
 }
 export const accountOf = ({ directory }: AcmeServer): string =>
   `account/${sha256Hex(directory).slice(0, 32)}`;

@@ -1,7 +1,9 @@
 // Tests certificates that the config server distributes to a gateway. Host a is the gateway, b runs
 // the app, and c runs the server and the clients.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import type { ChildProcess } from "node:child_process";
 import { X509Certificate } from "node:crypto";
+import { once } from "node:events";
 import { mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { GIVEN_CREDENTIALS } from "#agent/control/identity/gateway-secrets.ts";
 import type { ClientsJob, ClientsOutcome } from "#test/e2e/programs/https-clients.ts";
@@ -44,6 +46,7 @@ spec: { accessLogFile: /dev/stdout, accessLogFormat: "tls %DOWNSTREAM_TLS_VERSIO
 `;
 let mesh: Mesh;
 let authority: TestCa;
+let acmeServer: ChildProcess | undefined;
 
 beforeAll(async () => {
   if (!can) return;
@@ -178,9 +181,10 @@ describe.skipIf(!can)("gateway certificate rotation", () => {
 
 /**
  * Starts the ACME server Pebble on host c, resolving names through the test's resolver. Returns its
- * directory URL.
+ * directory URL. It replaces a running one, whose accounts are then lost.
  */
 async function startPebble(): Promise<string> {
+  if (acmeServer?.kill()) await once(acmeServer, "exit");
   const files = mesh.hosts.directory;
   const own = await testLeaf(authority, [ADDRESS.c]);
   writeFileSync(`${files}/pebble.crt`, own.certificates.join(""));
@@ -197,7 +201,8 @@ async function startPebble(): Promise<string> {
   writeFileSync(`${files}/pebble.json`, JSON.stringify({ pebble }));
   const command = ["pebble", "-config", `${files}/pebble.json`, "-dnsserver", `${ADDRESS.c}:53`];
   const env = { PEBBLE_VA_NOSLEEP: "1" };
-  mesh.hosts.spawn("c", command, { uid: UID.outside, env, log: "pebble" });
+  writeFileSync(`${files}/pebble.log`, "");
+  acmeServer = mesh.hosts.spawn("c", command, { uid: UID.outside, env, log: "pebble" });
   await eventually("Pebble listens", () => mesh.log("pebble").includes("ACME directory available"));
   await mesh.world.run(
     (kit, host, address) => void kit.names.set(host, { addresses: [address], ttl: 1 }),
@@ -249,5 +254,7 @@ fullTierTest(
     };
     const first = (await presented())?.fingerprint256 ?? "";
     await expectNothingLost(first, again, 2, root);
+    await startPebble();
+    await again();
   },
 );
