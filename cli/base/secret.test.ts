@@ -166,9 +166,9 @@ test("no listing, resource, audit entry or server database contains a private ke
       expect(readFileSync(join(stateDir, name)).includes(secretKey)).toBe(false);
 });
 
-test("status warns of a certificate that expires within two weeks, unless no host uses it", async () => {
+test("status warns of a certificate in the last quarter of its lifetime, unless no host uses it", async () => {
   expect((await meshctl("status")).err).toBe("");
-  const short = await testLeaf(ca, ["shop.example.com"], 9 * DAY);
+  const short = await testLeaf(ca, ["shop.example.com"], DAY / 96); // issued an hour ago
   const soon = [
     ...["--cert", file("soon.pem", short.certificates.join(""))],
     ...["--key", file("soon.key", short.keyPem)],

@@ -8,7 +8,7 @@ import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinResponse } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
-import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
+import { systemTimers } from "#agent/os/sys/clock.ts";
 import { createCsr } from "#agent/pki/x509.ts";
 import { ENFORCED } from "#agent/policy/fail-closed/enforced-fields.ts";
 import { type Registry, startRegistry } from "#registry/registry.ts";
@@ -21,6 +21,8 @@ const examples = new URL("../../docs/examples/", import.meta.url).pathname;
 const env = { IRONMESH_CONFIG: join(directory, "contexts.json") };
 const meshctl = (...words: string[]) => runMeshctl(words, { env });
 let server: Registry;
+let aheadMs = 0;
+const clock = { nowMs: () => performance.now(), wallMs: () => Date.now() + aheadMs };
 
 const start = (name: string): Promise<Registry> =>
   startRegistry(
@@ -30,7 +32,7 @@ const start = (name: string): Promise<Registry> =>
       advertise: ["127.0.0.1"],
       trustDomain: "mesh.test",
     },
-    { clock: systemClock(), timers: systemTimers(), log: SILENT_LOG },
+    { clock, timers: systemTimers(), log: SILENT_LOG },
   );
 
 beforeAll(async () => {
@@ -324,13 +326,16 @@ test("apply --wait returns when connected agents acknowledge, and fails on a rej
 
 test("an operator is created, logs in from standard input, is warned before expiry, and is revoked locally by root", async () => {
   const ann = { IRONMESH_CONFIG: join(directory, "ann.json") };
-  const made = await meshctl("auth", "operator", "create", "ann", "--ttl", "10d");
+  const made = await meshctl("auth", "operator", "create", "ann", "--ttl", "4m");
   expect(made.out).toMatch(/^[A-Za-z0-9_-]{43}$/);
   expect(made.err).toContain("ann's token, valid until");
   const login = ["auth", "login", server.url, "--ca-sha256", server.caSha256];
   const loggedIn = await runMeshctl(login, { env: ann, stdin: `${made.out}\n` });
   expect(loggedIn.out).toContain("as ann;");
+  expect((await runMeshctl(["get", "virtualservices"], { env: ann })).err).not.toContain("ends on");
+  aheadMs = 181_000;
   const asAnn = await runMeshctl(["get", "virtualservices"], { env: ann });
+  aheadMs = 0;
   expect(asAnn.err).toMatch(/^warning: the token of operator ann ends on .*operator extend ann/);
   expect((await runMeshctl(["auth", "operator", "extend", "ann"], { env: ann })).exitCode).toBe(0);
   expect((await runMeshctl(["get", "virtualservices"], { env: ann })).err).not.toContain("ends on");

@@ -43,6 +43,7 @@ export interface HostFiles {
 export interface Root {
   /** SHA-256 of its DER in hex, as tokens pin it. */
   readonly sha256: string;
+  readonly notBeforeMs: number;
   readonly notAfterMs: number;
 }
 
@@ -99,6 +100,7 @@ function readAll(stateDir: string): HostFiles {
     ),
     roots: roots.map((root) => ({
       sha256: root.fingerprint256.replaceAll(":", "").toLowerCase(),
+      notBeforeMs: Date.parse(root.validFrom),
       notAfterMs: Date.parse(root.validTo),
     })),
     rootsPem: anchors.join("\n"),

@@ -206,6 +206,9 @@ tests:
       - { series: 'ironmesh_server_gateway_certificate_expiry_timestamp_seconds{name="a"}', values: "86400x10" }
       - { series: 'ironmesh_server_gateway_certificate_expiry_timestamp_seconds{name="b"}', values: "864000x10" }
       - { series: 'ironmesh_server_scrape_token_expiry_timestamp_seconds', values: "1209900x10" }
+      - { series: 'ironmesh_server_scrape_token_issued_timestamp_seconds', values: "-7000000x10" }
+      - { series: 'ironmesh_server_scrape_token_expiry_timestamp_seconds{instance="fresh"}', values: "86400x10" }
+      - { series: 'ironmesh_server_scrape_token_issued_timestamp_seconds{instance="fresh"}', values: "0x10" }
     alert_rule_test:
       - eval_time: 16m
         alertname: IronmeshAuthorityExpiring
@@ -219,6 +222,11 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, name: a }
             exp_annotations: { summary: "The certificate of a gateway expires within two days. Run `meshctl status`." }
+      - eval_time: 2m
+        alertname: IronmeshGatewayCertificateNotRenewed
+        exp_alerts:
+          - exp_labels: { severity: warning, name: b }
+            exp_annotations: { summary: "A gateway's certificate should have been renewed. Run `meshctl status`." }
       - { eval_time: 2m, alertname: IronmeshScrapeTokenExpiring, exp_alerts: [] }
       - eval_time: 9m
         alertname: IronmeshScrapeTokenExpiring

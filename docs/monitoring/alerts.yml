@@ -178,13 +178,21 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: A CA certificate expires soon, or Vault cannot renew it. Run `meshctl status` against this server for the next action.
+      - alert: IronmeshGatewayCertificateNotRenewed
+        # A certificate has this series only in the last quarter of its lifetime.
+        expr: min by (name) (ironmesh_server_gateway_certificate_expiry_timestamp_seconds) - time() >= 2 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: A gateway's certificate should have been renewed. Run `meshctl status`.
       - alert: IronmeshGatewayCertificateExpiring
         expr: min by (name) (ironmesh_server_gateway_certificate_expiry_timestamp_seconds) - time() < 2 * 86400
         labels: { severity: critical }
         annotations:
           summary: The certificate of a gateway expires within two days. Run `meshctl status`.
       - alert: IronmeshScrapeTokenExpiring
-        expr: min(ironmesh_server_scrape_token_expiry_timestamp_seconds) - time() < 14 * 86400
+        expr: |
+          min(ironmesh_server_scrape_token_expiry_timestamp_seconds - time() < clamp_max(
+            (ironmesh_server_scrape_token_expiry_timestamp_seconds - ironmesh_server_scrape_token_issued_timestamp_seconds) / 4, 14 * 86400))
         labels: { severity: warning }
         annotations:
           summary: Prometheus' token expires within 14 days. Run `meshctl auth operator extend prometheus`.

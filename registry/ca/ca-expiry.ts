@@ -3,11 +3,14 @@
 import { X509Certificate } from "node:crypto";
 import type { CaWarning } from "#agent/api/session/session.ts";
 import { BACKDATE_MS } from "#agent/base/clock.ts";
+import { warningPeriodMs } from "#agent/base/expiry.ts";
 import { type CaChain, type Intermediate, subjectOf } from "./ca-chain.ts";
 
 /** A new root may need a decision of the security team, so the warning comes early. */
 const ROOT_SOON_MS = 180 * 86_400_000;
 const INTERMEDIATE_SOON_MS = 90 * 86_400_000;
+/** From here on, a CA's end can shorten the certificates under it. */
+const SOON_MIN_MS = 7 * 86_400_000;
 
 export interface CaExpiry {
   readonly kind: "root" | "intermediate";
@@ -38,18 +41,20 @@ export function expiriesOf(
   hasRootKey: boolean,
   vault?: VaultStatus,
 ): readonly CaExpiry[] {
-  const read = (pem: string) => ({
-    name: subjectOf(pem),
-    notAfterMs: Date.parse(new X509Certificate(pem).validTo),
-  });
-  const root = read(chain.rootPem);
+  const read = (pem: string, soonMaxMs: number) => {
+    const { validFrom, validTo } = new X509Certificate(pem);
+    const notAfterMs = Date.parse(validTo);
+    const soonMs = warningPeriodMs(notAfterMs - Date.parse(validFrom), soonMaxMs);
+    return { name: subjectOf(pem), notAfterMs, soonMs: Math.max(soonMs, SOON_MIN_MS) };
+  };
+  const root = read(chain.rootPem, ROOT_SOON_MS);
+  const intermediates = chain.certificates.map((pem) => read(pem, INTERMEDIATE_SOON_MS));
   const renewal = hasRootKey ? "automatic" : isBuiltIn(chain.rootPem) ? "offline" : "imported";
   return [
-    { kind: "root", ...root, soonMs: ROOT_SOON_MS, action: ACTIONS.root },
-    ...chain.certificates.map(read).map((one, at) => ({
+    { kind: "root", ...root, action: ACTIONS.root },
+    ...intermediates.map((one, at) => ({
       kind: "intermediate" as const,
       ...one,
-      soonMs: INTERMEDIATE_SOON_MS,
       action:
         ACTIONS[one.notAfterMs < root.notAfterMs ? (vault ? "vaultIssuer" : renewal) : "root"],
       ...(vault && at === 0 ? renewalByVault(chain, vault) : {}),

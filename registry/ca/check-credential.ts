@@ -7,6 +7,7 @@ import {
   type CredentialRequest,
   EXPIRES_SOON_MS,
 } from "#agent/api/session/credentials.ts";
+import { warningPeriodMs } from "#agent/base/expiry.ts";
 import { inChainOrder } from "#agent/base/net/chain-order.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { x509 } from "#agent/pki/x509-package.ts";
@@ -156,7 +157,7 @@ function warningsOf(
     ...(notBeforeMs <= nowMs
       ? []
       : [`the certificate is valid only from ${dateOf(notBeforeMs)} on`]),
-    ...(notAfterMs - nowMs > EXPIRES_SOON_MS
+    ...(notAfterMs - nowMs > warningPeriodMs(notAfterMs - notBeforeMs, EXPIRES_SOON_MS)
       ? []
       : [`the certificate expires on ${dateOf(notAfterMs)}: renew it soon`]),
     ...(leaf.publicKey.asymmetricKeyType === "ed25519"

@@ -209,3 +209,16 @@ test("a certificate that would need renewal at once is rejected, so orders do no
     expect(await certificate()).toBeUndefined();
   }
 });
+
+test("a certificate of one day is renewed in time after its CA was down for five hours", async () => {
+  lifeMs = DAY;
+  await putOrder();
+  await poll();
+  const first = await certificate();
+  for (let minutes = 10; minutes <= 23 * 60; minutes += 10) {
+    clock.wallAheadMs = minutes * 60_000;
+    refusal = minutes < 22 * 60 ? new AcmeFailure("down") : undefined;
+    await poll();
+  }
+  expect((await certificate())?.notAfterMs).toBeGreaterThan(first?.notAfterMs ?? Infinity);
+});

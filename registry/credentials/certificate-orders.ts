@@ -41,6 +41,8 @@ import {
 export const CHECK_MS = 30_000;
 /** Let's Encrypt allows an account five failures per hour for each host. */
 const BACKOFF_MS = [60_000, 300_000, 1_500_000, 7_200_000, 21_600_000] as const;
+/** The longest backoff, as a share of the lifetime. A certificate of one day needs many attempts too. */
+const BACKOFF_SHARE_MAX = 1 / 48;
 const CLAIM_MS = 600_000;
 /** Maximum wait for gateway hosts to acknowledge the challenges. */
 const PROPAGATION_MAX_MS = 15_000;
@@ -223,7 +225,13 @@ export class CertificateOrders {
   async #fail(name: string, order: Order, cause: unknown): Promise<void> {
     const { secretCodec, clock, log, random, store } = this.#deps;
     const tries = (order.failed?.tries ?? 0) + 1;
-    const backoffMs = BACKOFF_MS[Math.min(tries, BACKOFF_MS.length) - 1] ?? CHECK_MS;
+    const { secrets } = await store.access();
+    const { certificate } = secretCodec.read<StoredCredential>(secrets, secretOf(name)) ?? {};
+    const lifetimeMs = certificate ? certificate.notAfterMs - certificate.notBeforeMs : Infinity;
+    const backoffMs = Math.min(
+      BACKOFF_MS[Math.min(tries, BACKOFF_MS.length) - 1] ?? CHECK_MS,
+      Math.max(BACKOFF_MS[0], lifetimeMs * BACKOFF_SHARE_MAX),
+    );
     const retryAfterMs = cause instanceof AcmeFailure ? (cause.retryAfterMs ?? 0) : 0;
     const waitMs = Math.max(retryAfterMs, backoffMs * (1 + random.unit() / 10));
     const text = messageOf(cause);

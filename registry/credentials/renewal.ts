@@ -1,5 +1,6 @@
 // Decides when an ACME certificate is due for renewal, and for which hosts.
-import type { CertificateView } from "#agent/api/session/credentials.ts";
+import { type CertificateView, EXPIRES_SOON_MS } from "#agent/api/session/credentials.ts";
+import { warningPeriodMs } from "#agent/base/expiry.ts";
 import { gatewayHostsOf } from "#registry/model/gateway-secrets.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import type { AcmeServer } from "./acme-order.ts";
@@ -31,6 +32,12 @@ export function renewalMs({ notBeforeMs, notAfterMs }: CertificateView): number 
   const jitter = ((notAfterMs / 1_000) % 97) / 97;
   return notBeforeMs + (notAfterMs - notBeforeMs) * (RENEWED_AFTER + JITTER * jitter);
 }
+
+/** How long before its expiry a gateway's certificate warns. By then an ACME renewal is overdue. */
+export const gatewayWarningMs = (
+  { notBeforeMs, notAfterMs }: Pick<CertificateView, "notBeforeMs" | "notAfterMs">,
+  isOrdered: boolean,
+): number => warningPeriodMs(notAfterMs - notBeforeMs, isOrdered ? Infinity : EXPIRES_SOON_MS);
 
 /** An instruction to the server to obtain and renew a certificate by ACME. */
 export interface Order {

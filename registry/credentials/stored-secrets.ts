@@ -2,7 +2,6 @@
 import { X509Certificate } from "node:crypto";
 import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
 import type { CredentialView } from "#agent/api/session/credentials.ts";
-import { EXPIRES_SOON_MS } from "#agent/api/session/credentials.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
 import {
@@ -14,7 +13,7 @@ import {
 import { servedOidcPolicies } from "#registry/model/oidc-secrets.ts";
 import type { MeshState, SealedSecret } from "#registry/store/store.ts";
 import type { AcmeServer } from "./acme-order.ts";
-import { hostsDue, type Order } from "./renewal.ts";
+import { gatewayWarningMs, hostsDue, type Order } from "./renewal.ts";
 
 /** A stored certificate with its key, client CAs, or both. */
 export interface StoredCredential extends Pick<CredentialView, "certificate"> {
@@ -35,6 +34,7 @@ export const accountOf = ({ directory }: AcmeServer): string =>
 
 interface CaExpiry {
   readonly subject: string;
+  readonly notBeforeMs: number;
   readonly notAfterMs: number;
 }
 
@@ -127,12 +127,14 @@ export class SecretCodec {
     nowMs: number,
   ): Pick<MeshStatus, "credentialsEnding"> {
     const ending = this.views(state, nowMs)
-      .flatMap(({ name, certificate, hosts, order }) =>
-        certificate === undefined || hosts.length === 0
-          ? []
-          : { name, notAfterMs: certificate.notAfterMs, problem: order?.problem },
-      )
-      .filter(({ notAfterMs }) => notAfterMs < nowMs + EXPIRES_SOON_MS)
+      .flatMap(({ name, certificate, hosts, order }) => {
+        if (certificate === undefined || hosts.length === 0) return [];
+        const [{ notAfterMs }, isOrdered] = [certificate, order !== undefined];
+        const isSoon = notAfterMs - nowMs < gatewayWarningMs(certificate, isOrdered);
+        return isSoon
+          ? { name, notAfterMs, ...(isOrdered && { isOrdered, problem: order?.problem }) }
+          : [];
+      })
       .sort((a, b) => a.notAfterMs - b.notAfterMs);
     return ending.length === 0 ? {} : { credentialsEnding: ending };
   }
@@ -146,8 +148,9 @@ function earliestCaExpiry({
     text.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
   return [...pemsIn(pair).slice(1), ...pemsIn(authorities)]
     .map((pem) => new X509Certificate(pem))
-    .map(({ subject = "", validTo }) => ({
+    .map(({ subject = "", validFrom, validTo }) => ({
       subject: subject.replaceAll("\n", ", "),
+      notBeforeMs: Date.parse(validFrom),
       notAfterMs: Date.parse(validTo),
     }))
     .sort((a, b) => a.notAfterMs - b.notAfterMs)[0];

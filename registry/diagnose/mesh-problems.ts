@@ -105,14 +105,17 @@ function serverProblems(status: Facts, nowMs: number): MeshProblem[] {
         error("task_unprotected", document, reason, "correct the task or its TaskWorkload"),
       ),
     ...caWarnings.map(({ message, hint }) => warning("ca_warning", "CA", message, hint)),
-    ...credentialsEnding.map(({ name, notAfterMs }) =>
-      warning(
+    ...credentialsEnding.map(({ name, notAfterMs, isOrdered, problem = "no order has ended" }) => {
+      const expiry = `its certificate ${notAfterMs > nowMs ? "expires" : "expired"} at ${new Date(notAfterMs).toISOString()}`;
+      return warning(
         "secret_expiring",
         `secret ${name}`,
-        `its certificate ${notAfterMs > nowMs ? "expires" : "expired"} at ${new Date(notAfterMs).toISOString()}`,
-        `\`meshctl resource secret create ${name} --cert FILE --key FILE\` replaces it`,
-      ),
-    ),
+        isOrdered ? `${expiry}, and its renewal by ACME is overdue: ${problem}` : expiry,
+        isOrdered
+          ? "check that the config server reaches the CA, and that the CA reaches the gateway's port 80"
+          : `\`meshctl resource secret create ${name} --cert FILE --key FILE\` replaces it`,
+      );
+    }),
     ...missing.map((text) => warning("server_missing", SERVER, text, "run `meshctl server list`")),
     ...groupWarnings.map((text) =>
       warning("host_group", "hosts", text, "see `meshctl host list` and `meshctl host token list`"),

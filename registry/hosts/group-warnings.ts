@@ -2,6 +2,7 @@
 // surface only at the next scale-out.
 import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
 import type { Clock } from "#agent/base/clock.ts";
+import { warningPeriodMs } from "#agent/base/expiry.ts";
 import { isUsable } from "#registry/auth/operator-access.ts";
 import { clashesIn } from "#registry/model/selected-hosts.ts";
 import type { HostRecord, MeshState, TokenRecord } from "#registry/store/store.ts";
@@ -52,7 +53,7 @@ function aboutGroup(
   if (last === undefined) return [`group ${name} has no valid token, so it cannot grow: ${create}`];
   const { expiresAtMs, createdAtMs } = last;
   const endsSoon =
-    expiresAtMs - nowMs < Math.min(WARNED_BEFORE_MS, (expiresAtMs - createdAtMs) / 4);
+    expiresAtMs - nowMs < warningPeriodMs(expiresAtMs - createdAtMs, WARNED_BEFORE_MS);
   const date = `${new Date(expiresAtMs).toISOString().slice(0, 16).replace("T", " ")} UTC`;
   const size = sizeOfGroup(name, hosts);
   const isFull = tokens.every(({ group }) => size >= (group?.hostsMax ?? 0));

@@ -15,6 +15,7 @@ async function post(path: string, role: Role, leftDays = 30): Promise<Response> 
     name: "ann",
     roles: [role],
     secretSha256: hashOfSecret("secret"),
+    createdAtMs: -90 * DAY_MS,
     expiresAtMs: (1 + leftDays) * DAY_MS,
   };
   const deps = {

@@ -7,6 +7,7 @@ import { HTTPException } from "hono/http-exception";
 import { EXPIRES_FIELD, type LoginResponse } from "#agent/api/operator/operator-api.ts";
 import type { Role } from "#agent/api/operator/roles.ts";
 import type { Clock } from "#agent/base/clock.ts";
+import { warningPeriodMs } from "#agent/base/expiry.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { isAuthorized } from "#registry/auth/author-access.ts";
@@ -25,7 +26,7 @@ import type { Limits } from "./limits.ts";
 import type { Bindings } from "./peer.ts";
 import { meets, type Need, needOf } from "./route-roles.ts";
 
-/** Operators are warned this long before their token expires. */
+/** Operators are warned at most this long before their token expires. */
 const WARNED_BEFORE_MS = 14 * 86_400_000;
 /** The audit name of root on the server's machine. No operator can have this name. */
 export const LOCAL_OPERATOR = "server/root";
@@ -137,8 +138,8 @@ async function identify(
     return ok({ operator: LOCAL_OPERATOR, roles: ["admin"] });
   const operator = await operatorOf(store, secret, clock.wallMs());
   if (operator.ok) {
-    const { name, expiresAtMs } = operator.value;
-    if (expiresAtMs - clock.wallMs() < WARNED_BEFORE_MS)
+    const { name, createdAtMs, expiresAtMs } = operator.value;
+    if (expiresAtMs - clock.wallMs() < warningPeriodMs(expiresAtMs - createdAtMs, WARNED_BEFORE_MS))
       c.header(EXPIRES_FIELD, `${name} ${new Date(expiresAtMs).toISOString()}`);
     return ok({ operator: name, roles: operator.value.roles, expiresAtMs });
   }

@@ -41,7 +41,7 @@ export function metricsRoutes(deps: MetricsRoutesDeps) {
         ...hostFamilies(deps),
         problemFamily(await deps.problems()),
         ...(await sourceFamilies(deps)),
-        ...(await expiryFamilies(deps, c.get("self").expiresAtMs)),
+        ...(await expiryFamilies(deps, c.get("self"))),
       ];
       return c.body([...prometheusPieces(families)].join(""), 200, {
         "content-type": PROMETHEUS_TEXT,
@@ -134,8 +134,9 @@ async function sourceFamilies(deps: MetricsRoutesDeps): Promise<Family[]> {
 
 async function expiryFamilies(
   { issuer, secrets, store, clock }: MetricsRoutesDeps,
-  tokenExpiresAtMs: number | undefined,
+  { operator, expiresAtMs }: OperatorEnv["Variables"]["self"],
 ): Promise<Family[]> {
+  const token = (await store.access()).operators.find(({ name }) => name === operator);
   const expiryOf = (pem = ""): number => Date.parse(new X509Certificate(pem).validTo) / 1_000;
   const { credentialsEnding = [] } = secrets.expiringSoon(await store.state(), clock.wallMs());
   return [
@@ -167,7 +168,13 @@ async function expiryFamilies(
       "ironmesh_server_scrape_token_expiry_timestamp_seconds",
       "gauge",
       "When the token of this scrape expires.",
-      tokenExpiresAtMs === undefined ? [] : tokenExpiresAtMs / 1_000,
+      expiresAtMs === undefined ? [] : expiresAtMs / 1_000,
+    ),
+    familyOf(
+      "ironmesh_server_scrape_token_issued_timestamp_seconds",
+      "gauge",
+      "When the token of this scrape was created.",
+      token === undefined ? [] : token.createdAtMs / 1_000,
     ),
   ];
 }

@@ -314,7 +314,14 @@ export interface MeshStatus {
   /** Absent: none. */
   readonly caWarnings?: readonly CaWarning[];
   /** Gateway certificates that expire soon or have expired, earliest first. Absent: none. */
-  readonly credentialsEnding?: readonly { readonly name: string; readonly notAfterMs: number }[];
+  readonly credentialsEnding?: readonly {
+    readonly name: string;
+    readonly notAfterMs: number;
+    /** Its renewal by ACME is overdue. */
+    readonly isOrdered?: true;
+    /** Why the last order failed. */
+    readonly problem?: string | undefined;
+  }[];
   /** Sorted by name; absent: none. */
   readonly sources?: readonly SourceStatus[];
   /** Errors for selected tasks that are not protected, and warnings of TaskWorkloads. Absent: none. */

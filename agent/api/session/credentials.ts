@@ -6,7 +6,7 @@ export const CREDENTIAL_NAME = /^[a-z0-9][a-z0-9.-]{0,252}$/;
 export const CREDENTIALS_MAX = 1_000;
 /** Maximum length of each part of a credential. */
 export const CREDENTIAL_PART_CHARS_MAX = 131_072;
-/** Operators are warned this long before a certificate expires. */
+/** Operators are warned at most this long before a certificate expires. */
 export const EXPIRES_SOON_MS = 14 * 86_400_000;
 
 /** A credential as a host stores it, in PEM. */

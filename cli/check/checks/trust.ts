@@ -1,5 +1,6 @@
 // Checks this host's trusted roots, certificates and key file permissions.
 
+import { warningPeriodMs } from "#agent/base/expiry.ts";
 import { agentOf, type Facts } from "#cli/check/facts.ts";
 import { type Finding, findingsFor } from "#cli/host/finding.ts";
 import type { FileMode, HostFiles, StoredCertificate } from "#cli/host/state.ts";
@@ -58,11 +59,11 @@ function permissions({ directory, files }: HostFiles): readonly Finding[] {
 function roots({ roots: all, trustDomain }: HostFiles, nowMs: number): readonly Finding[] {
   if (all.length === 0)
     return [error("roots", "this host has no root certificate, so it trusts no peer", JOIN)];
-  return all.map(({ sha256, notAfterMs }) => {
+  return all.map(({ sha256, notBeforeMs, notAfterMs }) => {
     const text = `root of ${trustDomain}, SHA-256 ${sha256}`;
     const until = date(notAfterMs);
     if (notAfterMs < nowMs) return error("roots", `the ${text} expired on ${until}`, JOIN);
-    if (notAfterMs - nowMs < ROOT_WARN_MS)
+    if (notAfterMs - nowMs < warningPeriodMs(notAfterMs - notBeforeMs, ROOT_WARN_MS))
       return warning(
         "roots",
         `the ${text} expires on ${until}`,

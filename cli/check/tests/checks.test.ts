@@ -314,7 +314,7 @@ test("trust checks: modes, owners, damaged files, roots, and expiring, invalid o
   );
   expect(only(withFiles({ damaged: [path] })).check).toBe("damaged");
   expect(only(withFiles({ roots: [] })).level).toBe("error");
-  const root = { sha256: "00", notAfterMs: NOW_MS + 24 * HOUR_MS };
+  const root = { sha256: "00", notBeforeMs: 0, notAfterMs: NOW_MS + 24 * HOUR_MS };
   expect(only(withFiles({ roots: [root] })).level).toBe("warning");
   const certificates = files?.certificates ?? [];
   const changed = (more: object) =>

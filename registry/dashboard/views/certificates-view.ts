@@ -2,8 +2,8 @@
 // certificates. It trusts an agent's report only for the identities in that host's grant.
 import type { CertificateRow, CertificatesPage, Expiry } from "#agent/api/operator/page-views.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
-import { EXPIRES_SOON_MS } from "#agent/api/session/credentials.ts";
 import { isGranted } from "#registry/ca/issuer.ts";
+import { gatewayWarningMs } from "#registry/credentials/renewal.ts";
 import type { CredentialRoutesDeps } from "#registry/credentials/routes.ts";
 import type { HostRecord, MeshState } from "#registry/store/store.ts";
 import type { AgentReports, Reported } from "./agent-reports.ts";
@@ -117,21 +117,21 @@ function gatewayRows(state: MeshState, { secrets, clock }: CertificatesDeps): Ce
       const use = hosts.length === 0 ? "No host uses it. " : "";
       rows.push({ kind: "gateway", name: `${name}: ${what}`, ...expiry, note: use + note });
     };
-    const addManual = (what: string, notAfterMs: number): void =>
+    const addManual = (what: string, dates: { notBeforeMs: number; notAfterMs: number }): void =>
       add(
         what,
-        expiryOf(notAfterMs, nowMs, "soon", EXPIRES_SOON_MS),
+        expiryOf(dates.notAfterMs, nowMs, "soon", gatewayWarningMs(dates, false)),
         `\`meshctl resource secret create ${name}\` replaces it.`,
       );
     const ca = caExpiries.get(name);
-    if (ca !== undefined) addManual(`authority ${ca.subject}`, ca.notAfterMs);
+    if (ca !== undefined) addManual(`authority ${ca.subject}`, ca);
     if (certificate === undefined) continue;
     const { names, notAfterMs } = certificate;
-    if (order === undefined) addManual(names.join(", "), notAfterMs);
+    if (order === undefined) addManual(names.join(", "), certificate);
     else if (order.problem === undefined)
       add(
         names.join(", "),
-        expiryOf(notAfterMs, nowMs, "overdue", 0),
+        expiryOf(notAfterMs, nowMs, "overdue", gatewayWarningMs(certificate, true)),
         "The config server renews it by ACME.",
       );
     else

@@ -197,6 +197,7 @@ async function startPebble(): Promise<string> {
     privateKey: `${files}/pebble.key`,
     httpPort: 80,
     tlsPort: 443,
+    certificateValidityPeriod: 86_400,
   };
   writeFileSync(`${files}/pebble.json`, JSON.stringify({ pebble }));
   const command = ["pebble", "-config", `${files}/pebble.json`, "-dnsserver", `${ADDRESS.c}:53`];
@@ -254,6 +255,7 @@ fullTierTest(
     };
     const first = (await presented())?.fingerprint256 ?? "";
     await expectNothingLost(first, again, 2, root);
+    expect(await mesh.meshctl("status", "-o", "json")).not.toContain("secret_expiring");
     await startPebble();
     await again();
   },

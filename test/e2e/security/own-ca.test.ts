@@ -49,7 +49,7 @@ beforeAll(async () => {
         directory,
         opensslCa(directory, root, { key: "P-384", extensions: { nameConstraints } }),
       );
-      first = opensslCa(directory, issuer, { key: "RSA", days: 80 });
+      first = opensslCa(directory, issuer, { key: "RSA", days: 6 });
       const state = early.stateOf("server");
       await early.meshctl("ca", "import", first, "--state-dir", state);
       execFileSync("chown", ["-R", `${UID.server}:${UID.server}`, state]); // as the unit does
@@ -101,7 +101,7 @@ describe.skipIf(!can)("a mesh under an imported CA", () => {
     expect(isIssuedBy(first)).toBe(true);
   });
 
-  test("warns in `check` and `status` of an intermediate with 80 days left", async () => {
+  test("warns in `check` and `status` of an intermediate with 6 days left", async () => {
     const warning = /intermediate CA .* expires.*meshctl ca import/s;
     expect((await mesh.check("a")).stdout).toMatch(warning);
     expect((await mesh.operate("status")).stderr).toMatch(warning);

@@ -128,7 +128,7 @@ describe.skipIf(!can)("a server with Vault", () => {
 
   test("uses a mount that is an intermediate, and follows its next issuer", async () => {
     const corp = await newRoot(vault, "corp", { not_before_duration: "1h" });
-    await newIssuer(vault, "240h");
+    await newIssuer(vault, "120h");
     await expect(open()).rejects.toThrow("issuers/import/cert");
     await write(vault, "pki/issuers/import/cert", { pem_bundle: corp });
     const { issuer, files, check } = await open();

@@ -167,7 +167,9 @@ export const healthyFacts = (more: Partial<Facts> = {}): Facts => ({
       knownServers: ["https://10.0.0.5:15010"],
       directory: { path: STATE_DIR, uid: AGENT.uid, mode: 0o700 },
       files: [{ path: `${STATE_DIR}/host.json`, uid: AGENT.uid, mode: 0o600 }],
-      roots: [{ sha256: "ab".repeat(32), notAfterMs: NOW_MS + 3_650 * 24 * HOUR_MS }],
+      roots: [
+        { sha256: "ab".repeat(32), notBeforeMs: 0, notAfterMs: NOW_MS + 3_650 * 24 * HOUR_MS },
+      ],
       rootsPem: "",
       own: { cert: "", key: "" },
       damaged: [],

@@ -83,7 +83,7 @@ export async function viewedMesh(): Promise<ReportingMesh> {
   const { certificates, keyPem: key } = await testLeaf(
     await testCa(),
     ["shop.example.com"],
-    120 * HOUR_MS,
+    0.3 * HOUR_MS, // the last quarter, because it was issued an hour ago
   );
   const authorities = (await testCa("clients")).pem;
   await mesh.request("PUT", "/v1/secrets/shop", {
