@@ -196,7 +196,19 @@ tests:
         alertname: IronmeshCertificateNotRenewed
         exp_alerts:
           - exp_labels: { severity: critical, instance: a }
-            exp_annotations: { summary: "Less than a quarter of the certificate's life is left. Run `meshctl check` on the host." }
+            exp_annotations: { summary: "The certificate's renewal is overdue. Run `meshctl check` on the host." }
+  - name: a certificate of a week fires after 18 hours
+    interval: 1m
+    input_series:
+      - { series: 'ironmesh_certificate_issued_timestamp_seconds', values: "-64200x20" }
+      - { series: 'ironmesh_certificate_expiry_timestamp_seconds', values: "540600x20" }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: IronmeshCertificateNotRenewed, exp_alerts: [] }
+      - eval_time: 20m
+        alertname: IronmeshCertificateNotRenewed
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations: { summary: "The certificate's renewal is overdue. Run `meshctl check` on the host." }
   - name: authorities, gateway certificates and the token fire before they expire
     interval: 1m
     input_series:

@@ -121,14 +121,14 @@ groups:
         annotations:
           summary: The agent cannot write its state, so a restart would use older policies. Run `meshctl check` on the host.
       - alert: IronmeshCertificateNotRenewed
-        # Renewal begins at half of the lifetime.
+        # Renewal begins after 12 hours, or half of a shorter lifetime.
         expr: |
-          (ironmesh_certificate_expiry_timestamp_seconds - time())
-          / (ironmesh_certificate_expiry_timestamp_seconds - ironmesh_certificate_issued_timestamp_seconds) < 0.25
+          (time() - ironmesh_certificate_issued_timestamp_seconds)
+          / clamp_max(ironmesh_certificate_expiry_timestamp_seconds - ironmesh_certificate_issued_timestamp_seconds, 86400) > 0.75
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: Less than a quarter of the certificate's life is left. Run `meshctl check` on the host.
+          summary: The certificate's renewal is overdue. Run `meshctl check` on the host.
       - alert: IronmeshConnectionsNearLimit
         expr: ironmesh_open_connections / ironmesh_open_connections_limit > 0.9
         for: 5m

@@ -3,14 +3,14 @@
 import { X509Certificate } from "node:crypto";
 import type { CaWarning } from "#agent/api/session/session.ts";
 import { BACKDATE_MS } from "#agent/base/clock.ts";
-import { warningPeriodMs } from "#agent/base/expiry.ts";
+import { LEAF_LIFETIME_MAX_MS, warningPeriodMs } from "#agent/base/expiry.ts";
 import { type CaChain, type Intermediate, subjectOf } from "./ca-chain.ts";
 
 /** A new root may need a decision of the security team, so the warning comes early. */
 const ROOT_SOON_MS = 180 * 86_400_000;
 const INTERMEDIATE_SOON_MS = 90 * 86_400_000;
 /** From here on, a CA's end can shorten the certificates under it. */
-const SOON_MIN_MS = 7 * 86_400_000;
+const SOON_MIN_MS = LEAF_LIFETIME_MAX_MS;
 
 export interface CaExpiry {
   readonly kind: "root" | "intermediate";

@@ -72,10 +72,7 @@ export interface IssuerDeps {
   /** Present if Vault renews the intermediate. */
   readonly vault?: VaultStatus | undefined;
   readonly nowMs: () => number;
-  /**
-   * Lifetime of all certificates except the CA's own. Default: LEAF_LIFETIME_MS; shorter values are
-   * for tests.
-   */
+  /** Lifetime of all certificates except the CA's own. Default: LEAF_LIFETIME_MS. */
   readonly leafLifetimeMs?: number | undefined;
   /** Called for each certificate request, with undefined if it was signed. */
   readonly onRequest?: (refusal: IssueRefusal | undefined) => void;

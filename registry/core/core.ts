@@ -98,6 +98,7 @@ export async function openCore(
   const library = new ModuleLibrary({ bytesMax: STORED_BYTES_MAX }, state);
   stack.defer(() => library.stop());
   const returnGraceMs = config.returnGraceMs ?? RETURN_GRACE_DEFAULT_MS;
+  const renewableMs = state.issuer.leafLifetimeMs + returnGraceMs;
   const { trustDomain, outboundPolicy = "allow_any" } = config;
   const mesh = new Mesh(
     {
@@ -109,7 +110,7 @@ export async function openCore(
       hub,
       meshSessions,
       admitPlugins: pluginAdmission(config, library),
-      returnGraceMs,
+      renewableMs,
       predict: (change) => predict(change, { ...deps, hub, others }),
       onPublished: (published) => events.emit("published", published),
     },
@@ -131,6 +132,7 @@ export async function openCore(
     meshSessions,
     library,
     returnGraceMs,
+    renewableMs,
     mesh,
     changeAccess,
     userSessions,

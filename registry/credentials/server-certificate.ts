@@ -1,12 +1,12 @@
 // The config server's own certificate: renews it, and signs agents' manifests with its key.
 import type { Timer } from "#agent/base/clock.ts";
+import { renewalAgeMs } from "#agent/base/expiry.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { openSigningKey, signText } from "#agent/pki/signature.ts";
 import type { Issuer, ServerCredentials } from "#registry/ca/issuer.ts";
 import type { ManifestSigner } from "#registry/push/batch-signer.ts";
 
-const DAY_MS = 86_400_000;
 /** Interval at which to check the CA's files, the certificate and its names. */
 const CHECK_MS = 5_000;
 
@@ -59,7 +59,7 @@ export function startCertificateRenewal(
     const ageMs = clock.wallMs() - current.issuedAtMs;
     // A certificate that ends with the CA's chain cannot be extended.
     if (current.notAfterMs >= issuer.notAfterMs) return ageMs < 0;
-    return ageMs < 0 || ageMs >= Math.min(DAY_MS, (current.notAfterMs - current.issuedAtMs) / 2);
+    return ageMs < 0 || ageMs >= renewalAgeMs(current.notAfterMs - current.issuedAtMs);
   };
   /** An invalid CA file must not stop the renewal of the server's certificate. */
   const renewCa = async (): Promise<boolean> => {

@@ -177,7 +177,7 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
     atMs: clock.wallMs(),
     observedAddress: remoteAddress,
     requestSha256: hashOfSecret(csr),
-    returnGraceMs: deps.returnGraceMs,
+    renewableMs: deps.renewableMs,
   };
   // Check the token first: signing costs a thousand times more than a lookup, and this route is
   // unauthenticated.

@@ -1,6 +1,5 @@
 // Wires the life cycle of hosts into the server: joins, sessions, addresses, upgrades and removal.
 
-import { LEAF_LIFETIME_MS } from "#registry/ca/issuer.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { hostQueryTopics, topic } from "#registry/http/peers.ts";
 import {
@@ -29,7 +28,7 @@ export function hostsFeature(
 ) {
   const { config, hub, mesh, addresses } = core;
   const absent = new AbsentHosts(
-    { deferMaxMs: (config.certificateLifetimeMs ?? LEAF_LIFETIME_MS) + core.returnGraceMs },
+    { deferMaxMs: core.renewableMs },
     {
       ...core,
       hosts: () => (hub.isRestorePending ? [] : (hub.latest?.hosts ?? [])),

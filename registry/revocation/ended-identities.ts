@@ -1,16 +1,14 @@
 // The one place that turns a change of a host's record into revocations. Every commit and every join
 // passes through it, and stores the result in the same transaction. Pure.
 import { HOUR_MS, type Revocation } from "#agent/api/session/revocations.ts";
+import { LEAF_LIFETIME_MAX_MS } from "#agent/base/expiry.ts";
 import { generationOf, grantIdOf, membershipIdOf } from "#registry/ca/membership-serial.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 
-/** The longest lifetime of a leaf, whatever the server's option is now, and an hour for clock skew. */
-const LEAF_HOURS_MAX = 25;
-
 export interface RevocationContext {
   readonly atMs: number;
-  /** An expired host certificate can be renewed for this long, at a restored server too. */
-  readonly returnGraceMs?: number | undefined;
+  /** A host certificate can be renewed for this long after its issue, at a restored server too. */
+  readonly renewableMs?: number | undefined;
   /** No operator made the change. */
   readonly isRoutine?: boolean;
 }
@@ -19,10 +17,11 @@ export interface RevocationContext {
 export function revocationsOf(
   before: HostRecord | undefined,
   after: HostRecord | undefined,
-  { atMs, returnGraceMs = 0, isRoutine }: RevocationContext,
+  { atMs, renewableMs = 0, isRoutine }: RevocationContext,
 ): readonly Revocation[] {
   if (before === undefined) return [];
-  const expiresHour = Math.ceil((atMs + returnGraceMs) / HOUR_MS) + LEAF_HOURS_MAX;
+  // The lifetime may have been longer before, or at another server. One hour covers clock skew.
+  const expiresHour = Math.ceil((atMs + Math.max(LEAF_LIFETIME_MAX_MS, renewableMs)) / HOUR_MS) + 1;
   const common = { host: before.name, atMs: Math.floor(atMs), expiresHour };
   const id = membershipIdOf(before);
   if (after === undefined || membershipIdOf(after) !== id)

@@ -19,7 +19,7 @@ const LEFT: Revocation = {
   reason: "left",
   generation: 0,
   atMs,
-  expiresHour: 125,
+  expiresHour: 269,
 };
 const WITHDRAWN: Revocation = {
   ...LEFT,
@@ -44,6 +44,12 @@ test.each([
     ]);
   },
 );
+
+test("an entry outlasts the longest lifetime, and the time in which a host can renew", () => {
+  const hoursFor = (hours: number) =>
+    revocationsOf(host(), undefined, { atMs: 0, renewableMs: hours * HOUR_MS })[0]?.expiresHour;
+  expect([1, 192, 336].map(hoursFor)).toEqual([169, 193, 337]);
+});
 
 describe("a change of a host", () => {
   const withdrawal = { putHosts: [host({ serviceAccounts: [DB] })], actions: [] };

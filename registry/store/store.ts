@@ -372,7 +372,7 @@ export interface TokenUse {
   /** See HostRecord. */
   readonly joinKey?: string;
   /** For the revocation of a group member that this host replaces. Default: 0. */
-  readonly returnGraceMs?: number;
+  readonly renewableMs?: number;
 }
 
 export type TokenRefusal =

@@ -31,7 +31,13 @@ export const hostReport = z.object({
   problems: z.array(text).max(REPORT_PROBLEMS_MAX),
   /** The certificates in use. */
   certificates: z
-    .array(z.object({ identity: z.string().max(1_024), notAfterMs: amount }))
+    .array(
+      z.object({
+        identity: z.string().max(1_024),
+        issuedAtMs: amount.optional(),
+        notAfterMs: amount,
+      }),
+    )
     .max(REPORT_CERTIFICATES_MAX),
 });
 /** Self-reported data, which the server cannot verify. */

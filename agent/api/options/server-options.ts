@@ -1,6 +1,7 @@
 // The options of `meshctl server`. cli/options/server-options.ts reads them.
 
 import { SERVER_PORT } from "#agent/api/session/session.ts";
+import { LEAF_LIFETIME_MAX_MS } from "#agent/base/expiry.ts";
 import { duration } from "./duration-type.ts";
 import { choice, LOG_LEVEL_OPTION, type OptionTable } from "./option-table.ts";
 
@@ -127,11 +128,11 @@ export const SERVER_OPTIONS = {
     flags: "--new-epoch",
     help: "continue with a store that was restored by other tools; `meshctl server review` comes next",
   },
-  /** The bounds must match registry/ca/issuer.ts. */
+  /** The lower bound must match registry/ca/issuer.ts. */
   certificateLifetimeMs: {
     flags: "--certificate-lifetime <duration>",
-    help: "lifetime of all certificates, from 10s; meant for tests (default: one day)",
-    type: duration("10s", "24h"),
+    help: "lifetime of host and workload certificates, up to 7d; a longer one outlasts a longer outage of the servers, but a stolen key works longer (default: 24h)",
+    type: duration("10s", `${LEAF_LIFETIME_MAX_MS / 86_400_000}d`),
   },
   returnGraceMs: {
     flags: "--return-grace <duration>",

@@ -28,6 +28,6 @@ export function ownReport(
       .map((text) => text.slice(0, REPORT_TEXT_CHARS_MAX)),
     certificates: certificates
       .slice(0, REPORT_CERTIFICATES_MAX)
-      .map(({ identity, notAfterMs }) => ({ identity, notAfterMs })),
+      .map(({ identity, issuedAtMs, notAfterMs }) => ({ identity, issuedAtMs, notAfterMs })),
   };
 }

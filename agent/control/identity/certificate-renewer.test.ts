@@ -29,6 +29,7 @@ const root = (await createRoot({ trustDomain: "mesh.test", nowMs: 0, lifetimeMs:
  * Keys are numbered and certificates only name their identity, because the renewer parses neither.
  */
 class World {
+  lifetimeMs = LIFETIME;
   readonly clock = new VirtualClock();
   readonly disk = new Map<string, StoredIdentity>();
   readonly requests: string[][] = [];
@@ -74,7 +75,7 @@ class World {
   #validity() {
     const behindMs = this.serverBehindMs + (this.sharesClock ? 0 : this.clock.wallAheadMs);
     const signedAtMs = this.clock.wallMs() - behindMs;
-    return { notBeforeMs: signedAtMs - BACKDATE_MS, notAfterMs: signedAtMs + LIFETIME };
+    return { notBeforeMs: signedAtMs - BACKDATE_MS, notAfterMs: signedAtMs + this.lifetimeMs };
   }
 
   #post({ csrs }: CertificateRequest): Result<unknown, RequestFailure> {
@@ -174,6 +175,15 @@ test("a certificate is renewed with a new key between half and six tenths of its
   expect(world.requests.slice(1).flat().sort()).toEqual([A, HOST].sort());
   const keys = world.renewer.identities.map(({ keyPem }) => keyPem).sort();
   expect(keys).toEqual(["key 2", "key 3"]);
+});
+
+test("a certificate of a week is renewed as early as one of a day", async () => {
+  world.lifetimeMs = 7 * LIFETIME;
+  await world.renewer.setIdentities([A]);
+  await world.pass(11.9 * HOUR, 60_000);
+  expect(world.requests).toHaveLength(1);
+  await world.pass(2.6 * HOUR, 60_000);
+  expect(world.requests.slice(1).flat()).toContain(A);
 });
 
 test("renewAll renews all certificates before they are due", async () => {

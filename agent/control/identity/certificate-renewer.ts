@@ -1,8 +1,8 @@
 // Obtains and renews the certificates of this host and its workloads. Keys are generated locally,
-// and the config server signs them over mTLS. Renewal starts at half the lifetime, by proof of
+// and the config server signs them over mTLS. Renewal starts at renewalAgeMs(), by proof of
 // possession. One task runs at a time:
 //
-//   wanted --due--> requesting --issued and verified--> issued --half-life + jitter--> due
+//   wanted --due--> requesting --issued and verified--> issued --renewal age + jitter--> due
 //                      \--rejected or unreachable--> retry with backoff; the old certificate stays
 //
 // A rejected batch is retried one identity at a time, so that one identity outside the grant does
@@ -19,6 +19,7 @@ import { parseTrustUpdate, type Successor, type TrustUpdate } from "#agent/api/s
 import { Backoff } from "#agent/base/backoff.ts";
 import { BACKDATE_MS, type Random } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
+import { renewalAgeMs } from "#agent/base/expiry.ts";
 import { isTexts } from "#agent/base/format/json-values.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
@@ -71,11 +72,8 @@ export const URGENT_RETRY_MAX_MS = 10_000;
 export const POLL_INTERVAL_MS = 5_000;
 /** A change of the wall clock by more than this ends the backoff. */
 const CLOCK_STEP_MS = 60_000;
-/**
- * Spreads the renewals of hosts that joined together over this share of the lifetime, after its
- * midpoint.
- */
-const JITTER_SHARE = 0.1;
+/** Spreads the renewals of hosts that joined together over this share of the renewal age. */
+const JITTER_SHARE = 0.2;
 /** Renewal failures are logged as errors once less than this lifetime remains. */
 const ALARM_MS = 3_600_000;
 
@@ -282,7 +280,8 @@ export class CertificateRenewer {
     if (wanted === undefined) return;
     const { clock, random, files } = this.#deps;
     const signedAtMs = Math.min(current.issuedAtMs, current.notBeforeMs + BACKDATE_MS);
-    const afterMs = (current.notAfterMs - signedAtMs) * (0.5 + JITTER_SHARE * random.unit());
+    const afterMs =
+      renewalAgeMs(current.notAfterMs - signedAtMs) * (1 + JITTER_SHARE * random.unit());
     // If a new certificate looks due, the clocks differ, and an immediate renewal would not help.
     // Renewal is then due after half of the remaining time.
     const wallMs = clock.wallMs();

@@ -1,6 +1,7 @@
 // Checks this host's trusted roots, certificates and key file permissions.
 
-import { warningPeriodMs } from "#agent/base/expiry.ts";
+import { BACKDATE_MS } from "#agent/base/clock.ts";
+import { overdueLeftMs, warningPeriodMs } from "#agent/base/expiry.ts";
 import { agentOf, type Facts } from "#cli/check/facts.ts";
 import { type Finding, findingsFor } from "#cli/host/finding.ts";
 import type { FileMode, HostFiles, StoredCertificate } from "#cli/host/state.ts";
@@ -9,8 +10,6 @@ const { ok, warning, error, unseen } = findingsFor("trust");
 
 const OTHERS = 0o077;
 const ROOT_WARN_MS = 180 * 86_400_000;
-/** Renewal starts at half the lifetime. With less than this share left, renewal is failing. */
-const LATE_SHARE = 0.3;
 const JOIN = "meshctl join - # with a new token: meshctl host token create --host HOST";
 
 export function checkTrust(facts: Facts): readonly Finding[] {
@@ -98,7 +97,7 @@ function checkCertificate(
       `${identity} expired on ${date(notAfterMs)}: peers reject it`,
       `meshctl host renew # if the server refuses: ${JOIN}`,
     );
-  if (left < (notAfterMs - notBeforeMs) * LATE_SHARE)
+  if (left < overdueLeftMs(notAfterMs - notBeforeMs - BACKDATE_MS))
     return warning(
       "certificate",
       `${identity} should have been renewed by now, and expires on ${date(notAfterMs)}`,

@@ -1,6 +1,7 @@
 // Implements `meshctl config`: shows the compiled configuration that this host's agent is using.
 import type { Command } from "commander";
 import type { DnsNameStatus } from "#agent/api/session/admin.ts";
+import { renewalAgeMs } from "#agent/base/expiry.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import {
   type AddCommand,
@@ -75,8 +76,7 @@ export const addConfig: AddCommand = (program, cli) => {
         rows: certificates.map(({ identity, issuedAtMs, notAfterMs }) => [
           identity,
           notAfterMs > nowMs ? `${shortDuration(notAfterMs - nowMs)} left` : "EXPIRED",
-          // Renewal starts at half the lifetime, with jitter.
-          `in about ${shortDuration((issuedAtMs + notAfterMs) / 2 - nowMs)}`,
+          `in about ${shortDuration(issuedAtMs + renewalAgeMs(notAfterMs - issuedAtMs) - nowMs)}`,
         ]),
         empty: "no certificates yet",
       }));

@@ -18,7 +18,7 @@ export const addRenew: AddCommand = (program, cli) => {
     .command("renew")
     .summary("renew this host's keys and certificates now")
     .description(
-      "Renews the certificates of this host and its workloads, with new keys. Use it after a suspected key leak, or after restoring the server. The agent otherwise renews each certificate at half its lifetime. Open connections stay open.",
+      "Renews the certificates of this host and its workloads, with new keys. Use it after a suspected key leak, or after restoring the server. The agent otherwise renews each certificate after 12 hours, or half of a shorter lifetime. Open connections stay open.",
     )
     .addOption(adminOption())
     .action(async (options) => {

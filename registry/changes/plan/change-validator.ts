@@ -38,7 +38,7 @@ export interface ValidatorDeps {
   /** Absent: changes cannot be undone. */
   readonly cipher?: Sealing;
   /** See RevocationContext. */
-  readonly returnGraceMs?: number;
+  readonly renewableMs?: number;
 }
 
 export class ChangeValidator {
@@ -122,9 +122,9 @@ export class ChangeValidator {
   }
 
   #withRevocations(state: MeshState, computed: Computed, { user }: Author): Computed {
-    const { clock, returnGraceMs } = this.#deps;
+    const { clock, renewableMs } = this.#deps;
     const isRoutine = auditClassOf({ user, actions: computed.change.actions }) === "scaling";
-    const context = { atMs: clock.wallMs(), returnGraceMs, isRoutine };
+    const context = { atMs: clock.wallMs(), renewableMs, isRoutine };
     return { ...computed, change: withRevocations(state, computed.change, context) };
   }
 

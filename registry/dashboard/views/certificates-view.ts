@@ -2,6 +2,7 @@
 // certificates. It trusts an agent's report only for the identities in that host's grant.
 import type { CertificateRow, CertificatesPage, Expiry } from "#agent/api/operator/page-views.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import { overdueLeftMs } from "#agent/base/expiry.ts";
 import { isGranted } from "#registry/ca/issuer.ts";
 import { gatewayWarningMs } from "#registry/credentials/renewal.ts";
 import type { CredentialRoutesDeps } from "#registry/credentials/routes.ts";
@@ -9,8 +10,6 @@ import type { HostRecord, MeshState } from "#registry/store/store.ts";
 import type { AgentReports, Reported } from "./agent-reports.ts";
 import { meshReports } from "./host-share.ts";
 
-/** Renewal is due after 50 to 60 % of a lifetime. A certificate with less than this share left has missed it. */
-const OVERDUE_SHARE = 0.3;
 /** Limit on host and workload certificates in one response. */
 const LEAVES_MAX = 10_000;
 
@@ -31,8 +30,19 @@ function expiryOf(
   return { notAfterMs, state: leftMs <= 0 ? "expired" : leftMs < withinMs ? late : "valid" };
 }
 
-const leafExpiry = (notAfterMs: number, { issuer, clock }: CertificatesDeps): Expiry =>
-  expiryOf(notAfterMs, clock.wallMs(), "overdue", issuer.leafLifetimeMs * OVERDUE_SHARE);
+interface LeafDates {
+  /** Absent: the certificate counts as having the lifetime that is set now. */
+  readonly issuedAtMs?: number | undefined;
+  readonly notAfterMs: number;
+}
+
+function leafExpiry(
+  { issuedAtMs, notAfterMs }: LeafDates,
+  { issuer, clock }: CertificatesDeps,
+): Expiry {
+  const lifetimeMs = issuedAtMs === undefined ? issuer.leafLifetimeMs : notAfterMs - issuedAtMs;
+  return expiryOf(notAfterMs, clock.wallMs(), "overdue", overdueLeftMs(lifetimeMs));
+}
 
 export async function certificatesPage(deps: CertificatesDeps): Promise<CertificatesPage> {
   const [{ reports, missing }, state] = [await meshReports(deps), await deps.store.state()];
@@ -70,16 +80,16 @@ export function certificatesOfHost(
 ): CertificateRow[] {
   const { trustDomain } = deps.issuer;
   const own = hostIdentity(trustDomain, host.name);
-  const expiries = new Map(
-    reported?.ok ? reported.value.certificates.map((one) => [one.identity, one.notAfterMs]) : [],
+  const expiries = new Map<string, LeafDates>(
+    reported?.ok ? reported.value.certificates.map((one) => [one.identity, one]) : [],
   );
   const isReported = expiries.has(own);
   const seenMs = deps.hub.certificateExpiryOf(host.name);
-  if (!isReported && seenMs !== undefined) expiries.set(own, seenMs);
+  if (!isReported && seenMs !== undefined) expiries.set(own, { notAfterMs: seenMs });
   return [...expiries]
     .filter(([identity]) => isGranted(identity, host, trustDomain))
-    .map(([identity, notAfterMs]) => {
-      const expiry = leafExpiry(notAfterMs, deps);
+    .map(([identity, dates]) => {
+      const expiry = leafExpiry(dates, deps);
       const advice =
         expiry.state === "valid" ? "The agent renews it." : "Run `meshctl check` on the host.";
       return {
@@ -104,7 +114,7 @@ function ownRows(deps: CertificatesDeps): CertificateRow[] {
       note: action,
       ...expiryOf(notAfterMs, nowMs, "soon", soonMs),
     })),
-    { kind: "server", name: server.name, note, ...leafExpiry(server.notAfterMs, deps) },
+    { kind: "server", name: server.name, note, ...leafExpiry(server, deps) },
   ];
 }
 
