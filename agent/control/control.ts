@@ -157,6 +157,7 @@ export class Control implements Subsystem {
       files: deps.files,
       unstoredFrom: () => this.applier.unstoredFrom,
       trustSequence: () => this.identities.trustSequence,
+      firstExpiryMs: () => this.identities.firstExpiryMs,
       onChange: () => this.session.reportStorage(),
     });
     this.credentials = new GatewaySecrets(deps);

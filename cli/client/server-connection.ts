@@ -47,7 +47,7 @@ export class ServerNotTrusted extends CommandFailure {
   }
 }
 
-class ServerUnreachable extends CommandFailure {
+export class ServerUnreachable extends CommandFailure {
   constructor(url: URL, why: string) {
     super(
       `cannot reach the config server at ${url.host}: ${why}`,

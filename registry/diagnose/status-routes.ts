@@ -3,6 +3,7 @@
 import { Hono } from "hono";
 import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { LoginResponse, MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
+import type { CredentialView } from "#agent/api/session/credentials.ts";
 import { type MembersResponse, SERVER_MEMBER } from "#agent/api/session/gossip.ts";
 import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
 import type { ServerCore } from "#registry/core/core.ts";
@@ -42,13 +43,34 @@ function statusRoutes(deps: StatusDeps) {
     .post("/v1/login", (c) => reply<LoginResponse>(c, c.get("self")))
     .get("/v1/status", async (c) => {
       const status = await statusOf(deps);
-      const notices = await listNotices(await deps.store.state(), status.hosts);
-      return reply<MeshStatus>(c, { ...status, ...(notices.length > 0 && { notices }) });
+      const state = await deps.store.state();
+      const notices = await listNotices(state, status.hosts);
+      const withoutServer = firstExpiry(status, deps.secrets.views(state, deps.clock.wallMs()));
+      return reply<MeshStatus>(c, {
+        ...status,
+        ...(withoutServer && { withoutServer }),
+        ...(notices.length > 0 && { notices }),
+      });
     })
     .get("/v1/gateways", async (c) => reply(c, await gatewaysView(deps)))
     .get("/v1/members", (c) =>
       reply<MembersResponse>(c, { observer: SERVER_MEMBER, members: deps.members() }),
     );
+}
+
+function firstExpiry(
+  status: MeshStatus,
+  credentials: readonly CredentialView[],
+): MeshStatus["withoutServer"] {
+  const ofHosts = status.hosts.flatMap(({ name, isConnected, firstExpiryMs: untilMs }) =>
+    isConnected && untilMs !== undefined ? { untilMs, place: `host ${name}` } : [],
+  );
+  const ofGateways = credentials.flatMap(({ name, order, certificate, hosts }) =>
+    order && certificate && hosts.length > 0
+      ? { untilMs: certificate.notAfterMs, place: `secret ${name}` }
+      : [],
+  );
+  return [...ofHosts, ...ofGateways].sort((a, b) => a.untilMs - b.untilMs)[0];
 }
 
 /** The unprotected tasks, including those that the agents at all servers report. */

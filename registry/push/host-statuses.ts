@@ -47,6 +47,7 @@ export function hostStatuses(
       taskProblems: hub.sessionOf(name)?.taskProblems,
       warnings: hub.sessionOf(name)?.warnings,
       certificateExpiresAtMs: hub.certificateExpiryOf(name),
+      firstExpiryMs: status?.storage?.firstExpiryMs,
       // A host without a session may have been upgraded since it announced its capabilities.
       ...(status?.isConnected ? closedAt(hub, name) : {}),
       ...(copies.length === 0 ? {} : { copies }),

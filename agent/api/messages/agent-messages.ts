@@ -39,6 +39,8 @@ const storage = z.strictObject({
   trustSequence: z.int().nonnegative().optional(),
   /** Expiry of the host's own certificate on the disk, in Unix milliseconds. */
   certificateNotAfterMs: z.int().nonnegative().optional(),
+  /** The first expiry among the certificates of the host and its workloads, in Unix milliseconds. */
+  firstExpiryMs: z.int().nonnegative().max(1e15).optional(),
 });
 /** The part of an agent's state that would survive a restart (ADR 95). */
 export type StorageReport = Parsed<typeof storage>;

@@ -28,6 +28,8 @@ export const sessionStatus = z.strictObject({
   /** Why the agent rejected the latest version it was sent. */
   nack: z.strictObject({ version, reasons: reasons }).optional(),
   certificateExpiresAtMs: wallTime.optional(),
+  /** The first expiry among the certificates of the host and its workloads, in Unix milliseconds. */
+  firstExpiryMs: wallTime.optional(),
   /**
    * Resources that the host runs in a stricter, fail-closed form, because its agent cannot enforce
    * them fully. Absent: none.

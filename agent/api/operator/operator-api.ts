@@ -313,6 +313,11 @@ export interface MeshStatus {
   readonly groupWarnings?: readonly string[];
   /** Absent: none. */
   readonly caWarnings?: readonly CaWarning[];
+  /**
+   * The first certificate to expire if all servers stopped now, of a connected `host NAME` or an ACME
+   * `secret NAME`. Absent: there is none.
+   */
+  readonly withoutServer?: { readonly untilMs: number; readonly place: string };
   /** Gateway certificates that expire soon or have expired, earliest first. Absent: none. */
   readonly credentialsEnding?: readonly {
     readonly name: string;

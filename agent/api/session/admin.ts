@@ -38,6 +38,8 @@ export interface AgentStatus {
     readonly isConnected: boolean;
     readonly lastError: string | undefined;
   };
+  /** The first expiry among the certificates of the host and its workloads, in Unix milliseconds. */
+  readonly firstExpiryMs?: number | undefined;
   readonly workers: number;
   /** Maximum number of data threads under load. */
   readonly workersMax: number;

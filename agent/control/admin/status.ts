@@ -114,6 +114,7 @@ function statusOf(options: AgentOptions, deps: StatusDeps): AgentStatus {
       isConnected: session?.state === "open",
       lastError: session?.lastError,
     },
+    firstExpiryMs: control?.identities.firstExpiryMs,
     workers: threads.count,
     workersMax: threads.threadsMax,
     threadsReplaced: threads.restarts,

@@ -125,6 +125,14 @@ export class CertificateRenewer {
     return own === undefined ? others : [own, ...others];
   }
 
+  /** When the first certificate in use expires, in Unix milliseconds. Revoked ones do not count. */
+  get firstExpiryMs(): number | undefined {
+    const ends = this.identities.flatMap(({ isRevoked, notAfterMs }) =>
+      isRevoked ? [] : notAfterMs,
+    );
+    return ends.length === 0 ? undefined : Math.min(...ends);
+  }
+
   /** The host's own identity, which is presented to the config server. */
   get own(): IssuedIdentity | undefined {
     return this.#wanted.get(this.#own)?.inUse;

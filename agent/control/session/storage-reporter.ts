@@ -16,6 +16,8 @@ export interface StorageReporterDeps {
   unstoredFrom(): number | undefined;
   /** See CertificateRenewer.trustSequence. */
   trustSequence(): number | undefined;
+  /** See CertificateRenewer.firstExpiryMs. */
+  firstExpiryMs(): number | undefined;
   /** Called when the report may have changed. */
   onChange(): void;
 }
@@ -52,6 +54,7 @@ export class StorageReporter {
       unstoredFrom: this.#deps.unstoredFrom(),
       problem: this.#deps.files.problem?.slice(0, STORAGE_PROBLEM_CHARS_MAX),
       certificateNotAfterMs: this.#certificateNotAfterMs,
+      firstExpiryMs: this.#deps.firstExpiryMs(),
     };
   }
 }

@@ -5,7 +5,7 @@ import type { MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { isSetupWarning } from "#agent/api/session/admin.ts";
 import { drainedText } from "#agent/api/session/drain.ts";
-import { EXIT_FAILED } from "#cli/base/failure.ts";
+import { CommandFailure, EXIT_FAILED } from "#cli/base/failure.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -15,6 +15,7 @@ import {
   outputOption,
 } from "#cli/client/command-context.ts";
 import { adminOf, adminOption, agentOption, usesAgent } from "#cli/client/local-agent.ts";
+import { ServerUnreachable } from "#cli/client/server-connection.ts";
 import { examples } from "#cli/help/help.ts";
 import {
   certificateText,
@@ -30,7 +31,7 @@ const defineStatus = (program: Command) =>
     .command("status")
     .summary("show the status of the mesh, or of this host's agent")
     .description(
-      "Lists the mesh's problems, each with its place and the next action. Then shows each host's connection, configuration version and certificate, and the state of each service discovery source. Notices name policies that select nothing, ports that are open to all, and addresses that get plaintext. FAIL-CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if a problem is an error. Examples are traffic that fails or has stopped, a host that is down, or a rejected configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
+      "Lists the mesh's problems, each with its place and the next action. Then shows each host's connection, configuration version and certificate, and the state of each service discovery source. It also shows how long the mesh lasts without a server. Notices name policies that select nothing, ports that are open to all, and addresses that get plaintext. FAIL-CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if a problem is an error. Examples are traffic that fails or has stopped, a host that is down, or a rejected configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
     )
     .addOption(
       new Option(
@@ -60,7 +61,13 @@ export const addStatus: AddCommand = (program, cli) => {
 };
 
 async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<void> {
-  const status = await clientOf(cli, options).v1.status.$get();
+  const status = await clientOf(cli, options)
+    .v1.status.$get()
+    .catch((cause: unknown) => {
+      if (!(cause instanceof ServerUnreachable)) throw cause;
+      const next = "On a host, `meshctl status --agent` shows how long its certificates last";
+      throw new CommandFailure(cause.message, `${cause.hint}. ${next}`);
+    });
   const nowMs = cli.terminal.nowMs();
   for (const { severity, place, message, hint } of status.problems) {
     if (severity === "error") cli.setExitCode(EXIT_FAILED);
@@ -90,8 +97,28 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
   if (options.output !== "table") return;
   for (const host of status.hosts)
     for (const text of configProblems(host)) cli.terminal.out(clean(`${host.name}: ${text}`));
+  if (status.withoutServer !== undefined) {
+    const { untilMs, place } = status.withoutServer;
+    const lasts = `without a config server, the mesh lasts ${timeLeftText(untilMs, nowMs)}; then a certificate of ${place} expires`;
+    cli.terminal.out(clean(untilMs > nowMs ? lasts : `a certificate of ${place} has EXPIRED`));
+  }
   await printSources(cli, status, nowMs);
   printNotices(cli, status);
+}
+
+/** Rounds down, unlike shortDuration(), because operators plan by it. */
+function timeLeftText(untilMs: number, nowMs: number): string {
+  const minutes = Math.floor((untilMs - nowMs) / 60_000);
+  const hours = Math.floor(minutes / 60);
+  const left =
+    hours < 24 ? `${hours}h ${minutes % 60}m` : `${Math.floor(hours / 24)}d ${hours % 24}h`;
+  return `${left}, until ${new Date(untilMs).toISOString().slice(0, 16).replace("T", " ")} UTC`;
+}
+
+function certificateRows({ firstExpiryMs }: AgentStatus, nowMs: number): [string, string][] {
+  if (firstExpiryMs === undefined) return [];
+  const lasts = `last ${timeLeftText(firstExpiryMs, nowMs)}, without a config server`;
+  return [["certificates", firstExpiryMs > nowMs ? lasts : "EXPIRED: run `meshctl check`"]];
 }
 
 const NOTICES_PER_CODE_MAX = 10;
@@ -146,10 +173,10 @@ async function agentStatus(cli: CommandContext, options: StatusOptions): Promise
   const status = await adminOf(cli, options).status();
   const { problems, warnings = [] } = status;
   if (problems.length > 0 || !warnings.every(isSetupWarning)) cli.setExitCode(EXIT_FAILED);
-  await print(cli.terminal, options.output, status, () => agentTable(status));
+  await print(cli.terminal, options.output, status, () => agentTable(status, cli.terminal.nowMs()));
 }
 
-function agentTable(status: AgentStatus): Table {
+function agentTable(status: AgentStatus, nowMs: number): Table {
   const { server, redirect } = status;
   const rows: [string, string][] = [
     ["host", status.host],
@@ -172,6 +199,7 @@ function agentTable(status: AgentStatus): Table {
       "server",
       `${server.url} ${server.isConnected ? "connected" : `NOT connected: ${server.lastError ?? "trying"}`}`,
     ],
+    ...certificateRows(status, nowMs),
     [
       "traffic",
       `${status.openConnections} open connections, ${threadsOf(status)}, by ${status.io}`,

@@ -183,7 +183,7 @@ describe.skipIf(!can)("gateway certificate rotation", () => {
  * Starts the ACME server Pebble on host c, resolving names through the test's resolver. Returns its
  * directory URL. It replaces a running one, whose accounts are then lost.
  */
-async function startPebble(): Promise<string> {
+async function startPebble(lifetimeSeconds = 86_400): Promise<string> {
   if (acmeServer?.kill()) await once(acmeServer, "exit");
   const files = mesh.hosts.directory;
   const own = await testLeaf(authority, [ADDRESS.c]);
@@ -197,7 +197,7 @@ async function startPebble(): Promise<string> {
     privateKey: `${files}/pebble.key`,
     httpPort: 80,
     tlsPort: 443,
-    certificateValidityPeriod: 86_400,
+    certificateValidityPeriod: lifetimeSeconds,
   };
   writeFileSync(`${files}/pebble.json`, JSON.stringify({ pebble }));
   const command = ["pebble", "-config", `${files}/pebble.json`, "-dnsserver", `${ADDRESS.c}:53`];
@@ -256,7 +256,11 @@ fullTierTest(
     const first = (await presented())?.fingerprint256 ?? "";
     await expectNothingLost(first, again, 2, root);
     expect(await mesh.meshctl("status", "-o", "json")).not.toContain("secret_expiring");
-    await startPebble();
+    await startPebble(30);
     await again();
+    acmeServer?.kill();
+    expect(await mesh.meshctl("status")).toContain("a certificate of secret shop");
+    const isOverdue = async () => (await mesh.operate("status")).stderr.includes("ACME is overdue");
+    await eventually("status reports the missed renewal", isOverdue, 60_000);
   },
 );
