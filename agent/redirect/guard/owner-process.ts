@@ -27,7 +27,7 @@ export interface GuardOwnerConfig {
 }
 
 /**
- * nft waits with select(2), so its own descriptors must be below 1,024. These hold duplicates until
+ * nft waits with select(2), so its own descriptors must be below 1,024. These hold placeholders until
  * it starts, and the reserved sockets follow them.
  */
 const FREED_FDS = [3, 4, 5, 6, 7, 8, 9];
@@ -86,10 +86,9 @@ async function connectToOwner(
           ...["setpriv", `--reuid=${config.uid}`, `--regid=${config.uid}`, "--clear-groups"],
           ...["--inh-caps=-all,+net_admin", "--ambient-caps=-all,+net_admin"],
         ];
-  const reserved =
-    config.ports === undefined ? [] : reservePorts({ ...config.ports, uid: config.uid });
-  const duplicates = FREED_FDS.flatMap(() => reserved.slice(0, 1));
-  runner.detach([...asAgent, "sh", "-c", SCRIPT, "sh", config.path], [...duplicates, ...reserved]);
+  const { tcp = [], udp = [] } = config.ports ?? {};
+  const reserved = reservePorts({ tcp: [...FREED_FDS.map(() => 0), ...tcp], udp, uid: config.uid });
+  runner.detach([...asAgent, "sh", "-c", SCRIPT, "sh", config.path], reserved);
   for (const fd of reserved) closeListener(fd); // Deno's closeSync() handles only descriptors opened by node:fs
   for (let waitedMs = 0; waitedMs < STARTS_WITHIN_MS; waitedMs += POLL_MS) {
     await wait(POLL_MS);
