@@ -158,6 +158,7 @@ export class RelayHandover {
     loop.unwatch(fd); // the main thread registered it for this thread
     const stream = new TcpStream(loop, fd, IGNORE, { address, port }, false);
     stream.markCheckpointed(); // the previous process may still have it open
+    stream.liveness?.recover();
     const isOfContainer = call && localEnd(loop, fd).port === this.#config.containerPort;
     if (isOfContainer) calls.container.record(stream, call.to);
     calls.redirected.record(stream, isOfContainer ? undefined : call?.to, call?.workload);

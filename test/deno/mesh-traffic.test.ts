@@ -17,6 +17,10 @@ if (suite !== undefined) {
     expect(suite("traffic/socket-behavior")).toBe(6);
   });
 
+  test("a program's own keepalive decides", () => {
+    expect(suite("faults/twin-keepalive", "an outage ends")).toBe(1);
+  });
+
   test("datagrams keep their DSCP, ECN, TTL and boundaries", () => {
     expect(suite("traffic/datagram-behavior", "IPv4.*same DSCP")).toBe(1);
   });

@@ -1,6 +1,7 @@
 // Stream interfaces between the data path and the kernel. Streams have no buffers, and events
 // allocate nothing. agent/os implements them on epoll and the runtime's TLS.
 // test/support/network/memory-network.ts implements them in memory, on virtual time.
+import type { Liveness } from "./liveness.ts";
 import type { PeerExpiry } from "./peer-expiry.ts";
 import type {
   AgentChannel,
@@ -100,6 +101,8 @@ export interface Stream {
   readonly tlsControl?: TlsControl | undefined;
   readonly multiplexed?: Multiplexed | undefined;
   readonly http2Client?: Http2Client | undefined;
+  /** Undefined unless the stream is open. A socket allocates it on first use. */
+  readonly liveness?: Liveness | undefined;
 }
 
 /** A mux or HTTP/2 stream, which shares a connection with others. */

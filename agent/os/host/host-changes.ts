@@ -5,7 +5,7 @@
 import { realpathSync } from "node:fs";
 import { dirname } from "node:path";
 import { ARGUMENTS_AT, type Loop, SCRATCH_AT, type Watcher } from "#agent/os/loop/loop.ts";
-import { setOption } from "#agent/os/loop/socket.ts";
+import { attachFilter, type BpfInstruction, setOption } from "#agent/os/loop/socket.ts";
 import {
   AF_NETLINK,
   NETLINK_NETFILTER,
@@ -32,17 +32,15 @@ const NFTABLES_GROUP = 0x40;
 const QUEUE_BYTES = 16_384;
 const READ_BYTES = 4_096;
 
-const SO_ATTACH_FILTER = 26;
 const PASS = -1;
 const DROP = 0;
 /** Classic BPF (linux/filter.h): code, jump if true, jump if false, operand. */
-type Instruction = readonly [code: number, ifTrue: number, ifFalse: number, operand: number];
-const loadByte = (at: number): Instruction => [0x30, 0, 0, at];
-const isEqual = (value: number, ifTrue: number, ifFalse: number): Instruction => [
+const loadByte = (at: number): BpfInstruction => [0x30, 0, 0, at];
+const isEqual = (value: number, ifTrue: number, ifFalse: number): BpfInstruction => [
   ...([0x15, ifTrue, ifFalse] as const),
   value,
 ];
-const verdict = (value: number): Instruction => [0x06, 0, 0, value];
+const verdict = (value: number): BpfInstruction => [0x06, 0, 0, value];
 /** Low byte of nlmsg_type; x86-64 and arm64 are little-endian. */
 const TYPE_AT = 4;
 /** rtm_protocol, after struct nlmsghdr. */
@@ -142,29 +140,17 @@ export class HostChanges implements Watcher {
   }
 
   /** Returns the descriptor, or -1 if the kernel rejects the subscription. */
-  #listen(protocol: number, groups: number, filter: readonly Instruction[]): number {
+  #listen(protocol: number, groups: number, filter: readonly BpfInstruction[]): number {
     const { libc, arena } = this.#loop;
     const fd = openNetlink(libc, protocol);
     if (fd < 0) return -1;
     setOption(this.#loop, fd, SOL_SOCKET, SO_RCVBUF, QUEUE_BYTES);
-    this.#attach(fd, filter);
+    attachFilter(this.#loop, fd, filter);
     const word = ARGUMENTS_AT >> 2; // struct sockaddr_nl
     arena.words.set([AF_NETLINK, 0, groups], word);
     if (libc.bind(fd, this.#loop.at(ARGUMENTS_AT), 12) === 0) return fd;
     libc.close(fd);
     return -1;
-  }
-
-  #attach(fd: number, filter: readonly Instruction[]): void {
-    const { words, bytes } = this.#loop.arena;
-    filter.forEach(([code, ifTrue, ifFalse, operand], i) => {
-      const at = SCRATCH_AT + i * 8;
-      bytes.set([code, 0, ifTrue, ifFalse], at);
-      words[(at >> 2) + 1] = operand;
-    });
-    words.set([filter.length, 0, this.#loop.at(SCRATCH_AT), 0], ARGUMENTS_AT >> 2); // struct sock_fprog
-    const program = this.#loop.at(ARGUMENTS_AT);
-    this.#loop.libc.setsockopt(fd, SOL_SOCKET, SO_ATTACH_FILTER, program, 16);
   }
 
   /**

@@ -24,7 +24,6 @@ export type LocalPath =
 
 const IPPROTO_UDP = 17;
 const IPPROTO_RAW = 255;
-const SO_ATTACH_FILTER = 26;
 const SO_NAME_LO = 0x6f6c;
 const [LENGTH_AT, VALUE_AT, DATA_AT] = [32, 48, 64];
 let memory: Arena | undefined;
@@ -135,7 +134,7 @@ export class PathProbe {
       [0x06, 0],
     ];
     words.set(program.flat(), DATA_AT >> 2);
-    if (!this.#set(fd, C.SOL_SOCKET, SO_ATTACH_FILTER, program.length, 0, base + DATA_AT, 0))
+    if (!this.#set(fd, C.SOL_SOCKET, C.SO_ATTACH_FILTER, program.length, 0, base + DATA_AT, 0))
       return false;
     while (this.#libc.recv(fd, base + DATA_AT, 1, 0) >= 0);
     return true;

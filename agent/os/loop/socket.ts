@@ -20,6 +20,7 @@ import {
   IPV6_MTU,
   IPV6_TRANSPARENT,
   IPV6_V6ONLY,
+  SO_ATTACH_FILTER,
   SO_BINDTODEVICE,
   SO_ERROR,
   SO_KEEPALIVE,
@@ -66,6 +67,33 @@ export function setOption(
 ): number {
   loop.arena.words[VALUE_AT >> 2] = value;
   return loop.libc.setsockopt(fd, level, name, loop.at(VALUE_AT), 4);
+}
+
+/** Returns 0 if the call fails. */
+export function getOption(loop: Loop, fd: number, level: number, name: number): number {
+  loop.arena.words[LENGTH_AT >> 2] = 4;
+  const result = loop.libc.getsockopt(fd, level, name, loop.at(VALUE_AT), loop.at(LENGTH_AT));
+  return result === 0 ? (loop.arena.words[VALUE_AT >> 2] as number) : 0;
+}
+
+/** An instruction of classic BPF (struct sock_filter). */
+export type BpfInstruction = readonly [
+  code: number,
+  ifTrue: number,
+  ifFalse: number,
+  operand: number,
+];
+
+/** Replaces the socket's filter. On a TCP socket, newer kernels need CAP_NET_ADMIN for that. */
+export function attachFilter(loop: Loop, fd: number, program: readonly BpfInstruction[]): boolean {
+  const { words, bytes } = loop.arena;
+  program.forEach(([code, ifTrue, ifFalse, operand], i) => {
+    const at = VALUE_AT + i * 8;
+    bytes.set([code, 0, ifTrue, ifFalse], at);
+    words[(at >> 2) + 1] = operand;
+  });
+  words.set([program.length, 0, loop.at(VALUE_AT), 0], ARGUMENTS_AT >> 2); // struct sock_fprog
+  return loop.libc.setsockopt(fd, SOL_SOCKET, SO_ATTACH_FILTER, loop.at(ARGUMENTS_AT), 16) === 0;
 }
 
 /** Lets the socket use a non-local address (IP_TRANSPARENT). */
@@ -311,10 +339,7 @@ export function originalDestination(
 
 /** The kernel's path MTU for a connected socket, or 0 if it has no route. */
 export function pathMtu(loop: Loop, fd: number, isIpv6: boolean): number {
-  const [level, name] = isIpv6 ? [SOL_IPV6, IPV6_MTU] : [SOL_IP, IP_MTU];
-  loop.arena.words[LENGTH_AT >> 2] = 4;
-  const result = loop.libc.getsockopt(fd, level, name, loop.at(VALUE_AT), loop.at(LENGTH_AT));
-  return result === 0 ? (loop.arena.words[VALUE_AT >> 2] as number) : 0;
+  return getOption(loop, fd, isIpv6 ? SOL_IPV6 : SOL_IP, isIpv6 ? IPV6_MTU : IP_MTU);
 }
 
 /** Our own address and port on this socket. */
@@ -344,8 +369,6 @@ export function endsOf(
 
 /** Returns and clears the socket's pending error, if any. */
 export function takeError(loop: Loop, fd: number): string | undefined {
-  loop.arena.words[LENGTH_AT >> 2] = 4;
-  loop.libc.getsockopt(fd, SOL_SOCKET, SO_ERROR, loop.at(VALUE_AT), loop.at(LENGTH_AT));
-  const code = loop.arena.words[VALUE_AT >> 2] as number;
+  const code = getOption(loop, fd, SOL_SOCKET, SO_ERROR);
   return code === 0 ? undefined : errnoName(code);
 }

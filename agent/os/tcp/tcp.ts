@@ -64,6 +64,7 @@ import {
   SOL_TCP,
   TCP_NOTSENT_LOWAT,
 } from "#agent/os/sys/libc.ts";
+import { TcpLiveness } from "./tcp-liveness.ts";
 import { nextInput } from "./urgent-data.ts";
 
 /**
@@ -118,6 +119,7 @@ interface RareState {
   closeMode: "plain" | "guarded" | "shared";
   /** Cached, because an access log reads it for each request. */
   localEnd: string | undefined;
+  liveness: TcpLiveness | undefined;
 }
 
 /**
@@ -178,6 +180,12 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
 
   get socket(): SocketControl {
     return this;
+  }
+
+  get liveness(): TcpLiveness | undefined {
+    if (!this.isOpen) return undefined;
+    this.#rareState.liveness ??= new TcpLiveness(this.#loop, this.fd);
+    return this.#rareState.liveness;
   }
 
   get hasUnread(): boolean {
@@ -324,6 +332,7 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
 
   #deliver(at: number, count: number): void {
     const { bytes } = this.#loop.arena;
+    this.#rare?.liveness?.onRead();
     this.handler.onData(this, bytes, at, at + count);
     if (isPoisoned) bytes.fill(POISON, at, at + count + EDIT_HEADROOM);
   }
@@ -385,6 +394,7 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
 
   write(bytes: Uint8Array, start: number, end: number): number {
     const rare = this.#rare;
+    rare?.liveness?.onWrite();
     const before = rare?.bytesBeforeUrgent;
     if (rare === undefined || before === undefined) return this.#write(bytes, start, end);
     const count = before === 0 ? 0 : this.#write(bytes, start, Math.min(end, start + before));
@@ -518,6 +528,7 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
       bytesBeforeUrgent: undefined,
       closeMode: "plain",
       localEnd: undefined,
+      liveness: undefined,
     };
     return this.#rare;
   }
@@ -540,6 +551,7 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
 
   endWrite(): void {
     if (this.#state !== "open") return;
+    this.#rare?.liveness?.onWrite();
     if (this.#hasUnsent) this.#rareState.isEnding = true;
     else this.#loop.libc.shutdown(this.fd, SHUT_WR);
   }
@@ -560,6 +572,7 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
    * delivered all received data.
    */
   handOff(): number {
+    this.#rare?.liveness?.handOff();
     this.#state = "closed";
     this.#rare = undefined;
     this.#loop.unwatch(this.fd);
@@ -659,6 +672,7 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
 
   #release(isReset = false): void {
     if (this.#state === "closed") return;
+    this.#rare?.liveness?.stop();
     const closeMode = this.#rare?.closeMode;
     if (closeMode === "shared") {
       this.#loop.unwatch(this.fd); // epoll removes a socket only when its last copy is closed

@@ -4,8 +4,10 @@
 // The kernel's own times decide, so a late poll on a starved machine reports nothing. A peer that
 // only stops reading still replies to zero-window probes, and is not silent.
 import type { Timer } from "#agent/base/clock.ts";
-import { ARGUMENTS_AT, type Loop } from "#agent/os/loop/loop.ts";
-import { SOL_TCP, TCP_INFO } from "#agent/os/sys/libc.ts";
+import { type Liveness, SILENCE, type Silence } from "#agent/base/net/liveness.ts";
+import type { Loop } from "#agent/os/loop/loop.ts";
+import { unackedBytes } from "#agent/os/loop/shared-socket.ts";
+import { readTcpInfo, type TcpInfo } from "#agent/os/tcp/tcp-info.ts";
 
 /** A peer is silent if it acknowledges no data for this long. */
 const BUSY_SILENCE_MS = 2_000;
@@ -18,18 +20,7 @@ const BLACK_HOLE_RETRANSMITS = 4;
 /** A reachable peer sends at least a keepalive probe within this time. */
 const SEGMENT_GAP_MAX_MS = 2_000;
 
-// struct tcp_info (linux/tcp.h). Every supported kernel has these fields.
-const RETRANSMITS_AT = 2;
-const PROBES_AT = 3;
-const UNACKED_AT = 24;
-const LAST_DATA_RECEIVED_AT = 52;
-const LAST_ACK_RECEIVED_AT = 56;
-const SEGMENTS_IN_AT = 140;
-const INFO_BYTES = 144;
-const LENGTH_AT = ARGUMENTS_AT + 64;
-const INFO_AT = ARGUMENTS_AT + 128;
-
-export class SilenceWatch {
+export class SilenceWatch implements Liveness {
   readonly #loop: Loop;
   readonly #fd: number;
   readonly #onSilence: () => void;
@@ -58,6 +49,16 @@ export class SilenceWatch {
     return this.#isSilent;
   }
 
+  /** Unlike `isSilent`, it knows of a reply since the last poll. */
+  pollSilence(): Silence {
+    const info = this.#isSilent ? readTcpInfo(this.#loop, this.#fd) : undefined;
+    if (info === undefined || info.quietMs < BUSY_SILENCE_MS) return SILENCE.none;
+    return unackedBytes(this.#loop.scratch, this.#fd) === 0 ? SILENCE.idle : SILENCE.unacked;
+  }
+
+  /** The connection carries unrelated streams, or ends at a proxy. */
+  mute(): void {}
+
   onWrite(): void {
     if (this.#busySinceMs !== undefined) return;
     this.#busySinceMs = this.#loop.nowMs();
@@ -76,39 +77,29 @@ export class SilenceWatch {
 
   #poll(): void {
     const loop = this.#loop;
-    const { words, bytes } = loop.arena;
-    words[LENGTH_AT >> 2] = INFO_BYTES;
-    if (
-      loop.libc.getsockopt(this.#fd, SOL_TCP, TCP_INFO, loop.at(INFO_AT), loop.at(LENGTH_AT)) !== 0
-    )
-      return;
-    const quietMs = words[(INFO_AT + LAST_ACK_RECEIVED_AT) >> 2] as number;
-    const probes = bytes[INFO_AT + PROBES_AT] as number;
-    const isBusy =
-      words[(INFO_AT + UNACKED_AT) >> 2] !== 0 || (probes > 0 && this.#busySinceMs !== undefined);
+    const info = readTcpInfo(loop, this.#fd);
+    if (info === undefined) return;
+    const { quietMs, probes } = info;
+    const isBusy = info.unacked !== 0 || (probes > 0 && this.#busySinceMs !== undefined);
     // Retransmissions into a closed window are not counted (tcp_retransmit_timer). Data that has no
     // route stays unsent, and counts as probes.
-    const isRetrying = bytes[INFO_AT + RETRANSMITS_AT] !== 0 || probes >= PROBES_MIN;
+    const isRetrying = info.retransmits !== 0 || probes >= PROBES_MIN;
     const nowMs = loop.nowMs();
     this.#busySinceMs = isBusy ? (this.#busySinceMs ?? nowMs) : undefined;
     const unackedMs = Math.min(quietMs, nowMs - (this.#busySinceMs ?? nowMs));
     const wasSilent = this.#isSilent;
     this.#isSilent = isRetrying && (unackedMs >= BUSY_SILENCE_MS || quietMs >= IDLE_SILENCE_MS);
     this.#timer = this.#pollAfter(isBusy ? 0 : IDLE_SILENCE_MS - quietMs);
-    if (this.#detectBlackHole(nowMs)) this.#onBlackHole?.();
+    if (this.#detectBlackHole(info, nowMs)) this.#onBlackHole?.();
     if (this.#isSilent && !wasSilent) this.#onSilence();
   }
 
-  /** Uses the tcp_info of this poll. New data shows that the peer still gets our acknowledgements. */
-  #detectBlackHole(nowMs: number): boolean {
-    const { words, bytes } = this.#loop.arena;
-    const retransmits = bytes[INFO_AT + RETRANSMITS_AT] as number;
-    const segmentsIn = words[(INFO_AT + SEGMENTS_IN_AT) >> 2] as number;
+  /** New data shows that the peer still gets our acknowledgements. */
+  #detectBlackHole({ retransmits, segmentsIn, noDataMs }: TcpInfo, nowMs: number): boolean {
     if (segmentsIn !== this.#segmentsIn) this.#segmentInMs = nowMs;
     this.#segmentsIn = segmentsIn;
     this.#isOutage =
       retransmits > 0 && (this.#isOutage || nowMs - this.#segmentInMs >= SEGMENT_GAP_MAX_MS);
-    const noDataMs = words[(INFO_AT + LAST_DATA_RECEIVED_AT) >> 2] as number;
     if (retransmits === 0) this.#progressMs = nowMs;
     const hasNewData = nowMs - noDataMs > this.#progressMs + POLL_EVERY_MS;
     return retransmits >= BLACK_HOLE_RETRANSMITS && !this.#isOutage && hasNewData;

@@ -6,6 +6,7 @@
 // reports progress to our loop, or the thread would count as stalled (ADR 102).
 
 import type { X509Certificate } from "node:crypto";
+import type { Liveness } from "#agent/base/net/liveness.ts";
 import type {
   CloseReason,
   MeshPeer,
@@ -25,6 +26,7 @@ import { localEnd, localEndText, setLiveness, setOption } from "#agent/os/loop/s
 import { SOL_TCP, TCP_NOTSENT_LOWAT } from "#agent/os/sys/libc.ts";
 import { releaseChunk } from "#agent/os/sys/memory.ts";
 import { TcpStream } from "#agent/os/tcp/tcp.ts";
+import { TcpLiveness } from "#agent/os/tcp/tcp-liveness.ts";
 import {
   type ChainCertificate,
   certificateFacts,
@@ -126,6 +128,8 @@ export class TlsStream implements Stream, TlsControl {
   readonly #isWatched: boolean;
   /** Only towards an agent. */
   #watch: SilenceWatch | undefined;
+  /** Only towards an external peer. */
+  #liveness: TcpLiveness | undefined;
   #isOpen = false;
   #isClosed = false;
   #isPaused = false;
@@ -259,6 +263,17 @@ export class TlsStream implements Stream, TlsControl {
   get isSilent(): boolean {
     return this.#watch?.isSilent === true;
   }
+  get liveness(): Liveness | undefined {
+    if (!this.isOpen || this.#socket === undefined) return undefined;
+    if (this.#isWatched) return this.#watch;
+    this.#liveness ??= new TcpLiveness(this.#loop, this.#socket.fd);
+    return this.#liveness;
+  }
+  get unackedBytes(): number {
+    if (!this.isOpen || this.#socket === undefined) return 0;
+    this.#loop.batch?.run(); // on Deno the records go through a TcpStream
+    return unackedBytes(this.#loop.scratch, this.#socket.fd);
+  }
   watchSilence(): void {
     if (this.#socket === undefined || this.#isClosed) return;
     this.#watch ??= new SilenceWatch(
@@ -311,6 +326,7 @@ export class TlsStream implements Stream, TlsControl {
 
   received(chunk: Uint8Array): void {
     this.#loop.onProgress();
+    this.#liveness?.onRead();
     if (this.#isClosed || !this.#isOpen) releaseChunk(chunk);
     else if (this.#isPaused || this.#buffered.length > 0) this.#buffered.push(this.#counted(chunk));
     else this.#deliver(chunk);
@@ -384,6 +400,8 @@ export class TlsStream implements Stream, TlsControl {
     if (this.#isClosed) return;
     this.handshakeDone();
     this.#watch?.stop();
+    this.#liveness?.onClosed();
+    this.#liveness = undefined;
     // The runtime closes once both directions have ended, even if a paused handler has more to read.
     if (error === undefined && this.#hasEnded && this.#hasPeerEnded && !this.#hasDeliveredEnd) {
       this.#socket = undefined; // #catchUp() reports the close
@@ -403,6 +421,7 @@ export class TlsStream implements Stream, TlsControl {
     if (!this.#isOpen || this.#isClosed || socket === undefined) return 0;
     const from = bytes === this.#loop.arena.bytes ? this.#view : bytes;
     this.#watch?.onWrite();
+    this.#liveness?.onWrite();
     return Math.max(0, socket.write(from, start, end - start));
   }
   setUserTimeout(ms: number): void {
@@ -440,6 +459,7 @@ export class TlsStream implements Stream, TlsControl {
   endWrite(): void {
     if (!this.isOpen) return;
     this.#hasEnded = true;
+    this.#liveness?.onWrite();
     this.#socket?.shutdown();
   }
   close(): void {
@@ -447,6 +467,7 @@ export class TlsStream implements Stream, TlsControl {
     this.#setClosed();
     this.handshakeDone();
     this.#watch?.stop();
+    this.#liveness?.stop();
     this.#socket?.end();
   }
   /**
@@ -454,15 +475,14 @@ export class TlsStream implements Stream, TlsControl {
    * which does not pipeline and so has received every earlier response.
    */
   hasUndelivered(): boolean {
-    if (this.#isWatched || !this.isOpen || this.#socket === undefined) return false;
-    this.#loop.batch?.run(); // on Deno the records go through a TcpStream
-    return unackedBytes(this.#loop.scratch, this.#socket.fd) > 0;
+    return !this.#isWatched && this.unackedBytes > 0;
   }
   reset(): void {
     if (this.#isClosed) return;
     this.#setClosed();
     this.handshakeDone();
     this.#watch?.stop();
+    this.#liveness?.stop();
     this.#socket?.terminate();
   }
 }

@@ -7,6 +7,7 @@
 //   peer -> us:  none -> head -> body -> done        us -> peer:  head -> body -> done        both done: the stream is closed
 //   tunnel:      none -> asked -> open (bytes both ways, each direction closes separately, no further stream), or none if rejected
 
+import { type Liveness, SILENCE, type Silence } from "#agent/base/net/liveness.ts";
 import {
   type CloseReason,
   checkPartner,
@@ -67,7 +68,7 @@ export interface ParentConnection
   count(reason: string): void;
 }
 
-export abstract class VirtualConnection implements Stream, Multiplexed {
+export abstract class VirtualConnection implements Stream, Multiplexed, Liveness {
   handler: StreamHandler;
   readonly mesh: MeshPeer | undefined = undefined;
   /** The current stream, or 0 if there is none. */
@@ -115,6 +116,14 @@ export abstract class VirtualConnection implements Stream, Multiplexed {
   get isSilent(): boolean {
     return this.parent?.isSilent === true;
   }
+  get liveness(): Liveness | undefined {
+    return this.isOpen ? this : undefined;
+  }
+  pollSilence(nowMs: number): Silence {
+    return this.parent?.liveness?.pollSilence(nowMs) ?? SILENCE.none;
+  }
+  /** Other streams share the socket. Its peer learns of silence from its PINGs (ping-relay.ts). */
+  mute(): void {}
   get tls(): TlsFacts | undefined {
     return this.wire.tls;
   }

@@ -2,6 +2,7 @@
 // in an array and each holds its own index, because a Set costs 100 bytes per entry. One timer
 // scans for idle connections: with 5,000 of them, a timer each would use more memory than the
 // connections.
+import { MIRROR_EVERY_MS } from "#agent/base/net/liveness.ts";
 import type { MovedRelay } from "#agent/base/net/relay-state.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
 import type { Share } from "./caller-shares.ts";
@@ -66,6 +67,8 @@ export interface OpenConnection {
    * Called when a host goes down or recovers. Work that waits for a dead host picks another one.
    */
   hostsChanged?(): void;
+  /** Called every MIRROR_EVERY_MS. See agent/base/net/liveness.ts. Never closes the connection. */
+  mirrorSilence?(nowMs: number): void;
   /**
    * Closes an idle connection at its timeout, or before its peer's certificate ends. Otherwise
    * returns the time for that.
@@ -79,6 +82,8 @@ export interface OpenConnection {
  * scans, each of which visits all connections.
  */
 const LATENESS = 1 / 256;
+/** The connections that one step of the scan for silence visits. Muting one takes about 30 µs. */
+const SILENCE_STEP = 2_048;
 
 export class OpenConnections {
   readonly #connections: OpenConnection[] = [];
@@ -86,6 +91,10 @@ export class OpenConnections {
   readonly #callers: Share[] = [];
   readonly #idleTimeoutMs: number;
   readonly #idleScan: Deadline;
+  readonly #silenceScan: Deadline;
+  /** The index at which that scan continues, and the time at which it began. */
+  #silenceAt = 0;
+  #silenceStartMs = 0;
   readonly #now: () => number;
 
   constructor(
@@ -95,6 +104,7 @@ export class OpenConnections {
     this.#idleTimeoutMs = config.idleTimeoutMs;
     this.#now = deps.now;
     this.#idleScan = deps.deadline(() => this.#endIdle());
+    this.#silenceScan = deps.deadline(() => this.#mirrorSilence());
   }
 
   get size(): number {
@@ -106,6 +116,7 @@ export class OpenConnections {
     this.#connections.push(connection);
     this.#callers.push(caller);
     if (this.#idleScan.slot < 0) this.#idleScan.set(this.#now() + this.#idleTimeoutMs);
+    if (this.#silenceScan.slot < 0) this.#silenceScan.set(this.#now() + MIRROR_EVERY_MS);
   }
 
   /** Calls endIdle() after `ms` at the latest, but spends no more than one scan a second on that. */
@@ -150,6 +161,17 @@ export class OpenConnections {
   /** Returns a copy, so connections may open and close during iteration. */
   all(): readonly OpenConnection[] {
     return [...this.#connections];
+  }
+
+  #mirrorSilence(): void {
+    const nowMs = this.#now();
+    const [from, count] = [this.#silenceAt, this.#connections.length];
+    if (from === 0) this.#silenceStartMs = nowMs;
+    const to = Math.min(count, from + SILENCE_STEP);
+    this.#silenceAt = to < count ? to : 0;
+    if (to < count) this.#silenceScan.set(nowMs);
+    else if (count > 0) this.#silenceScan.set(this.#silenceStartMs + MIRROR_EVERY_MS);
+    for (let at = from; at < to; at++) this.#connections[at]?.mirrorSilence?.(nowMs);
   }
 
   #endIdle(): void {

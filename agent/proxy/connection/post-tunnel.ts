@@ -35,6 +35,9 @@ export class PostTunnel implements Stream, StreamHandler {
   get localEnd(): string | undefined {
     return this.#stream.localEnd;
   }
+  get liveness(): Stream["liveness"] {
+    return this.#stream.liveness;
+  }
   get peerAddress(): string {
     return this.#stream.peerAddress;
   }

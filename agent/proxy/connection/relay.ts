@@ -2,6 +2,7 @@
 // an Upgrade. For backpressure, each direction buffers at most the bytes of one event and pauses
 // its source until they are sent. A half-close is propagated, and the other direction stays open.
 
+import { mirrorSilence } from "#agent/base/net/liveness.ts";
 import {
   type CloseReason,
   type DialTarget,
@@ -418,6 +419,10 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     }
     if (this.#isDone || !isDialling || this.#hooks.isTargetDown?.() !== true) return;
     this.failDial("host_down");
+  }
+
+  mirrorSilence(nowMs: number): void {
+    mirrorSilence(this.#down.stream?.liveness, this.#up.stream?.liveness, true, nowMs);
   }
 
   /** Abandons the pending dial, and continues with the next endpoint. */

@@ -7,6 +7,7 @@
 //   head -> paused -> head                     the request waits for a decision (paused-request.ts)
 
 import { parseListenAddress } from "#agent/base/net/listen-address.ts";
+import { mirrorSilence } from "#agent/base/net/liveness.ts";
 import {
   AGENT_ALPN_PREFIX,
   type CloseReason,
@@ -436,6 +437,12 @@ export class HttpConnection
 
   get partner(): Stream | undefined {
     return this.#exchange?.attempts.stream;
+  }
+
+  /** Data still passes, or a silent client would make its server look slow. */
+  mirrorSilence(nowMs: number): void {
+    if (this.#exchange !== undefined)
+      mirrorSilence(this.#stream.liveness, this.partner?.liveness, false, nowMs);
   }
 
   get from(): Stream {

@@ -4,6 +4,7 @@
 //   owner <-> TunnelledTls <-> runtime's TLS <-> socket pair <-> mesh stream <-> the app's agent
 //
 // A socket pair cannot carry a reset, so TunnelledTls passes resets on itself.
+import type { Liveness } from "#agent/base/net/liveness.ts";
 import { type CloseReason, IGNORE, type Stream, type StreamHandler } from "#agent/base/net/net.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { moreLibc } from "#agent/os/loop/shared-socket.ts";
@@ -98,6 +99,10 @@ export class TunnelledTls extends TlsStream {
 
   override get localEnd(): string | undefined {
     return this.#mesh?.localEnd;
+  }
+
+  override get liveness(): Liveness | undefined {
+    return this.#mesh?.liveness;
   }
 
   /** The connection also ends with the certificate of the app's agent. */

@@ -41,6 +41,8 @@ export const FRAME = {
   peerCheck: 34,
   /** The reply to all earlier `peerCheck` frames of the stream. */
   peerAlive: 35,
+  /** Payload: the SILENCE of the program behind the sender, as a word. Repeated while that lasts. */
+  silence: 36,
 
   /** The sender's socket outlives its process, so wait for a resumption if that process exits. */
   checkpointed: 13,
@@ -143,6 +145,7 @@ const RULES: Readonly<Record<Exclude<FrameKind, typeof FRAME.data>, FrameRule>> 
   [FRAME.mark]: { bytes: WORD_BYTES },
   [FRAME.peerCheck]: {},
   [FRAME.peerAlive]: {},
+  [FRAME.silence]: { bytes: WORD_BYTES },
   [FRAME.ping]: { from: "dialler" },
   [FRAME.pong]: { from: "acceptor" },
   [FRAME.checkpointed]: {},

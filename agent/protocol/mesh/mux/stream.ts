@@ -8,6 +8,7 @@
 // session (resumption.ts).
 
 import type { PhaseDurations } from "#agent/base/format/phases.ts";
+import { type Liveness, MIRROR_EVERY_MS, SILENCE, type Silence } from "#agent/base/net/liveness.ts";
 import {
   checkPartner,
   hasMark,
@@ -44,6 +45,8 @@ import { sendUrgent } from "./urgent.ts";
 
 /** Below the interval at which http2/ping-relay.ts repeats a check. */
 const CHECK_GAP_MS = 100;
+/** A `silence` frame expires, because its sender may crash or continue with another request. */
+const SILENCE_VALID_MS = 3 * MIRROR_EVERY_MS;
 
 export interface MuxStreamDeps extends ReceiverDeps, ResumptionDeps<MuxStream> {
   /** Called if a TCP stream fails because its session has ended. */
@@ -72,7 +75,7 @@ interface ParentSession
   forget(stream: MuxStream): void;
 }
 
-export class MuxStream implements Stream, AgentChannel, Multiplexed {
+export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness {
   handler: StreamHandler;
   readonly type: StreamType;
   readonly deps: MuxStreamDeps;
@@ -102,6 +105,11 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed {
   #isUrgentDue = false;
   #onPeerAlive: (() => void) | undefined;
   #nextCheckMs = 0;
+  /** FrameWriter.wireBytes before the last data in this session. */
+  #lastDataAt = -1;
+  /** The last `silence` frame of the peer. */
+  #reported: { readonly silence: Silence; readonly untilMs: number } | undefined;
+  #isMuted = false;
   timing: PhaseDurations | undefined;
   mesh: MeshPeer | undefined;
   peerAddress = "";
@@ -159,6 +167,9 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed {
   }
   get multiplexed(): Multiplexed {
     return this;
+  }
+  get liveness(): Liveness | undefined {
+    return this.isOpen ? this : undefined;
   }
   get isRetiring(): boolean {
     return this.#session?.retirement !== "none";
@@ -259,6 +270,27 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed {
     }
   }
 
+  /** A stream without a session is not silent: the peer's agent may be restarting while its app runs. */
+  pollSilence(nowMs: number): Silence {
+    const session = this.isAttached ? this.#session : undefined;
+    const silence = session?.connection?.liveness?.pollSilence(nowMs) ?? SILENCE.none;
+    if (session === undefined || silence === SILENCE.none) {
+      const reported = this.#reported;
+      return reported !== undefined && nowMs < reported.untilMs ? reported.silence : SILENCE.none;
+    }
+    // The unacknowledged bytes of the connection may all belong to other streams.
+    const unackedBytes = session.connection?.tlsControl?.unackedBytes ?? 0;
+    const hasUnacked = session.writer.wireBytes - unackedBytes <= this.#lastDataAt;
+    return hasUnacked || this.#isWriteBlocked ? SILENCE.unacked : SILENCE.idle;
+  }
+
+  mute(silence: Silence): void {
+    const wasMuted = this.#isMuted;
+    this.#isMuted = silence !== SILENCE.none;
+    if ((wasMuted || this.#isMuted) && !this.isSuspended && !this.#session?.writer.isBlocked)
+      this.sendFrame(FRAME.silence, silence);
+  }
+
   ping(): void {
     if (!this.isOpen || !this.isAttached || this.awaitsPong) return;
     this.awaitsPong = true;
@@ -336,6 +368,7 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed {
     if (window.sendBytes < this.#sendBaseBytes)
       this.#release(this.#sendBaseBytes - window.sendBytes);
     this.#sendBaseBytes = window.sendBytes;
+    this.#lastDataAt = writer.wireBytes;
     const written = writer.writeData(this, bytes, start, Math.min(end, start + this.#sendCredit));
     this.#sendCredit -= written;
     return written;
@@ -385,6 +418,7 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed {
     request.id = 0;
     request.closeWith(undefined);
     this.#sendCredit = 0;
+    this.#lastDataAt = -1;
     this.receiver.credit = 0;
     this.awaitsPong = false; // the pong may be lost, and a peer that resumes has reached its app
     this.#owesPong = false;
@@ -510,12 +544,21 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed {
         this.#onPeerAlive?.();
         this.#onPeerAlive = undefined;
         return true;
+      case FRAME.silence:
+        return this.#onSilence(word);
       case FRAME.timingRequest:
         this.wantsTiming = true;
         return true;
       default:
         return this.resumption.onFrame(kind);
     }
+  }
+
+  #onSilence(word: number): boolean {
+    const silence = Object.values(SILENCE).find((value) => value === word);
+    if (silence === undefined) return false;
+    this.#reported = { silence, untilMs: this.deps.clock.nowMs() + SILENCE_VALID_MS };
+    return true;
   }
 
   #onMark(marks: number): boolean {

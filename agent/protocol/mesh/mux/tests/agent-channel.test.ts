@@ -1,6 +1,7 @@
 // The contracts of the capabilities AgentChannel and Multiplexed. marks.test.ts has the marks.
 import { expect, test } from "bun:test";
 import type { PhaseDurations } from "#agent/base/format/phases.ts";
+import { SILENCE, type Silence } from "#agent/base/net/liveness.ts";
 import { connectTcp, streamWorld } from "#test/support/network/mux-pair.ts";
 
 const DURATIONS: PhaseDurations = [1, 2, 3, 4, 5, 6, 7];
@@ -67,4 +68,24 @@ test("streams to one agent have the same parent, through which a check reaches t
   client.multiplexed?.checkPeer(() => confirmations++);
   world.clock.pass(100);
   expect([confirmations, client.multiplexed?.isRetiring]).toEqual([1, false]);
+});
+
+test("a muted stream is silent at the other agent, until that ends or is no longer repeated", () => {
+  const { world, client, server } = connect();
+  const after = (ms: number, silence?: Silence) => {
+    if (silence !== undefined) client.liveness?.mute(silence, true);
+    world.clock.pass(ms);
+    return server.liveness?.pollSilence(world.clock.nowMs());
+  };
+  expect(after(100, SILENCE.idle)).toBe(SILENCE.idle);
+  expect(after(100, SILENCE.none)).toBe(SILENCE.none);
+  expect(after(2_000, SILENCE.unacked)).toBe(SILENCE.unacked);
+  expect(after(2_000)).toBe(SILENCE.none);
+});
+
+test("an unknown kind of silence ends the session", () => {
+  const { world, client } = connect();
+  client.liveness?.mute(3 as Silence, true);
+  world.clock.pass(100);
+  expect(world.sessions[0]?.isOpen).toBe(false);
 });
