@@ -1,10 +1,11 @@
 // Limits how long a stream without a session waits for its peer to resume it. Only time in which the
 // peer could have done so counts. An outage therefore restarts the wait, until it would have ended
-// the session too.
+// the session too. An agent that does not run is in an outage while its port accepts connections,
+// because its service manager then holds its relays too.
 //
-// The dialling end notices an outage from its dials. The accepting end probes the peer's host.
+// The dialling end notices an outage from its dials. The accepting end probes the peer's agent.
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
-import { IGNORE, type Network } from "./net.ts";
+import { type CloseReason, IGNORE, type Network } from "./net.ts";
 import { userTimeoutMsOf } from "./user-timeout.ts";
 
 /** The wait after an agreed pause, and after a broken connection. */
@@ -18,13 +19,13 @@ const WAITS_MAX = 6;
 /** The interval and the timeout of probes. Most streams resume before the first one. */
 const PROBE_MS = 1_000;
 
-/** A host's response to a SYN for its mesh port. */
+/** The response to a probe of a host's mesh port. */
 export type ProbeResult = "listening" | "refused" | "unreachable";
 
 export interface PeerWaitsDeps {
   readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;
-  /** Runs probeHost(), and passes its result to onProbed(). */
+  /** Runs probeAgent(), and passes its result to onProbed(). */
   probe(address: string): void;
 }
 
@@ -142,10 +143,19 @@ export class PeerWaits {
   }
 }
 
+interface MeshPort {
+  readonly address: string;
+  readonly port: number;
+}
+interface ProbeDeps {
+  readonly network: Network;
+  readonly timers: Timers;
+}
+
 /** Calls `report` once, within a second. The peer's agent sees no connection. */
 export function probeHost(
-  to: { readonly address: string; readonly port: number },
-  { network, timers }: { readonly network: Network; readonly timers: Timers },
+  to: MeshPort,
+  { network, timers }: ProbeDeps,
   report: (result: ProbeResult) => void,
 ): void {
   const finish = (result: ProbeResult): void => {
@@ -159,8 +169,43 @@ export function probeHost(
     {
       ...IGNORE,
       onOpen: () => finish("listening"),
-      onClose: (_, reason) =>
-        finish("code" in reason && reason.code === "ECONNREFUSED" ? "refused" : "unreachable"),
+      onClose: (_, reason) => finish(failedDialResult(reason)),
     },
   );
 }
+
+/**
+ * Like probeHost(), but `listening` needs a running process. The kernel completes a handshake by
+ * itself, so the probe sends a FIN, and waits another second for the connection to be closed.
+ */
+export function probeAgent(
+  to: MeshPort,
+  { network, timers }: ProbeDeps,
+  report: (result: ProbeResult) => void,
+): void {
+  const finish = (result: ProbeResult): void => {
+    limit.cancel();
+    stream.reset();
+    report(result);
+  };
+  const startLimit = (): Timer => timers.after(PROBE_MS, () => finish("unreachable"));
+  let limit = startLimit();
+  let isConnected = false;
+  const stream = network.dial(
+    { ...to, is: "plain" },
+    {
+      ...IGNORE,
+      onOpen: () => {
+        isConnected = true;
+        limit.cancel();
+        limit = startLimit();
+        stream.endWrite();
+      },
+      onEnd: () => finish("listening"),
+      onClose: (_, reason) => finish(isConnected ? "listening" : failedDialResult(reason)),
+    },
+  );
+}
+
+const failedDialResult = (reason: CloseReason): ProbeResult =>
+  "code" in reason && reason.code === "ECONNREFUSED" ? "refused" : "unreachable";

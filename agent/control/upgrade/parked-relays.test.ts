@@ -27,8 +27,19 @@ function parking() {
     const down = { ...up, unread: { length } as Uint8Array };
     parked.add({ down, up, ageMs: 0, idleMs: 0, facts: {} } satisfies MovedRelay);
   };
-  return { parked, park, dropped };
+  return { clock, parked, park, dropped };
 }
+
+test("the wait of a stored relay begins when a slowly starting agent serves", () => {
+  const { clock, parked, park, dropped } = parking();
+  park("client", 0);
+  clock.pass(90_000);
+  parked.serve();
+  clock.pass(19_000);
+  expect(dropped).toEqual([]);
+  clock.pass(2_000);
+  expect(dropped).toEqual(["client"]);
+});
 
 test("a host that has filled the memory loses a relay to make space for another host's", () => {
   const { park, dropped } = parking();

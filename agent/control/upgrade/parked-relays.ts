@@ -14,6 +14,7 @@ import {
   type LinkHolder,
   type MovedRelay,
 } from "#agent/base/net/relay-state.ts";
+import { userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
 import type { Slots } from "#agent/base/slots.ts";
 
 export interface ParkedRelaysDeps extends PeerWaitsDeps {
@@ -52,7 +53,7 @@ const BYTES_MAX = 16 << 20;
 interface Parked {
   readonly relay: MovedRelay;
   readonly key: string | undefined;
-  readonly limit: Timer;
+  limit?: Timer;
 }
 
 export class ParkedRelays {
@@ -86,18 +87,28 @@ export class ParkedRelays {
     }
     const admission = this.#all.admit(callerOf(relay), () => true);
     if (typeof admission === "object") this.#drop(admission.evict, "overflow");
-    const { end } = relay.down;
-    const wait = {
-      address: end.peerAddress,
-      isAnnounced: end.is === "socket" || end.isAnnounced,
-      outlastsOutage: key === undefined ? undefined : () => true,
-    };
-    const limit = this.waits.start(wait, () => this.#drop(parked, "timeout"));
-    const parked: Parked = { relay, key, limit };
+    const parked: Parked = { relay, key };
+    this.#startWait(parked);
     this.#all.add(callerOf(relay), parked);
     if (key !== undefined) this.#byKey.set(key, parked);
     this.#count(relay, 1);
     if (key === undefined || this.#state !== "serving") this.#flushAfter(0);
+  }
+
+  /** No relay can resume while this agent starts or stops, so that time counts as an outage. */
+  #startWait(parked: Parked): void {
+    const { end } = parked.relay.down;
+    const wait = {
+      address: end.peerAddress,
+      isAnnounced: end.is === "socket" || end.isAnnounced,
+      outlastsOutage: parked.key === undefined ? undefined : () => true,
+    };
+    const onTimeout = (): void => this.#drop(parked, "timeout");
+    parked.limit?.cancel();
+    parked.limit =
+      this.#state === "holding"
+        ? this.#deps.timers.after(userTimeoutMsOf({}), onTimeout)
+        : this.waits.start(wait, onTimeout);
   }
 
   #makeRoomForBytes(relay: MovedRelay): boolean {
@@ -158,7 +169,7 @@ export class ParkedRelays {
   }
 
   serve(): void {
-    this.#state = "serving";
+    this.#setState("serving");
     this.flush();
   }
 
@@ -171,9 +182,11 @@ export class ParkedRelays {
     this.flush();
   }
 
-  /** Fails the pending claims. Their peers retry, and reach the next process. */
-  #setState(state: "holding" | PassOn): void {
+  /** Unless it serves, this fails the pending claims. Their peers retry, and reach the next process. */
+  #setState(state: "holding" | "serving" | PassOn): void {
     this.#state = state;
+    for (const parked of this.#all.all()) this.#startWait(parked);
+    if (state === "serving") return;
     for (const key of [...this.#claims.keys()]) this.#takeClaim(key)?.("unreachable");
   }
 
@@ -228,7 +241,7 @@ export class ParkedRelays {
   }
 
   #remove(parked: Parked): void {
-    parked.limit.cancel();
+    parked.limit?.cancel();
     this.#all.delete(callerOf(parked.relay), parked);
     if (parked.key !== undefined) this.#byKey.delete(parked.key);
     this.#count(parked.relay, -1);

@@ -351,7 +351,10 @@ export class MeshTls {
       if (!isCounted) acceptor.onRefused(peer);
       const isUnknown = isCounted && serverName !== "";
       const reason = isUnknown ? "unknown_server_name" : peer;
-      acceptor.onRefusedPeer(reason, stream.peerAddress, serverName, stream.foreignIdentity);
+      // A peer that leaves without a ClientHello was not rejected. probeAgent() does that.
+      const hasLeft = serverName === "" && (error as { code?: string })?.code === "ECONNRESET";
+      if (!hasLeft)
+        acceptor.onRefusedPeer(reason, stream.peerAddress, serverName, stream.foreignIdentity);
       stream.reset();
       return;
     }

@@ -363,12 +363,12 @@ describe("a reset ends", () => {
     }
   });
 
-  test("a connection within 10 s if a killed agent does not return, and at once if its port is closed", () => {
+  test("a connection after 15 minutes if a killed agent does not return, and at once if its port is closed", () => {
     const mesh = meshFor("mesh");
     const pair = mesh.connect("mesh");
     mesh.pass(KEPT_AFTER_MS);
-    mesh.called.kill(60_000);
-    mesh.pass(9_900);
+    mesh.called.kill(960_000);
+    mesh.pass(899_900);
     expect(pair.client.closed).toBeUndefined();
     mesh.pass(200);
     expect([pair.client.closed, mesh.caller.lost]).toEqual([RESET, ["timeout"]]);
@@ -380,6 +380,30 @@ describe("a reset ends", () => {
     mesh.pass(30);
     expect(next.client.closed).toEqual(RESET);
   });
+});
+
+for (const side of ["caller", "called"] as const)
+  test.each(KINDS)(`a %s connection outlasts 10 minutes without the ${side} agent`, (kind) => {
+    for (const fault of ["kill", "restart"] as const) {
+      const mesh = meshFor(kind);
+      const pair = mesh.connect(kind);
+      mesh.pass(KEPT_AFTER_MS);
+      mesh[side][fault](600_000);
+      mesh.pass(603_000);
+      expectAlive(mesh, pair);
+    }
+  });
+
+test("an app's connection ends 10 s after the client's agent has returned without it", () => {
+  const mesh = meshFor("mesh");
+  const { app } = mesh.connect("mesh");
+  mesh.pass(KEPT_AFTER_MS);
+  mesh.caller.store.clear();
+  mesh.caller.kill(60_000);
+  mesh.pass(60_000);
+  expect(app.closed).toBeUndefined();
+  mesh.pass(10_100);
+  expect([app.closed, mesh.called.lost]).toEqual([RESET, ["timeout"]]);
 });
 
 test("a link whose peer declines to pause continues in the old process", () => {

@@ -120,7 +120,7 @@ class AgentProcess {
         const dialled = network.dial(target, handler);
         if (target.is === "mesh" && target.dedicatedTo !== undefined) this.#host.dedicatedDials++;
         if (target.is === "mesh") this.#host.sessions.push(dialled);
-        if (target.is === "mesh" || target.isProbe) return this.track(dialled);
+        if (target.is === "mesh" || target.port === 15008) return this.track(dialled);
         const socket = this.own(this.#host.open(dialled));
         socket.handler = handler;
         return socket;
@@ -222,6 +222,7 @@ export class MovingHost {
       identityOf: () => SERVER_ID,
       accept: (stream) => this.#accept(stream),
     });
+    this.fabric.host(this.address).listen(15008, (stream) => this.#accept(stream));
     for (const stream of this.#queue.splice(0)) if (stream.isOpen) this.#accept(stream);
     return process;
   }
@@ -234,7 +235,8 @@ export class MovingHost {
       return;
     }
     stream.resume();
-    process.anyThread.acceptMesh(process.track(stream));
+    if (stream.mesh === undefined) stream.close();
+    else process.anyThread.acceptMesh(process.track(stream));
   }
 
   swap(snapshot: Snapshot): void {

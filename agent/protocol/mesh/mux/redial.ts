@@ -32,6 +32,8 @@ export interface RedialEvents<Request> {
 
 export const FIRST_RETRY_MS = 25;
 const RETRY_MS_MAX = 1_000;
+/** A running agent replies to an attempt sooner. The kernel acknowledges it for one that is stalled. */
+const REPLY_MS = 5_000;
 /** TCP's longest retransmission timeout (TCP_RTO_MAX). */
 const RTO_MS_MAX = 120_000;
 /**
@@ -46,7 +48,7 @@ export class Redial<Request extends Stream> {
   readonly #isAnnounced: boolean;
   readonly #deps: RedialDeps<Request>;
   readonly #events: RedialEvents<Request>;
-  /** Until this time, an unreachable peer extends `#limit`. It may not have noticed the loss. */
+  /** Until this time, a peer that is unreachable, or whose agent does not respond, extends `#limit`. */
   readonly #unreachableUntilMs: number;
   /** After an outage, our `pause` may wait in the old session for a retransmission until this time. */
   #pauseDueMs = 0;
@@ -54,6 +56,7 @@ export class Redial<Request extends Stream> {
   #retry: Timer | undefined;
   readonly #backoff = new Backoff({ baseMs: FIRST_RETRY_MS, maxMs: RETRY_MS_MAX });
   #attempt: Request | undefined;
+  #attemptMs = 0;
 
   constructor(
     link: Resume & { readonly target: MeshTarget; readonly isAnnounced: boolean },
@@ -65,9 +68,7 @@ export class Redial<Request extends Stream> {
     this.#isAnnounced = link.isAnnounced;
     this.#deps = deps;
     this.#events = events;
-    this.#unreachableUntilMs =
-      deps.clock.nowMs() +
-      (link.isAnnounced || link.lostSession !== undefined ? userTimeoutMsOf(link.target) : 0);
+    this.#unreachableUntilMs = deps.clock.nowMs() + userTimeoutMsOf(link.target);
     this.#limit = this.#wait();
     this.#dial();
   }
@@ -81,10 +82,16 @@ export class Redial<Request extends Stream> {
 
   #wait(): Timer {
     const peer = { address: this.#target.address, isAnnounced: this.#isAnnounced };
-    return this.#deps.waits.start(peer, () => this.#fail("timeout"));
+    return this.#deps.waits.start(peer, () => {
+      const nowMs = this.#deps.clock.nowMs();
+      const isStalled = nowMs - this.#attemptMs >= REPLY_MS;
+      if (isStalled && nowMs < this.#unreachableUntilMs) this.#limit = this.#wait();
+      else this.#fail("timeout");
+    });
   }
 
   #dial(): void {
+    this.#attemptMs = this.#deps.clock.nowMs();
     const attempt = this.#deps.dialResume(this.#target, this.#resume, {
       ...IGNORE,
       onOpen: () => this.#onAccepted(attempt),
