@@ -125,6 +125,7 @@ async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOpt
       meshPort: MESH_PORT,
       dnsPort: agent.DNS_PORT,
       resolvers: options.dns ? capturedOf(readHostResolvers()) : [],
+      searchDomains: readHostResolvers().searchDomains,
       hasIpv6: how.isBoot === true ? facts.kernelHasIpv6() : facts.listensIpv6(),
       exclusions: {
         uids: options.excludeUids,

@@ -12,6 +12,7 @@ import { applyGuarded, guardedStatus, removeGuarded } from "./guard/apply.ts";
 import { listBypasses } from "./guard/bypasses.ts";
 import { listPortConflicts } from "./guard/exemptions.ts";
 import { restrictToSupported } from "./guard/guard.ts";
+import { MeshNameCapture } from "./guard/mesh-names.ts";
 import { type GuardOwnerConfig, startGuardOwner } from "./guard/owner-process.ts";
 import { portsOf } from "./old-connections.ts";
 import { planRedirect, type RedirectPlan } from "./plan/plan.ts";
@@ -69,23 +70,31 @@ export async function runRedirect(
   const planned = await planOf(settings, deps);
   if (!planned.ok) return { is: "failed", reason: planned.error };
   const { plan, exceptions } = planned.value;
-  const without = exceptions.length === 0 ? "" : `; ${exceptions.join("; ")}`;
   if (verb === "plan")
     return {
       is: "done",
       text: `${describePlan(plan)}${exceptions.map((one) => `# ${one}\n`).join("")}`,
     };
-  if (verb === "apply") {
-    const how = { conntrack: new ConntrackSocket() };
-    const applied = await applyGuarded(plan, undefined, guardOwner, runner, how);
-    if (!applied.ok) return { is: "failed", reason: `${applied.error}; the host is unchanged` };
-    const { weakness } = applied.value;
-    return {
-      is: "done",
-      text: `${applied.value.hasChanged ? "applied" : "the rules are already as planned"}${without}${weakness === undefined ? "" : `; ${weakness}`}`,
-    };
-  }
+  if (verb === "apply") return await applyPlanned(planned.value, settings, runner);
   return await statusOf(planned.value, settings, runner);
+}
+
+async function applyPlanned(
+  { plan, snapshot, exceptions }: Planned,
+  settings: RedirectSettings,
+  runner: Runner,
+): Promise<RedirectOutcome> {
+  const how = { conntrack: new ConntrackSocket() };
+  const applied = await applyGuarded(plan, undefined, guardOwnerConfigOf(settings), runner, how);
+  if (!applied.ok) return { is: "failed", reason: `${applied.error}; the host is unchanged` };
+  const names = await new MeshNameCapture(runner).apply(plan, settings, snapshot);
+  const { hasChanged, weakness } = applied.value;
+  const result = hasChanged ? "applied" : "the rules are already as planned";
+  return {
+    is: "done",
+    text: [result, ...exceptions, ...(weakness === undefined ? [] : [weakness])].join("; "),
+    ...(!names.ok && { warnings: [names.error] }),
+  };
 }
 
 async function startOwnerOnly(

@@ -2,7 +2,7 @@
 // seconds, and the main thread renews it. If that thread is late, a libc timer renews it.
 // Capture therefore lasts while the process runs, and ends soon after a kill -9, a SIGSTOP or a
 // hang. Data threads must not renew it, because the kernel blocks them while another program changes
-// the firewall.
+// the firewall. Mesh names stay captured without the lease (guard/mesh-names.ts).
 import { SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { addressBytes } from "#agent/os/loop/address.ts";

@@ -24,6 +24,7 @@ import { restoreConntrackEntries } from "./guard/conntrack-restore.ts";
 import { OpenPorts } from "./guard/fail-open-ports.ts";
 import { FIREWALLD } from "./guard/firewalld.ts";
 import { listAntiSpoofing, restartGrace, restrictToSupported } from "./guard/guard.ts";
+import { MESH_NAMES_CHAIN, MeshNameCapture, removeMeshNames } from "./guard/mesh-names.ts";
 import type { GuardOwnerConfig } from "./guard/owner-process.ts";
 import { listRefused } from "./guard/refused.ts";
 import { isRemoved } from "./guard/removal.ts";
@@ -57,6 +58,11 @@ const TASK_POLLS_MAX = 600;
  * (agent/os/host/host-changes.ts).
  */
 const SLOW_POLL_MS = 10_000;
+
+const NAMES_UNGUARDED = {
+  message: "mesh names will reach the host's resolvers while the agent is down",
+  hint: "check that the kernel has the module nft_hash",
+};
 
 export interface RedirectReconcilerDeps {
   readonly kernel: KernelRules;
@@ -94,6 +100,9 @@ export class RedirectReconciler {
   readonly #driftDetector: DriftDetector;
   readonly #old: OldConnections;
   readonly #open: OpenPorts;
+  readonly #names: MeshNameCapture;
+  /** Outside the queue, because a large mesh has many names, and only an absent agent needs them. */
+  readonly #namesTask: PeriodicTask;
   readonly #sources: VirtualSources;
   #snapshot: Snapshot | undefined;
   /** The newest snapshot, which may still wait in the queue. A change of the host must not queue an older one behind it. */
@@ -128,6 +137,10 @@ export class RedirectReconciler {
     this.#deps = deps;
     this.#runner = deps.runner;
     this.#open = new OpenPorts(deps.runner);
+    this.#names = new MeshNameCapture(deps.runner);
+    this.#namesTask = new PeriodicTask({ warning: NAMES_UNGUARDED }, deps, () =>
+      this.#captureNames(),
+    );
     this.#sources = new VirtualSources(deps);
     this.#driftDetector = new DriftDetector({
       ...deps,
@@ -206,8 +219,25 @@ export class RedirectReconciler {
     hasSets: boolean,
   ): Promise<Result<void, string>> {
     this.#settings = { ...this.#settings, resolvers };
+    if (hasSets) void this.#namesTask.request();
     if (hasSets || this.#snapshot === undefined || this.#isStopped) return ok(undefined);
     return await this.apply(this.#newest ?? this.#snapshot);
+  }
+
+  useSearchDomains(searchDomains: readonly string[]): void {
+    this.#settings = { ...this.#settings, searchDomains };
+    void this.#namesTask.request();
+  }
+
+  async #captureNames(): Promise<void> {
+    const [plan, snapshot] = [this.#applied?.rules, this.#snapshot];
+    if (plan === undefined || snapshot === undefined) return;
+    if (this.#isStopped || this.isRemoved || this.isWithheld) return;
+    if (this.#deps.kernel.chainState(MESH_NAMES_CHAIN) === undefined) this.#names.forget();
+    const done = await this.#names.apply(plan, this.settings, snapshot);
+    // This task holds no lock, so a removal may have run meanwhile.
+    if (this.isRemoved) await removeMeshNames(this.#runner);
+    else if (!done.ok) throw new Error(done.error);
   }
 
   /**
@@ -218,6 +248,7 @@ export class RedirectReconciler {
     void this.updateSources();
     this.#driftDetector.checkNow();
     this.#updateDeviceRoutes();
+    if (this.#names.isApplied) void this.#namesTask.request();
     if (!this.#polls.isStopped) this.#pollOwners();
   }
 
@@ -263,6 +294,7 @@ export class RedirectReconciler {
     if (result.ok && !this.isRemoved && !this.isWithheld)
       await this.#old.update(snapshot, isRepair);
     if (!this.#isStopped) this.#resumeChecks(snapshot, result.ok);
+    if (result.ok) void this.#namesTask.request();
     if (result.ok) await this.updateSources(isRepair || this.#hasChanged);
     return result.ok ? ok(undefined) : result;
   }
@@ -292,6 +324,7 @@ export class RedirectReconciler {
   /** Resumes after stop(). */
   resume(): void {
     this.#isStopped = false;
+    this.#names.forget(); // a successor may have replaced the table
     void this.repair();
   }
 

@@ -37,6 +37,8 @@ export const WITHHELD =
 export interface RedirectSettings extends Omit<AgentPorts, "listenerRange">, RuleOptions {
   readonly agentUid: number;
   readonly hasIpv6: boolean;
+  /** Those of resolv.conf. Absent: none. */
+  readonly searchDomains?: readonly string[];
   /** Path of the command pipe of the guard's owner process. */
   readonly guardPipe: string;
 }

@@ -5,7 +5,9 @@ import { REFUSED_MARK } from "#agent/os/sys/marks.ts";
 import { applyRedirect } from "#agent/redirect/backends/apply.ts";
 import { applyGuarded, removeGuarded } from "#agent/redirect/guard/apply.ts";
 import { applyGuard } from "#agent/redirect/guard/guard.ts";
+import { MeshNameCapture } from "#agent/redirect/guard/mesh-names.ts";
 import { NO_OLDER } from "#agent/redirect/guard/ruleset.ts";
+import { service } from "#test/support/mesh/mesh-fixture.ts";
 import {
   type Actor,
   AGENT_UID,
@@ -227,8 +229,11 @@ function suite(backend: Backend): void {
 
   test("containers work as without a mesh when a firewall drops their input to the host", async () => {
     await dropInput("");
+    const services = [service({ names: ["declared.example.org"] })];
+    await new MeshNameCapture(lab.runner).apply(plan, plan, { services });
     const results = [await resolveName("example.org"), await resolveName("example.org")];
     expect(results[1]).toBe(ORDINARY);
+    expect(await resolveName("declared.example.org")).toBe(ORDINARY);
     for (let i = 0; i < 3; i++) await reaches(container, PEER.ip, ENDPOINT);
     await nft("delete table ip firewall");
   });

@@ -212,7 +212,7 @@ function large(): Stage[] {
     "test/fuzz/*",
   );
   const onHosts = files(
-    "test/e2e/faults/{seeded-faults,twin,stalled-readers,stalled-requests}",
+    "test/e2e/faults/{seeded-faults,twin,twin-restart,stalled-readers,stalled-requests}",
     "test/soak/soak",
     "test/e2e/security/port-access-fuzz",
   );

@@ -7,6 +7,7 @@ import type { ConfigUnit, UnitBody } from "#agent/api/session/session.ts";
 import type { SlotDraft } from "#agent/policy/compile/inputs/allocators.ts";
 import { splitServices, staysInCore } from "#agent/policy/compile/split-services.ts";
 import { type ReachContext, reachOf } from "#agent/policy/compile/unit-reach.ts";
+import { meshNames } from "#agent/policy/lookup/dns-names.ts";
 import { readinessKeyOf } from "#agent/policy/lookup/readiness.ts";
 import { keysOf, labelOf, type Part } from "#agent/policy/lookup/snapshot-parts.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
@@ -181,7 +182,7 @@ function tally(
   let names = before?.compiled.names ?? 0;
   const count = (part: Part, by: 1 | -1): void => {
     for (const service of part.services)
-      names = (names + by * hashOfText(service.names.join())) | 0;
+      names = (names + by * hashOfText(meshNames(service).join())) | 0;
     for (const fact of factsOf(part)) counts.set(fact, (counts.get(fact) ?? 0) + by);
   };
   for (const { part } of replaced) count(part, -1);

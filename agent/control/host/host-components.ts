@@ -79,7 +79,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     hostAddresses,
     onChange: (names) => {
       deps.onResolvers(names);
-      if (!isReplaced()) void redirect.useResolvers(names.captured);
+      if (!isReplaced()) void redirect.useResolvers(names.captured, names.searchDomains);
     },
   });
   const cgroups = new ContainerCgroups(deps.files);
@@ -97,7 +97,12 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
   });
   const redirect: HostRedirect = new HostRedirect(
     options,
-    { hasIpv6, resolvers: resolvers.names.captured, isSupervised: deps.isSupervised },
+    {
+      hasIpv6,
+      resolvers: resolvers.names.captured,
+      searchDomains: resolvers.names.searchDomains,
+      isSupervised: deps.isSupervised,
+    },
     {
       ...deps,
       onApplied: (snapshot, workloads) => selectors.update(snapshot, workloads),

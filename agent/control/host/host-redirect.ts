@@ -35,6 +35,7 @@ export interface HostRedirectFacts {
   readonly hasIpv6: boolean;
   /** Resolvers whose port 53 is redirected. If empty, DNS is not captured. */
   readonly resolvers: readonly string[];
+  readonly searchDomains: readonly string[];
   /** True if a service manager holds the agent's sockets and restarts it. */
   readonly isSupervised: boolean;
 }
@@ -252,8 +253,13 @@ export class HostRedirect implements Subsystem {
    * The rules use one set per address family. The set must exist before the lease adds a resolver
    * to it.
    */
-  async useResolvers(resolvers: readonly string[]): Promise<void> {
-    if (!this.#isWanted || resolvers.join() === this.#resolvers.join()) return;
+  async useResolvers(
+    resolvers: readonly string[],
+    searchDomains: readonly string[],
+  ): Promise<void> {
+    if (!this.#isWanted) return;
+    this.#reconciler.useSearchDomains(searchDomains);
+    if (resolvers.join() === this.#resolvers.join()) return;
     const hadFamily = (resolver: string): boolean =>
       this.#resolvers.some((other) => other.includes(":") === resolver.includes(":"));
     const hasSets = resolvers.every(hadFamily);

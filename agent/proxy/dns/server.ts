@@ -2,6 +2,7 @@
 // unchanged to the resolver that the program addressed. It keeps working when all config servers
 // are down. RFC 1035; RFC 5452 (random ids and ports).
 import { isIpv6Text, isVirtual } from "#agent/base/net/ip-text.ts";
+import { instanceNames } from "#agent/policy/lookup/dns-names.ts";
 import { labelOf, PART_KEYS, type Part } from "#agent/policy/lookup/snapshot-parts.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { idsAt, type PackedTable, readRow } from "#agent/policy/packed-table.ts";
@@ -330,17 +331,6 @@ function addressesOf(
   const vips = [vip4, isOwn ? undefined : vip6].filter((one) => one !== undefined);
   return vips.length === 0 ? undefined : vips;
 }
-
-/**
- * `HOST.NAME.NAMESPACE` and its longer forms, for each host of a headless service. `HOST.NAME` could
- * hide a real domain, and Consul reads the first label of its names as a tag.
- */
-const instanceNames = ({ names, instances = [] }: Service): (readonly [string, string])[] =>
-  instances.flatMap(({ host, address }) =>
-    names
-      .filter((name) => host !== "" && name.includes(".") && !name.endsWith(".service.consul"))
-      .map((name) => [`${host.toLowerCase()}.${name}`, address] as const),
-  );
 
 /**
  * Maximum snapshot parts whose names stay decompressed. Programs may resolve thousands of names

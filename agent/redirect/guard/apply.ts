@@ -30,6 +30,7 @@ import {
   removeGuard,
   unguardEndpoints,
 } from "./guard.ts";
+import { removeMeshNames } from "./mesh-names.ts";
 import { findOlder, olderForEndpoints, olderForPlan } from "./older-connections.ts";
 import type { GuardOwnerConfig } from "./owner-process.ts";
 import { clearRemovedMark, markRemoved } from "./removal.ts";
@@ -183,10 +184,10 @@ export async function removeGuarded(
   runner: Runner,
 ): Promise<Result<void, string>> {
   markRemoved(guardOwner);
+  const names = await removeMeshNames(runner);
   const guard = await removeGuard(guardOwner, runner);
   const redirect = await failIfKilled(runner, removeRedirect);
-  if (guard.ok || !redirect.ok) return redirect;
-  return guard;
+  return [redirect, guard].find((one) => !one.ok) ?? names;
 }
 
 export async function guardedStatus(

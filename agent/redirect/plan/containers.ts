@@ -160,7 +160,11 @@ const planDns = (input: RedirectInput): Chain[] => [
     name: "dns_containers_in",
     table: "mangle",
     entry: undefined,
-    rules: probeRules("udp", { is: "mark", mark: NAMES_MARK }),
+    rules: [
+      // Otherwise guard/mesh-names.ts would drop the query, as if the agent were down.
+      { ...markBypass(), matches: [udp, ...fromBlocked("udp")] },
+      ...probeRules("udp", { is: "mark", mark: NAMES_MARK }),
+    ],
   },
   {
     name: "dns_containers",

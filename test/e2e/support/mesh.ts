@@ -24,7 +24,7 @@ import { UID } from "./ports.ts";
 import { RESOURCES } from "./resources.ts";
 
 export type Member = "a" | "b";
-const CAPABILITIES = ["net_admin", "net_raw", "net_bind_service"];
+export const CAPABILITIES = ["net_admin", "net_raw", "net_bind_service"];
 const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
 
 export interface AccessLine {
@@ -148,10 +148,14 @@ export class Mesh {
     this.#commands.set(name, [copyDenoScript(this.hosts.publicDir.directory)]);
   }
 
-  startAgent(host: Member, env: As["env"] = {}): ChildProcess {
+  agentCommand(host: Member): readonly string[] {
     const args = ["--workers", "4", "--access-log", "on", ...this.#agentArgs[host]];
     const meshctl = this.#commands.get(host) ?? this.#meshctl;
-    const command = [...meshctl, "agent", ...this.#filesOf(host), ...args];
+    return [...meshctl, "agent", ...this.#filesOf(host), ...args];
+  }
+
+  startAgent(host: Member, env: As["env"] = {}): ChildProcess {
+    const command = this.agentCommand(host);
     const all = { IRONMESH_POISON: "1", ...env };
     const as = { uid: UID.agent, capabilities: CAPABILITIES, env: all };
     const child = this.hosts.spawn(host, command, { ...as, log: `agent-${host}` });
