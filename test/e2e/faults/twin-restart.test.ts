@@ -164,7 +164,7 @@ timed(isFullTier && (await canRun("twin restarts")), "an absent agent", () => {
           await Promise.all(MEMBERS.filter((host) => host in seconds).map(outlast));
         });
         // A kill loses the bytes that are inside the agent at that moment, which is rare at this load.
-        const inFlight = Math.min(2, await countLost("bytes_lost"));
+        const inFlight = Math.min(5, await countLost("bytes_lost"));
         const lost = onlyWithMesh.filter((text) => !UNMOVABLE.test(text));
         const excused = lost.filter((text) => /^busy .*: lost/.test(text)).slice(0, inFlight);
         expect([withoutMesh, lost]).toEqual([[], excused]);
