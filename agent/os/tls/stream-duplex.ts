@@ -22,7 +22,7 @@ export class StreamDuplex extends Duplex {
   #whenSent: (() => void) | undefined;
   /** Called whenever the stream has accepted all pending bytes. */
   onAllSent: () => void = () => {};
-  /** Called once, when the peer first sends data or closes. */
+  /** Called once, when the peer first sends data. If it closes before that, the stream is destroyed. */
   onFirst: (() => void) | undefined;
 
   constructor(loop: Loop, stream: Stream) {
@@ -46,8 +46,9 @@ export class StreamDuplex extends Duplex {
       },
       onWritable: () => this.#send(),
       onEnd: () => {
-        this.#notifyFirst();
-        this.push(null);
+        // Deno's TLS would wait for its handshake timeout.
+        if (this.onFirst !== undefined) this.destroy();
+        else this.push(null);
         this.#loop.yieldSoon();
       },
       onClose: (_stream, reason) => {

@@ -37,7 +37,7 @@ export class SupervisedAgent {
     this.#cgroup = `/sys/fs/cgroup/${namespace}`;
     const asAgent = enter(namespace, { uid: UID.agent, capabilities: CAPABILITIES });
     const unit = [
-      "[Unit]\nDefaultDependencies=no\nStartLimitIntervalSec=0\n[Service]",
+      "[Unit]\nDefaultDependencies=no\nStartLimitIntervalSec=0\n[Service]\nWorkingDirectory=/",
       ...(readFileSync("systemd/ironmesh-agent.service", "utf8").match(SUPERVISION) ?? []),
       `ExecStartPre=sh -c 'while [ -e ${directory}/hold ]; do sleep 0.1; done'`,
       `ExecStart=${[...asAgent, ...mesh.agentCommand(host)].join(" ")}`,
