@@ -29,6 +29,10 @@ if (suite !== undefined) {
     expect(suite("traffic/datagram-sizes", "IPv4.*1460")).toBe(1);
   });
 
+  test("QUIC's probes do not pass as fragments", () => {
+    expect(suite("faults/twin-path-mtu", "on the link: a download")).toBe(1);
+  });
+
   test("an agent checks requests with a rate limit service", () => {
     expect(suite("traffic/rate-limit-service", "^concurrent")).toBe(1);
   });

@@ -7,11 +7,14 @@ export const DATAGRAM_BYTES_MAX = 65_507;
 
 /**
  * The IP header fields that travel with a datagram. Bits 0 to 7 are the TOS or traffic class (DSCP
- * and ECN, RFC 3168 5). Bits 8 to 15 are the TTL or hop limit, or 0 for the default.
+ * and ECN, RFC 3168 5). Bits 8 to 15 are the TTL or hop limit, or 0 for the default. Bit 16 is
+ * REASSEMBLED.
  */
 export type IpFields = number;
 export const tosOf = (ipFields: IpFields): number => ipFields & 255;
-export const ttlOf = (ipFields: IpFields): number => ipFields >> 8;
+export const ttlOf = (ipFields: IpFields): number => (ipFields >> 8) & 255;
+/** The datagram reached the agent in IPv4 fragments. */
+export const REASSEMBLED = 1 << 16;
 
 /** A copy of a datagram that cannot be sent yet. */
 export interface QueuedDatagram {
@@ -51,13 +54,18 @@ export interface FormerPort {
   readonly isShared: boolean;
 }
 
-/** A socket between two agents. */
-export interface SessionSocket extends DatagramSocket {
-  /** The longest UDP payload that the kernel now sends unfragmented, or 0 without a route. */
-  pathBytes(): number;
+/** A socket to another agent, or to an endpoint without one. */
+export interface RemoteSocket extends DatagramSocket {
+  /**
+   * The longest UDP payload that the kernel sends unfragmented, or 0 without a route. The value is
+   * cached for a second, unless an ICMP error arrives or the caller sets `bypassesCache`.
+   */
+  pathBytes(bypassesCache?: boolean): number;
 }
 
 export interface AppSocket extends DatagramSocket {
+  /** Set if the app's replies have the client's address, and take the loopback route. */
+  readonly replyEnds?: ReplyEnds | undefined;
   /** Opens a socket on the same address and port, for all other senders. Undefined: it failed. */
   openUnconnected?(onDatagram: OnDatagramFrom): UnconnectedSocket | undefined;
 }
@@ -196,6 +204,17 @@ export interface DatagramCrypto {
   aead(key: Uint8Array): Aead;
 }
 
+/** The MTU of the routes by which local senders reach the agent. Lengths are UDP payloads. */
+export interface LoopbackMtu {
+  /** True if the kernel now fragments longer datagrams to `address`, unless their sender forbids it. */
+  isLimited(address: string, bytes: number): boolean;
+  /**
+   * Lowers the MTU for the destination of `ends`. Returns false for IPv6, if the link already
+   * enforces it, or if the path to one of `endpoints` carries more, which other flows may rely on.
+   */
+  limit(ends: ReplyEnds, bytes: number, endpoints: readonly string[]): boolean;
+}
+
 export interface DatagramNetwork {
   /** As Network.scratch. */
   readonly scratch: Scratch;
@@ -205,7 +224,7 @@ export interface DatagramNetwork {
     port: number,
     events: DatagramEvents,
     from?: FormerPort,
-  ): DatagramSocket | string;
+  ): RemoteSocket | string;
   callApp(call: AppCall, events: DatagramEvents): AppSocket | string;
   /**
    * Opens a UDP socket between the same two addresses as a mesh stream. `from` is the local port;
@@ -215,8 +234,9 @@ export interface DatagramNetwork {
     stream: Stream,
     ports: { readonly from: number | undefined; readonly to: number },
     events: DatagramEvents,
-  ): SessionSocket | string;
+  ): RemoteSocket | string;
   readonly crypto: DatagramCrypto;
+  readonly loopbackMtu: LoopbackMtu;
   replySender(from: OriginalDestination, to: OriginalDestination): ReplySender;
   /** Tells the local program at `client` that `port` is closed, by ICMP. It gets ECONNREFUSED. */
   refuse(port: OriginalDestination, client: OriginalDestination): void;

@@ -1,5 +1,5 @@
 // Reads and writes the ancillary data of UDP sockets (cmsg(3)), and the socket options for IpFields.
-import { type IpFields, tosOf, ttlOf } from "#agent/base/net/datagrams.ts";
+import { type IpFields, REASSEMBLED, tosOf, ttlOf } from "#agent/base/net/datagrams.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { setOption } from "#agent/os/loop/socket.ts";
 import { SOL_IP, SOL_IPV6 } from "#agent/os/sys/libc.ts";
@@ -7,6 +7,7 @@ import { SOL_IP, SOL_IPV6 } from "#agent/os/sys/libc.ts";
 /** Option numbers of ip(7) and ipv6(7). `tos` and `ttl` are also the types of control messages. */
 const IPV4 = { level: SOL_IP, tos: 1, ttl: 2, setTtl: 2, receiveTos: 13, receiveTtl: 12 };
 const IPV6 = { level: SOL_IPV6, tos: 67, ttl: 52, setTtl: 16, receiveTos: 66, receiveTtl: 51 };
+const IP_RECVFRAGSIZE = 25;
 export const IP_ORIGDSTADDR = 20;
 export const IPV6_ORIGDSTADDR = 74;
 export const SOL_UDP = 17;
@@ -15,8 +16,8 @@ export const UDP_GRO = 104;
 const HEADER_BYTES = 16;
 /** CMSG_SPACE of an int. */
 const INT_SPACE = 24;
-/** Room for two ints and a sockaddr_in6, or for three ints. */
-export const CONTROL_BYTES = 96;
+/** Room for two ints and a sockaddr_in6, or for four ints, or for three and a sockaddr_in. */
+export const CONTROL_BYTES = 104;
 
 /** The control messages of a socket's last recvmsg(). */
 export class ControlMessages {
@@ -37,6 +38,7 @@ export class ControlMessages {
       if (type === IPV4.tos || type === IPV6.tos) this.ipFields |= bytes[dataAt] as number;
       else if (type === IPV4.ttl || type === IPV6.ttl)
         this.ipFields |= (bytes[dataAt] as number) << 8;
+      else if (type === IP_RECVFRAGSIZE) this.ipFields |= REASSEMBLED;
       else if (type === UDP_GRO) this.segmentBytes = words[dataAt >> 2] as number;
       else if (type === IP_ORIGDSTADDR || type === IPV6_ORIGDSTADDR) this.originalAt = dataAt;
     }
@@ -48,6 +50,7 @@ export function receiveIpFields(loop: Loop, fd: number, isIpv6: boolean): void {
   const { level, receiveTos, receiveTtl } = isIpv6 ? IPV6 : IPV4;
   setOption(loop, fd, level, receiveTos, 1);
   setOption(loop, fd, level, receiveTtl, 1);
+  if (!isIpv6) setOption(loop, fd, level, IP_RECVFRAGSIZE, 1);
 }
 
 /** Sets the IpFields of all later datagrams. Costs one system call for each changed field. */

@@ -4,10 +4,10 @@ import type {
   AppSocket,
   DatagramEvents,
   DatagramNetwork,
-  DatagramSocket,
   FormerPort,
+  LoopbackMtu,
+  RemoteSocket,
   ReplySender,
-  SessionSocket,
 } from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination, Scratch, Stream } from "#agent/base/net/net.ts";
 import { type Loop, SCRATCH_AT, SCRATCH_BYTES } from "#agent/os/loop/loop.ts";
@@ -15,6 +15,7 @@ import type { AppDials } from "#agent/os/tcp/transparent-dial.ts";
 import { TlsStream } from "#agent/os/tls/tls-stream.ts";
 import { DatagramBatch } from "./datagram-batch.ts";
 import { DATAGRAM_CRYPTO } from "./datagram-crypto.ts";
+import { OsLoopbackMtu } from "./loopback-mtu.ts";
 import { RawSockets } from "./raw-sender.ts";
 import { callApp } from "./udp-apps.ts";
 import { UdpSocket } from "./udp-socket.ts";
@@ -22,6 +23,7 @@ import { UdpSocket } from "./udp-socket.ts";
 export class OsDatagrams implements DatagramNetwork {
   readonly scratch: Scratch;
   readonly crypto = DATAGRAM_CRYPTO;
+  readonly loopbackMtu: LoopbackMtu;
   readonly #loop: Loop;
   readonly #batch: DatagramBatch;
   readonly #replies: RawSockets;
@@ -32,6 +34,7 @@ export class OsDatagrams implements DatagramNetwork {
     this.#apps = apps;
     this.#batch = new DatagramBatch(loop);
     this.#replies = new RawSockets(loop);
+    this.loopbackMtu = new OsLoopbackMtu(loop, this.#replies);
     // The last 64 KiB are reserved for copies of outgoing data.
     const end = SCRATCH_AT + SCRATCH_BYTES - 65_536 - 64;
     this.scratch = { bytes: loop.arena.bytes, start: SCRATCH_AT, end };
@@ -42,7 +45,7 @@ export class OsDatagrams implements DatagramNetwork {
     port: number,
     events: DatagramEvents,
     former?: FormerPort,
-  ): DatagramSocket | string {
+  ): RemoteSocket | string {
     const from = former && { address: address.includes(":") ? "::" : "0.0.0.0", port: former.port };
     const path = { to: { address, port }, from, isExclusive: true, takesOver: former?.isShared };
     return UdpSocket.open(this.#loop, this.#batch, path, events);
@@ -56,7 +59,7 @@ export class OsDatagrams implements DatagramNetwork {
     stream: Stream,
     ports: { readonly from: number | undefined; readonly to: number },
     events: DatagramEvents,
-  ): SessionSocket | string {
+  ): RemoteSocket | string {
     const tls = meshStream(stream);
     const to = { address: tls.peerAddress, port: ports.to };
     // Each end accepts datagrams only from the other address of that connection.

@@ -45,7 +45,12 @@ export class RawSockets {
 
   /** Sends "port unreachable" from `port`, for a datagram that `client` sent there. */
   refuse(port: OriginalDestination, client: OriginalDestination): void {
-    this.#sender(port, client).sendPortUnreachable();
+    this.#sender(port, client).sendUnreachable();
+  }
+
+  /** The same for "fragmentation needed" (RFC 1191 4). IPv4 only. */
+  reportMtu(port: OriginalDestination, client: OriginalDestination, mtu: number): void {
+    this.#sender(port, client).sendUnreachable(mtu);
   }
 
   replySender(from: OriginalDestination, to: OriginalDestination): ReplySender {
@@ -131,7 +136,7 @@ class RawSender implements ReplySender {
    * RFC 792 and RFC 4443 3.1. It quotes the headers of an empty datagram in the opposite direction,
    * by which the kernel finds the socket.
    */
-  sendPortUnreachable(): void {
+  sendUnreachable(mtu?: number): void {
     const { bytes } = this.#loop.arena;
     const head = this.#head;
     const ipBytes = head.length - UDP_BYTES;
@@ -159,7 +164,8 @@ class RawSender implements ReplySender {
       swap(12, 4);
       writeU16(bytes, quoteAt + 2, head.length);
       bytes[PACKET_AT + 9] = IPPROTO_ICMP;
-      bytes.set([3, 3], icmpAt);
+      bytes.set([3, mtu === undefined ? 3 : 4], icmpAt);
+      writeU16(bytes, quoteAt - 2, mtu ?? 0);
     }
     this.#halves[(icmpAt + 2) >> 1] = checksumOf(sum + sumOf(this.#halves, icmpAt, icmpBytes));
     this.#sendPacket(ipBytes + icmpBytes);

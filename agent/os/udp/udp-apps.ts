@@ -6,9 +6,9 @@ import type { AppCall, AppSocket, DatagramEvents } from "#agent/base/net/datagra
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
-import { sourceTo } from "#agent/os/loop/socket.ts";
+import { type DialFrom, sourceTo } from "#agent/os/loop/socket.ts";
 import { listensEverywhere } from "#agent/os/netlink/socket-owner.ts";
-import { NEIGHBOUR_MARK, PUBLISHED_MARK } from "#agent/os/sys/marks.ts";
+import { APP_MARK, NEIGHBOUR_MARK, PUBLISHED_MARK } from "#agent/os/sys/marks.ts";
 import type { AppDials } from "#agent/os/tcp/transparent-dial.ts";
 import type { DatagramBatch } from "./datagram-batch.ts";
 import { type UdpPath, UdpSocket } from "./udp-socket.ts";
@@ -78,6 +78,7 @@ function openFlow(
   }
   return {
     localPort,
+    replyEnds: replyEndsOf(seen, replySource, localPort),
     send: (bytes, start, end, ipFields) => sender.send(bytes, start, end, ipFields),
     sharePort: () => sender.sharePort(),
     openUnconnected: (onDatagram) =>
@@ -101,3 +102,9 @@ function replySourceOf(loop: Loop, caller: string, app: OriginalDestination): Or
     ? { address: source, port: app.port }
     : app;
 }
+
+const replyEndsOf = (
+  { address, isNonLocal, mark }: DialFrom,
+  app: OriginalDestination,
+  port: number,
+) => (isNonLocal && mark === APP_MARK ? { from: app, to: { address, port } } : undefined);

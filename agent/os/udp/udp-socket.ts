@@ -5,7 +5,7 @@ import {
   DATAGRAM_BYTES_MAX,
   type DatagramEvents,
   type IpFields,
-  type SessionSocket,
+  type RemoteSocket,
 } from "#agent/base/net/datagrams.ts";
 import { writeSockaddr } from "#agent/os/loop/address.ts";
 import {
@@ -49,8 +49,7 @@ const READS_MAX = 64;
 const UDP_SEGMENT = 103;
 /** Also reports ICMP's "packet too big" for an earlier datagram, such as a path MTU probe. */
 const EMSGSIZE = 90;
-/** The IP and UDP headers. */
-const HEADERS_BYTES = { ipv4: 28, ipv6: 48 };
+const PATH_CACHE_MS = 1_000;
 /**
  * Longer datagrams are sent individually. Segments must fit the path MTU, or the kernel rejects the
  * batch.
@@ -116,7 +115,7 @@ export interface UdpPath {
   readonly mark?: number | undefined;
 }
 
-export class UdpSocket implements SessionSocket, Watcher, BatchedSocket {
+export class UdpSocket implements RemoteSocket, Watcher, BatchedSocket {
   readonly localPort: number;
   readonly #loop: Loop;
   readonly #fd: number;
@@ -135,6 +134,8 @@ export class UdpSocket implements SessionSocket, Watcher, BatchedSocket {
   readonly #received = new ControlMessages();
   /** The current socket options. They rarely change, so most datagrams cost nothing extra. */
   #ipFields: IpFields = 0;
+  #pathBytes = 0;
+  #pathExpiresMs = 0;
   #isClosed = false;
 
   private constructor(
@@ -168,7 +169,7 @@ export class UdpSocket implements SessionSocket, Watcher, BatchedSocket {
     setSendBuffer(loop, fd);
     receiveIpFields(loop, fd, isIpv6);
     if (path.usesGro === true) setOption(loop, fd, SOL_UDP, UDP_GRO, 1);
-    if (connect(loop, fd, path)) return new UdpSocket(loop, batch, { fd, to: path.to }, events);
+    if (connectPath(loop, fd, path)) return new UdpSocket(loop, batch, { fd, to: path.to }, events);
     const reason = errnoName(loop.errno());
     libc.close(fd);
     return reason;
@@ -179,12 +180,15 @@ export class UdpSocket implements SessionSocket, Watcher, BatchedSocket {
     setOption(this.#loop, this.#fd, SOL_SOCKET, SO_REUSEPORT, 1);
   }
 
-  pathBytes(): number {
+  pathBytes(bypassesCache = false): number {
+    const loop = this.#loop;
+    if (this.#isClosed) return 0;
+    if (!bypassesCache && loop.nowMs() < this.#pathExpiresMs) return this.#pathBytes;
+    this.#pathExpiresMs = loop.nowMs() + PATH_CACHE_MS;
     // IP_MTU reads the socket's cached route, which connect() refreshes.
-    if (this.#isClosed || !connect(this.#loop, this.#fd, { to: this.#to })) return 0;
-    const mtu = pathMtu(this.#loop, this.#fd, this.#isIpv6);
-    const headers = this.#isIpv6 ? HEADERS_BYTES.ipv6 : HEADERS_BYTES.ipv4;
-    return Math.max(0, Math.min(mtu - headers, DATAGRAM_BYTES_MAX));
+    const hasRoute = connectPath(loop, this.#fd, { to: this.#to });
+    this.#pathBytes = hasRoute ? readPathBytes(loop, this.#fd, this.#isIpv6) : 0;
+    return this.#pathBytes;
   }
 
   onReady(): void {
@@ -208,7 +212,8 @@ export class UdpSocket implements SessionSocket, Watcher, BatchedSocket {
 
   #onIcmpError(errno: number): void {
     if (errno === ECONNREFUSED) this.#events.onRefused();
-    else if (errno !== EMSGSIZE) this.#events.onNotSent(1);
+    else if (errno === EMSGSIZE) this.#pathExpiresMs = 0;
+    else this.#events.onNotSent(1);
   }
 
   /**
@@ -291,8 +296,16 @@ export class UdpSocket implements SessionSocket, Watcher, BatchedSocket {
     // Both errors refer to an earlier datagram, so this one is retried.
     const errno = this.#loop.errno();
     if (errno === ECONNREFUSED) this.#reportRefusal();
-    else if (errno !== EMSGSIZE) return false;
+    else if (errno !== EMSGSIZE || this.#hasStoppedFitting(length)) return false;
     return libc.send(this.#fd, this.#loop.at(at), length, 0) >= 0;
+  }
+
+  /**
+   * Call it after EMSGSIZE. True if the caller took this length for one packet, and the kernel would
+   * now fragment it. It may be an app's probe, so it is lost as it would have been at the router.
+   */
+  #hasStoppedFitting(length: number): boolean {
+    return length <= this.#pathBytes && length > this.pathBytes(true);
   }
 
   /** Deferred, because the handler may send or close while the batch is being flushed. */
@@ -312,7 +325,7 @@ export class UdpSocket implements SessionSocket, Watcher, BatchedSocket {
     queued.length = 0;
   }
 
-  /** Returns false if nothing was sent. */
+  /** Returns false if the datagrams must be sent individually. */
   #sendTogether(isRetry = false): boolean {
     const queued = this.#queued;
     const { words } = this.#loop.arena;
@@ -332,6 +345,10 @@ export class UdpSocket implements SessionSocket, Watcher, BatchedSocket {
     if (this.#loop.libc.sendmsg(this.#fd, this.#loop.at(MESSAGE_AT), 0) >= 0) return true;
     const errno = this.#loop.errno();
     if (errno === ECONNREFUSED) this.#reportRefusal();
+    if (errno === EMSGSIZE && this.#hasStoppedFitting(this.#firstBytes)) {
+      this.#events.onNotSent(queued.length);
+      return true;
+    }
     if (errno === EMSGSIZE && !isRetry) return this.#sendTogether(true);
     if (CANNOT_SEGMENT.includes(errno)) this.#isSegmenting = false;
     return false;
@@ -374,7 +391,14 @@ export function bindPath(loop: Loop, fd: number, path: UdpPath): boolean {
   return true;
 }
 
-function connect(loop: Loop, fd: number, path: UdpPath): boolean {
+/** The IP and UDP headers. */
+export const headerBytes = (isIpv6: boolean): number => (isIpv6 ? 48 : 28);
+
+/** The longest payload that a connected socket sends unfragmented. */
+export const readPathBytes = (loop: Loop, fd: number, isIpv6: boolean): number =>
+  Math.max(0, Math.min(pathMtu(loop, fd, isIpv6) - headerBytes(isIpv6), DATAGRAM_BYTES_MAX));
+
+export function connectPath(loop: Loop, fd: number, path: UdpPath): boolean {
   const { libc, arena } = loop;
   if (!bindPath(loop, fd, path)) return false;
   const length = writeSockaddr(arena.bytes, SOCKADDR_AT, path.to.address, path.to.port);

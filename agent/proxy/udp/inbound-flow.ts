@@ -18,6 +18,7 @@ import {
 } from "#agent/proxy/context/arrival.ts";
 import { type Refusal, refusalOf } from "#agent/proxy/inbound/tcp.ts";
 import { isSameOwner, SIP_IDLE_MS } from "./addressed-replies.ts";
+import { DontFragment, type Path } from "./dont-fragment.ts";
 import { FlowLimit } from "./flow-limit.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";
@@ -34,6 +35,8 @@ export interface InboundEnds {
   /** The source port of the client's agent, or of a client without an agent. */
   readonly peerPort: number;
   readonly record: PortRecord;
+  /** The path to a mesh client. */
+  readonly path?: Path | undefined;
   /** Called once, if a datagram must wait for the flow's former port. */
   onPortInUse?(): void;
   /** Tells a mesh client that the app's port is closed. */
@@ -57,6 +60,7 @@ export class InboundFlow implements Flow {
   #refusal: Refusal | undefined;
   readonly #limit: FlowLimit;
   #app: AppSocket | undefined;
+  #dontFragment: DontFragment | undefined;
   /** Set until the first datagram, which shows the protocol. */
   #detectProtocol: ((bytes: Uint8Array, start: number, end: number) => void) | undefined;
   sipPorts: SipPorts | undefined;
@@ -173,11 +177,13 @@ export class InboundFlow implements Flow {
       if (opened.localPort !== fromPort) this.#recordPort(opened.localPort);
       this.#family.opened();
       if (arrival.is !== "mesh") return;
+      this.#dontFragment = opened.replyEnds && new DontFragment(this.#udp, opened.replyEnds);
       this.#detectProtocol = (bytes, start, end) => {
         this.#detectProtocol = undefined;
-        if (isTftpRequest(bytes, start, end))
+        if (isTftpRequest(bytes, start, end)) {
           this.#app = new TftpSocket(opened, events, (sender) => this.#senderAt(sender, call));
-        else if (this.#inbound.at.port.mtls === "strict" && isSipMessage(bytes, start, end))
+          this.#dontFragment = undefined; // that socket reports no IpFields
+        } else if (this.#inbound.at.port.mtls === "strict" && isSipMessage(bytes, start, end))
           this.sipPorts ??= new SipPorts();
       };
     }
@@ -222,6 +228,7 @@ export class InboundFlow implements Flow {
     if (this.#refusal !== undefined) this.#udp.drops.add("denied");
     else if (this.#limit.refuses(this.lastMs)) this.#udp.drops.add("rate_limited");
     else if (this.#app?.send(bytes, start, end, ipFields) === true) {
+      this.#dontFragment?.onPeerDatagram();
       this.sipPorts?.read(bytes, start, end);
       this.#counters.received++;
       this.#counters.receivedBytes += end - start;
@@ -232,6 +239,8 @@ export class InboundFlow implements Flow {
   #onReply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
     this.#isUnreachable = false;
+    const { path } = this.#ends;
+    if (path && this.#dontFragment?.admits(end - start, ipFields, path) === false) return;
     // reply() counts a drop.
     if (this.#ends.reply(bytes, start, end, ipFields)) this.countReply(end - start);
   }

@@ -277,6 +277,7 @@ export class InboundSession extends ErrorBoundary {
         if (!this.#isRetired)
           this.#facts.onContinued({ key: this.#ends, inbound, hasDatagram: true });
       },
+      path: this.#transport,
       refuse: () => this.#refuse(id),
       reply: (bytes, start, end, ipFields) => this.#reply(id, bytes, start, end, ipFields),
     });

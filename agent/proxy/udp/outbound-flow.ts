@@ -20,6 +20,7 @@ import { isDown } from "#agent/resilience/host-health.ts";
 import { FAILOVERS_MAX } from "#agent/resilience/retry.ts";
 import { SIP_IDLE_MS } from "./addressed-replies.ts";
 import { type UdpPlan, udpPlanFor } from "./destination.ts";
+import { DontFragment, type Path } from "./dont-fragment.ts";
 import { EarlyDatagrams } from "./early-datagrams.ts";
 import type { CheckedFlow } from "./endpoint-check.ts";
 import type { FlowAffinity } from "./flow-affinity.ts";
@@ -72,6 +73,8 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   /** True if the flow began in another process or thread. */
   readonly #isContinued: boolean;
   readonly #replySender: ReplySender;
+  /** Undefined unless the sender is a program of this host. */
+  readonly #dontFragment: DontFragment | undefined;
   readonly #startMs: number;
   readonly #queue: QueuedDatagram[] = [];
   readonly #counters: FlowCounters = { receivedBytes: 0, sentBytes: 0, received: 0, sent: 0 };
@@ -135,6 +138,11 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     this.#ends = ends;
     this.#replySender =
       ends.gatewayClient?.replySender ?? udp.datagrams.replySender(ends.original, ends.from);
+    this.#dontFragment =
+      this.program &&
+      new DontFragment(udp, { from: ends.from, to: ends.original }, () =>
+        this.#pinned ? [] : this.#cluster.view.targets.map(({ dialOpaque }) => dialOpaque.address),
+      );
     this.#startMs = udp.proxy.context.nowMs();
     this.lastMs = this.#startMs;
   }
@@ -331,8 +339,25 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
       const datagram = { bytes: bytes.slice(start, end), ipFields };
       if (session === undefined) this.#onDialFailed([datagram]);
       else this.#enqueue(session, datagram);
-    } else if (by.send(this.id, bytes, start, end, ipFields))
+    } else this.#sendOn(by, bytes, start, end, ipFields);
+  }
+
+  #sendOn(
+    session: OutboundSession,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    ipFields: IpFields,
+  ): void {
+    if (
+      this.#admits(end - start, ipFields, session) &&
+      session.send(this.id, bytes, start, end, ipFields)
+    )
       this.#passed(bytes, start, end, ipFields);
+  }
+
+  #admits(length: number, ipFields: IpFields, path: Path): boolean {
+    return this.#dontFragment?.admits(length, ipFields, path) ?? true;
   }
 
   #join(dial: MeshTarget): OutboundSession | undefined {
@@ -380,8 +405,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     this.#reportSuccess();
     for (const { bytes, ipFields } of this.#queue.splice(0)) {
       session.queuedBytes -= memoryOf(bytes);
-      if (session.send(this.id, bytes, 0, bytes.length, ipFields))
-        this.#passed(bytes, 0, bytes.length, ipFields);
+      this.#sendOn(session, bytes, 0, bytes.length, ipFields);
     }
   }
 
@@ -396,6 +420,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     if (this.#counters.sent === 0) this.#reportSuccess();
     this.#first = undefined;
     this.#tried = undefined;
+    this.#dontFragment?.onPeerDatagram();
     this.#deliver(bytes, start, end, ipFields, port);
   }
 
@@ -559,6 +584,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
       this.#drop("unreachable");
       return;
     }
+    if (!this.#admits(end - start, ipFields, this.#plain)) return;
     if (this.#plain.send(bytes, start, end, ipFields)) this.#passed(bytes, start, end, ipFields);
     else this.#drop("not_sent");
   }

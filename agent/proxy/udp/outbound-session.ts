@@ -6,7 +6,7 @@
 //
 // A ready session replaces its keys in place, so that the app sees no new source port
 // (docs/design/mesh-protocol.md). For the same reason it outlasts an outage of up to outageMs.
-import type { IpFields, SessionSocket } from "#agent/base/net/datagrams.ts";
+import type { IpFields, RemoteSocket } from "#agent/base/net/datagrams.ts";
 import { handshakeGraceMs, type MeshTarget, type Stream } from "#agent/base/net/net.ts";
 import { probeHost } from "#agent/base/net/peer-waits.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
@@ -72,7 +72,7 @@ export class OutboundSession extends ErrorBoundary {
   readonly #peerSecret = new MessageBuffer(SECRET_BYTES);
   #stream: Stream;
   #isExtended = false;
-  #socket: SessionSocket | undefined;
+  #socket: RemoteSocket | undefined;
   #keys: KeyPhases | undefined;
   #transport: SessionTransport | undefined;
   #rekey: RekeyConnection | undefined;
@@ -214,6 +214,10 @@ export class OutboundSession extends ErrorBoundary {
     const isSent = this.#transport?.send(flow, bytes, start, end, ipFields) === true;
     if (this.state === "ready") this.#path.sent();
     return isSent;
+  }
+
+  pathBytes(bypassesCache?: boolean): number {
+    return this.#transport?.pathBytes(bypassesCache) ?? 0;
   }
 
   /** Makes flows dial again, and keeps receiving for lingerMs. See `sendsWhileRetired`. */

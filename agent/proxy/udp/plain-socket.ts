@@ -1,6 +1,6 @@
 // The socket of an outbound flow to an endpoint without an agent. It keeps its source port across
 // processes (source-ports.ts).
-import type { DatagramEvents, DatagramSocket, IpFields } from "#agent/base/net/datagrams.ts";
+import type { DatagramEvents, IpFields, RemoteSocket } from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import { PortRecord, PortWait } from "./source-ports.ts";
 import type { UdpContext } from "./udp-context.ts";
@@ -12,7 +12,7 @@ export class PlainSocket {
   readonly #udp: UdpContext;
   readonly #to: OriginalDestination;
   readonly #events: DatagramEvents;
-  #socket: DatagramSocket | undefined;
+  #socket: RemoteSocket | undefined;
   #isShared = false;
   #wait: PortWait | undefined;
 
@@ -55,6 +55,10 @@ export class PlainSocket {
       this.record.set(opened.localPort);
     }
     return true;
+  }
+
+  pathBytes(bypassesCache?: boolean): number {
+    return this.#socket?.pathBytes(bypassesCache) ?? 0;
   }
 
   sharePort(): void {

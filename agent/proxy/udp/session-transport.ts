@@ -4,7 +4,7 @@
 //
 // The kernel's path MTU is only an upper limit, so a padded probe must confirm it (RFC 8899 4.1).
 // The acknowledgement is a probe without padding. Both carry the probed length as their flow id.
-import { type IpFields, type SessionSocket, TAG_BYTES } from "#agent/base/net/datagrams.ts";
+import { type IpFields, type RemoteSocket, TAG_BYTES } from "#agent/base/net/datagrams.ts";
 import {
   type DatagramType,
   HEAD,
@@ -38,15 +38,14 @@ type OnPayload = (
 export class SessionTransport {
   readonly #udp: UdpContext;
   readonly #keys: KeyPhases;
-  readonly #socket: SessionSocket;
+  readonly #socket: RemoteSocket;
   readonly #onPayload: OnPayload;
   #pathBytes = 0;
-  #nextReadMs = 0;
   #nextProbeMs = 0;
   #confirmedBytes = 0;
   #confirmedUntilMs = 0;
 
-  constructor(udp: UdpContext, keys: KeyPhases, socket: SessionSocket, onPayload: OnPayload) {
+  constructor(udp: UdpContext, keys: KeyPhases, socket: RemoteSocket, onPayload: OnPayload) {
     this.#udp = udp;
     this.#keys = keys;
     this.#socket = socket;
@@ -75,18 +74,19 @@ export class SessionTransport {
     return isSent;
   }
 
+  pathBytes(bypassesCache?: boolean): number {
+    return this.#socket.pathBytes(bypassesCache);
+  }
+
   /** True if the path is known to carry this length. Sends a probe if one is due. */
   #checkFit(sealedBytes: number): boolean {
     if (sealedBytes <= PATH_BYTES_MIN) return true;
     const nowMs = this.#udp.proxy.context.nowMs();
-    if (nowMs >= this.#nextReadMs) {
-      this.#nextReadMs = nowMs + PROBE_INTERVAL_MS;
-      this.#pathBytes = this.#socket.pathBytes();
-    }
+    this.#pathBytes = this.#socket.pathBytes();
     if (sealedBytes > this.#pathBytes) return false;
     if (sealedBytes <= BASE_BYTES) return true;
     if (nowMs >= this.#nextProbeMs) {
-      this.#nextProbeMs = this.#nextReadMs;
+      this.#nextProbeMs = nowMs + PROBE_INTERVAL_MS;
       this.#sendProbe(this.#pathBytes, this.#pathBytes - SEALED_OVERHEAD);
     }
     return sealedBytes <= this.#confirmedBytes && nowMs < this.#confirmedUntilMs;

@@ -531,6 +531,7 @@ function udpRules(
   return {
     chains: [
       publishedRepliesChain(plan, rule),
+      reassemblyChain(marked, rule),
       { name: "udp_out", hook: "", rules: sent },
       { name: "udp_in", hook: "", rules: arrived },
       ...(form === "copy"
@@ -549,6 +550,16 @@ function udpRules(
     input: [rule("meta l4proto udp goto udp_in", "")],
   };
 }
+
+/**
+ * A loopback route may have the path's MTU (agent/os/udp/loopback-mtu.ts), and TPROXY needs whole
+ * datagrams. Netfilter reassembles those that a NOTRACK rule has matched only if they get a zone.
+ */
+const reassemblyChain = (marked: string, rule: MakeRule): GuardChain => ({
+  name: "udp_reassembly",
+  hook: "type filter hook prerouting priority -410; policy accept;",
+  rules: [rule(`${marked} ip frag-off & 0x3fff != 0 ct state untracked ct zone set 0`, "")],
+});
 
 /** Open connections need these base chains to pass the host's firewall (host-firewall.ts). */
 const REWRITING_CHAINS = ["hook_in", "hook_out", "orig_dst_in_end", "orig_dst_out_end"];

@@ -5,10 +5,9 @@ import type {
   CapturedDatagram,
   DatagramEvents,
   DatagramNetwork,
-  DatagramSocket,
   FormerPort,
+  RemoteSocket,
   ReplySender,
-  SessionSocket,
 } from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination, Scratch, Stream } from "#agent/base/net/net.ts";
 import type { SharedFile } from "#agent/base/shared-file.ts";
@@ -66,6 +65,7 @@ export class MemoryDatagrams implements DatagramNetwork {
   /** Replies sent to local programs, as `FROM TEXT`. */
   readonly replies: string[] = [];
   crypto = DATAGRAM_CRYPTO;
+  readonly loopbackMtu = { isLimited: () => false, limit: () => false };
   readonly #cable: MemoryCable;
   readonly #address: string;
 
@@ -79,7 +79,7 @@ export class MemoryDatagrams implements DatagramNetwork {
     port: number,
     events: DatagramEvents,
     formerPort?: FormerPort,
-  ): DatagramSocket | string {
+  ): RemoteSocket | string {
     const call = { address, port, from: this.#address, fromPort: undefined, formerPort };
     return this.callApp({ ...call, needsFormerPort: true }, events);
   }
@@ -87,7 +87,7 @@ export class MemoryDatagrams implements DatagramNetwork {
   callApp(
     { address, port, from, fromPort = 0, formerPort, needsFormerPort }: AppCall,
     events: DatagramEvents,
-  ): DatagramSocket | string {
+  ): RemoteSocket | string {
     const holder = this.#cable.sockets.get(`${address}:${port}>${from}:${formerPort?.port}`);
     const isTaken =
       holder !== undefined && !(formerPort?.isShared && this.#cable.shared.has(holder));
@@ -104,7 +104,7 @@ export class MemoryDatagrams implements DatagramNetwork {
     stream: Stream,
     ports: { readonly from: number | undefined; readonly to: number },
     events: DatagramEvents,
-  ): SessionSocket {
+  ): RemoteSocket {
     return this.#open(ports.from ?? 0, `${stream.peerAddress}:${ports.to}`, events);
   }
 
@@ -113,7 +113,7 @@ export class MemoryDatagrams implements DatagramNetwork {
     peer: string,
     events: DatagramEvents,
     address = this.#address,
-  ): SessionSocket {
+  ): RemoteSocket {
     const cable = this.#cable;
     const localPort = requestedPort === 0 ? cable.nextPort++ : requestedPort;
     const here = `${address}:${localPort}`;

@@ -1,0 +1,91 @@
+// Gives a destination's loopback route the MTU of the real path (docs/design/mesh-protocol.md).
+//
+// An ICMP "packet too big" for a socket of ours makes the kernel cache that MTU for this route and
+// destination. The entry expires by itself, by default after 10 minutes.
+//
+// IPv6 is left alone. Netfilter does not reassemble its fragments on loopback, so TPROXY would lose them.
+import type { LoopbackMtu, ReplyEnds } from "#agent/base/net/datagrams.ts";
+import { isIpv6Text, isLoopback } from "#agent/base/net/ip-text.ts";
+import { type Loop, RECEIVE_AT } from "#agent/os/loop/loop.ts";
+import { localEnd, setOption, sourceTo } from "#agent/os/loop/socket.ts";
+import { AF_INET, AF_INET6, SOCK_DGRAM, SOCK_FLAGS, SOL_IP } from "#agent/os/sys/libc.ts";
+import { UDP_MARK } from "#agent/os/sys/marks.ts";
+import { unlessReserved } from "#agent/os/sys/reserved-fds.ts";
+import type { RawSockets } from "./raw-sender.ts";
+import { connectPath, headerBytes, readPathBytes, type UdpPath } from "./udp-socket.ts";
+
+const IP_MTU_DISCOVER = 10;
+const IP_PMTUDISC_PROBE = 3;
+const MSG_MORE = 0x8000;
+/** No datagram is sent to this port. */
+const pathTo = (address: string): UdpPath => ({ to: { address, port: 9 } });
+
+export class OsLoopbackMtu implements LoopbackMtu {
+  readonly #loop: Loop;
+  readonly #raw: RawSockets;
+
+  constructor(loop: Loop, raw: RawSockets) {
+    this.#loop = loop;
+    this.#raw = raw;
+  }
+
+  isLimited(address: string, bytes: number): boolean {
+    const limit = this.#pathBytes(this.#redirected(address));
+    return limit > 0 && limit <= bytes;
+  }
+
+  limit(
+    { from, to: { address } }: ReplyEnds,
+    bytes: number,
+    endpoints: readonly string[],
+  ): boolean {
+    const path = this.#redirected(address);
+    if (path === undefined) return false;
+    // The kernel's own check suffices if the link is the narrowest part of the path.
+    if (!isLoopback(from.address) && !this.#fitsLink(address, bytes + 1)) return false;
+    if (endpoints.some((endpoint) => this.#pathBytes(pathTo(endpoint)) > bytes)) return false;
+    const fd = this.#open(path);
+    if (fd === undefined) return false;
+    this.#raw.reportMtu(path.to, localEnd(this.#loop, fd), bytes + headerBytes(false));
+    this.#loop.closeLater(fd);
+    return true;
+  }
+
+  /** The loopback route. Without a bound source, the kernel would take the destination as one. */
+  #redirected(address: string): UdpPath | undefined {
+    const source = isIpv6Text(address) ? undefined : sourceTo(this.#loop, address);
+    if (source === undefined) return undefined;
+    return { ...pathTo(address), from: { address: source, port: 0 }, mark: UDP_MARK };
+  }
+
+  /** 0 without a route. */
+  #pathBytes(path: UdpPath | undefined): number {
+    if (path === undefined) return 0;
+    const fd = this.#open(path);
+    if (fd === undefined) return 0;
+    const bytes = readPathBytes(this.#loop, fd, isIpv6Text(path.to.address));
+    this.#loop.libc.close(fd);
+    return bytes;
+  }
+
+  /** Whether the kernel accepts a probe of this length. MSG_MORE keeps it until close() discards it. */
+  #fitsLink(address: string, bytes: number): boolean {
+    const loop = this.#loop;
+    const fd = this.#open(pathTo(address));
+    if (fd === undefined) return false;
+    setOption(loop, fd, SOL_IP, IP_MTU_DISCOVER, IP_PMTUDISC_PROBE);
+    const fits = loop.libc.send(fd, loop.at(RECEIVE_AT), bytes, MSG_MORE) >= 0;
+    loop.libc.close(fd);
+    return fits;
+  }
+
+  #open(path: UdpPath): number | undefined {
+    const { libc } = this.#loop;
+    const family = isIpv6Text(path.to.address) ? AF_INET6 : AF_INET;
+    const fd = unlessReserved(libc.socket(family, SOCK_DGRAM | SOCK_FLAGS, 0));
+    if (fd < 0) return undefined;
+    if (connectPath(this.#loop, fd, path)) return fd;
+    libc.close(fd);
+    return undefined;
+  }
+}

@@ -1,0 +1,62 @@
+# Sends datagrams around the path MTU with each IP_MTU_DISCOVER setting, and prints those that arrive.
+#   dont-fragment.py serve ADDRESS PORT
+#   dont-fragment.py call ADDRESS PORT LENGTH...
+import socket, sys
+from concurrent.futures import ThreadPoolExecutor
+
+MODES = {"dont": 0, "want": 1, "do": 2, "probe": 3, "want-on-device": 1}
+role, address, port, *lengths = sys.argv[1:]
+end = (address, int(port))
+family, option = (socket.AF_INET6, (41, 23)) if ":" in address else (socket.AF_INET, (0, 10))
+
+
+def serve():
+    s = socket.socket(family, socket.SOCK_DGRAM)
+    s.bind(end)
+    print("listens", flush=True)
+    while True:
+        request, client = s.recvfrom(9000)
+        mode, length = map(int, request.split())
+        s.setsockopt(*option, mode)
+        try:
+            s.sendto(bytes(length), client)
+        except OSError:
+            pass
+
+
+def exchange(s, mode, up, down, tries):
+    for _ in range(tries):
+        try:
+            s.send(f"{mode} {down}".ljust(up).encode())
+            while len(s.recv(9000)) != down:
+                pass
+            return True
+        except OSError:
+            pass
+    return False
+
+
+def call(case):
+    name, direction, length = case
+    with socket.socket(family, socket.SOCK_DGRAM) as s:
+        s.setsockopt(*option, MODES[name])
+        if name == "want-on-device":
+            s.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
+        s.settimeout(0.3)
+        s.connect(end)
+        # A sender confirms a base length before it probes (RFC 8899 5.2).
+        for base in 1200, 1300, 1301:
+            assert exchange(s, MODES[name], base, base, 20), case
+        up, down = (length, 9) if direction == "up" else (9, length)
+        return exchange(s, MODES[name], up, down, 4)
+
+
+if role == "serve":
+    serve()
+# A socket on a device has no route to an IPv6 virtual IP.
+names = [name for name in MODES if family == socket.AF_INET or name != "want-on-device"]
+cases = [(name, way, int(n)) for name in names for way in ("up", "down") for n in lengths]
+with ThreadPoolExecutor(len(cases)) as pool:
+    for case, arrives in zip(cases, pool.map(call, cases)):
+        if arrives:
+            print(*case)
