@@ -16,6 +16,8 @@ export const MAPPING_BITS = 21;
 export const RUNTIME_EPOLL = 0;
 
 const MSG_PEEK = 2;
+const MSG_MORE = 0x8000;
+const EMSGSIZE = 90;
 const SO_TYPE = 3;
 const SOCK_SEQPACKET = 5;
 const F_DUPFD_CLOEXEC = 1_030;
@@ -179,7 +181,9 @@ function getsockopt(
     return writeEnd(at, socket.originalDestination);
   if (isTcp && level === C.SOL_TCP && name === C.TCP_INFO)
     return write(lengthAt, tcpInfo(socket).copy(view(at, read(lengthAt))));
-  if (level === C.SOL_IP && name === C.IP_MTU) return write(at, 1_500);
+  // A mark selects the loopback route.
+  if (level === C.SOL_IP && name === C.IP_MTU)
+    return write(at, socket.option(C.SOL_SOCKET, C.SO_MARK) ? 65_535 : 1_500);
   if (level === C.SOL_SOCKET && name === C.SO_ERROR) return write(at, socket.takeError());
   if (level === C.SOL_SOCKET && name === SO_TYPE)
     return write(at, isTcp ? C.SOCK_STREAM : C.SOCK_DGRAM);
@@ -227,8 +231,9 @@ export const LIBC: Readonly<Record<string, (...args: never[]) => number>> = {
     receive(socket, at, length, flags, ({ from }) => writeEnd(name, from)),
   ),
   recvmsg: on(Socket, recvmsg),
-  send: on(Socket, (socket, at: number, length: number) =>
-    socket.send({ bytes: Buffer.from(view(at, length)) }),
+  // The agent sets MSG_MORE only to test whether the link is wider than the path. Here it never is.
+  send: on(Socket, (socket, at: number, length: number, flags: number) =>
+    flags & MSG_MORE ? -EMSGSIZE : socket.send({ bytes: Buffer.from(view(at, length)) }),
   ),
   sendto: on(
     Socket,
