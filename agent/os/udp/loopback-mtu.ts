@@ -8,6 +8,7 @@ import type { LoopbackMtu, ReplyEnds } from "#agent/base/net/datagrams.ts";
 import { isIpv6Text, isLoopback } from "#agent/base/net/ip-text.ts";
 import { type Loop, RECEIVE_AT } from "#agent/os/loop/loop.ts";
 import { localEnd, setOption, sourceTo } from "#agent/os/loop/socket.ts";
+import { NftSocket } from "#agent/os/netlink/nft-socket.ts";
 import { AF_INET, AF_INET6, SOCK_DGRAM, SOCK_FLAGS, SOL_IP } from "#agent/os/sys/libc.ts";
 import { UDP_MARK } from "#agent/os/sys/marks.ts";
 import { unlessReserved } from "#agent/os/sys/reserved-fds.ts";
@@ -17,12 +18,22 @@ import { connectPath, headerBytes, readPathBytes, type UdpPath } from "./udp-soc
 const IP_MTU_DISCOVER = 10;
 const IP_PMTUDISC_PROBE = 3;
 const MSG_MORE = 0x8000;
+/** Without this chain of the guard, as on a host without nft, a NOTRACK rule would lose fragments. */
+export const REASSEMBLY_CHAIN = {
+  family: "inet",
+  table: "ironmesh_guard",
+  name: "udp_reassembly",
+} as const;
+/** The query for a missing chain can make the kernel search for a module. */
+const RECHECK_MS = 60_000;
 /** No datagram is sent to this port. */
 const pathTo = (address: string): UdpPath => ({ to: { address, port: 9 } });
 
 export class OsLoopbackMtu implements LoopbackMtu {
   readonly #loop: Loop;
   readonly #raw: RawSockets;
+  readonly #nft = new NftSocket();
+  #recheckMs = 0;
 
   constructor(loop: Loop, raw: RawSockets) {
     this.#loop = loop;
@@ -44,11 +55,18 @@ export class OsLoopbackMtu implements LoopbackMtu {
     // The kernel's own check suffices if the link is the narrowest part of the path.
     if (!isLoopback(from.address) && !this.#fitsLink(address, bytes + 1)) return false;
     if (endpoints.some((endpoint) => this.#pathBytes(pathTo(endpoint)) > bytes)) return false;
-    const fd = this.#open(path);
+    const fd = this.#canReassemble() ? this.#open(path) : undefined;
     if (fd === undefined) return false;
     this.#raw.reportMtu(path.to, localEnd(this.#loop, fd), bytes + headerBytes(false));
     this.#loop.closeLater(fd);
     return true;
+  }
+
+  #canReassemble(): boolean {
+    if (this.#loop.nowMs() < this.#recheckMs) return false;
+    if (this.#nft.chainState(REASSEMBLY_CHAIN) !== undefined) return true;
+    this.#recheckMs = this.#loop.nowMs() + RECHECK_MS;
+    return false;
   }
 
   /** The loopback route. Without a bound source, the kernel would take the destination as one. */

@@ -16,6 +16,7 @@ import {
   UDP_MASK,
   UNREACHABLE_MARK,
 } from "#agent/os/sys/marks.ts";
+import { REASSEMBLY_CHAIN } from "#agent/os/udp/loopback-mtu.ts";
 import { nftChains, nftElements, portsText } from "#agent/redirect/backends/nft.ts";
 import { hookDifferences } from "#agent/redirect/backends/nft-hooks.ts";
 import type { TableView } from "#agent/redirect/backends/nft-kernel.ts";
@@ -556,7 +557,7 @@ function udpRules(
  * datagrams. Netfilter reassembles those that a NOTRACK rule has matched only if they get a zone.
  */
 const reassemblyChain = (marked: string, rule: MakeRule): GuardChain => ({
-  name: "udp_reassembly",
+  name: REASSEMBLY_CHAIN.name,
   hook: "type filter hook prerouting priority -410; policy accept;",
   rules: [rule(`${marked} ip frag-off & 0x3fff != 0 ct state untracked ct zone set 0`, "")],
 });
