@@ -42,7 +42,7 @@ const commit =
   Bun.spawnSync(["git", "rev-parse", "--short=8", "HEAD"]).stdout.toString().trim() || "unknown";
 
 const MAIN = "cli/main";
-const WORKERS = ["agent/thread/main", "agent/thread/compiler"];
+const WORKERS = ["agent/thread/main", "agent/thread/compiler", "agent/thread/blocking"];
 
 /** Runs the bundler with the options common to both runtimes, plus `args`. */
 function bundle(...args: readonly string[]): void {

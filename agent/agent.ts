@@ -89,7 +89,6 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     await within(agent.timers, UNWIND_WITHIN_MS, unwound);
     throw error;
   }
-  fatalError.promise.catch(() => logs.accessLines.read()); // the process exits without a flush
   agent.memoryTrimmer.soon();
   agent.systemd.ready();
   return {
@@ -99,7 +98,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
       .then(() => audit.close())
       .then(() => logs.flush()),
     stopRequested: upgrade.generations.own.stopped,
-    fatalError: fatalError.promise,
+    fatalError: fatalError.promise.finally(() => logs.flush()),
     stop: () => shutDown(options, agent),
   };
 }

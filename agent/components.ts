@@ -19,6 +19,8 @@ import type { Control } from "./control/control.ts";
 import { GossipPool } from "./control/gossip/gossip-pool.ts";
 import { DnsCache } from "./control/host/dns-cache.ts";
 import { type HostComponents, makeHostComponents } from "./control/host/host-components.ts";
+import { MemoryLock } from "./control/host/memory-lock.ts";
+import { CredentialWatcher } from "./control/identity/credential-watcher.ts";
 import {
   readOrderedCredentials,
   watchUnstoredSecrets,
@@ -41,7 +43,6 @@ import { closeLeftBehind } from "./os/loop/leaked-fds.ts";
 import { Notifier, type ServiceManager } from "./os/process/sd-notify.ts";
 import { findPredecessor } from "./os/process/successor.ts";
 import { systemClock, systemTimers } from "./os/sys/clock.ts";
-import { FilePages, filePagesKib } from "./os/sys/file-pages.ts";
 import { collectGarbage, MemoryTrimmer, shrinkHeap } from "./os/sys/memory.ts";
 import { startThread } from "./os/sys/thread.ts";
 import { storedName } from "./os/tcp/listener-names.ts";
@@ -90,7 +91,6 @@ function makeCore(
   const { log } = logs;
   const files = new StateFiles(options.stateDir, { timers, log }, predecessor?.unstored);
   const common = { clock, timers, random, log, files };
-  let filePages: FilePages | undefined;
   return {
     ...common,
     manager,
@@ -115,16 +115,9 @@ function makeCore(
       writeStdout: (lines) => logs.writeAccess(Buffer.from(lines), 0),
       onLost: (sink, count) => logs.countDropped(`audit/${sink}`, count),
     }),
-    memoryTrimmer: new MemoryTrimmer({
-      ...common,
-      shrinkHeap,
-      collectGarbage,
-      filePagesKib,
-      dropCleanPages: () => {
-        filePages ??= new FilePages();
-        filePages.drop();
-      },
-    }),
+    memoryTrimmer: new MemoryTrimmer({ ...common, shrinkHeap, collectGarbage }),
+    // The demo without root may not lock memory, and must not warn about it.
+    memoryLock: options.demo === undefined ? new MemoryLock(common) : {},
   };
 }
 
@@ -203,12 +196,14 @@ function addTraffic(core: Core, agent: Later) {
     onQuota: ({ handle }, message) => quotas.value?.onMessage(handle, message),
     serveOidc: (query) => relyingParty.value?.serve(query),
     onSeries: (series) => agent().metrics.onSeries(series),
+    watchFile: (path): void => credentials.watch(path),
     onFatal: core.fatalError.reject,
   });
   const relyingParty = lazyRelyingParty(core, threads);
-  watchUnstoredSecrets(files, (unstored) => threads.publishUnstoredFiles(unstored));
+  const credentials = watchCredentials(core, threads);
   return {
     ...core,
+    credentials,
     gateways: lazyGatewayHealth(core, threads),
     names,
     plugins,
@@ -218,6 +213,18 @@ function addTraffic(core: Core, agent: Later) {
     relyingParty,
     threads,
   };
+}
+
+function watchCredentials(core: Core, threads: DataThreads): CredentialWatcher {
+  const watcher = new CredentialWatcher({
+    ...core,
+    publish: (changed) => threads.publishWatchedFiles(changed),
+  });
+  watchUnstoredSecrets(core.files, (unstored) => {
+    watcher.useUnstored(unstored);
+    threads.publishUnstoredFiles(unstored);
+  });
+  return watcher;
 }
 
 const lazyRelyingParty = (core: Core, threads: DataThreads) =>

@@ -1,12 +1,17 @@
 // Implements `meshctl agent`: runs the agent until it is stopped or replaced.
+
 import { existsSync, statSync } from "node:fs";
 import { startAgent } from "./agent.ts";
 import { type AgentOptions, MANUAL_SETUP_PAGE } from "./api/options/agent-options.ts";
 import { stackOf } from "./base/errors.ts";
+import { useCachedReads } from "./os/files/cached-reads.ts";
+import { useBlockingThread } from "./os/process/blocking-calls.ts";
 import { openServiceManager } from "./os/process/sd-notify.ts";
 
 export async function runAgent(options: AgentOptions): Promise<void> {
   refuseRoot(options);
+  useBlockingThread();
+  useCachedReads();
   const agent = await startAgent(options, openServiceManager(process.env, process.pid));
   // Deno would exit, and so reset every connection for a bug in one background task.
   for (const event of ["uncaughtException", "unhandledRejection"])

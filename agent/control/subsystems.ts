@@ -31,6 +31,7 @@ export interface Components {
   control(): Control | undefined;
   readonly plugins: Lazy<Subsystem>;
   readonly gateways: Lazy<Subsystem>;
+  readonly credentials: Subsystem;
   readonly names: Subsystem;
   readonly quotas: Lazy<Subsystem>;
   readonly relyingParty: Lazy<Subsystem>;
@@ -42,6 +43,7 @@ export interface Components {
   readonly audit: AgentAudit;
   readonly adminListeners: AdminListeners;
   readonly memoryTrimmer: MemoryTrimmer;
+  readonly memoryLock: Subsystem;
 }
 
 export function listSubsystems(
@@ -77,6 +79,7 @@ export function listSubsystems(
     agent.plugins,
     agent.quotas,
     agent.relyingParty,
+    agent.credentials,
     agent.gateways,
     agent.workloadApi,
     agent.names,
@@ -88,6 +91,7 @@ export function listSubsystems(
     agent.audit,
     agent.warningReporter,
     agent.adminListeners,
+    agent.memoryLock,
     { shrink: () => memoryTrimmer.soon(), stop: () => memoryTrimmer.stop() },
   ];
 }

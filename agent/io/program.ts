@@ -65,6 +65,32 @@ export function runProgram(
 }
 
 /**
+ * Runs a program without input and output, in its own process group. Kills the whole group at the
+ * timeout. `error` is the reason why it did not start.
+ */
+export function runInGroup(
+  [file = "", ...args]: readonly string[],
+  timeoutMs: number,
+  env: NodeJS.ProcessEnv,
+): Promise<{ readonly code: number | null } | { readonly error: string }> {
+  const { spawn } = process.getBuiltinModule("node:child_process");
+  const child = spawn(file, args, { stdio: "ignore", detached: true, env });
+  const timer = setTimeout(() => {
+    try {
+      if (child.pid !== undefined) process.kill(-child.pid, "SIGKILL");
+    } catch {
+      // The process has just exited.
+    }
+  }, timeoutMs);
+  return new Promise<Awaited<ReturnType<typeof runInGroup>>>((resolve) => {
+    child.on("error", (error: NodeJS.ErrnoException) =>
+      resolve({ error: error.code ?? error.message }),
+    );
+    child.on("exit", (code) => resolve({ code }));
+  }).finally(() => clearTimeout(timer));
+}
+
+/**
  * Adds /usr/sbin, which is not on every user's PATH, and sets the C locale so that error messages
  * can be matched.
  */

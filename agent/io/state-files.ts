@@ -5,7 +5,7 @@
 //   store() --> pending --written--> on disk
 //                 ^--failed--retry--/
 import { existsSync, readFileSync } from "node:fs";
-import { rm } from "node:fs/promises";
+import { rm, stat } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import { codeOf, messageOf } from "#agent/base/errors.ts";
@@ -47,6 +47,8 @@ export class StateFiles {
   readonly #pending = new Map<string, readonly FileContent[]>();
   /** The reason of each group's last failed write. */
   readonly #failures = new Map<string, string>();
+  /** By path. See readCached(). */
+  readonly #cached = new Map<string, string | undefined>();
   readonly #queue = new Serial();
   readonly #listeners: ((group: string) => void)[] = [];
   #retry: Timer | undefined;
@@ -78,6 +80,10 @@ export class StateFiles {
    */
   storeGroup(group: string, files: readonly FileContent[]): Promise<boolean> {
     this.#pending.set(group, files);
+    for (const { path, text } of files)
+      for (const known of this.#cached.keys())
+        if (known === path) this.#cached.set(known, text);
+        else if (known.startsWith(`${path}/`)) this.#cached.set(known, undefined);
     this.#notify(group);
     return this.#queue.run(() => this.#attempt(group));
   }
@@ -91,6 +97,16 @@ export class StateFiles {
   /** Like read(), for a small file. Throws if the file is missing. */
   readSync(path: string): string {
     return this.#pendingAt(path)?.text ?? readFileSync(join(this.directory, path), "utf8");
+  }
+
+  /**
+   * Like readSync(), for a file that is read again and again. Only the first call waits for the
+   * disk. Returns undefined if the file is missing.
+   */
+  readCached(path: string): string | undefined {
+    if (!this.#cached.has(path))
+      this.#cached.set(path, this.has(path) ? this.readSync(path) : undefined);
+    return this.#cached.get(path);
   }
 
   /** Whether read() would find the file. */
@@ -194,7 +210,7 @@ export class StateFiles {
         else await removeFiles(path, [...found.difference(wanted)]);
       } else if (text !== undefined) {
         if (!(await hasContent(path, text))) await writeDurably(path, text);
-      } else if (existsSync(path)) {
+      } else if (await stat(path).catch(() => undefined)) {
         await rm(path, { recursive: true, force: true });
         await flushDirectory(dirname(path));
       }

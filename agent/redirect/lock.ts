@@ -2,7 +2,9 @@
 // `meshctl host redirect`. Otherwise an agent that repairs the rules could restore them while `meshctl
 // host redirect remove` deletes them. No process installs a new plan without the lock. Only a way back
 // (remove, undo) may overrule a process that hangs.
+
 import { dirname } from "node:path";
+import { renewCachedReads } from "#agent/os/files/cached-reads.ts";
 import { errnoReader, mapArena } from "#agent/os/sys/ffi.ts";
 import { EAGAIN, LOCK_EX, LOCK_NB, openLibc, SOCK_FLAGS } from "#agent/os/sys/libc.ts";
 import type { GuardOwnerConfig } from "./guard/owner-process.ts";
@@ -37,6 +39,7 @@ export async function withRedirectLock<T>(
         );
       await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
     }
+    await renewCachedReads(); // the last holder may have left a marker or an undo record
     return await change();
   } finally {
     if (fd >= 0) libc.close(fd); // releases the lock, as does the exit of the process

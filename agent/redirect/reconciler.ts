@@ -9,6 +9,7 @@ import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { Serial } from "#agent/base/serial.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
+import { renewCachedReads } from "#agent/os/files/cached-reads.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import type { ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
@@ -443,6 +444,7 @@ export class RedirectReconciler {
   ): Promise<Result<string | undefined, string>> {
     const backend = await this.chooseBackend();
     if (!backend.ok) return backend;
+    await renewCachedReads(); // users and undo records
     await this.#deps.owners.prefetchUsers?.(usersOf(snapshot));
     this.#owners = this.#hostFingerprint(snapshot);
     const { settings } = this;

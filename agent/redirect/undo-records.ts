@@ -16,9 +16,11 @@ import {
   renameSync,
   rmSync,
 } from "node:fs";
+import { readdir } from "node:fs/promises";
 import { flushSync, writeAtomicSync } from "#agent/io/atomic-file.ts";
 import { namesIn } from "#agent/io/host-files.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
+import { cachedRead } from "#agent/os/files/cached-reads.ts";
 import { mapArena } from "#agent/os/sys/ffi.ts";
 import { CLOCK_MONOTONIC, openLibc } from "#agent/os/sys/libc.ts";
 import type { RedirectInput } from "./plan/input.ts";
@@ -106,6 +108,26 @@ export function readRecords(stateDir: string): readonly UndoRecord[] {
   }
 }
 
+/** A record changes only by a rename, so the agent reads the files only after their names have changed. */
+function cachedRecords(stateDir: string): readonly UndoRecord[] {
+  let records: readonly UndoRecord[] = [];
+  return cachedRead(
+    `${stateDir}/undo-*`,
+    () => {
+      records = readRecords(stateDir);
+      return records;
+    },
+    async () => {
+      const paths = (await readdir(stateDir))
+        .filter((name) => NAME.test(name))
+        .map((name) => `${stateDir}/${name}`);
+      const known = records.map(({ path, state }) => `${path}.${state}`);
+      if (paths.sort().join() !== known.sort().join()) records = readRecords(stateDir);
+      return records;
+    },
+  );
+}
+
 function recordNames(stateDir: string): readonly string[] {
   return namesIn(stateDir).filter((name) => NAME.test(name));
 }
@@ -163,7 +185,7 @@ export const deleteRecord = ({ path, state }: UndoRecord): void =>
  * in effect until an apply is confirmed or needs no confirmation.
  */
 export function undoneApply(stateDir: string): UndoRecord | undefined {
-  const records = readRecords(stateDir).filter(({ kind }) => kind === "redirect");
+  const records = cachedRecords(stateDir).filter(({ kind }) => kind === "redirect");
   if (records.some((one) => one.state === "armed" && leftMs(one) > 0)) return undefined;
   return records.find((one) => one.state !== "confirmed" && (!isPending(one) || isOver(one)));
 }

@@ -2,7 +2,7 @@
 
 import type { Lazy } from "#agent/base/lazy.ts";
 import type { ToThread } from "#agent/control/supervisor/thread-messages.ts";
-import { useUnstoredFiles } from "#agent/os/tls/credential-files.ts";
+import { useUnstoredFiles, useWatchedFiles } from "#agent/os/tls/credential-files.ts";
 import type { SnapshotPiece } from "#agent/policy/lookup/snapshot-chunks.ts";
 import type { DnsRefresher } from "#agent/proxy/dns/refresher.ts";
 import { jwtAuthenticators } from "#agent/proxy/filters/jwt.ts";
@@ -80,6 +80,7 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
         ?.then((check) => check.onReply(message.requestId, message.known, message.threads))
         .catch(bug),
     unstored_files: (message) => useUnstoredFiles(message.files),
+    watched_files: (message) => useWatchedFiles(message.files),
     containers: (message) => {
       plane.containers.update(message.names);
       plane.clientChanges.check();

@@ -8,12 +8,14 @@ import type {
   ThreadConfig,
   ToThread,
 } from "#agent/control/supervisor/thread-messages.ts";
+import { renewCachedReads, useCachedReads } from "#agent/os/files/cached-reads.ts";
 import { HostChanges } from "#agent/os/host/host-changes.ts";
 import { releaseSockets } from "#agent/os/loop/leaked-fds.ts";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
 import { Loop } from "#agent/os/loop/loop.ts";
 import { HeapTrimmer } from "#agent/os/sys/heap-trimmer.ts";
 import { collectGarbage, shrinkHeap } from "#agent/os/sys/memory.ts";
+import { onUnwatchedFile } from "#agent/os/tls/credential-files.ts";
 import { makeDataPath } from "./data-path.ts";
 import { Drain } from "./drain.ts";
 import { HeartbeatSender } from "./heartbeats.ts";
@@ -34,6 +36,8 @@ const send = (message: FromThread): void => self.postMessage(message);
  * failed start. After any error but CannotListen the thread dies, and the main thread does that.
  */
 function startThread(config: ThreadConfig): (message: ToThread) => void {
+  useCachedReads();
+  onUnwatchedFile((path) => send({ type: "watch_file", path }));
   const loop = new Loop({ usesUring: config.usesUring });
   try {
     return run(openListeners(makeDataPath({ config, loop, send, fail })));
@@ -99,7 +103,11 @@ function run(thread: ListeningThread): (message: ToThread) => void {
     drain.poll();
     trimmer.poll();
   };
-  if (config.watchesHost) new HostChanges(loop, () => send({ type: "host_changed" }));
+  if (config.watchesHost)
+    new HostChanges(loop, () => {
+      void loop.waitFor(renewCachedReads());
+      send({ type: "host_changed" });
+    });
   const snapshots = snapshotReceiver(thread, () => trimmer.noteGarbage());
   loop.start().catch(bug);
   return messageHandler({ ...thread, ...snapshots, lookups, heartbeatSender, rebalancer, drain });

@@ -37,7 +37,7 @@ const namespaceOf = (host: string): string => `${PREFIX}${host}`;
 export const LOAD_CORE = 0;
 export const PROXY_CORE = 1;
 export const BOTH_CORES = "0,1";
-const NET_CAPABILITIES = "+net_admin,+net_raw,+net_bind_service";
+const NET_CAPABILITIES = "+net_admin,+net_raw,+net_bind_service,+ipc_lock";
 
 /**
  * Unsets the developer's extra CAs. The runtime would load a bundle of 140 certificates into each

@@ -103,7 +103,7 @@ function underDeno(deno: string): void {
       "loop/uring",
       "loop/address",
       "netlink/route",
-      "sys/file-pages",
+      "sys/memory-lock",
       "tcp/accept-in-batches",
       "tcp/listener-repair",
       "tcp/local-http",

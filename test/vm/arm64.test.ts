@@ -46,6 +46,6 @@ test.skipIf(!isHere)("a mesh carries traffic and upgrades in place on arm64", as
   const { stderr } = await run(["sh", "-ec", script], { timeoutMs: TIMEOUT_MS - 100_000 });
   expectSmokeTestPassed(stderr + (await Bun.file(join(directory, "console")).text()), {
     machine: expect.stringMatching(/^aarch64\nKernelPageSize: +16 kB$/),
-    descriptors: expect.stringMatching(/io_uring.*userfaultfd/s),
+    descriptors: expect.stringMatching(/io_uring/),
   });
 });

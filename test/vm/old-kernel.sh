@@ -49,7 +49,7 @@ token=$(meshctl host token create --host old --service-account=default/{reviews,
 step join meshctl join - --no-service --no-check <<<"$token"
 meshctl apply -f /resources.yaml
 chown -R 990:990 $state/agent
-caps=+net_admin,+net_raw,+net_bind_service
+caps=+net_admin,+net_raw,+net_bind_service,+ipc_lock
 setpriv --reuid 990 --regid 990 --clear-groups --inh-caps $caps --ambient-caps $caps \
   meshctl agent --no-dns --workers 1 >/run/agent.log 2>&1 &
 agent=$!

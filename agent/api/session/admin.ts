@@ -112,6 +112,7 @@ export interface AgentWarning {
     | "jwks_fetch_failed"
     | "local_path_blocked"
     | "redirect_failed"
+    | "memory_lock_failed"
     | "metric_series_overflow"
     | "metrics_certificate_failed"
     | "path_mtu_black_hole"

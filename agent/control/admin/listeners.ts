@@ -1,5 +1,6 @@
 // The listeners for the metrics port and the admin socket. They are opened at startup, or inherited
 // from the predecessor in an upgrade.
+
 import { rmSync } from "node:fs";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
@@ -7,6 +8,7 @@ import { err } from "#agent/base/result.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { BuildSwitch } from "#agent/control/upgrade/build-switch.ts";
 import { readSocketTable } from "#agent/io/socket-table.ts";
+import { tryRenewCachedReads } from "#agent/os/files/cached-reads.ts";
 import { setGroupOfFile } from "#agent/os/files/file-group.ts";
 import { gidOf } from "#agent/os/host/host-facts.ts";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
@@ -131,6 +133,7 @@ export class AdminListeners implements Subsystem {
       admin: async (method, target) => {
         if (isUpgrade(method, target)) return upgradeResponse(await builds.upgrade());
         if (isRollback(method, target)) return upgradeResponse(await builds.rollBack());
+        await tryRenewCachedReads(this.#deps.timers); // a command may just have changed a file
         const decision = decisionIdIn(method, target);
         return decision === undefined
           ? handleAdminRequest(source, method, target)

@@ -8,16 +8,19 @@ import {
   isBuildName,
   type UpgradeOrder,
 } from "#agent/api/session/upgrades.ts";
+import type { Timers } from "#agent/base/clock.ts";
 import { Lazy } from "#agent/base/lazy.ts";
 import { err, ok } from "#agent/base/result.ts";
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import type { BuildSwitch } from "#agent/control/upgrade/build-switch.ts";
+import { tryRenewCachedReads } from "#agent/os/files/cached-reads.ts";
 import type { DrainReportDeps } from "./drain-reports.ts";
 import type { ExplainHandler } from "./explain.ts";
 import type { AdminSource } from "./routes.ts";
 import type { TapHandlerDeps } from "./tap.ts";
 
 interface ServerQueriesDeps extends TapHandlerDeps, DrainReportDeps {
+  readonly timers: Timers;
   readonly threads: DataThreads;
   readonly explainHandler: ExplainHandler;
   readonly builds: Pick<BuildSwitch, "order">;
@@ -31,6 +34,7 @@ export function serverQueries(deps: ServerQueriesDeps): QueryHandlers {
     decision: (id) => explainHandler.explain(id),
     async report() {
       const { ownReport } = await import("./own-report.ts");
+      await tryRenewCachedReads(deps.timers);
       return ok(ownReport(source.status(), source.certificates()));
     },
     async upgrade(body) {

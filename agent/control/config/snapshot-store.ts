@@ -10,7 +10,7 @@
 // ignored. Sources are written first; after a crash between the two writes, they are compiled
 // again.
 
-import { statSync } from "node:fs";
+import { stat } from "node:fs/promises";
 import { join } from "node:path";
 import type { ConfigUnit, Manifest, SignedManifest } from "#agent/api/session/session.ts";
 import { messageOf } from "#agent/base/errors.ts";
@@ -129,28 +129,30 @@ export class DiskSnapshotStore implements SnapshotStore {
       { path: pathOf(CHANGES) },
       { path: GUARDED_PORTS, emptyFiles: { is: "retain", names } },
     ]);
-    this.#knownState = isStored ? this.#fileState : undefined;
+    this.#knownState = isStored ? await this.#fileState() : undefined;
   }
 
   async append(change: StoredChange, guarded: GuardedPortsChange): Promise<boolean> {
     if (this.#isReadOnly) return true;
-    if (this.#files.isPending(DIRECTORY) || this.#fileState !== this.#knownState) return false;
+    if (this.#files.isPending(DIRECTORY) || (await this.#fileState()) !== this.#knownState)
+      return false;
     const body = JSON.stringify(change);
     const guardedPorts = join(this.#files.directory, GUARDED_PORTS);
     await createEmptyFiles(guardedPorts, guarded.added);
     await appendDurably(this.#path(CHANGES), `${sha256Hex(body)} ${body}\n`);
     await removeFiles(guardedPorts, guarded.removed);
-    this.#knownState = this.#fileState;
+    this.#knownState = await this.#fileState();
     return true;
   }
 
   /** Changes with each save() and append(). */
-  get #fileState(): string {
-    const files = [this.#path(SOURCES), this.#path(CHANGES)];
-    return files
-      .map((path) => statSync(path, { throwIfNoEntry: false }))
-      .map((file) => `${file?.ino} ${file?.size} ${file?.mtimeMs}`)
-      .join();
+  async #fileState(): Promise<string> {
+    const states: string[] = [];
+    for (const name of [SOURCES, CHANGES] as const) {
+      const file = await stat(this.#path(name)).catch(() => undefined);
+      states.push(`${file?.ino} ${file?.size} ${file?.mtimeMs}`);
+    }
+    return states.join();
   }
 
   get #hasChanges(): boolean {
@@ -169,7 +171,7 @@ export class DiskSnapshotStore implements SnapshotStore {
     if (!this.#isReadOnly)
       await removeDrafts(join(this.#files.directory, DIRECTORY)).catch(() => undefined);
     const saved = (await this.#load(SOURCES)) as Sources | undefined;
-    if (saved !== undefined && !this.#hasChanges) this.#knownState = this.#fileState;
+    if (saved !== undefined && !this.#hasChanges) this.#knownState = await this.#fileState();
     return saved && this.#hasChanges ? withChanges(saved, await this.#loadChanges()) : saved;
   }
 

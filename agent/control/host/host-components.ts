@@ -8,6 +8,7 @@ import type { Random } from "#agent/base/clock.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { LazySubsystem } from "#agent/control/state/subsystem.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
+import { renewCachedReads, tryRenewCachedReads } from "#agent/os/files/cached-reads.ts";
 import { ContainerCgroups } from "#agent/os/host/container-cgroups.ts";
 import { watchContainers } from "#agent/os/host/container-names.ts";
 import { hostAddresses } from "#agent/os/host/host-facts.ts";
@@ -142,7 +143,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     },
     send: deps.reportTasks,
   });
-  const onChanged = (): void => {
+  const check = (): void => {
     if (!isReplaced()) {
       taskNetworks.poll();
       redirect.hostChanged();
@@ -161,8 +162,15 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     taskNetworks,
     taskProblems,
     probes: lazyProbes(options.execProbes, deps),
-    onChanged,
+    onChanged: () => void withCurrentFiles(timers, check),
   };
+}
+
+/** While the disk is slow, `check` runs twice: with the cached files, and with the current ones. */
+async function withCurrentFiles(timers: HostDeps["timers"], check: () => void): Promise<void> {
+  const isCurrent = await tryRenewCachedReads(timers);
+  check();
+  if (!isCurrent) await renewCachedReads().then(check);
 }
 
 function lazyProbes(mayExec: boolean, deps: HostDeps): LazySubsystem<Readiness> {

@@ -1,6 +1,8 @@
 // Runs one readiness probe: httpGet, tcpSocket, grpc or exec. Few hosts have probes, so agents load
 // this file on demand.
+
 import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
+import { callBlocking } from "#agent/os/process/blocking-calls.ts";
 
 /** Resolves to undefined if the app is ready, otherwise to a short reason. */
 export type RunProbe = (probe: ReadinessProbe, timeoutMs: number) => Promise<string | undefined>;
@@ -23,7 +25,7 @@ export async function runProbe(
   const { httpGet, tcpSocket, exec } = probe;
   if (exec !== undefined)
     return mayExec
-      ? within(timeoutMs, run(exec.command))
+      ? within(timeoutMs, run(exec.command, timeoutMs))
       : "exec probes are disabled on this agent: start it with --exec-probes";
   const given = httpGet?.host ?? tcpSocket?.host;
   const addresses = given === undefined ? ["127.0.0.1", address ?? "::1"] : [given];
@@ -123,22 +125,15 @@ const checkHealth =
 const WITHOUT_PRIVILEGES = ["setpriv", "--no-new-privs", "--ambient-caps=-all", "--inh-caps=-all"];
 
 const run =
-  (command: readonly string[]): StartProbe =>
+  (command: readonly string[], timeoutMs: number): StartProbe =>
   (end) => {
-    const [program = "", ...args] = [...WITHOUT_PRIVILEGES, "--", ...command];
-    const child = process.getBuiltinModule("node:child_process").spawn(program, args, {
-      stdio: "ignore",
-      detached: true, // own process group, so that its children are killed with it
-      env: { PATH: "/usr/local/bin:/usr/bin:/bin", LC_ALL: "C" },
-    });
-    child.on("error", (error) => end(`cannot start ${program} of util-linux: ${reasonOf(error)}`));
-    child.on("exit", (code) => end(code === 0 ? undefined : `exit code ${code}`));
-    return () => {
-      if (child.exitCode !== null || child.pid === undefined) return;
-      try {
-        process.kill(-child.pid, "SIGKILL");
-      } catch {
-        // The process has just exited.
-      }
-    };
+    const env = { PATH: "/usr/local/bin:/usr/bin:/bin", LC_ALL: "C" };
+    callBlocking("runInGroup", [...WITHOUT_PRIVILEGES, "--", ...command], timeoutMs, env).then(
+      (ran) => {
+        if ("error" in ran) end(`cannot start setpriv of util-linux: ${ran.error}`);
+        else end(ran.code === 0 ? undefined : `exit code ${ran.code}`);
+      },
+      (error) => end(reasonOf(error)),
+    );
+    return () => {}; // the command has its own timeout
   };

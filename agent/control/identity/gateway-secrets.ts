@@ -40,9 +40,7 @@ const ORDERED_CREDENTIALS = "ordered-credentials";
 /** The credentials that have an ACME order. */
 export function readOrderedCredentials(files: StateFiles): ReadonlySet<string> {
   try {
-    return new Set(
-      files.has(ORDERED_CREDENTIALS) ? files.readSync(ORDERED_CREDENTIALS).split("\n") : [],
-    );
+    return new Set(files.readCached(ORDERED_CREDENTIALS)?.split("\n"));
   } catch {
     return new Set(); // the next session replaces an unreadable file
   }
@@ -52,7 +50,7 @@ export function readOrderedCredentials(files: StateFiles): ReadonlySet<string> {
 export function readOidcCredential(files: StateFiles, name: string): OidcCredential | undefined {
   const path = `${GIVEN_CREDENTIALS}/${name}/${FILES.oidc}`;
   try {
-    const credential = files.has(path) ? JSON.parse(files.readSync(path)) : undefined;
+    const credential = JSON.parse(files.readCached(path) ?? "null");
     return isMapping(credential?.cookieKeys) ? credential : undefined;
   } catch {
     return undefined; // the next session replaces an unreadable file

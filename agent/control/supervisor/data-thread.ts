@@ -66,6 +66,7 @@ export interface DataThreadsDeps {
   };
   /** Another program may have changed the host's configuration. */
   onHostChanged(): void;
+  watchFile?(path: string): void;
   onHeartbeatEvent(event: HeartbeatEvent): void;
   /** See agent/control/upgrade/relay-moves.ts. */
   onMoving?(thread: Thread, message: HandoverFromThread): void;

@@ -16,6 +16,7 @@ import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import { threadActivity, threadTimeMs } from "#agent/os/sys/thread-time.ts";
 import { setsIn } from "#agent/os/tcp/listener-names.ts";
 import type { ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
+import type { WatchedFile } from "#agent/os/tls/credential-files.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
 import type { AppliedSelectors } from "#agent/policy/lookup/applied-selectors.ts";
 import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
@@ -74,6 +75,7 @@ export class DataThreads {
   #selectors: AppliedSelectors | undefined;
   #containers: ContainerNames | undefined;
   #unstoredFiles: readonly FileContent[] = [];
+  readonly #watchedFiles = new Map<string, WatchedFile>();
   #heartbeats: HeartbeatPlan | undefined;
   readonly #retired = new RetiredTables();
   readonly #deaths = new CrashLoopDetector();
@@ -201,6 +203,8 @@ export class DataThreads {
     if (this.#keys !== undefined) handle.send({ type: "keys", keys: this.#keys });
     if (this.#unstoredFiles.length > 0)
       handle.send({ type: "unstored_files", files: this.#unstoredFiles });
+    if (this.#watchedFiles.size > 0)
+      handle.send({ type: "watched_files", files: [...this.#watchedFiles.values()] });
     this.sendSnapshot([thread]);
     if (this.#selectors !== undefined)
       handle.send({ type: "selectors", selectors: this.#selectors });
@@ -435,6 +439,10 @@ export class DataThreads {
     this.#unstoredFiles = files;
     for (const thread of this.#threads) thread.handle.send({ type: "unstored_files", files });
   }
+  publishWatchedFiles(files: readonly WatchedFile[]): void {
+    for (const file of files) this.#watchedFiles.set(file.path, file);
+    for (const thread of this.#threads) thread.handle.send({ type: "watched_files", files });
+  }
   hostsChanged(): void {
     for (const thread of this.#threads) thread.handle.send({ type: "hosts" });
   }
@@ -604,6 +612,7 @@ type EventHandlers = {
 const EVENTS = {
   load_ended: (deps) => deps.onLoadEnded(),
   host_changed: (deps) => deps.onHostChanged(),
+  watch_file: (deps, message) => deps.watchFile?.(message.path),
   heartbeat_event: (deps, message) => deps.onHeartbeatEvent(message.event),
   quota: (deps, message, thread) => deps.onQuota?.(thread, message.quota),
   oidc_query: (deps, { query: { name, requestId, body } }, { handle }) =>

@@ -117,7 +117,7 @@ export class BuildSwitch {
   }
 
   get status(): HostBuilds | undefined {
-    return this.#deps.builds && this.#statusOf(this.#deps.builds);
+    return this.#deps.builds && this.#statusOf(this.#deps.builds, this.#deps.builds.cachedLinks);
   }
 
   /** Starts the installed build, which pins itself. Resolves to its pid. */
@@ -251,12 +251,12 @@ export class BuildSwitch {
     return builds.read(this.#canary === undefined ? "previous" : "pinned");
   }
 
-  #statusOf(builds: Builds): HostBuilds {
+  #statusOf(builds: Builds, links = builds.links): HostBuilds {
     const leftMs = this.#canary && Math.max(0, this.#canary.untilMs - this.#deps.clock.nowMs());
     return {
       running: builds.running,
-      installed: builds.installed,
-      previous: this.#previous(builds),
+      installed: links.installed,
+      previous: this.#canary === undefined ? links.previous : links.pinned,
       canarySecondsLeft: leftMs === undefined ? undefined : Math.ceil(leftMs / 1_000),
       isSwitching: this.#isBusy,
       failure: this.#failure,

@@ -1,10 +1,11 @@
 // Non-blocking writes to standard output and error. The runtime's own streams block on a full pipe
 // or a stalled journald, and the watchdog would then kill the agent. O_NONBLOCK would affect other
 // processes that share the descriptor. So each write follows a poll(2) and fits the space that
-// POLLOUT guarantees.
-import { fstatSync, writeSync } from "node:fs";
+// POLLOUT guarantees. poll(2) says nothing about a regular file, so the thread pool writes to one.
+import { fstatSync, writeFile, writeSync } from "node:fs";
 import type { LineWriter } from "#agent/base/log.ts";
 import { mapArena, openLibrary } from "#agent/os/sys/ffi.ts";
+import { isBun } from "#agent/os/sys/runtime.ts";
 
 /** Pipe writes up to this size are atomic, so lines of an old and a new process do not mix. */
 const PIPE_BUF = 4_096;
@@ -25,6 +26,7 @@ function openPoll(): (fd: number) => boolean {
 }
 
 export function standardStream(fd: 1 | 2): LineWriter {
+  if (fstatSync(fd).isFile()) return { write: (lines) => writeInPool(fd, lines) };
   const write = (bytes: Buffer, pauseMs: number): Promise<void> | undefined => {
     const rest = writeSome(fd, bytes);
     if (rest instanceof Error) return Promise.reject(rest);
@@ -35,15 +37,26 @@ export function standardStream(fd: 1 | 2): LineWriter {
   return { write: (lines) => write(lines, 1) };
 }
 
+type DenoStreams = Record<"stdout" | "stderr", { write(bytes: Uint8Array): Promise<number> }>;
+
+/** Deno's node:fs would write on the calling thread. */
+async function writeInPool(fd: 1 | 2, bytes: Buffer): Promise<void> {
+  if (isBun)
+    return await new Promise((resolve, reject) =>
+      writeFile(fd, bytes, (error) => (error ? reject(error) : resolve())),
+    );
+  const { stdout, stderr } = (globalThis as unknown as { Deno: DenoStreams }).Deno;
+  for (let at = 0; at < bytes.length; )
+    at += await (fd === 1 ? stdout : stderr).write(bytes.subarray(at));
+}
+
 /** Returns the bytes that could not be written yet. */
 function writeSome(fd: number, bytes: Buffer): Buffer | Error {
   canWrite ??= openPoll();
   let rest = bytes;
   try {
-    // A write to a regular file is atomic at any size, and poll(2) says nothing about it.
-    const pieceBytes = bytes.length > PIPE_BUF && fstatSync(fd).isFile() ? bytes.length : PIPE_BUF;
     while (rest.length > 0 && canWrite(fd)) {
-      const piece = rest.subarray(0, pieceBytes);
+      const piece = rest.subarray(0, PIPE_BUF);
       rest = rest.subarray(
         writeSync(fd, piece, 0, piece.lastIndexOf(LINE_FEED) + 1 || piece.length),
       );

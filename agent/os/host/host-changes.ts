@@ -2,7 +2,7 @@
 // routes, interfaces, addresses, files in /etc and resolv.conf. It reads no details, because the
 // listener compares the host with the desired state. The kernel pushes the events (netlink(7),
 // inotify(7)), so an idle host costs nothing.
-import { realpathSync } from "node:fs";
+import { realpath } from "node:fs/promises";
 import { dirname } from "node:path";
 import { ARGUMENTS_AT, type Loop, SCRATCH_AT, type Watcher } from "#agent/os/loop/loop.ts";
 import { attachFilter, type BpfInstruction, setOption } from "#agent/os/loop/socket.ts";
@@ -81,6 +81,9 @@ export class HostChanges implements Watcher {
   readonly #descriptors: readonly number[];
   readonly #files: number;
   #reportedMs = Number.NEGATIVE_INFINITY;
+  /** The highest watch descriptor. The kernel numbers new watches upwards. */
+  #lastWatch = 0;
+  #isResolving = false;
   #isBatching = false;
   #isClosed = false;
 
@@ -94,7 +97,7 @@ export class HostChanges implements Watcher {
       this.#listen(NETLINK_ROUTE, ROUTE_GROUPS, ROUTE_FILTER),
       this.#files,
     ].filter((fd) => fd >= 0);
-    this.#watchFiles();
+    void this.#watchFiles();
     for (const fd of this.#descriptors) loop.watch(fd, this, "level");
   }
 
@@ -116,7 +119,7 @@ export class HostChanges implements Watcher {
     this.#isBatching = false;
     this.#reportedMs = this.#loop.nowMs();
     for (const fd of this.#descriptors) this.#drain(fd);
-    this.#watchFiles();
+    void this.#watchFiles();
     for (const fd of this.#descriptors) {
       this.#loop.unwatch(fd);
       this.#loop.watch(fd, this, "level");
@@ -156,19 +159,30 @@ export class HostChanges implements Watcher {
   /**
    * resolv.conf is often a symlink, so the directories of both the link and its target are watched.
    * The file itself is watched in case it is a mount point. Adding a watch twice has no effect.
+   * The runtime's thread pool resolves the link first, because that may wait for the disk.
    */
-  #watchFiles(): void {
+  async #watchFiles(): Promise<void> {
+    if (this.#isResolving) return;
+    this.#isResolving = true;
     const link = "/etc/resolv.conf";
-    const paths = new Set([dirname(link), link, "/run/systemd/resolve", DYNAMIC_USERS]);
-    try {
-      paths.add(dirname(realpathSync(link)));
-    } catch {
-      // dangling or missing link: the watch on /etc reports when that changes
-    }
-    for (const path of paths) {
+    // For a dangling or missing link, the watch on /etc reports when that changes.
+    const target = await this.#loop.waitFor(realpath(link).catch(() => link));
+    this.#isResolving = false;
+    if (this.#isClosed) return;
+    const before = this.#lastWatch;
+    for (const path of [
+      dirname(link),
+      link,
+      dirname(target),
+      "/run/systemd/resolve",
+      DYNAMIC_USERS,
+    ]) {
       const at = this.#loop.at(SCRATCH_AT);
       this.#loop.arena.bytes.set(new TextEncoder().encode(`${path}\0`), SCRATCH_AT);
-      this.#loop.libc.inotify_add_watch(this.#files, at, FILE_EVENTS);
+      const watch = this.#loop.libc.inotify_add_watch(this.#files, at, FILE_EVENTS);
+      this.#lastWatch = Math.max(this.#lastWatch, watch);
     }
+    // A file may have changed before its watch began.
+    if (before > 0 && this.#lastWatch > before) this.onReady();
   }
 }

@@ -4,6 +4,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import { readText } from "#agent/io/host-files.ts";
+import { cachedText } from "#agent/os/files/cached-reads.ts";
 
 /**
  * Addresses of this host that other hosts may dial. Excludes the loopback and link-local ranges.
@@ -60,9 +61,9 @@ export const kernelHasIpv6 = (): boolean => existsSync("/proc/net/if_inet6");
 
 /** Numeric uid of a user of /etc/passwd; undefined when there is none. */
 export function uidOf(user: string): number | undefined {
-  const line = readFileSync("/etc/passwd", "utf8")
-    .split("\n")
-    .find((row) => row.startsWith(`${user}:`));
+  const text = cachedText("/etc/passwd");
+  if (text === undefined) throw new Error("cannot read /etc/passwd");
+  const line = text.split("\n").find((row) => row.startsWith(`${user}:`));
   const uid = Number(line?.split(":")[2] ?? Number.NaN);
   return Number.isInteger(uid) ? uid : undefined;
 }

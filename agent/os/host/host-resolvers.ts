@@ -4,7 +4,7 @@
 
 import { hostname } from "node:os";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
-import { readText } from "#agent/io/host-files.ts";
+import { cachedText } from "#agent/os/files/cached-reads.ts";
 
 export interface HostResolvers {
   /** From resolv.conf; at most three, as in glibc (MAXNS). */
@@ -53,7 +53,7 @@ const usesNssResolve = ({ nsswitch }: ResolverFiles): boolean =>
   /^\s*hosts:.*\sresolve(\s|$)/m.test(textOf(nsswitch));
 
 function textOf(path: string): string {
-  return readText(path) ?? ""; // a host may lack the file
+  return cachedText(path) ?? ""; // a host may lack the file
 }
 
 const serversIn = (text: string): readonly string[] =>

@@ -1,10 +1,14 @@
 // Reads the static host names of /etc/hosts (hosts(5)), again whenever the file has changed.
-import { readFileSync, statSync } from "node:fs";
+import { readFileSync, type Stats, statSync } from "node:fs";
+import { readFile, stat } from "node:fs/promises";
+import { cachedRead } from "#agent/os/files/cached-reads.ts";
+
+type Names = ReadonlyMap<string, readonly string[]>;
 
 export class HostsFile {
   readonly #path: string;
   #stamp = "";
-  #byName: ReadonlyMap<string, readonly string[]> = new Map();
+  #byName: Names = new Map();
 
   constructor(path = "/etc/hosts") {
     this.#path = path;
@@ -12,17 +16,45 @@ export class HostsFile {
 
   /** The addresses of a lower-case name as they are written, in the file's order. */
   addressesOf(name: string): readonly string[] {
+    return (
+      cachedRead(
+        this.#path,
+        () => this.#readSync(),
+        () => this.#read(),
+      ).get(name) ?? []
+    );
+  }
+
+  #readSync(): Names {
     try {
-      const { ino, size, ctimeMs } = statSync(this.#path);
-      const stamp = `${ino} ${size} ${ctimeMs}`;
-      if (stamp !== this.#stamp) this.#byName = readNames(readFileSync(this.#path, "utf8"));
-      this.#stamp = stamp;
-      return this.#byName.get(name) ?? [];
+      const stamp = stampOf(statSync(this.#path));
+      return stamp === this.#stamp
+        ? this.#byName
+        : this.#use(stamp, readFileSync(this.#path, "utf8"));
     } catch {
-      return []; // a host without the file
+      return this.#use("", ""); // a host without the file
     }
   }
+
+  async #read(): Promise<Names> {
+    try {
+      const stamp = stampOf(await stat(this.#path));
+      return stamp === this.#stamp
+        ? this.#byName
+        : this.#use(stamp, await readFile(this.#path, "utf8"));
+    } catch {
+      return this.#use("", "");
+    }
+  }
+
+  #use(stamp: string, text: string): Names {
+    this.#stamp = stamp;
+    this.#byName = readNames(text);
+    return this.#byName;
+  }
 }
+
+const stampOf = ({ ino, size, ctimeMs }: Stats): string => `${ino} ${size} ${ctimeMs}`;
 
 function readNames(text: string): Map<string, string[]> {
   const byName = new Map<string, string[]>();

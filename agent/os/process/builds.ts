@@ -11,9 +11,11 @@
 // systemd/packages/on-host.sh deletes builds without a link.
 
 import { existsSync, lstatSync, rmSync } from "node:fs";
+import { stat } from "node:fs/promises";
 import { basename, dirname } from "node:path";
 import { flushSync, symlinkAtomicSync } from "#agent/io/atomic-file.ts";
 import { readLink } from "#agent/io/host-files.ts";
+import { cachedRead } from "#agent/os/files/cached-reads.ts";
 
 export type BuildLink = "pinned" | "previous" | "canary" | "unproven";
 
@@ -68,6 +70,29 @@ export class Builds {
   read(link: BuildLink): string | undefined {
     const build = nameAt(this.#pathOf(link));
     return build !== undefined && this.has(build) ? build : undefined;
+  }
+
+  get links() {
+    return {
+      installed: this.installed,
+      pinned: this.read("pinned"),
+      previous: this.read("previous"),
+    };
+  }
+
+  /** For the status, which is read at each scrape. */
+  get cachedLinks() {
+    const read = () => this.links;
+    return cachedRead(this.#root, read, async () => {
+      // These lookups wait for the disk, and leave all that read() needs in the kernel's cache.
+      for (const link of [
+        `${this.#root}/installed`,
+        this.#pathOf("pinned"),
+        this.#pathOf("previous"),
+      ])
+        await stat(`${link}/meshctl`).catch(() => undefined);
+      return read();
+    });
   }
 
   /** Atomic and durable. `undefined` removes the link. Throws if the state directory cannot be written. */

@@ -2,10 +2,11 @@
 // other difference is that they cannot use netlink.
 import type { Log } from "#agent/base/log.ts";
 import type { ExecResult } from "#agent/io/program.ts";
-import { runProgram, systemEnvironment } from "#agent/io/program.ts";
+import { systemEnvironment } from "#agent/io/program.ts";
 import { readCgroupTable, type TableOutline } from "#agent/os/netlink/nft-outline.ts";
 import type { NftTable } from "#agent/os/netlink/nft-socket.ts";
 import { deleteEmptyTable, isDormant } from "#agent/os/netlink/nft-tables.ts";
+import { callBlocking } from "./blocking-calls.ts";
 
 /**
  * A long-running program that reads one command per line. It exits with this process, because its
@@ -48,11 +49,11 @@ export function hostRunner(prefix: readonly string[] = []): Runner {
     async run(argv, input) {
       const command = [...prefix, ...argv];
       if (!wantsPipe || input === undefined) {
-        const result = await runProgram(command, RUN_MAX_MS, { input });
+        const result = await callBlocking("runProgram", command, RUN_MAX_MS, { input });
         if (!WANTS_PIPE.test(result.stderr)) return result;
         wantsPipe = true;
       }
-      return await runProgram([...BY_PIPE, ...command], RUN_MAX_MS, { input });
+      return await callBlocking("runProgram", [...BY_PIPE, ...command], RUN_MAX_MS, { input });
     },
     feed: (argv) => feedProgram([...prefix, ...argv]),
     detach: (argv, descriptors) => detachProgram([...prefix, ...argv], descriptors),

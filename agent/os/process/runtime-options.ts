@@ -27,6 +27,9 @@ export const RUNTIME_OPTIONS: Readonly<Record<string, string>> = {
   // Each thread releases its free pages before it sleeps. The scavenger thread would do so only
   // during a sleep of 100 ms in the runtime, which a data thread cannot afford.
   MIMALLOC_SCAVENGER: "0",
+  // The pool has one thread for each core by default, and checks signatures besides accessing files.
+  // A paused disk blocks one for each data thread, and fewer than ten for the main thread.
+  UV_THREADPOOL_SIZE: `${navigator.hardwareConcurrency + 10}`,
 };
 /**
  * The top-tier JIT took 38 % of a server's CPU during changes. With this threshold it compiles only

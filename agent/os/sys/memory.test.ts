@@ -8,26 +8,16 @@ import { collectGarbage, MemoryTrimmer, releaseChunk, shrinkHeap } from "./memor
 function world() {
   const timers = new VirtualClock();
   const done: string[] = [];
-  let filesKib = 0;
   const trimmer = new MemoryTrimmer({
     log: SILENT_LOG,
     timers,
     shrinkHeap: () => done.push("shrink"),
     collectGarbage: () => done.push("collect"),
-    dropCleanPages: () => done.push("drop"),
-    filePagesKib: () => filesKib,
   });
-  return {
-    timers,
-    trimmer,
-    take: () => done.splice(0),
-    touch: (kib: number) => {
-      filesKib = kib;
-    },
-  };
+  return { timers, trimmer, take: () => done.splice(0) };
 }
 
-test("after the last change the heap is shrunk and pages are dropped, followed by a second pass", () => {
+test("after the last change the heap is shrunk, and then collected", () => {
   const w = world();
   w.trimmer.soon();
   w.timers.pass(3_000);
@@ -35,21 +25,16 @@ test("after the last change the heap is shrunk and pages are dropped, followed b
   w.timers.pass(4_000);
   expect(w.take()).toEqual([]);
   w.timers.pass(1_000);
-  expect(w.take()).toEqual(["shrink", "drop"]);
+  expect(w.take()).toEqual(["shrink"]);
   w.timers.pass(60_000);
-  expect(w.take()).toEqual(["collect", "drop"]);
+  expect(w.take()).toEqual(["collect"]);
 });
 
 test("a large first version is followed by two trims", () => {
   const w = world();
   w.trimmer.twice();
   w.timers.pass(600_000);
-  expect(w.take().filter((one) => one !== "drop")).toEqual([
-    "shrink",
-    "collect",
-    "shrink",
-    "collect",
-  ]);
+  expect(w.take()).toEqual(["shrink", "collect", "shrink", "collect"]);
 });
 
 test("a version every ten seconds causes a trim only every two minutes, and one after the last", () => {
@@ -62,38 +47,6 @@ test("a version every ten seconds causes a trim only every two minutes, and one 
   expect(shrinks()).toBe(3);
   w.timers.pass(600_000);
   expect(shrinks()).toBe(1);
-});
-
-test("pages that pile up under load are dropped within 10 s, and not after stop()", () => {
-  const w = world();
-  w.touch(8_000);
-  w.trimmer.soon();
-  w.timers.pass(60_000);
-  w.take();
-  w.touch(12_000);
-  w.timers.pass(10_000);
-  expect(w.take()).toEqual(["drop"]);
-  w.touch(8_000);
-  w.timers.pass(60_000);
-  expect(w.take()).toEqual([]);
-  w.touch(40_000);
-  w.trimmer.stop();
-  w.timers.pass(60_000);
-  expect(w.take()).toEqual([]);
-});
-
-test("pages that return after a drop are dropped again, but not for ever", () => {
-  const w = world();
-  w.touch(36_000);
-  w.trimmer.soon();
-  w.timers.pass(10_000);
-  w.take();
-  w.timers.pass(20_000);
-  expect(w.take()).toEqual(["drop", "drop"]);
-  w.timers.pass(120_000);
-  w.take();
-  w.timers.pass(600_000);
-  expect(w.take()).toEqual([]);
 });
 
 /**

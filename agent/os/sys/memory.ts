@@ -1,5 +1,4 @@
-// Decides when to release memory, by collecting garbage and dropping clean pages of the executable
-// (file-pages.ts). Nothing here changes the process's results.
+// Decides when to release memory by collecting garbage. Nothing here changes the process's results.
 import { writeFileSync } from "node:fs";
 import type { Timer } from "#agent/base/clock.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
@@ -77,20 +76,13 @@ const TRIM_AFTER_MS = 5_000;
  * next version costs several times as much.
  */
 const VERSIONS_TRIM_GAP_MS = 120_000;
-/** An agent needs 10 MiB of file pages, or 30 to 36 MiB if the kernel maps 64 KiB for each fault. */
-const FILE_PAGES_INITIAL_KIB = 12 * 1024;
-/** Allowed growth above the working set. The excess comes from startup, compiles or past load. */
-const FILE_PAGES_MARGIN_KIB = 3 * 1024;
-/** Each drop raises the limit, so that drops stop if the pages are in use. */
-const FILE_PAGES_BACKOFF = 1.1;
-const CHECK_EVERY_MS = 10_000;
+/** Delay from a trim to its second collection. */
+const COLLECT_AFTER_MS = 5_000;
 
 export interface MemoryTrimmerDeps extends TaskDeps {
   shrinkHeap(): void;
   /** Also makes the allocator return the large free blocks that it keeps. shrinkHeap() does not. */
   collectGarbage(): void;
-  dropCleanPages(): void;
-  filePagesKib(): number;
 }
 
 /**
@@ -100,13 +92,6 @@ export interface MemoryTrimmerDeps extends TaskDeps {
 export class MemoryTrimmer {
   readonly #deps: MemoryTrimmerDeps;
   #due: Timer | undefined;
-  readonly #task: PeriodicTask;
-  #filePagesLimitKib = FILE_PAGES_INITIAL_KIB;
-  /**
-   * The last drop was the first after a version or key. It is repeated, because the trim itself
-   * touched pages that are not needed again.
-   */
-  #dropsAgain = false;
   /** Runs from a trim until config versions may cause the next one. */
   #gap: Timer | undefined;
   #isPending = false;
@@ -114,22 +99,16 @@ export class MemoryTrimmer {
 
   constructor(deps: MemoryTrimmerDeps) {
     this.#deps = deps;
-    this.#task = new PeriodicTask({ everyMs: CHECK_EVERY_MS }, deps, () => this.#check());
   }
 
-  /**
-   * Schedules a collection and a page drop. Also starts the periodic check for pages that
-   * accumulate under load.
-   */
+  /** Schedules a trim: it shrinks the heap, and collects once more a little later. */
   soon(): void {
     this.#due?.cancel();
     this.#due = this.#deps.timers.after(TRIM_AFTER_MS, () => {
       this.#deps.shrinkHeap();
-      this.#deps.dropCleanPages();
-      this.#dropsAgain = true;
+      this.#due = this.#deps.timers.after(COLLECT_AFTER_MS, () => this.#collect());
       this.#beginGap();
     });
-    if (!this.#task.isStopped) this.#task.start();
   }
 
   /**
@@ -156,23 +135,14 @@ export class MemoryTrimmer {
     });
   }
 
-  #check(): void {
-    const kib = this.#deps.filePagesKib();
-    if (this.#dropsAgain) {
-      this.#dropsAgain = false;
-      this.#deps.collectGarbage();
-      this.#deps.dropCleanPages();
-      if (this.#repeats) this.soon();
-      this.#repeats = false;
-    } else if (kib > this.#filePagesLimitKib) {
-      this.#deps.dropCleanPages();
-      this.#filePagesLimitKib *= FILE_PAGES_BACKOFF;
-    } else this.#filePagesLimitKib = Math.min(this.#filePagesLimitKib, kib + FILE_PAGES_MARGIN_KIB);
+  #collect(): void {
+    this.#deps.collectGarbage();
+    if (this.#repeats) this.soon();
+    this.#repeats = false;
   }
 
   stop(): void {
     this.#due?.cancel();
-    this.#task.stop();
     this.#gap?.cancel();
   }
 }

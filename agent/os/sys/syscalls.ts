@@ -4,8 +4,8 @@ import { type Call, openLibrary } from "./ffi.ts";
 
 const COMMON = { io_uring_setup: 425, io_uring_enter: 426, pidfd_open: 434 };
 export const SYSCALLS_BY_ARCHITECTURE = {
-  x64: { ...COMMON, memfd_create: 319, userfaultfd: 323 },
-  arm64: { ...COMMON, memfd_create: 279, userfaultfd: 282 },
+  x64: { ...COMMON, memfd_create: 319 },
+  arm64: { ...COMMON, memfd_create: 279 },
 } as const;
 /** The numbers on this host. */
 export const SYSCALLS = SYSCALLS_BY_ARCHITECTURE[process.arch === "x64" ? "x64" : "arm64"];

@@ -1,5 +1,5 @@
-// Starts agent/thread/main.ts or compiler.ts as a thread, both from source and inside the
-// executable.
+// Starts agent/thread/main.ts, compiler.ts or blocking.ts as a thread, both from source and inside
+// the executable.
 import { isBun } from "./runtime.ts";
 
 export interface ThreadPort<In, Out> {
@@ -21,7 +21,7 @@ export interface ThreadPort<In, Out> {
  * In an executable or bundle, the thread's file is a separate entry point. Its path is relative to
  * the bundle's root, which contains this file.
  */
-function workerUrl(name: "main" | "compiler" = "main"): URL {
+function workerUrl(name: "main" | "compiler" | "blocking" = "main"): URL {
   const here = import.meta.url;
   return here.endsWith(".ts")
     ? new URL(`../../thread/${name}.ts`, here)
@@ -65,6 +65,10 @@ export function startThread<In, Out>(events: ThreadPort<In, Out>["events"]): Thr
 export const startCompilerThread = <In, Out>(
   events: ThreadPort<In, Out>["events"],
 ): ThreadPort<In, Out> => portOf(new Worker(workerUrl("compiler"), { type: "module" }), events);
+
+export const startBlockingThread = <In, Out>(
+  events: ThreadPort<In, Out>["events"],
+): ThreadPort<In, Out> => portOf(new Worker(workerUrl("blocking"), { type: "module" }), events);
 
 function portOf<In, Out>(
   worker: Worker,

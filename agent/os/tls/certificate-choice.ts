@@ -2,7 +2,7 @@
 // name are both selected, and the handshake chooses between them.
 import { inChainOrder } from "#agent/base/net/chain-order.ts";
 import type { ServedCertificate } from "#agent/base/net/tls-settings.ts";
-import { readCredentialFile } from "./credential-files.ts";
+import { readCredentialFile, versionOf } from "./credential-files.ts";
 import { namesIn } from "./mesh-certificate.ts";
 
 /** Loaded on first use, to keep it out of startup. */
@@ -71,6 +71,7 @@ export function orderedChain(pem: string): string {
 
 /** Returns undefined if the file cannot be read. TlsFiles reports the reason. */
 function readHosts(file: string): readonly string[] | undefined {
+  if (versionOf(file) === "none") return undefined; // also has the main thread poll the file
   try {
     return describeLeaf(orderedChain(readCredentialFile(file))).names;
   } catch {

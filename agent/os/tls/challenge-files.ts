@@ -1,14 +1,26 @@
 // Reads ACME HTTP-01 challenge responses, which the agent's main thread stores in one directory,
 // one file per token.
 
+import { readdir } from "node:fs/promises";
 import { CHALLENGE_TOKEN } from "#agent/base/net/acme-challenge.ts";
-import { readCredentialFile } from "./credential-files.ts";
+import { namesIn } from "#agent/io/host-files.ts";
+import { cachedRead } from "#agent/os/files/cached-reads.ts";
+import { isInMemory, readCredentialFile } from "./credential-files.ts";
 
 /** Returns undefined if the config server issued no such token. */
 export function readChallenge(directory: string, token: string): string | undefined {
   if (!CHALLENGE_TOKEN.test(token)) return undefined;
+  const path = `${directory}/${token}`;
+  // Any client can ask for a token, and must not make this thread wait for the disk.
+  const stored = () =>
+    cachedRead(
+      directory,
+      () => namesIn(directory),
+      () => readdir(directory),
+    );
+  if (!isInMemory(path) && !stored().includes(token)) return undefined;
   try {
-    return readCredentialFile(`${directory}/${token}`);
+    return readCredentialFile(path);
   } catch {
     return undefined;
   }

@@ -15,7 +15,7 @@ import { HOST_CA_BUNDLES } from "#agent/io/distribution.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { CertificateChoice, describeLeaf, orderedChain } from "./certificate-choice.ts";
-import { readCredentialFile, versionOf } from "./credential-files.ts";
+import { readCredentialFile, versionOf, watchedFilesGeneration } from "./credential-files.ts";
 import { contextFlaw, DEFAULT_SERVER_CIPHERS } from "./tls-runtime.ts";
 import type { Trust } from "./trust/trust-watcher.ts";
 
@@ -54,6 +54,7 @@ export interface TlsContext {
 
 interface CachedContext {
   readonly checkedMs: number;
+  readonly generation: number;
   /** The versions of the files that the context was built from. */
   readonly versions: string;
   /** Undefined if a file is unusable. */
@@ -174,7 +175,8 @@ export class TlsFiles {
   #contextFor(key: string, partsOf: () => Parts): TlsContext | undefined {
     const known = this.#known.get(key);
     const nowMs = this.#loop.nowMs();
-    if (known !== undefined && nowMs - known.checkedMs < KNOWN_FOR_MS) return known.context;
+    const isCurrent = known?.generation === watchedFilesGeneration();
+    if (isCurrent && nowMs - known.checkedMs < KNOWN_FOR_MS) return known.context;
     return this.#load(key, partsOf, nowMs).context;
   }
 
@@ -186,7 +188,7 @@ export class TlsFiles {
     const { context, state } =
       known?.versions === versions ? known : this.#make(parts, known, reload);
     if (this.#known.size >= CONTEXTS_MAX) this.#known.clear();
-    const cached = { checkedMs, versions, context, state };
+    const cached = { checkedMs, generation: watchedFilesGeneration(), versions, context, state };
     this.#known.set(key, cached);
     return cached;
   }

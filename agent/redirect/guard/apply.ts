@@ -54,15 +54,15 @@ export type Growth = Readonly<Record<Family, number>>;
  * `before` is the plan that this process last applied, if any. `growth` is set if only endpoints
  * differed; the kernel's rules were then not read.
  */
-export function applyGuarded(
+export async function applyGuarded(
   plan: RedirectPlan,
   before: RedirectPlan | undefined,
   guardOwner: GuardOwnerConfig,
   runner: Runner,
   { isRepair = false, conntrack }: ApplyGuardedOptions = {},
 ): Promise<Result<GuardResult & { readonly growth?: Growth }, string>> {
-  clearRemovedMark(guardOwner);
-  return failIfKilled(runner, (watched) =>
+  await clearRemovedMark(guardOwner);
+  return await failIfKilled(runner, (watched) =>
     applyInOrder(plan, before, isRepair, { guardOwner, runner: watched, conntrack }),
   );
 }

@@ -6,8 +6,8 @@ import { AS_ROOT, type Finding, findingsFor } from "#cli/host/finding.ts";
 
 const { ok, warning, error } = findingsFor("host");
 
-/** An agent with one thread per core uses 60 to 130 MB under load (docs/benchmarks.md). */
-export const MEMORY_MIN_BYTES = 268_435_456;
+/** An agent with one thread per core uses 200 to 270 MB under load (docs/operations/sizing.md). */
+export const MEMORY_MIN_BYTES = 402_653_184;
 /** Space for the stored sources, the compiled snapshot, and temporary copies of both. */
 export const DISK_MIN_BYTES = 67_108_864;
 /** Each proxied connection uses two descriptors. */

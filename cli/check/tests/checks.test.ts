@@ -103,7 +103,7 @@ test("every warning and error has a next step", () => {
 
 test("host checks: memory, memory limit, open files, disk, architecture", () => {
   expect(only(withHost({ memoryFreeBytes: 1e8 })).level).toBe("warning");
-  expect(only(withHost({ memoryLimitBytes: 1e8 })).hint).toContain("MemoryMax=256M");
+  expect(only(withHost({ memoryLimitBytes: 1e8 })).hint).toContain("MemoryMax=384M");
   expect(only(withHost({ diskFreeBytes: 1e6 })).level).toBe("error");
   expect(only(withHost({ architecture: "ppc64" })).message).toContain("ppc64");
   expect(only(withHost({ files: { open: 95, max: 100 } })).hint).toBe("sysctl -w fs.file-max=200");

@@ -29,7 +29,7 @@ import { logPath } from "./run-directory.ts";
 import { START_WITHIN_MS, until } from "./until.ts";
 
 /** Capabilities for redirect rules and routes, transparent sockets, and ports below 1024. */
-const AGENT_CAPABILITIES = ["net_admin", "net_raw", "net_bind_service"];
+const AGENT_CAPABILITIES = ["net_admin", "net_raw", "net_bind_service", "ipc_lock"];
 
 export const serverStateOf = (): string => `${RUN_DIRECTORY}/${SERVER_HOST}/server`;
 export const stateOf = (host: DemoHost): string => `${RUN_DIRECTORY}/${host.name}/agent`;

@@ -20,7 +20,10 @@ export interface Programs {
   readonly directory: string;
 }
 
-const AGENT = { uid: UID.agent, capabilities: ["net_admin", "net_raw", "net_bind_service"] };
+const AGENT = {
+  uid: UID.agent,
+  capabilities: ["net_admin", "net_raw", "net_bind_service", "ipc_lock"],
+};
 const JOIN_RETRIES_MAX = 3;
 const READY_MAX_MS = 60_000;
 /** Read before the benchmark raises its own priority, which children would inherit. */

@@ -29,7 +29,10 @@ import {
   TASK_HOST,
 } from "./topology.ts";
 
-const AGENT = { uid: UID.agent, capabilities: ["net_admin", "net_raw", "net_bind_service"] };
+const AGENT = {
+  uid: UID.agent,
+  capabilities: ["net_admin", "net_raw", "net_bind_service", "ipc_lock"],
+};
 /** `ip netns exec` mounts a new /sys. */
 const MOUNT_CGROUPS = "mount -t cgroup2 none /sys/fs/cgroup";
 const COMMAND_MAX_MS = 180_000;

@@ -15,7 +15,7 @@ const output = (program: string, args: readonly string[], input = ""): string =>
 
 const HEADERS = `stddef aio dirent dlfcn errno fcntl limits poll sched signal time unistd netinet/in netinet/udp
   sys/epoll sys/inotify sys/ioctl sys/mman sys/prctl sys/socket sys/syscall sys/un
-  linux/filter linux/inet_diag linux/io_uring linux/netfilter_ipv4 linux/rtnetlink linux/sock_diag linux/sockios linux/tcp linux/userfaultfd`;
+  linux/filter linux/inet_diag linux/io_uring linux/netfilter_ipv4 linux/rtnetlink linux/sock_diag linux/sockios linux/tcp`;
 const INCLUDES = HEADERS.split(/\s+/)
   .map((name) => `#include <${name}.h>\n`)
   .join("");
@@ -79,7 +79,6 @@ const STRUCTURES = {
   tcp_info: "tcpi_unacked tcpi_rtt tcpi_bytes_acked tcpi_segs_in tcpi_bytes_sent",
   timeval: "tv_usec",
   ucred: "uid gid",
-  uffdio_register: "mode",
 };
 /** The code combines these into constants with other names. */
 const COMBINED =

@@ -24,7 +24,7 @@ import { UID } from "./ports.ts";
 import { RESOURCES } from "./resources.ts";
 
 export type Member = "a" | "b";
-export const CAPABILITIES = ["net_admin", "net_raw", "net_bind_service"];
+export const CAPABILITIES = ["net_admin", "net_raw", "net_bind_service", "ipc_lock"];
 const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
 
 export interface AccessLine {
@@ -146,6 +146,11 @@ export class Mesh {
   /** Runs this host's agent, or the server, under Deno from its next start on. */
   useDeno(name: Member | "server"): void {
     this.#commands.set(name, [copyDenoScript(this.hosts.publicDir.directory)]);
+  }
+
+  /** Runs this host's agent with another command than `meshctl`, from its next start on. */
+  useCommand(host: Member, command: readonly string[]): void {
+    this.#commands.set(host, command);
   }
 
   agentCommand(host: Member): readonly string[] {

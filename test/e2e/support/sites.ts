@@ -39,7 +39,7 @@ export const SITE_ADDRESS: Readonly<Record<SiteHost, string>> = {
 };
 export const PUBLIC = { g1: "203.0.113.1", g2: "203.0.113.2" } as const;
 const SERVER = "10.81.0.1";
-const CAPABILITIES = ["net_admin", "net_raw", "net_bind_service"];
+const CAPABILITIES = ["net_admin", "net_raw", "net_bind_service", "ipc_lock"];
 const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
 
 export class Sites {

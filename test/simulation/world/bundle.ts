@@ -18,7 +18,7 @@ const STAND_INS: Readonly<Record<string, string>> = {
   "agent/os/netlink/nfqueue.ts": "netlink",
   "agent/os/loop/runtime-epoll.ts": "runtime-tuning",
   "agent/os/process/runtime-options.ts": "runtime-tuning",
-  "agent/os/sys/file-pages.ts": "runtime-tuning",
+  "agent/os/sys/memory-lock.ts": "runtime-tuning",
   "agent/control/host/host-redirect.ts": "host-redirect",
 };
 
@@ -29,6 +29,7 @@ export const PRODUCT = {
   meshctl: "cli/main.ts",
   main: "agent/thread/main.ts",
   compiler: "agent/thread/compiler.ts",
+  blocking: "agent/thread/blocking.ts",
 };
 
 /** These modules' variables belong to a thread. All others are caches, which threads can share. */

@@ -64,7 +64,7 @@ kind: PeerAuthentication
 metadata: { name: default }
 spec: { mtls: { mode: STRICT } }
 YAML
-caps=+net_admin,+net_raw,+net_bind_service
+caps=+net_admin,+net_raw,+net_bind_service,+ipc_lock
 for host in b a; do
   install -d -o 990 -g 990 $host $host-api
   token=$(on a 0 meshctl host token create --host $host --service-account default/$host 2>&1 | grep -om 1 'im1\.[A-Za-z0-9_-]*')

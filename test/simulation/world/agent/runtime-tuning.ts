@@ -4,7 +4,4 @@ import { RUNTIME_EPOLL } from "#test/simulation/world/runtime/libc.ts";
 export const findRuntimeEpoll = async (): Promise<number> => RUNTIME_EPOLL;
 export const useRuntimeOptions = (): void => {};
 export const useServerRuntimeOptions = (): void => {};
-export const filePagesKib = (): number => 0;
-export class FilePages {
-  drop(): void {}
-}
+export const lockMappedFiles = async (): Promise<number> => 0;

@@ -134,7 +134,7 @@ const calls = {
   close: (fd: number) => void current().process.close(fd),
   stat: stat(true),
   lstat: stat(false),
-  fstat: (fd: number) => (fd <= 2 ? { isFile: () => true } : statsOf(fileOf(fd).node)),
+  fstat: (fd: number) => (fd <= 2 ? { isFile: () => false } : statsOf(fileOf(fd).node)),
   exists: (path: string) => disk().find(path) !== undefined,
   fsync: (fd: number) => disk().sync(fileOf(fd).node),
   ftruncate: (fd: number, length = 0) =>
