@@ -124,6 +124,7 @@ const CONNECT: Record<ConnectionKind, (events: Events) => Send> = {
   },
 };
 
+let opened = 0;
 let isEnding = false;
 const ending = once(process, "SIGUSR2").then(() => {
   isEnding = true;
@@ -131,9 +132,10 @@ const ending = once(process, "SIGUSR2").then(() => {
 
 async function hold({ name, kind, isBusy }: (typeof CONNECTIONS)[number]): Promise<void> {
   let isOver = false;
+  let waitMs = 0;
   const report = (is: ConnectionEvent["is"], cause?: unknown): void => {
     const reason = cause && `${new Date().toISOString()} ${cause}`.trim().slice(0, 160);
-    if (!isOver) writeSync(1, `${JSON.stringify({ name, is, reason })}\n`);
+    if (!isOver) writeSync(1, `${JSON.stringify({ name, is, reason, waitMs })}\n`);
     isOver ||= is !== "open";
   };
   let pending: { readonly expected: Buffer; resolve(): void } | undefined;
@@ -152,7 +154,14 @@ async function hold({ name, kind, isBusy }: (typeof CONNECTIONS)[number]): Promi
     });
   await call();
   report("open");
-  while (isBusy && !isEnding) await sleep(2 * PAUSE_MS * Math.random()).then(call);
+  opened++;
+  while (isBusy && !isEnding) {
+    await sleep(2 * PAUSE_MS * Math.random());
+    const isMeasured = opened === CONNECTIONS.length && kind !== "pgbench";
+    const startMs = performance.now();
+    await call();
+    if (isMeasured) waitMs = Math.max(waitMs, Math.round(performance.now() - startMs));
+  }
   await ending;
   // Two, because pgbench's first report may cover the time before the signal.
   await call().then(call);

@@ -50,6 +50,8 @@ export class TwinLab {
   readonly #meshed: Hosts;
   readonly #env: PeerPrograms["env"];
   #runs = 0;
+  /** Of any call in the last lossesThrough(): with the mesh, and without it. */
+  longestWaitsMs: readonly [number, number] = [0, 0];
 
   private constructor(meshed: Hosts, bare: Hosts, { env }: PeerPrograms) {
     this.#meshed = meshed;
@@ -95,6 +97,9 @@ export class TwinLab {
       const withinMs = Math.min(performance.now() - startedMs, RTO_MAX_MS) + 10_000 * PATIENCE;
       for (const client of clients) client.kill("SIGUSR2");
       const [meshed, bare] = await this.onBoth((hosts) => lossesOf(hosts, log, withinMs));
+      this.longestWaitsMs = await this.onBoth(async (hosts) =>
+        Math.max(...statesOf(hosts, log).map(({ waitMs = 0 }) => waitMs)),
+      );
       const isWorse = ({ name, is }: ConnectionEvent): boolean =>
         is === "corrupted" || !bare.some((loss) => loss.name === name);
       return {

@@ -13,6 +13,8 @@ export interface ConnectionEvent {
   readonly name: string;
   readonly is: "open" | "kept" | "lost" | "corrupted";
   readonly reason?: string;
+  /** The longest wait for a response since all connections were open. */
+  readonly waitMs?: number;
 }
 
 /** Connections by kind. A busy one calls all the time, an idle one only at the start and the end. */

@@ -1,0 +1,154 @@
+// The mesh must keep every connection that its twin keeps (twin-lab.ts) while host b lacks disk,
+// memory or CPU. No call, gossip probe or watchdog ping may wait for the disk.
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { readFileSync } from "node:fs";
+import { setTimeout as sleep } from "node:timers/promises";
+import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { Mesh } from "#test/e2e/support/mesh.ts";
+import { UID } from "#test/e2e/support/ports.ts";
+import { timed } from "#test/e2e/support/timed.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
+import { isSkipped, NEEDS_EXECUTABLE } from "#test/support/base/skip.ts";
+import { canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { NEEDS_DISK_CGROUPS, SlowDisk } from "./slow-disk.ts";
+import { TwinLab } from "./twin-lab.ts";
+
+const SUITE = "twin-busy-host";
+const FAULT_MS = 15_000;
+/** Far above the delays of a busy test machine, and far below a wait for the paused disk. */
+const WAIT_MS_MAX = 3_000;
+const LIMIT_MS = 300_000;
+const NO_LOSSES = { withoutMesh: [], onlyWithMesh: [] };
+const unitSetting = (name: string): string =>
+  new RegExp(`^${name}=(.*)`, "m").exec(
+    readFileSync("systemd/ironmesh-agent.service", "utf8"),
+  )?.[1] ?? "0";
+
+const luaPlugin = (run: number): string => `
+apiVersion: extensions.istio.io/v1alpha1
+kind: TrafficExtension
+metadata: { name: stamp }
+spec:
+  lua:
+    inlineCode: |
+      function envoy_on_request(request) request:headers():add("x-run", "${run}") end`;
+
+const canTest =
+  isFullTier && (await canRun(SUITE)) && !isSkipped(SUITE, NEEDS_EXECUTABLE ?? NEEDS_DISK_CGROUPS);
+
+timed(canTest, "on a busy host, the mesh keeps what its twin keeps", () => {
+  let mesh: Mesh;
+  let twin: TwinLab;
+  let disk: SlowDisk;
+  beforeAll(async () => {
+    mesh = await Mesh.up();
+    twin = await TwinLab.beside(mesh);
+    await mesh.kill("b", "SIGTERM");
+    disk = new SlowDisk(mesh.hosts);
+    const stateDir = mesh.stateOf("agent-b");
+    // The guard's holder reads a pipe in the state directory, which now moves.
+    await mesh.redirect("b", "remove");
+    await disk.create(mesh.executable ?? "", stateDir);
+    await runOrThrow(["ln", "-sf", `${disk.directory}/state/admin.sock`, stateDir]);
+    // One core, as on a small VM, and the priority of the unit.
+    const limits = `taskset -pc 0 $$; renice ${unitSetting("Nice")} $$`;
+    mesh.hosts.mountCgroups = `${limits}; ${disk.enter(stateDir)}`;
+    mesh.useCommand("b", [`${disk.directory}/meshctl`]);
+    mesh.startAgent("b");
+    mesh.hosts.mountCgroups = undefined;
+    await mesh.untilServing("b");
+    await eventually(
+      "host a sees b",
+      () => !/host is down(?!.*host is up)/s.test(mesh.log("agent-a")),
+    );
+    await sleep(6_000); // until the agent has trimmed its memory
+  }, LIMIT_MS);
+  afterAll(async () => {
+    await disk?.remove();
+    await Promise.all([twin?.down(), mesh?.down()]);
+  }, LIMIT_MS);
+
+  let runs = 0;
+  /** Makes the agent run code for the first time, read /etc, start programs and write its state. */
+  async function giveWork(): Promise<void> {
+    const run = ++runs;
+    const address = ["ip", "address", "add", `10.79.2.${run}/32`, "dev", "eth0"];
+    await mesh.hosts.run("b", address, { uid: 0 });
+    await Promise.all([mesh.renew("b"), mesh.metric("b", "istio"), mesh.apply(luaPlugin(run))]);
+  }
+
+  /** The main thread serves the status, and also responds to gossip and feeds the watchdog. */
+  async function expectUnharmed(fault: () => Promise<unknown>): Promise<void> {
+    const logged = mesh.log("agent-a").length;
+    let mainThreadMs = 0;
+    const losses = await twin.lossesThrough(async () => {
+      let isOver = false;
+      const done = fault().finally(() => {
+        isOver = true;
+      });
+      const worked = sleep(2_000).then(giveWork);
+      for (; !isOver; await sleep(200)) {
+        const startMs = performance.now();
+        await mesh.status("b");
+        mainThreadMs = Math.max(mainThreadMs, Math.round(performance.now() - startMs));
+      }
+      await Promise.all([done, worked]);
+    });
+    const [withMesh, withoutMesh] = twin.longestWaitsMs;
+    const verdicts =
+      mesh
+        .log("agent-a")
+        .slice(logged)
+        .match(/host is down/g) ?? [];
+    console.log(
+      `longest wait: ${withMesh} ms, ${withoutMesh} ms without the mesh, ${mainThreadMs} ms for the status; marked down ${verdicts.length} times; RSS ${Math.round(mesh.rssOf("b") / 1e6)} MB`,
+    );
+    expect(losses).toEqual(NO_LOSSES);
+    expect(verdicts).toBeEmpty();
+    expect(Math.max(withMesh, mainThreadMs)).toBeLessThan(WAIT_MS_MAX);
+    expect(await mesh.status("b")).toMatchObject({ threadsReplaced: 0, warnings: [] });
+  }
+
+  test(
+    "the page cache is dropped, and the disk pauses for 15 s",
+    () => expectUnharmed(() => disk.paused(() => sleep(FAULT_MS))),
+    LIMIT_MS,
+  );
+
+  test(
+    "24 MB are left for the cache, at 500 IOPS",
+    () => expectUnharmed(() => disk.squeezed(24e6, 500, FAULT_MS)),
+    LIMIT_MS,
+  );
+
+  test(
+    "16 busy processes run on the agent's core",
+    () =>
+      expectUnharmed(async () => {
+        const loop = ["taskset", "-c", "0", "sh", "-c", "while :; do :; done"];
+        const busy = Array.from({ length: 16 }, () =>
+          mesh.hosts.spawn("b", loop, { uid: UID.outside, log: "busy" }),
+        );
+        await sleep(FAULT_MS);
+        for (const child of busy) child.kill("SIGKILL");
+      }),
+    LIMIT_MS,
+  );
+
+  test(
+    "an agent that may not lock its code serves, and warns in its status",
+    async () => {
+      await mesh.kill("a", "SIGTERM");
+      const limited = ["setpriv", "--ambient-caps=-ipc_lock", "prlimit", "--memlock=65536"];
+      mesh.useCommand("a", [...limited, mesh.executable ?? ""]);
+      mesh.startAgent("a");
+      await mesh.untilServing("a");
+      const warning = await eventually(
+        "a warning",
+        async () => (await mesh.status("a"))?.warnings[0],
+      );
+      expect(warning.code).toBe("memory_lock_failed");
+    },
+    LIMIT_MS,
+  );
+});
