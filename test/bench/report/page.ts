@@ -63,7 +63,7 @@ The cost of a request depends on its features and on the request rate. [Sizing](
 Unless a row says otherwise, figures are for the client's and the server's proxy together, with mTLS, at full load.
 A ratio is Ironmesh's figure divided by the peer's. The machine's speed drifts, so compare only within a row.
 
-**Add 133 MB for each agent to the RSS figures, also before comparing them.** They omit most of the executable, which an agent locks in memory. [Sizing](operations/sizing.md) includes it.
+**Add 140 MB for each agent to the RSS figures, also before comparing them.** They omit most of the executable, which an agent locks in memory. [Sizing](operations/sizing.md) includes it.
 
 ## With production features
 ![${titleFor("Envoy")}](images/benchmarks-production.svg)${losses(results, "Envoy")}

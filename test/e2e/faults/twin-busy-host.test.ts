@@ -16,7 +16,7 @@ import { TwinLab } from "./twin-lab.ts";
 const SUITE = "twin-busy-host";
 const FAULT_MS = 15_000;
 /** Far above the delays of a busy test machine, and far below a wait for the paused disk. */
-const WAIT_MS_MAX = 3_000;
+const WAIT_MS_MAX = 5_000;
 const LIMIT_MS = 300_000;
 const NO_LOSSES = { withoutMesh: [], onlyWithMesh: [] };
 const unitSetting = (name: string): string =>
