@@ -130,12 +130,13 @@ test.skipIf(!isHere)(
     };
     const problems = async (machine: Machine): Promise<readonly string[]> =>
       (await check(machine))
-        // Ignores findings that depend on the test machine: its open file limit and its read-only
-        // clock.
+        // Ignores findings that depend on the test machine: its limits on open files and locked
+        // memory, and its read-only clock.
         .filter(
           ({ level, group, check: name }) =>
             level !== "ok" && group !== "host" && name !== "daemon",
         )
+        .filter(({ level, message }) => level !== "warning" || !message.startsWith("cannot lock"))
         .map(({ group, check: name, message: found }) => `${group}/${name}: ${found}`);
     for (const machine of [a, b]) {
       expect(await problems(machine)).toEqual([]);

@@ -131,9 +131,10 @@ export interface AgentWarning {
 export const isNotice = ({ code }: { readonly code: string }): boolean =>
   code === "address_unverified";
 
-/** True for a gateway or workload whose setup is incomplete, which is not a failure of its host. */
+/** True for an incomplete setup of a gateway, a workload or the agent's limits. The host has not failed. */
 export const isSetupWarning = ({ code, unavailable }: AgentWarning): boolean =>
-  (code.startsWith("gateway_") || code === "undeclared_listeners") && unavailable === undefined;
+  (code.startsWith("gateway_") || ["undeclared_listeners", "memory_lock_failed"].includes(code)) &&
+  unavailable === undefined;
 
 export interface AgentCertificate {
   readonly identity: string;

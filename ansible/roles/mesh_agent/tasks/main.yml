@@ -321,7 +321,7 @@
     mesh_agent_status.stdout is not search('"version"')
     or not (mesh_agent_status.stdout | from_json).redirect.isApplied
     or (mesh_agent_status.stdout | from_json).problems | length > 0
-    or (mesh_agent_status.stdout | from_json).warnings | rejectattr('code', 'match', 'gateway_') | list | length > 0
+    or (mesh_agent_status.stdout | from_json).warnings | rejectattr('code', 'match', 'gateway_|memory_lock_') | list | length > 0
   until: mesh_agent_status is not failed
   retries: "{{ mesh_agent_ready_seconds }}"
   delay: 1
