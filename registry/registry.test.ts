@@ -34,6 +34,7 @@ import {
   type Credentials,
   TestAgent,
 } from "#test/support/server/config-server-client.ts";
+import { CERTIFICATES } from "./http/limits.ts";
 import { type Registry, startRegistry } from "./registry.ts";
 
 const TRUST_DOMAIN = "mesh.test";
@@ -335,7 +336,7 @@ test("a host that floods certificate requests gets 429 with Retry-After, and oth
     apiRequest(registry, "POST", "/v1/certificates", { csrs }, { host });
   const nonsense = Array.from({ length: CSRS_PER_REQUEST_MAX }, () => "no request");
   let response = await requestCertificates(greedy, nonsense);
-  for (let i = 0; i < 5 && response.status === 403; i++)
+  for (let i = 0; i <= CERTIFICATES.burst / CSRS_PER_REQUEST_MAX && response.status === 403; i++)
     response = await requestCertificates(greedy, nonsense);
   expect([response.status, response.body.error.code]).toEqual([429, "too_many_requests"]);
   expect(response.body.error.message).toMatch(/^vm-greedy asked for too many .* retry in \d+ s$/);
