@@ -1,5 +1,5 @@
 // Finds other programs' NAT rules that precede ours and could capture a connection first. The first
-// matching translation wins.
+// matching translation wins. Also finds their rules that cannot recognize a program behind the agent.
 import type { Firewall, NftChain, SavedChain, SavedTable } from "#cli/check/reading/firewall.ts";
 
 export interface ConflictingRule {
@@ -22,6 +22,23 @@ export const conflictingRulesOf = ({ iptables, nft }: Firewall): readonly Confli
   ...iptables.filter(({ table }) => table === "nat").flatMap(inIptables),
   ...(nft.some(({ table }) => table === OUR_TABLE) ? inNft(nft) : []),
 ];
+
+/** The first rule of another program that matches a socket's user, group or cgroup, with its place. */
+export function ownerRuleOf({ iptables, nft }: Firewall): string | undefined {
+  const saved = iptables.flatMap(({ program, table, chains }) =>
+    chains.flatMap(({ name, rules }) =>
+      rules
+        .filter((rule) => / -m (owner|cgroup) /.test(` ${rule}`))
+        .map((rule) => `${program} ${table} ${name} has \`${rule}\``),
+    ),
+  );
+  const native = nft.flatMap(({ table, name, ownerRule }) =>
+    ownerRule === undefined || table.startsWith(OUR_TABLE)
+      ? []
+      : `nft ${table} ${name} has \`${ownerRule}\``,
+  );
+  return [...saved, ...native].find((text) => !text.includes(OURS));
+}
 
 function inIptables({ program, table, chains }: SavedTable): readonly ConflictingRule[] {
   const entered = chains.filter(({ name, isBuiltIn }) => isBuiltIn && HOOKS.includes(name));

@@ -4,7 +4,7 @@
 import type { Facts } from "#cli/check/facts.ts";
 import { removeSavedRulesCommand } from "#cli/check/reading/saved-firewall.ts";
 import { type Finding, findingsFor } from "#cli/host/finding.ts";
-import { conflictingRulesOf } from "./conflicting-rules.ts";
+import { conflictingRulesOf, ownerRuleOf } from "./conflicting-rules.ts";
 
 const { ok, warning, error, unseen } = findingsFor("redirect");
 const LINES_MAX = 8;
@@ -12,7 +12,13 @@ const LINES_MAX = 8;
 export function checkRedirect(facts: Facts): readonly Finding[] {
   if (facts.options.redirect === "none")
     return [ok("rules", "disabled (--redirect none)"), ...saved(facts)];
-  return [...state(facts), ...dryRun(facts), ...conflictingRules(facts), ...saved(facts)];
+  return [
+    ...state(facts),
+    ...dryRun(facts),
+    ...conflictingRules(facts),
+    ...ownerRules(facts),
+    ...saved(facts),
+  ];
 }
 
 const saved = ({ savedRules }: Facts): readonly Finding[] =>
@@ -95,3 +101,15 @@ const conflictingRules = ({ firewall }: Facts): readonly Finding[] => {
     warning("order", `${where}: an earlier rule may intercept mesh traffic: ${rule}`, hint),
   );
 };
+
+function ownerRules({ firewall }: Facts): readonly Finding[] {
+  const rule = firewall.ok ? ownerRuleOf(firewall.value) : undefined;
+  if (rule === undefined) return [];
+  return [
+    warning(
+      "owner-match",
+      `rules for a user or cgroup do not apply to connections that the agent makes for a program: ${rule}`,
+      "see /usr/share/doc/ironmesh/docs/operations/hosts.md: rules for a user or cgroup",
+    ),
+  ];
+}

@@ -33,6 +33,8 @@ export interface NftChain {
    */
   readonly verdicts: readonly string[];
   readonly calls: readonly string[];
+  /** The first rule that matches a socket's user, group or cgroup. */
+  readonly ownerRule?: string | undefined;
 }
 export interface Firewall {
   readonly iptables: readonly SavedTable[];
@@ -132,6 +134,7 @@ export function parseSaved(program: string, text: string): readonly SavedTable[]
 
 /** Excludes `ct status dnat`, which is only a match. */
 const VERDICT = /(?<!ct status (?:[!=]+ )?)(?<!\S)(?:redirect|dnat|tproxy|accept|drop)(?![^\s,])/g;
+const OWNER = /\b(?:meta sk[ug]id|meta cgroup|socket cgroupv2)\b/;
 const CALL = /\b(?:jump|goto) ([^\s,{]+)/g;
 
 export const nftChainsOf = ({ name: table, chains }: ListedTable): readonly NftChain[] =>
@@ -145,5 +148,6 @@ export const nftChainsOf = ({ name: table, chains }: ListedTable): readonly NftC
       priority: base?.priority,
       verdicts: text.replace(CALL, "").match(VERDICT) ?? [],
       calls: [...text.matchAll(CALL)].map(([, called = ""]) => called),
+      ownerRule: rules.find((rule) => OWNER.test(rule)),
     };
   });

@@ -3,6 +3,7 @@
 import { expect, test } from "bun:test";
 import { findingsOf } from "#cli/check/checks/all-checks.ts";
 import type { AgentFacts, Facts } from "#cli/check/facts.ts";
+import { nftChainsOf } from "#cli/check/reading/firewall.ts";
 import type { SelinuxFacts } from "#cli/check/reading/selinux.ts";
 import type { ServerFacts } from "#cli/check/reading/server.ts";
 import { AS_ROOT, countsOf, type Finding } from "#cli/host/finding.ts";
@@ -453,6 +454,22 @@ test("another nft table whose NAT runs before our nft table is reported", () => 
   expect(only(nft(-150)).hint).toContain("nft delete chain ip other out");
   expect(problems(nft(-100))).toEqual([]);
   expect(problems(nft(-150, ["drop"]))).toEqual([]);
+});
+
+test("another program's rule for a user or cgroup is reported once, and ours are not", () => {
+  const rule = "-d 192.0.2.1/32 -m owner --uid-owner 1000 -j REJECT";
+  expect(only(withRules([ours], { mine: [rule, rule] }))).toMatchObject({
+    check: "owner-match",
+    message: expect.stringContaining(rule),
+  });
+  expect(problems(withRules([ours], { IRONMESH_OUT: [rule] }))).toEqual([]);
+  const inTable = (name: string) => {
+    const chains = [{ name: "out", rules: ["meta skuid 1000 reject"] }];
+    const nft = nftChainsOf({ name, isDormant: false, chains, sets: new Map() });
+    return healthyFacts({ firewall: { ok: true, value: { iptables: [], nft } } });
+  };
+  expect(only(inTable("inet mine")).message).toContain("nft inet mine out has `meta skuid 1000");
+  expect(problems(inTable("inet ironmesh_observed_1"))).toEqual([]);
 });
 
 test("leftover checks: other meshes' rules and programs, and our rules without an agent", () => {

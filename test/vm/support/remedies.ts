@@ -87,6 +87,7 @@ export const BY_HAND: { readonly [check: string]: string } = {
   "ports/not-listening": "the fix depends on the cause in the log",
   "ports/port-conflict": "an operator must move the other program to another port",
   "redirect/order": "see test/netns/check.test.ts",
+  "redirect/owner-match": "an operator must decide which policy replaces the rule",
   "redirect/past-the-agent": "an operator must restart the client",
   "redirect/saved-firewall": "see test/netns/saved-firewall.test.ts",
   "redirect/dry-run": "an operator must fix the reported cause",
