@@ -26,15 +26,15 @@ export interface Liveness {
    * Makes the stream as silent as the peer of its partner, until the next call or write. With
    * `dropsData`, it acknowledges no data either. Does nothing if other streams share the socket.
    */
-  mute(silence: Silence, dropsData: boolean): void;
-  /** Set if the stream has a socket of its own, and its peer is not an agent. */
+  mute(silence: Silence, dropsData: boolean, nowMs: number): void;
+  /** Undefined if other streams share the socket of the program. */
   readonly keepalive?: KeepaliveControl | undefined;
 }
 
 export interface KeepaliveControl {
   /**
    * Returns the idle seconds after which the peer has sent a keepalive probe, rounded down. It does so
-   * once, and only for times below about 10 s.
+   * once for each idle period, and only for times below about 10 s.
    */
   pollPeerIdleSeconds(nowMs: number): number | undefined;
   /** Sends the first keepalive probe after `seconds` at the latest, if keepalive is on. */
@@ -54,8 +54,8 @@ export function mirrorSilence(
   const ofSecond = second?.pollSilence(nowMs) ?? SILENCE.none;
   // A muted socket cannot notice that its own peer responds again.
   const areBothSilent = ofFirst !== SILENCE.none && ofSecond !== SILENCE.none;
-  first?.mute(areBothSilent ? SILENCE.none : ofSecond, dropsData);
-  second?.mute(areBothSilent ? SILENCE.none : ofFirst, dropsData);
+  first?.mute(areBothSilent ? SILENCE.none : ofSecond, dropsData, nowMs);
+  second?.mute(areBothSilent ? SILENCE.none : ofFirst, dropsData, nowMs);
 }
 
 /** The default probes would notice a silent peer much later than a program with a short keepalive. */

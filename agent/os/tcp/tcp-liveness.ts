@@ -32,6 +32,11 @@ const PROBE_GAP_SHARE = 1 / 8;
 const PEER_IDLE_MS_MAX = 8_000;
 /** Shorter than the interval of the calls, so that a poll is due at the next one. */
 const SOON_MS = MIRROR_EVERY_MS / 2;
+/**
+ * How long unacknowledged data suspends a program's keepalive. Linux would retransmit for 15 minutes,
+ * or for the program's user timeout, which the agent cannot read. TCP may give up after 100 s (RFC 9293 3.8.3).
+ */
+const UNACKED_MS_MAX = 100_000;
 const USER_TIMEOUT_MS_MAX = 2 ** 31 - 1;
 
 const DROP = { nothing: 0, probes: 1, data: 2 } as const;
@@ -45,6 +50,7 @@ export class TcpLiveness implements Liveness, KeepaliveControl {
   #silence: Silence = SILENCE.none;
   /** Bits of DROP. */
   #drops: number = DROP.nothing;
+  #mutedSinceMs: number | undefined;
   /** TCP_KEEPIDLE, or 0 if keepalive is off. Read on first use. */
   #idleSeconds: number | undefined;
   /** The silence after which the socket's keepalive gives up. */
@@ -72,6 +78,7 @@ export class TcpLiveness implements Liveness, KeepaliveControl {
   /** The filter would drop the acknowledgements of the new data. */
   onWrite(): void {
     this.#dueMs = 0;
+    this.#mutedSinceMs = undefined;
     this.#restartSearch();
     if (this.#drops !== DROP.nothing) this.#unmute();
   }
@@ -132,11 +139,13 @@ export class TcpLiveness implements Liveness, KeepaliveControl {
     return unackedBytes(this.#loop.scratch, this.#fd) !== 0;
   }
 
-  mute(silence: Silence, dropsData: boolean): void {
+  mute(silence: Silence, dropsData: boolean, nowMs: number): void {
+    this.#mutedSinceMs = silence === SILENCE.none ? undefined : (this.#mutedSinceMs ?? nowMs);
+    const isOverdue = nowMs - (this.#mutedSinceMs ?? nowMs) >= UNACKED_MS_MAX;
     let drops: number = silence !== SILENCE.none && dropsData ? DROP.data : DROP.nothing;
     // A probe looks like the acknowledgements that our own data still needs.
-    if (silence === SILENCE.idle && ((this.#drops & DROP.probes) !== 0 || !this.#hasUnacked))
-      drops |= DROP.probes;
+    const isIdle = silence === SILENCE.idle || isOverdue;
+    if (isIdle && ((this.#drops & DROP.probes) !== 0 || !this.#hasUnacked)) drops |= DROP.probes;
     if (drops === this.#drops) return;
     if (drops === DROP.nothing) this.#unmute();
     else if (readTcpInfo(this.#loop, this.#fd) !== undefined) {
@@ -216,13 +225,12 @@ export class TcpLiveness implements Liveness, KeepaliveControl {
     }
     this.#searchQuietMs = quietMs;
     this.#searchSegmentsIn = info?.segmentsIn ?? 0;
-    this.#searchDueMs = quietMs < PEER_IDLE_MS_MAX ? nowMs + quietMs / 2 : Number.MAX_VALUE;
+    this.#searchDueMs = quietMs < PEER_IDLE_MS_MAX ? nowMs + quietMs / 2 : Number.POSITIVE_INFINITY;
     return undefined;
   }
 
-  /** A program can turn its keepalive on at any time. Infinity: its probe was found. */
+  /** A program can turn its keepalive on at any time, and a pooled socket can get another partner. */
   #restartSearch(): void {
-    if (this.#searchDueMs === Number.POSITIVE_INFINITY) return;
     this.#searchDueMs = 0;
     this.#searchQuietMs = 0;
   }

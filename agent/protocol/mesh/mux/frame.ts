@@ -43,6 +43,8 @@ export const FRAME = {
   peerAlive: 35,
   /** Payload: the SILENCE of the program behind the sender, as a word. Repeated while that lasts. */
   silence: 36,
+  /** Payload: the idle seconds after which the program behind the sender probes, as a word. */
+  keepaliveIdle: 37,
 
   /** The sender's socket outlives its process, so wait for a resumption if that process exits. */
   checkpointed: 13,
@@ -146,6 +148,7 @@ const RULES: Readonly<Record<Exclude<FrameKind, typeof FRAME.data>, FrameRule>> 
   [FRAME.peerCheck]: {},
   [FRAME.peerAlive]: {},
   [FRAME.silence]: { bytes: WORD_BYTES },
+  [FRAME.keepaliveIdle]: { bytes: WORD_BYTES },
   [FRAME.ping]: { from: "dialler" },
   [FRAME.pong]: { from: "acceptor" },
   [FRAME.checkpointed]: {},

@@ -8,7 +8,13 @@
 // session (resumption.ts).
 
 import type { PhaseDurations } from "#agent/base/format/phases.ts";
-import { type Liveness, MIRROR_EVERY_MS, SILENCE, type Silence } from "#agent/base/net/liveness.ts";
+import {
+  type KeepaliveControl,
+  type Liveness,
+  MIRROR_EVERY_MS,
+  SILENCE,
+  type Silence,
+} from "#agent/base/net/liveness.ts";
 import {
   checkPartner,
   hasMark,
@@ -75,7 +81,7 @@ interface ParentSession
   forget(stream: MuxStream): void;
 }
 
-export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness {
+export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, KeepaliveControl {
   handler: StreamHandler;
   readonly type: StreamType;
   readonly deps: MuxStreamDeps;
@@ -110,6 +116,7 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness {
   /** The last `silence` frame of the peer. */
   #reported: { readonly silence: Silence; readonly untilMs: number } | undefined;
   #isMuted = false;
+  #peerIdleSeconds: number | undefined;
   timing: PhaseDurations | undefined;
   mesh: MeshPeer | undefined;
   peerAddress = "";
@@ -170,6 +177,9 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness {
   }
   get liveness(): Liveness | undefined {
     return this.isOpen ? this : undefined;
+  }
+  get keepalive(): KeepaliveControl {
+    return this;
   }
   get isRetiring(): boolean {
     return this.#session?.retirement !== "none";
@@ -287,8 +297,22 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness {
   mute(silence: Silence): void {
     const wasMuted = this.#isMuted;
     this.#isMuted = silence !== SILENCE.none;
-    if ((wasMuted || this.#isMuted) && !this.isSuspended && !this.#session?.writer.isBlocked)
-      this.sendFrame(FRAME.silence, silence);
+    if (wasMuted || this.#isMuted) this.#report(FRAME.silence, silence);
+  }
+
+  pollPeerIdleSeconds(): number | undefined {
+    const seconds = this.#peerIdleSeconds;
+    this.#peerIdleSeconds = undefined;
+    return seconds;
+  }
+
+  lowerIdleSeconds(seconds: number): void {
+    this.#report(FRAME.keepaliveIdle, seconds);
+  }
+
+  /** Such frames must not fill the session's buffer in an outage. */
+  #report(kind: FrameKind, word: number): void {
+    if (!this.isSuspended && !this.#session?.writer.isBlocked) this.sendFrame(kind, word);
   }
 
   ping(): void {
@@ -546,6 +570,9 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness {
         return true;
       case FRAME.silence:
         return this.#onSilence(word);
+      case FRAME.keepaliveIdle:
+        this.#peerIdleSeconds = word;
+        return word > 0;
       case FRAME.timingRequest:
         this.wantsTiming = true;
         return true;

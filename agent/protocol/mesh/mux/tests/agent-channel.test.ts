@@ -73,7 +73,7 @@ test("streams to one agent have the same parent, through which a check reaches t
 test("a muted stream is silent at the other agent, until that ends or is no longer repeated", () => {
   const { world, client, server } = connect();
   const after = (ms: number, silence?: Silence) => {
-    if (silence !== undefined) client.liveness?.mute(silence, true);
+    if (silence !== undefined) client.liveness?.mute(silence, true, 0);
     world.clock.pass(ms);
     return server.liveness?.pollSilence(world.clock.nowMs());
   };
@@ -85,7 +85,15 @@ test("a muted stream is silent at the other agent, until that ends or is no long
 
 test("an unknown kind of silence ends the session", () => {
   const { world, client } = connect();
-  client.liveness?.mute(3 as Silence, true);
+  client.liveness?.mute(3 as Silence, true, 0);
   world.clock.pass(100);
   expect(world.sessions[0]?.isOpen).toBe(false);
+});
+
+test("a program's idle time reaches the other agent once", () => {
+  const { world, client, server } = connect();
+  server.liveness?.keepalive?.lowerIdleSeconds(4);
+  world.clock.pass(100);
+  const poll = () => client.liveness?.keepalive?.pollPeerIdleSeconds(0);
+  expect([poll(), poll()]).toEqual([4, undefined]);
 });
