@@ -40,10 +40,12 @@ afterAll(async () => {
 async function problems(): Promise<readonly Finding[]> {
   const { stdout } = await a.exec("meshctl", "check", "-o", "json");
   const { findings } = JSON.parse(stdout) as { readonly findings: readonly Finding[] };
-  // Ignores findings that depend on the test machine: its memory, its open file limit, its
-  // read-only clock and its missing resolver.
-  const isOurs = ({ group, check }: Finding): boolean =>
-    group !== "host" && check !== "daemon" && check !== "external-name";
+  // Ignores findings that depend on the test machine: its memory, its limits on open files and locked
+  // memory, its read-only clock and its missing resolver.
+  const isOurs = ({ group, check, message }: Finding): boolean =>
+    group !== "host" &&
+    !["daemon", "external-name"].includes(check) &&
+    !message.startsWith("cannot lock");
   return findings.filter((one) => one.level !== "ok" && isOurs(one));
 }
 
