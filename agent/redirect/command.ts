@@ -85,9 +85,10 @@ async function applyPlanned(
   runner: Runner,
 ): Promise<RedirectOutcome> {
   const how = { conntrack: new ConntrackSocket() };
-  const applied = await applyGuarded(plan, undefined, guardOwnerConfigOf(settings), runner, how);
+  const guardOwner = guardOwnerConfigOf(settings);
+  const applied = await applyGuarded(plan, undefined, guardOwner, runner, how);
   if (!applied.ok) return { is: "failed", reason: `${applied.error}; the host is unchanged` };
-  const names = await new MeshNameCapture(runner).apply(plan, settings, snapshot);
+  const names = await new MeshNameCapture({ guardOwner, runner }).apply(plan, settings, snapshot);
   const { hasChanged, weakness } = applied.value;
   const result = hasChanged ? "applied" : "the rules are already as planned";
   return {

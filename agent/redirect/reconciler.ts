@@ -25,7 +25,7 @@ import { restoreConntrackEntries } from "./guard/conntrack-restore.ts";
 import { OpenPorts } from "./guard/fail-open-ports.ts";
 import { FIREWALLD } from "./guard/firewalld.ts";
 import { listAntiSpoofing, restartGrace, restrictToSupported } from "./guard/guard.ts";
-import { MESH_NAMES_CHAIN, MeshNameCapture, removeMeshNames } from "./guard/mesh-names.ts";
+import { MeshNameCapture, removeMeshNames } from "./guard/mesh-names.ts";
 import type { GuardOwnerConfig } from "./guard/owner-process.ts";
 import { listRefused } from "./guard/refused.ts";
 import { isRemoved } from "./guard/removal.ts";
@@ -138,7 +138,11 @@ export class RedirectReconciler {
     this.#deps = deps;
     this.#runner = deps.runner;
     this.#open = new OpenPorts(deps.runner);
-    this.#names = new MeshNameCapture(deps.runner);
+    this.#names = new MeshNameCapture({
+      guardOwner: this.#guardOwner,
+      runner: deps.runner,
+      afterGuardChanges: () => this.#queue.run(async () => undefined),
+    });
     this.#namesTask = new PeriodicTask({ warning: NAMES_UNGUARDED }, deps, () =>
       this.#captureNames(),
     );
@@ -234,7 +238,8 @@ export class RedirectReconciler {
     const [plan, snapshot] = [this.#applied?.rules, this.#snapshot];
     if (plan === undefined || snapshot === undefined) return;
     if (this.#isStopped || this.isRemoved || this.isWithheld) return;
-    if (this.#deps.kernel.chainState(MESH_NAMES_CHAIN) === undefined) this.#names.forget();
+    if (this.#names.chains.some((chain) => this.#deps.kernel.chainState(chain) === undefined))
+      this.#names.forget();
     const done = await this.#names.apply(plan, this.settings, snapshot);
     // This task holds no lock, so a removal may have run meanwhile.
     if (this.isRemoved) await removeMeshNames(this.#runner);

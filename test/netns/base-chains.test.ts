@@ -7,8 +7,8 @@ import { AGENT_UID, canRun, HOST, Lab } from "./support/lab.ts";
 import { APP_PORT, BACKENDS, planned, REVIEWS_UID, VIP4, VIP6 } from "./support/redirect-plan.ts";
 
 const CASES = [
-  [BACKENDS[0], { output: 9, postrouting: 1, prerouting: 5, input: 2, forward: 2 }],
-  [BACKENDS[2], { output: 10, postrouting: 1, prerouting: 6, input: 2, forward: 2 }],
+  [BACKENDS[0], { output: 10, postrouting: 1, prerouting: 5, input: 2, forward: 2 }],
+  [BACKENDS[2], { output: 11, postrouting: 1, prerouting: 6, input: 2, forward: 2 }],
 ] as const;
 
 describe.skipIf(!canRun("base chains")).each(CASES.map((one) => [one[0].name, ...one] as const))(
@@ -21,7 +21,9 @@ describe.skipIf(!canRun("base chains")).each(CASES.map((one) => [one[0].name, ..
       expect(await applyGuarded(plan, undefined, lab.guard, lab.runner)).toMatchObject({
         ok: true,
       });
-      await new MeshNameCapture(lab.runner).apply(plan, plan, { services: [] });
+      await new MeshNameCapture({ guardOwner: lab.guard, runner: lab.runner }).apply(plan, plan, {
+        services: [],
+      });
     });
     afterAll(() => lab.down());
 

@@ -230,7 +230,9 @@ function suite(backend: Backend): void {
   test("containers work as without a mesh when a firewall drops their input to the host", async () => {
     await dropInput("");
     const services = [service({ names: ["declared.example.org"] })];
-    await new MeshNameCapture(lab.runner).apply(plan, plan, { services });
+    await new MeshNameCapture({ guardOwner: lab.guard, runner: lab.runner }).apply(plan, plan, {
+      services,
+    });
     const results = [await resolveName("example.org"), await resolveName("example.org")];
     expect(results[1]).toBe(ORDINARY);
     expect(await resolveName("declared.example.org")).toBe(ORDINARY);

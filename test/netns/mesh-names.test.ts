@@ -48,7 +48,7 @@ describe.skipIf(!canRun("mesh names")).each(BACKENDS_TRIED.map((one) => [one.nam
       ] as const)
         await (await lab.actor(where, 0)).send({ act: "resolver", addresses, data: ORDINARY });
       expect((await applyGuarded(plan, undefined, lab.guard, lab.runner)).ok).toBe(true);
-      capture = new MeshNameCapture(lab.runner);
+      capture = new MeshNameCapture({ guardOwner: lab.guard, runner: lab.runner });
     });
     afterAll(() => lab.down());
 
@@ -81,6 +81,48 @@ describe.skipIf(!canRun("mesh names")).each(BACKENDS_TRIED.map((one) => [one.nam
           ).toBe(result);
       expect(await query("web", PEER.ip, await lab.actor("host", AGENT_UID))).toEqual(RESOLVED);
     });
+
+    const flush = async (): Promise<void> =>
+      expect((await lab.runner.run(["nft", "flush", "ruleset"])).code).toBe(0);
+
+    test("a flush of the ruleset changes nothing, also for names that were just changed", async () => {
+      await declare([...NAMES, "old"]);
+      await declare([...NAMES, "web"]);
+      await flush();
+      expect(await queryAll(NAMES, 100)).toEqual(NAMES.map(() => BLOCKED));
+      for (const server of HOST.resolvers)
+        expect(await Promise.all(["web", "old"].map((name) => query(name, server)))).toEqual([
+          BLOCKED,
+          RESOLVED,
+        ]);
+      const container = await lab.actor("container", 0);
+      expect(await container.send<string>({ act: "query", server: PEER.ip, question: "web" })).toBe(
+        "silence",
+      );
+    });
+
+    test("names stay captured when the holder is killed, and its replacement keeps a long list", async () => {
+      const names = Array.from({ length: 3_000 }, (_, i) => `web-${i}`);
+      const check = async (): Promise<void> =>
+        expect(await queryAll(["web-0", "web-2999", "web-3000"])).toEqual([
+          BLOCKED,
+          BLOCKED,
+          RESOLVED,
+        ]);
+      const restart = async (): Promise<void> => {
+        expect((await applyGuarded(plan, undefined, lab.guard, lab.runner)).ok).toBe(true);
+        capture.forget();
+        await declare(names);
+      };
+      await restart();
+      for (const pid of await lab.guardPids()) process.kill(pid, "SIGKILL");
+      await lab.untilGuardExited();
+      await check();
+      await restart();
+      await flush();
+      await check();
+      await restart();
+    }, 30_000);
 
     test("a deleted name resolves again, and so do all after the redirect's removal", async () => {
       await declare(["one", "two"]);

@@ -5,7 +5,9 @@ import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { applyGuarded } from "#agent/redirect/guard/apply.ts";
+import { MeshNameCapture } from "#agent/redirect/guard/mesh-names.ts";
 import { findSavedRules, removeSavedRulesCommand } from "#cli/check/reading/saved-firewall.ts";
+import { service } from "#test/support/mesh/mesh-fixture.ts";
 import { canRun, HOST, Lab, PEER } from "./support/lab.ts";
 import { APP_PORT, BACKENDS, planned, REVIEWS_UID } from "./support/redirect-plan.ts";
 
@@ -48,6 +50,9 @@ for (const backend of can ? BACKENDS : [])
         consultsFirewall: true,
       });
       expect((await applyGuarded(plan, undefined, lab.guard, lab.runner)).ok).toBe(true);
+      const services = [service({ names: ["web"] })];
+      const names = new MeshNameCapture({ guardOwner: lab.guard, runner: lab.runner });
+      expect((await names.apply(plan, plan, { services })).ok).toBe(true);
     });
     afterAll(async () => {
       await lab.down();

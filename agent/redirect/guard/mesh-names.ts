@@ -4,9 +4,14 @@
 // The kernel recognizes a name by its hash, so other names still resolve without any agent. A query
 // over UDP waits in the agent's socket, or is dropped. One over TCP gets a reset, because its
 // connection already leads to the resolver. Both backends use this table: iptables cannot hash.
+//
+// The table exists twice, like the guard's. The owned one survives `nft flush ruleset`, and the plain
+// one survives the death of the owner process.
+import { createHash } from "node:crypto";
 import { jhash } from "#agent/base/jhash.ts";
 import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import type { NftObject } from "#agent/os/netlink/nft-socket.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { execError } from "#agent/os/process/exec-error.ts";
 import { BYPASS_MARK, CONTAINER_MARK, DNS_MARK } from "#agent/os/sys/marks.ts";
@@ -18,14 +23,17 @@ import {
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
 import { isByIptables } from "./guard.ts";
+import { changeOwnedTable, type OwnedTableDeps } from "./owned-table.ts";
+import { isGuardOwnerAlive } from "./owner-process.ts";
+import { batchesOf } from "./ruleset.ts";
 
-export const MESH_NAMES_CHAIN = {
-  family: "inet",
-  table: "ironmesh_names",
-  name: "hook_out",
-} as const;
-const TABLE = `inet ${MESH_NAMES_CHAIN.table}`;
-const DELETE_TABLE = `table ${TABLE}\ndelete table ${TABLE}\n`;
+const PLAIN = "ironmesh_names";
+const OWNED = "ironmesh_names_owned";
+const OUTPUT_CHAIN = "hook_out";
+const DELETE_TABLE = `table inet ${PLAIN}\ndelete table inet ${PLAIN}\n`;
+const ADD_SET = "add set names { type classid; }";
+/** Room in a line for the rest of an element command, and for changeOwnedTable(). */
+const FRAME_BYTES = 320;
 
 /** Beyond this many, names with a search domain are left out first. */
 const NAMES_MAX = 65_536;
@@ -50,22 +58,32 @@ interface HostNames {
   readonly searchDomains?: readonly string[];
 }
 
-export class MeshNameCapture {
-  readonly #runner: Runner;
-  /** The table's content, if it is known. */
-  #loaded:
-    | { readonly inputs: string; readonly chains: string; readonly hashes: Uint32Array }
-    | undefined;
+interface Content {
+  /** The commands that create the set and the chains, one on each line and without the table's name. */
+  readonly chains: string;
+  readonly hashes: Uint32Array;
+}
 
-  constructor(runner: Runner) {
-    this.#runner = runner;
+export class MeshNameCapture {
+  readonly #deps: OwnedTableDeps;
+  /** The tables' content, if it is known. */
+  #loaded: (Content & { readonly inputs: string; readonly isOwned: boolean }) | undefined;
+
+  constructor(deps: OwnedTableDeps) {
+    this.#deps = deps;
   }
 
   get isApplied(): boolean {
     return this.#loaded !== undefined;
   }
 
-  /** Makes the next apply() replace the table. */
+  /** One chain of each table that was loaded. */
+  get chains(): NftObject[] {
+    const tables = this.#loaded?.isOwned ? [PLAIN, OWNED] : [PLAIN];
+    return tables.map((table) => ({ family: "inet", table, name: OUTPUT_CHAIN }));
+  }
+
+  /** Makes the next apply() assume nothing about the tables. */
   forget(): void {
     this.#loaded = undefined;
   }
@@ -79,28 +97,61 @@ export class MeshNameCapture {
     const { resolvers, searchDomains = [] } = host;
     if (isByIptables(plan)) return ok(undefined);
     const hooks = hookChains(plan, resolvers);
-    const inputs = `${hooks} ${searchDomains} ${meshNamesFingerprint(snapshot)}`;
+    const hasOwner = isGuardOwnerAlive(this.#deps.guardOwner);
+    const inputs = `${hasOwner} ${hooks} ${searchDomains} ${meshNamesFingerprint(snapshot)}`;
     if (inputs === this.#loaded?.inputs) return ok(undefined);
-    const before = this.#loaded;
+    const loaded = this.#loaded;
     this.forget();
     const names = resolvers.length === 0 ? [] : listMeshNames(snapshot);
     const { lengths, hashes } = hashNames(names, searchDomains);
-    const chains = `${nameChains(lengths)}\n${hooks}`;
-    const old = new Set(before?.chains === chains ? before.hashes : []);
-    const table = `${DELETE_TABLE}table ${TABLE} {\nset names { type classid; }\n${chains}\n}\n`;
-    const text = [
-      before?.chains === chains ? "" : table,
-      elementCommand("delete", old.difference(hashes)),
-      elementCommand("add", hashes.difference(old)),
-    ];
-    const done = await runNft(this.#runner, text.join(""));
-    if (done.ok) this.#loaded = { inputs, chains, hashes: Uint32Array.from(hashes) };
-    return done;
+    const chains = [ADD_SET, nameChains(lengths), hooks].join("\n");
+    const content = { chains, hashes: Uint32Array.from(hashes).sort() };
+    const before = loaded?.chains === chains ? loaded : undefined;
+    // The plain table comes first, so that it protects while the owned table is recreated.
+    const create = before === undefined ? `${DELETE_TABLE}add table inet ${PLAIN}\n` : "";
+    const commands = commandsFor(PLAIN, content, before);
+    const plain = await runNft(this.#deps.runner, `${create}${commands.join("\n")}\n`);
+    if (!plain.ok) return plain;
+    const owned = hasOwner ? await this.#applyOwned(content, before) : ok(false);
+    if (!owned.ok) return owned;
+    this.#loaded = { ...content, inputs, isOwned: owned.value };
+    return ok(undefined);
+  }
+
+  /** Resolves to false if this host has no owned tables. */
+  #applyOwned(content: Content, before: Content | undefined): Promise<Result<boolean, string>> {
+    const change = {
+      table: OWNED,
+      version: versionOf(content),
+      from: before && versionOf(before),
+      commands: (isEmpty: boolean) => commandsFor(OWNED, content, isEmpty ? undefined : before),
+    };
+    return changeOwnedTable(change, this.#deps);
   }
 }
 
+const versionOf = ({ chains, hashes }: Content): string =>
+  createHash("sha256").update(chains).update(hashes).digest("hex").slice(0, 16);
+
+/** `before` has the same chains. Without it, the table must be empty. */
+function commandsFor(table: string, content: Content, before: Content | undefined): string[] {
+  const [old, hashes] = [new Set(before?.hashes), new Set(content.hashes)];
+  const elements = (verb: string, some: ReadonlySet<number>): string[] =>
+    batchesOf([...some].map(String), FRAME_BYTES).map(
+      (batch) => `${verb} element inet ${table} names { ${batch.join(", ")} }`,
+    );
+  return [
+    ...(before === undefined ? content.chains.split("\n").filter(Boolean) : []).map((command) =>
+      command.replace(/^add \w+/, `$& inet ${table}`),
+    ),
+    ...elements("add", hashes.difference(old)),
+    ...elements("delete", old.difference(hashes)),
+  ];
+}
+
+/** The owned table ends with the guard's owner process. */
 export async function removeMeshNames(runner: Runner): Promise<Result<void, string>> {
-  const found = await runner.run(["nft", "list", "chain", ...TABLE.split(" "), "hook_out"]);
+  const found = await runner.run(["nft", "list", "chain", "inet", PLAIN, OUTPUT_CHAIN]);
   return found.code === 0 || found.isKilled ? await runNft(runner, DELETE_TABLE) : ok(undefined);
 }
 
@@ -109,9 +160,6 @@ async function runNft(runner: Runner, text: string): Promise<Result<void, string
   const result = await runner.run(argv, text);
   return result.code === 0 ? ok(undefined) : err(execError(argv, result).message);
 }
-
-const elementCommand = (verb: "add" | "delete", hashes: ReadonlySet<number>): string =>
-  hashes.size === 0 ? "" : `${verb} element ${TABLE} names { ${[...hashes].join(", ")} }\n`;
 
 /** `lengths` are those of the names on the wire (RFC 1035 3.1). */
 function hashNames(names: readonly string[], searchDomains: readonly string[]) {
@@ -169,8 +217,11 @@ function nameMatch(offset: number, length: number): string {
   return `@th,${8 * (offset + length - 1)},8 0 ${lookups.join(" ")}`;
 }
 
-const chain = (name: string, lines: readonly string[]): string =>
-  `chain ${name} {\n${lines.join("\n")}\n}`;
+const chain = (name: string, rules: readonly string[], hook?: string): string =>
+  [
+    `add chain ${name}${hook === undefined ? "" : ` { ${hook} priority ${PRIORITY}; policy accept; }`}`,
+    ...rules.map((rule) => `add rule ${name} ${rule}`),
+  ].join("\n");
 
 /** The chains `udp_query` and `tcp_query`, which return unless the packet queries a mesh name. */
 function nameChains(lengths: readonly number[]): string {
@@ -213,15 +264,17 @@ function hookChains({ families, guard }: RedirectPlan, resolvers: readonly strin
       "ct status dnat return",
       "meta l4proto tcp goto tcp_query",
     ]),
-    chain(MESH_NAMES_CHAIN.name, [
-      toResolvers.length === 0 ? "" : `type route hook output priority ${PRIORITY}; policy accept;`,
-      ...toResolvers.map((to) => `th dport 53 ${to} goto local_query`),
-    ]),
+    chain(
+      OUTPUT_CHAIN,
+      toResolvers.map((to) => `th dport 53 ${to} goto local_query`),
+      toResolvers.length === 0 ? undefined : "type route hook output",
+    ),
     bridges.length === 0 || toResolvers.length === 0
       ? ""
-      : chain("hook_in", [
-          `type filter hook prerouting priority ${PRIORITY}; policy accept;`,
-          ...toResolvers.map((to) => `${fromContainers} ${to} goto udp_query`),
-        ]),
+      : chain(
+          "hook_in",
+          toResolvers.map((to) => `${fromContainers} ${to} goto udp_query`),
+          "type filter hook prerouting",
+        ),
   ].join("\n");
 }

@@ -11,6 +11,7 @@ import {
   writeSync,
 } from "node:fs";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { Serial } from "#agent/base/serial.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { closeListener } from "#agent/os/tcp/listening-socket.ts";
 import { type ReservedPorts, reservePorts } from "#agent/os/tcp/reserved-ports.ts";
@@ -120,6 +121,9 @@ export const startGuardOwner = (
   runner: Runner,
 ): Promise<Result<void, string>> => sendToGuardOwner(config, [], runner);
 
+/** A long line may take several writes, and no other line must come between them. */
+const writes = new Serial();
+
 /** Resolves when all lines are written to the pipe, which may be before they are executed. */
 export async function sendToGuardOwner(
   config: GuardOwnerConfig,
@@ -130,7 +134,7 @@ export async function sendToGuardOwner(
   if (fd === undefined)
     return err(`the process that holds the guard did not start within ${STARTS_WITHIN_MS} ms`);
   try {
-    for (const line of lines) await writeLine(fd, line);
+    for (const line of lines) await writes.run(() => writeLine(fd, line));
     return ok(undefined);
   } catch (error) {
     return err(`the process that holds the guard ended: ${String(error)}`);

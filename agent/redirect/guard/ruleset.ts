@@ -710,7 +710,7 @@ const linesOf = (command: string, elements: readonly string[]): string[] =>
   batchesOf(elements, command.length + 8).map((some) => `${command} { ${some.join(", ")} }`);
 
 /** Splits `parts` so that each batch fits one command, with separators and `frameBytes` more. */
-function batchesOf(parts: readonly string[], frameBytes: number): string[][] {
+export function batchesOf(parts: readonly string[], frameBytes: number): string[][] {
   const batches: string[][] = [];
   let room = 0;
   for (const part of parts) {
