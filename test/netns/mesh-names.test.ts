@@ -63,7 +63,12 @@ describe.skipIf(!canRun("mesh names")).each(BACKENDS_TRIED.map((one) => [one.nam
       expect(await queryAll(others)).toEqual(others.map(() => RESOLVED));
     });
 
-    test("that holds at every resolver and in containers, but not for the agent's user", async () => {
+    test("the first label of a name in a search domain gets no response either", async () => {
+      await declare(["ext.corp.test", "far.example.org"]);
+      expect(await queryAll(["ext", "far"])).toEqual([BLOCKED, RESOLVED]);
+    });
+
+    test("names are blocked at every resolver and in containers, but not for the agent's user", async () => {
       await declare(["web"]);
       for (const server of HOST.resolvers)
         expect([await query("web", server), await query("wet", server)]).toEqual([

@@ -96,8 +96,6 @@ export interface TlsControl {
   setUserTimeout(ms: number): void;
   /** Makes an accepted connection notice silence, as a dialled one does. */
   watchSilence(): void;
-  /** The encrypted bytes that the peer's kernel has not acknowledged. Costs a system call. */
-  readonly unackedBytes: number;
   /** Makes write() block while the kernel has this many unsent bytes. */
   limitUnsent(bytes: number): void;
 }

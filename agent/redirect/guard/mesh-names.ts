@@ -172,7 +172,12 @@ function hashNames(names: readonly string[], searchDomains: readonly string[]) {
   const searched = sorted
     .slice(0, NAMES_MAX / (searchDomains.length + 1))
     .flatMap((name) => searchDomains.map((domain) => `${name}.${domain}`));
-  for (const name of [...sorted, ...searched].slice(0, NAMES_MAX)) {
+  // After a timeout for `db.corp.example`, a program that has asked for `db` tries that alone.
+  const labels = sorted.flatMap((name) => {
+    const [label = ""] = name.split(".");
+    return searchDomains.includes(name.slice(label.length + 1)) ? label : [];
+  });
+  for (const name of [...sorted, ...labels, ...searched].slice(0, NAMES_MAX)) {
     const length = name.length + 2;
     if (length > NAME_BYTES_MAX) continue;
     words.fill(0);

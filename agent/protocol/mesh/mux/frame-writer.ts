@@ -21,8 +21,6 @@ import { OutputBuffer, type OutputBufferDeps } from "./output-buffer.ts";
 
 /** One TLS record's worth is flushed at once, so that the peer can start while we continue. */
 const FLUSH_BYTES = 16_384;
-/** The header, content type and tag of a TLS 1.3 record (RFC 8446 5.2). */
-const RECORD_OVERHEAD_BYTES = 22;
 const SMALL_WRITE_BYTES = 4_096;
 /** Small writes also wait once the output has this size, so that they cannot starve large ones. */
 const DATA_BYTES_MAX = 98_304;
@@ -67,8 +65,6 @@ export class FrameWriter {
   /** In the order of their turns. */
   readonly waiting = new Set<WritingStream>();
   readonly output: OutputBuffer;
-  /** The bytes that the connection has accepted, as TCP counts them. */
-  wireBytes = 0;
   readonly #deps: FrameWriterDeps;
   /** Undefined before the connection has opened, and after it has closed. */
   #connection: Stream | undefined;
@@ -224,7 +220,6 @@ export class FrameWriter {
     const { output } = this;
     const written = this.#connection.write(output.bytes, output.start, output.end);
     output.start += written;
-    this.wireBytes += written + RECORD_OVERHEAD_BYTES * Math.ceil(written / FLUSH_BYTES);
     this.#intervalBytes += written;
     this.isBlocked = output.start < output.end;
     if (this.isBlocked) {
