@@ -2,31 +2,18 @@
 // (docs/design/mesh-protocol.md#keepalive). The agent's kernel would acknowledge every probe. So
 // while the peer of one stream is silent, the agent mutes the other stream.
 
-export const SILENCE = {
-  /** The peer responds. */
-  none: 0,
-  /** The peer is silent, and has acknowledged all data. */
-  idle: 1,
-  /**
-   * The peer is silent, and lacks some data. Without an agent its sender would retransmit that, and
-   * would send no keepalive probe (RFC 9293 3.8.4).
-   */
-  unacked: 2,
-} as const;
-export type Silence = (typeof SILENCE)[keyof typeof SILENCE];
-
 /** The interval of mirrorSilence() for each pair of streams. */
 export const MIRROR_EVERY_MS = 1_000;
 
 /** A capability of a Stream (net.ts). */
 export interface Liveness {
-  /** A muted stream reports `none`. Costs a system call only if the result can have changed. */
-  pollSilence(nowMs: number): Silence;
+  /** True if the peer is silent, and false for a muted stream. Costs a system call only if the result can have changed. */
+  pollSilence(nowMs: number): boolean;
   /**
-   * Makes the stream as silent as the peer of its partner, until the next call or write. With
+   * While muted, the stream ignores keepalive probes, until the next call or write. With
    * `dropsData`, it acknowledges no data either. Does nothing if other streams share the socket.
    */
-  mute(silence: Silence, dropsData: boolean, nowMs: number): void;
+  mute(isMuted: boolean, dropsData: boolean): void;
   /** Undefined if other streams share the socket of the program. */
   readonly keepalive?: KeepaliveControl | undefined;
 }
@@ -50,12 +37,11 @@ export function mirrorSilence(
 ): void {
   matchKeepalive(nowMs, first?.keepalive, second?.keepalive);
   matchKeepalive(nowMs, second?.keepalive, first?.keepalive);
-  const ofFirst = first?.pollSilence(nowMs) ?? SILENCE.none;
-  const ofSecond = second?.pollSilence(nowMs) ?? SILENCE.none;
+  const isFirstSilent = first?.pollSilence(nowMs) === true;
+  const isSecondSilent = second?.pollSilence(nowMs) === true;
   // A muted socket cannot notice that its own peer responds again.
-  const areBothSilent = ofFirst !== SILENCE.none && ofSecond !== SILENCE.none;
-  first?.mute(areBothSilent ? SILENCE.none : ofSecond, dropsData, nowMs);
-  second?.mute(areBothSilent ? SILENCE.none : ofFirst, dropsData, nowMs);
+  first?.mute(isSecondSilent && !isFirstSilent, dropsData);
+  second?.mute(isFirstSilent && !isSecondSilent, dropsData);
 }
 
 /** The default probes would notice a silent peer much later than a program with a short keepalive. */

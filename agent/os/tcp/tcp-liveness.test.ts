@@ -4,7 +4,6 @@ import { once } from "node:events";
 import { connect } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytesOf } from "#agent/base/bytes.ts";
-import { SILENCE, type Silence } from "#agent/base/net/liveness.ts";
 import { IGNORE } from "#agent/base/net/net.ts";
 import { Loop } from "#agent/os/loop/loop.ts";
 import { localEnd } from "#agent/os/loop/socket.ts";
@@ -19,7 +18,7 @@ describe.skipIf(isSkipped("muted sockets", NEEDS_PRIVILEGES))("a muted socket", 
   beforeAll(() => loop.start());
   afterAll(() => loop.stop());
 
-  async function muted(dropsData: boolean, silence: Silence = SILENCE.idle) {
+  async function muted(dropsData: boolean) {
     const accepted = Promise.withResolvers<TcpStream>();
     const listener = listenOn(loop, "127.0.0.1", 0, { onAccept: accepted.resolve });
     const program = connect(localEnd(loop, listener.fd).port, "127.0.0.1");
@@ -32,13 +31,13 @@ describe.skipIf(isSkipped("muted sockets", NEEDS_PRIVILEGES))("a muted socket", 
       onEnd: () => events.push("end"),
       onClose: () => events.push("reset"),
     };
-    stream.liveness?.mute(silence, dropsData, 0);
+    stream.liveness?.mute(true, dropsData);
     const until = (event: string) => eventually(event, () => events.includes(event));
     return { program, stream, events, until };
   }
 
   const ENDINGS: Record<string, (stream: TcpStream) => unknown> = {
-    "the end of the silence": (stream) => stream.liveness?.mute(SILENCE.none, true, 0),
+    "the end of the silence": (stream) => stream.liveness?.mute(false, true),
     "a write": (stream) => stream.write(bytesOf("response"), 0, 8),
     "a half-close": (stream) => stream.endWrite(),
     "the restart of a killed agent": (stream) => new TcpLiveness(loop, stream.fd).recover(),
@@ -58,20 +57,6 @@ describe.skipIf(isSkipped("muted sockets", NEEDS_PRIVILEGES))("a muted socket", 
     const { program, stream, until } = await muted(false);
     program.write("request");
     await until("request");
-    program.destroy();
-    stream.close();
-  });
-
-  // A segment with one byte is a probe (RFC 9293 3.8.4).
-  test("receives probes for 100 s while the silent peer lacks data", async () => {
-    const { program, stream, events, until } = await muted(true, SILENCE.unacked);
-    stream.liveness?.mute(SILENCE.unacked, true, 99_000);
-    program.write("1");
-    await until("1");
-    stream.liveness?.mute(SILENCE.unacked, true, 100_000);
-    program.write("2");
-    await sleep(100);
-    expect(events).toEqual(["1"]);
     program.destroy();
     stream.close();
   });

@@ -1,13 +1,7 @@
 // Liveness (agent/base/net/liveness.ts) of a socket whose peer is not an agent. TCP_INFO shows that
 // the peer is silent, and a socket filter mutes the socket.
 import type { Timer } from "#agent/base/clock.ts";
-import {
-  type KeepaliveControl,
-  type Liveness,
-  MIRROR_EVERY_MS,
-  SILENCE,
-  type Silence,
-} from "#agent/base/net/liveness.ts";
+import { type KeepaliveControl, type Liveness, MIRROR_EVERY_MS } from "#agent/base/net/liveness.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { unackedBytes } from "#agent/os/loop/shared-socket.ts";
 import { attachFilter, type BpfInstruction, getOption, setOption } from "#agent/os/loop/socket.ts";
@@ -32,11 +26,6 @@ const PROBE_GAP_SHARE = 1 / 8;
 const PEER_IDLE_MS_MAX = 8_000;
 /** Shorter than the interval of the calls, so that a poll is due at the next one. */
 const SOON_MS = MIRROR_EVERY_MS / 2;
-/**
- * How long unacknowledged data suspends a program's keepalive. Linux would retransmit for 15 minutes,
- * or for the program's user timeout, which the agent cannot read. TCP may give up after 100 s (RFC 9293 3.8.3).
- */
-const UNACKED_MS_MAX = 100_000;
 const USER_TIMEOUT_MS_MAX = 2 ** 31 - 1;
 
 const DROP = { nothing: 0, probes: 1, data: 2 } as const;
@@ -47,10 +36,9 @@ export class TcpLiveness implements Liveness, KeepaliveControl {
   /** Since the last poll. The peer of a new socket has just responded. */
   #hasRead = true;
   #dueMs = 0;
-  #silence: Silence = SILENCE.none;
+  #isSilent = false;
   /** Bits of DROP. */
   #drops: number = DROP.nothing;
-  #mutedSinceMs: number | undefined;
   /** TCP_KEEPIDLE, or 0 if keepalive is off. Read on first use. */
   #idleSeconds: number | undefined;
   /** The silence after which the socket's keepalive gives up. */
@@ -78,7 +66,6 @@ export class TcpLiveness implements Liveness, KeepaliveControl {
   /** The filter would drop the acknowledgements of the new data. */
   onWrite(): void {
     this.#dueMs = 0;
-    this.#mutedSinceMs = undefined;
     this.#restartSearch();
     if (this.#drops !== DROP.nothing) this.#unmute();
   }
@@ -107,15 +94,15 @@ export class TcpLiveness implements Liveness, KeepaliveControl {
     this.#startProbing();
   }
 
-  pollSilence(nowMs: number): Silence {
-    if (this.#drops !== DROP.nothing) return SILENCE.none;
+  pollSilence(nowMs: number): boolean {
+    if (this.#drops !== DROP.nothing) return false;
     if (this.#hasRead) {
       this.#hasRead = false;
       this.#restartSearch();
-      this.#silence = SILENCE.none;
+      this.#isSilent = false;
       this.#dueMs = nowMs + SOON_MS;
     } else if (nowMs >= this.#dueMs) this.#dueMs = nowMs + this.#poll();
-    return this.#silence;
+    return this.#isSilent;
   }
 
   /** Returns the time until the next poll. */
@@ -123,15 +110,12 @@ export class TcpLiveness implements Liveness, KeepaliveControl {
     const info = readTcpInfo(this.#loop, this.#fd);
     if (info === undefined) return Number.POSITIVE_INFINITY;
     const { retransmits, probes, unacked, quietMs } = info;
-    this.#silence = SILENCE.none;
+    this.#isSilent = retransmits + probes >= MISSED_MIN && quietMs >= SILENCE_MS;
     if (retransmits + probes + unacked === 0) {
       const idleMs = 1_000 * this.#readKeepalive();
       return idleMs === 0 ? Number.POSITIVE_INFINITY : Math.max(0, idleMs - quietMs) + SOON_MS;
     }
-    const hasData = this.#hasUnacked;
-    if (!hasData) this.#startProbing();
-    if (retransmits + probes >= MISSED_MIN && quietMs >= SILENCE_MS)
-      this.#silence = hasData ? SILENCE.unacked : SILENCE.idle;
+    if (!this.#hasUnacked) this.#startProbing();
     return SOON_MS;
   }
 
@@ -139,13 +123,10 @@ export class TcpLiveness implements Liveness, KeepaliveControl {
     return unackedBytes(this.#loop.scratch, this.#fd) !== 0;
   }
 
-  mute(silence: Silence, dropsData: boolean, nowMs: number): void {
-    this.#mutedSinceMs = silence === SILENCE.none ? undefined : (this.#mutedSinceMs ?? nowMs);
-    const isOverdue = nowMs - (this.#mutedSinceMs ?? nowMs) >= UNACKED_MS_MAX;
-    let drops: number = silence !== SILENCE.none && dropsData ? DROP.data : DROP.nothing;
+  mute(isMuted: boolean, dropsData: boolean): void {
+    let drops: number = isMuted && dropsData ? DROP.data : DROP.nothing;
     // A probe looks like the acknowledgements that our own data still needs.
-    const isIdle = silence === SILENCE.idle || isOverdue;
-    if (isIdle && ((this.#drops & DROP.probes) !== 0 || !this.#hasUnacked)) drops |= DROP.probes;
+    if (isMuted && ((this.#drops & DROP.probes) !== 0 || !this.#hasUnacked)) drops |= DROP.probes;
     if (drops === this.#drops) return;
     if (drops === DROP.nothing) this.#unmute();
     else if (readTcpInfo(this.#loop, this.#fd) !== undefined) {

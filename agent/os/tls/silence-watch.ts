@@ -4,9 +4,8 @@
 // The kernel's own times decide, so a late poll on a starved machine reports nothing. A peer that
 // only stops reading still replies to zero-window probes, and is not silent.
 import type { Timer } from "#agent/base/clock.ts";
-import { type Liveness, SILENCE, type Silence } from "#agent/base/net/liveness.ts";
+import type { Liveness } from "#agent/base/net/liveness.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
-import { unackedBytes } from "#agent/os/loop/shared-socket.ts";
 import { readTcpInfo, type TcpInfo } from "#agent/os/tcp/tcp-info.ts";
 
 /** A peer is silent if it acknowledges no data for this long. */
@@ -50,10 +49,9 @@ export class SilenceWatch implements Liveness {
   }
 
   /** Unlike `isSilent`, it knows of a reply since the last poll. */
-  pollSilence(): Silence {
+  pollSilence(): boolean {
     const info = this.#isSilent ? readTcpInfo(this.#loop, this.#fd) : undefined;
-    if (info === undefined || info.quietMs < BUSY_SILENCE_MS) return SILENCE.none;
-    return unackedBytes(this.#loop.scratch, this.#fd) === 0 ? SILENCE.idle : SILENCE.unacked;
+    return info !== undefined && info.quietMs >= BUSY_SILENCE_MS;
   }
 
   /** The connection carries unrelated streams, or ends at a proxy. */

@@ -269,11 +269,6 @@ export class TlsStream implements Stream, TlsControl {
     this.#liveness ??= new TcpLiveness(this.#loop, this.#socket.fd);
     return this.#liveness;
   }
-  get unackedBytes(): number {
-    if (!this.isOpen || this.#socket === undefined) return 0;
-    this.#loop.batch?.run(); // on Deno the records go through a TcpStream
-    return unackedBytes(this.#loop.scratch, this.#socket.fd);
-  }
   watchSilence(): void {
     if (this.#socket === undefined || this.#isClosed) return;
     this.#watch ??= new SilenceWatch(
@@ -475,7 +470,9 @@ export class TlsStream implements Stream, TlsControl {
    * which does not pipeline and so has received every earlier response.
    */
   hasUndelivered(): boolean {
-    return !this.#isWatched && this.unackedBytes > 0;
+    if (this.#isWatched || !this.isOpen || this.#socket === undefined) return false;
+    this.#loop.batch?.run(); // on Deno the records go through a TcpStream
+    return unackedBytes(this.#loop.scratch, this.#socket.fd) > 0;
   }
   reset(): void {
     if (this.#isClosed) return;

@@ -7,7 +7,7 @@
 //   peer -> us:  none -> head -> body -> done        us -> peer:  head -> body -> done        both done: the stream is closed
 //   tunnel:      none -> asked -> open (bytes both ways, each direction closes separately, no further stream), or none if rejected
 
-import { type Liveness, SILENCE, type Silence } from "#agent/base/net/liveness.ts";
+import type { Liveness } from "#agent/base/net/liveness.ts";
 import {
   type CloseReason,
   checkPartner,
@@ -119,8 +119,8 @@ export abstract class VirtualConnection implements Stream, Multiplexed, Liveness
   get liveness(): Liveness | undefined {
     return this.isOpen ? this : undefined;
   }
-  pollSilence(nowMs: number): Silence {
-    return this.parent?.liveness?.pollSilence(nowMs) ?? SILENCE.none;
+  pollSilence(nowMs: number): boolean {
+    return this.parent?.liveness?.pollSilence(nowMs) === true;
   }
   /** Other streams share the socket. Its peer learns of silence from its PINGs (ping-relay.ts). */
   mute(): void {}

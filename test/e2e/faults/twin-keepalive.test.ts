@@ -84,7 +84,7 @@ const RESULTS = {
   patient: ["kept", "kept"],
   "short client": ["timed out", "ended"],
   "short server": ["ended", "timed out"],
-  "short server with unacknowledged data": ["kept", "kept"],
+  "client's user timeout with keepalive": ["timed out", "ended"],
   "server's user timeout": ["ended", "timed out"],
 };
 const EXPECTED = PATHS.flatMap(({ name, protocol }) =>
@@ -131,8 +131,9 @@ timed(isFullTier && (await canRun("twin keepalive")), "a program's own keepalive
     const results = () => linesOf(hosts, log).filter((line) => line !== "open");
     const timeouts = (lines: string[]) => lines.filter((line) => line.endsWith("timed out")).length;
     /** The comparison shows what is missing. */
-    const until = (isDone: () => boolean) => eventually("", isDone, 60_000).catch(() => {});
+    const until = (isDone: () => boolean) => eventually("", isDone, 30_000).catch(() => {});
     await eventually("all connections open", () => linesOf(hosts, log).length > 0);
+    expect(linesOf(hosts, log)).toEqual(["open"]);
     await isolated(hosts, async () => {
       program.kill("SIGUSR1");
       await sleep(6_000);

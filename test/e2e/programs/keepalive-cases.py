@@ -21,11 +21,11 @@ CASES = {
     "patient": (PATIENT, PATIENT),
     "short client": (SHORT, PATIENT),
     "short server": (PATIENT, SHORT),
-    "short server with unacknowledged data": (PATIENT, {**SHORT, "writes": [0]}),
+    "client's user timeout with keepalive": ({**SHORT, "user_timeout": 4000, "writes": [0]}, PATIENT),
     "server's user timeout": (PATIENT, {"user_timeout": 3000, "writes": [0, 3, 6, 9, 12, 15, 18]}),
 }
 # An agent always acknowledges the data of an HTTP message.
-TCP_ONLY = ["server's user timeout"]
+TCP_ONLY = [case for case in CASES if "user timeout" in case]
 REQUEST = b"POST / HTTP/1.1\r\nHost: %s\r\nTransfer-Encoding: chunked\r\n\r\n1\r\no\r\n"
 RESPONSE = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\no\r\n"
 
@@ -84,6 +84,7 @@ def hold(name, end, options):
 senders, timed_out, ends = set(), set(), []
 for path in json.loads(sys.argv[1]):
     listener = socket_in(path["server"])
+    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     listener.bind(("", path["listen"]))
     listener.listen()
     for case, (client_options, server_options) in CASES.items():
@@ -96,8 +97,8 @@ for path in json.loads(sys.argv[1]):
         read_until(server, b"\r\no\r\n")
         server.sendall(RESPONSE)
         read_until(client, b"\r\no\r\n")
-        # After a timeout, only keepalive may show the other end that its peer is gone.
-        if "user_timeout" not in server_options:
+        # After a user timeout, only keepalive may show the other end that its peer is gone.
+        if "user timeout" not in case:
             senders.update([client, server])
         ends.append((f"{path['name']}, {case}, client", client, client_options))
         ends.append((f"{path['name']}, {case}, server", server, server_options))

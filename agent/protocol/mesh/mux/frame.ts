@@ -41,7 +41,7 @@ export const FRAME = {
   peerCheck: 34,
   /** The reply to all earlier `peerCheck` frames of the stream. */
   peerAlive: 35,
-  /** Payload: the SILENCE of the program behind the sender, as a word. Repeated while that lasts. */
+  /** Payload: 1 while the program behind the sender is silent, or 0, as a word. 1 is repeated. */
   silence: 36,
   /** Payload: the idle seconds after which the program behind the sender probes, as a word. */
   keepaliveIdle: 37,

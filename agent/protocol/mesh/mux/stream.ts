@@ -8,13 +8,7 @@
 // session (resumption.ts).
 
 import type { PhaseDurations } from "#agent/base/format/phases.ts";
-import {
-  type KeepaliveControl,
-  type Liveness,
-  MIRROR_EVERY_MS,
-  SILENCE,
-  type Silence,
-} from "#agent/base/net/liveness.ts";
+import { type KeepaliveControl, type Liveness, MIRROR_EVERY_MS } from "#agent/base/net/liveness.ts";
 import {
   checkPartner,
   hasMark,
@@ -111,10 +105,8 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, K
   #isUrgentDue = false;
   #onPeerAlive: (() => void) | undefined;
   #nextCheckMs = 0;
-  /** FrameWriter.wireBytes before the last data in this session. */
-  #lastDataAt = -1;
-  /** The last `silence` frame of the peer. */
-  #reported: { readonly silence: Silence; readonly untilMs: number } | undefined;
+  /** Until this time, the peer has reported that its program is silent. */
+  #silentUntilMs = 0;
   #isMuted = false;
   #peerIdleSeconds: number | undefined;
   timing: PhaseDurations | undefined;
@@ -281,23 +273,14 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, K
   }
 
   /** A stream without a session is not silent: the peer's agent may be restarting while its app runs. */
-  pollSilence(nowMs: number): Silence {
-    const session = this.isAttached ? this.#session : undefined;
-    const silence = session?.connection?.liveness?.pollSilence(nowMs) ?? SILENCE.none;
-    if (session === undefined || silence === SILENCE.none) {
-      const reported = this.#reported;
-      return reported !== undefined && nowMs < reported.untilMs ? reported.silence : SILENCE.none;
-    }
-    // The unacknowledged bytes of the connection may all belong to other streams.
-    const unackedBytes = session.connection?.tlsControl?.unackedBytes ?? 0;
-    const hasUnacked = session.writer.wireBytes - unackedBytes <= this.#lastDataAt;
-    return hasUnacked || this.#isWriteBlocked ? SILENCE.unacked : SILENCE.idle;
+  pollSilence(nowMs: number): boolean {
+    if (nowMs < this.#silentUntilMs) return true;
+    return this.isAttached && this.parent?.liveness?.pollSilence(nowMs) === true;
   }
 
-  mute(silence: Silence): void {
-    const wasMuted = this.#isMuted;
-    this.#isMuted = silence !== SILENCE.none;
-    if (wasMuted || this.#isMuted) this.#report(FRAME.silence, silence);
+  mute(isMuted: boolean): void {
+    if (isMuted || this.#isMuted) this.#report(FRAME.silence, Number(isMuted));
+    this.#isMuted = isMuted;
   }
 
   pollPeerIdleSeconds(): number | undefined {
@@ -392,7 +375,6 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, K
     if (window.sendBytes < this.#sendBaseBytes)
       this.#release(this.#sendBaseBytes - window.sendBytes);
     this.#sendBaseBytes = window.sendBytes;
-    this.#lastDataAt = writer.wireBytes;
     const written = writer.writeData(this, bytes, start, Math.min(end, start + this.#sendCredit));
     this.#sendCredit -= written;
     return written;
@@ -442,7 +424,6 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, K
     request.id = 0;
     request.closeWith(undefined);
     this.#sendCredit = 0;
-    this.#lastDataAt = -1;
     this.receiver.credit = 0;
     this.awaitsPong = false; // the pong may be lost, and a peer that resumes has reached its app
     this.#owesPong = false;
@@ -569,7 +550,8 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, K
         this.#onPeerAlive = undefined;
         return true;
       case FRAME.silence:
-        return this.#onSilence(word);
+        this.#silentUntilMs = word === 1 ? this.deps.clock.nowMs() + SILENCE_VALID_MS : 0;
+        return word === 0 || word === 1;
       case FRAME.keepaliveIdle:
         this.#peerIdleSeconds = word;
         return word > 0;
@@ -579,13 +561,6 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, K
       default:
         return this.resumption.onFrame(kind);
     }
-  }
-
-  #onSilence(word: number): boolean {
-    const silence = Object.values(SILENCE).find((value) => value === word);
-    if (silence === undefined) return false;
-    this.#reported = { silence, untilMs: this.deps.clock.nowMs() + SILENCE_VALID_MS };
-    return true;
   }
 
   #onMark(marks: number): boolean {

@@ -1,7 +1,6 @@
 // The contracts of the capabilities AgentChannel and Multiplexed. marks.test.ts has the marks.
 import { expect, test } from "bun:test";
 import type { PhaseDurations } from "#agent/base/format/phases.ts";
-import { SILENCE, type Silence } from "#agent/base/net/liveness.ts";
 import { connectTcp, streamWorld } from "#test/support/network/mux-pair.ts";
 
 const DURATIONS: PhaseDurations = [1, 2, 3, 4, 5, 6, 7];
@@ -72,22 +71,13 @@ test("streams to one agent have the same parent, through which a check reaches t
 
 test("a muted stream is silent at the other agent, until that ends or is no longer repeated", () => {
   const { world, client, server } = connect();
-  const after = (ms: number, silence?: Silence) => {
-    if (silence !== undefined) client.liveness?.mute(silence, true, 0);
+  const after = (ms: number, isMuted?: boolean) => {
+    if (isMuted !== undefined) client.liveness?.mute(isMuted, true);
     world.clock.pass(ms);
     return server.liveness?.pollSilence(world.clock.nowMs());
   };
-  expect(after(100, SILENCE.idle)).toBe(SILENCE.idle);
-  expect(after(100, SILENCE.none)).toBe(SILENCE.none);
-  expect(after(2_000, SILENCE.unacked)).toBe(SILENCE.unacked);
-  expect(after(2_000)).toBe(SILENCE.none);
-});
-
-test("an unknown kind of silence ends the session", () => {
-  const { world, client } = connect();
-  client.liveness?.mute(3 as Silence, true, 0);
-  world.clock.pass(100);
-  expect(world.sessions[0]?.isOpen).toBe(false);
+  expect([after(100, true), after(100, false)]).toEqual([true, false]);
+  expect([after(2_000, true), after(2_000)]).toEqual([true, false]);
 });
 
 test("a program's idle time reaches the other agent once", () => {
