@@ -266,9 +266,9 @@ describe("5 services", () => {
       expect(await errors.locator(".notes").innerText()).toMatch(/^Highest: failed 20(\.\d)? % at/);
       expect(await page.innerText(".kept")).toContain("This server has data only since");
       const { x = 0, y = 0, width = 0 } = (await errors.locator(".u-over").boundingBox()) ?? {};
-      await page.mouse.move(x + 0.1 * width, y + 20);
+      await page.mouse.move(x + 0.01 * width, y + 20);
       await page.mouse.down();
-      await page.mouse.move(x + 0.4 * width, y + 20, { steps: 3 });
+      await page.mouse.move(x + 0.41 * width, y + 20, { steps: 3 });
       await page.mouse.up();
       expect(await address()).toMatch(/&from=\d+&to=\d+$/);
       await page.reload();

@@ -58,24 +58,18 @@ export class ReportingMesh {
 
   /**
    * Clients use the real clock, and reject a certificate that is renewed while the server's clock is
-   * ahead. To pass() more than 12 hours, set a lifetime of two days, which allows up to one day.
+   * ahead. So pass() less than 12 hours.
    */
-  static async start(certificateLifetimeMs?: number): Promise<ReportingMesh> {
+  static async start(): Promise<ReportingMesh> {
     const directory = mkdtempSync(join(tmpdir(), "ironmesh-reporting-"));
     const ahead = { aheadMs: 0, jumpedMs: 0 };
-    const registry = await serve(directory, 0, ahead, certificateLifetimeMs);
+    const registry = await serve(directory, 0, ahead);
     return new ReportingMesh(directory, registry, ahead);
   }
 
   /** Call after `registry.close()`. Starts the same server on the same port. */
   async restart(isNewEpoch = false): Promise<void> {
-    this.registry = await serve(
-      this.#directory,
-      this.registry.port,
-      this.#clock,
-      undefined,
-      isNewEpoch,
-    );
+    this.registry = await serve(this.#directory, this.registry.port, this.#clock, isNewEpoch);
   }
 
   get stateDir(): string {
@@ -284,7 +278,6 @@ function serve(
   directory: string,
   port: number,
   ahead: Offsets,
-  lifetimeMs?: number,
   isNewEpoch = false,
 ): Promise<Registry> {
   const real = systemClock();
@@ -299,7 +292,6 @@ function serve(
       advertise: ["127.0.0.1"],
       isNewEpoch,
       trustDomain: TRUST_DOMAIN,
-      ...(lifetimeMs === undefined ? {} : { certificateLifetimeMs: lifetimeMs }),
     },
     { clock, timers: systemTimers(), log: SILENT_LOG },
   );

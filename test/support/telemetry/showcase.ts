@@ -33,7 +33,7 @@ export interface Showcase {
   close(): Promise<void>;
 }
 
-/** The shop, with 20 hours of history and one outage 6 hours ago. */
+/** The shop, with 11 hours of history and one outage 6 hours ago. */
 export function shop(): Promise<Showcase> {
   const calls: Call[] = [
     { from: "default/web", to: "default/cart", perSecond: 42 },
@@ -43,7 +43,7 @@ export function shop(): Promise<Showcase> {
     { from: "default/cart", to: "default/orders", perSecond: 12 },
     { from: "default/orders", to: "default/payments", perSecond: 9, trouble: "failing" },
   ];
-  return start(calls, 20 * 60);
+  return start(calls, 11 * 60);
 }
 
 /**
@@ -115,7 +115,7 @@ export function company(): Promise<Showcase> {
 }
 
 async function start(calls: readonly Call[], minutes: number): Promise<Showcase> {
-  const mesh = await ReportingMesh.start(48 * 60 * MINUTE_MS);
+  const mesh = await ReportingMesh.start();
   const names = [...new Set(calls.flatMap(({ from, to }) => [from, to]))];
   await mesh.apply([...names.map(workloadOf), ...policiesOf(calls)]);
   const hosts = Map.groupBy(names, hostOf);
