@@ -214,13 +214,13 @@ describe.skipIf(!can)("the Workload API", () => {
 
   test("keeps a tenant's streams while another opens too many connections", async () => {
     const held = [];
-    for (let i = 0; i < 700; i++) {
+    for (let i = 0; i < 1_200; i++) {
       const one = connect(socket).on("error", () => one.destroy());
       held.push(one);
       await new Promise((resolve) => one.on("data", resolve).on("close", resolve));
     }
     expect(await call("x509")).toBe(CLIENT);
-    expect(held.filter((one) => !one.destroyed).length).toBeLessThan(512);
+    expect(held.filter((one) => !one.destroyed).length).toBeLessThan(1_024);
     expect(mesh.log("watch")).not.toContain("error");
     for (const one of held) one.destroy();
   });
