@@ -109,7 +109,7 @@ function ownerRules({ firewall }: Facts): readonly Finding[] {
     warning(
       "owner-match",
       `rules for a user or cgroup do not apply to connections that the agent makes for a program: ${rule}`,
-      "see /usr/share/doc/ironmesh/docs/operations/hosts.md: rules for a user or cgroup",
+      "see /usr/share/doc/ironmesh/docs/operations/hosts.md: Rules for a user or cgroup",
     ),
   ];
 }
