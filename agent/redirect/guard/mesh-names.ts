@@ -7,10 +7,11 @@
 //
 // The table exists twice, like the guard's. The owned one survives `nft flush ruleset`, and the plain
 // one survives the death of the owner process.
-import { createHash } from "node:crypto";
+
 import { jhash } from "#agent/base/jhash.ts";
 import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import type { NftObject } from "#agent/os/netlink/nft-socket.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { execError } from "#agent/os/process/exec-error.ts";
@@ -131,7 +132,7 @@ export class MeshNameCapture {
 }
 
 const versionOf = ({ chains, hashes }: Content): string =>
-  createHash("sha256").update(chains).update(hashes).digest("hex").slice(0, 16);
+  sha256Hex(`${chains} ${hashes}`).slice(0, 16);
 
 /** `before` has the same chains. Without it, the table must be empty. */
 function commandsFor(table: string, content: Content, before: Content | undefined): string[] {

@@ -3,7 +3,6 @@
 // That process reports no errors. An empty chain therefore names the table's version. Each line is
 // one transaction, which deletes the previous line's chain and adds its own. So the last chain
 // exists only if every line succeeded, and no other agent wrote in between.
-import { randomBytes } from "node:crypto";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { describeFailure, describeKill } from "#agent/os/process/exec-error.ts";
@@ -58,7 +57,7 @@ export async function changeOwnedTable(
     const old = found.value === undefined ? [] : [`delete table inet ${table}`];
     batches.unshift([...old, `add table inet ${table} { flags owner; }`]);
   }
-  const nonce = randomBytes(6).toString("hex");
+  const nonce = Buffer.from(crypto.getRandomValues(new Uint8Array(6))).toString("hex");
   const after = (i: number): string => (i === batches.length - 1 ? version : `${nonce}_${i}`);
   const lines = batches.map((batch, i) => {
     const previous = i > 0 ? after(i - 1) : isEmpty ? undefined : from;
