@@ -86,7 +86,7 @@ export class TcpLiveness implements Liveness, KeepaliveControl {
     this.#probeTimer?.cancel();
   }
 
-  /** Undoes what the socket's previous owner has set. That may have been killed. */
+  /** Removes the filter and the user timeout of the socket's previous owner, which may have been killed. */
   recover(): void {
     setOption(this.#loop, this.#fd, SOL_TCP, TCP_USER_TIMEOUT, 0);
     if (setOption(this.#loop, this.#fd, SOL_SOCKET, SO_DETACH_FILTER, 0) !== 0) return;
