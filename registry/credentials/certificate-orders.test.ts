@@ -12,7 +12,7 @@ import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { type TestCa, testCa, testLeaf } from "#test/support/security/test-pki.ts";
 import { AcmeFailure, type orderCertificate } from "./acme-order.ts";
 import { CertificateOrders } from "./certificate-orders.ts";
-import type { Order } from "./renewal.ts";
+import { type Order, renewalMs } from "./renewal.ts";
 import { SecretCodec, type StoredCredential } from "./stored-secrets.ts";
 
 const DAY = 86_400_000;
@@ -122,6 +122,24 @@ test("a certificate is ordered once, and again only in the last third of its lif
   expect(ordered).toHaveLength(2);
   const audit = (await store.audit(9)).map(({ action }) => action);
   expect(audit[0]).toBe("get certificate for secret shop by ACME");
+});
+
+test("a renewal starts when it is due, and not at the next periodic check", async () => {
+  await putOrder();
+  await poll();
+  const first = await certificate();
+  if (first === undefined) throw new Error("no certificate was stored");
+  clock.pass(Math.ceil(renewalMs(first)) - clock.wallMs() - 2_000);
+  const orders = makeOrders();
+  await orders.reconcile();
+  expect(ordered).toHaveLength(1);
+  const renewing = Promise.withResolvers<void>();
+  duringValidation = async () => renewing.resolve();
+  clock.pass(2_000);
+  await renewing.promise;
+  expect(ordered).toHaveLength(2);
+  await orders.reconcile();
+  orders.stop();
 });
 
 test("a new host name causes a new order, with the same account", async () => {

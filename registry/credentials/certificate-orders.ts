@@ -37,8 +37,8 @@ import {
   type StoredCredential,
 } from "./stored-secrets.ts";
 
-/** Interval at which to check for due orders. */
-export const CHECK_MS = 30_000;
+/** Interval at which to check for due orders, unless a renewal is due sooner. */
+const CHECK_MS = 30_000;
 /** Let's Encrypt allows an account five failures per hour for each host. */
 const BACKOFF_MS = [60_000, 300_000, 1_500_000, 7_200_000, 21_600_000] as const;
 /** The longest backoff, as a share of the lifetime. A certificate of one day needs many attempts too. */
@@ -65,11 +65,15 @@ export interface OrdersDeps extends RuntimeDeps {
 export class CertificateOrders {
   readonly #deps: OrdersDeps;
   readonly #task: PeriodicTask;
+  /** The earliest renewal that was not yet due in the last run, on the wall clock. */
+  #nextRenewalMs = Infinity;
 
   constructor(deps: OrdersDeps) {
     this.#deps = deps;
+    const everyMs = () =>
+      Math.max(0, Math.min(CHECK_MS, this.#nextRenewalMs - deps.clock.wallMs()));
     this.#task = new PeriodicTask(
-      { everyMs: CHECK_MS, warning: { message: "failed to check ACME orders" } },
+      { everyMs, warning: { message: "failed to check ACME orders" } },
       deps,
       () => this.#reconcileOnce(),
     );
@@ -88,6 +92,7 @@ export class CertificateOrders {
   }
 
   async #reconcileOnce(): Promise<void> {
+    this.#nextRenewalMs = Infinity;
     const state = await this.#deps.store.state();
     for (const { name: secret } of state.secrets) {
       const name = /^order\/(.+)$/.exec(secret)?.[1];
@@ -105,7 +110,13 @@ export class CertificateOrders {
     if (order === undefined) return undefined;
     if (isClaimed(order, nowMs) || isBackingOff(order, nowMs)) return undefined;
     const { certificate } = secretCodec.read<StoredCredential>(state.secrets, secretOf(name)) ?? {};
+    if (certificate !== undefined) this.#wakeForRenewal(certificate, nowMs);
     return hostsDue(name, order, certificate, state, nowMs);
+  }
+
+  #wakeForRenewal(certificate: CertificateView, nowMs: number): void {
+    const atMs = Math.ceil(renewalMs(certificate));
+    if (atMs > nowMs) this.#nextRenewalMs = Math.min(this.#nextRenewalMs, atMs);
   }
 
   async #get(name: string, hosts: readonly string[]): Promise<void> {
@@ -144,6 +155,7 @@ export class CertificateOrders {
         ],
         actions: [`get certificate for secret ${name} by ACME`],
       });
+      if (certificate !== undefined) this.#wakeForRenewal(certificate, clock.wallMs());
       log.info("obtained a certificate by ACME", { name, hosts });
     } catch (cause) {
       await this.#fail(name, order, cause);
