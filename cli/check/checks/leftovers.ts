@@ -82,9 +82,9 @@ function own(facts: Facts): readonly Finding[] {
 }
 
 const processes = (facts: Facts): readonly Finding[] =>
-  facts.processes.flatMap(({ pid, name }) => {
+  facts.processes.flatMap(({ pid, name, isInOtherNetns }) => {
     const tool = PROCESSES[name];
-    return tool === undefined
+    return tool === undefined || isInOtherNetns
       ? []
       : [
           warning(

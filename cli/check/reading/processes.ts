@@ -1,6 +1,6 @@
 // Lists this host's processes from /proc (proc(5)). With hidepid, only root sees them all.
 import { statSync } from "node:fs";
-import { namesIn, readText } from "#agent/io/host-files.ts";
+import { namesIn, readLink, readText } from "#agent/io/host-files.ts";
 
 export interface Process {
   readonly pid: number;
@@ -8,6 +8,8 @@ export interface Process {
   /** At most 15 bytes, as the kernel stores it. */
   readonly name: string;
   readonly args: readonly string[];
+  /** Set if it is known to run in another network namespace, as in a container. */
+  readonly isInOtherNetns?: boolean;
 }
 
 /** Further processes are ignored. */
@@ -27,7 +29,10 @@ export function readProcess(pid: number): Process | undefined {
   const name = readText(`/proc/${pid}/comm`)?.trim();
   const line = readText(`/proc/${pid}/cmdline`);
   if (uid === undefined || name === undefined || line === undefined) return undefined;
-  return { pid, uid, name, args: line.split("\0").filter((arg) => arg !== "") };
+  const args = line.split("\0").filter((arg) => arg !== "");
+  const netns = readLink(`/proc/${pid}/ns/net`);
+  const isInOtherNetns = netns !== undefined && netns !== readLink("/proc/self/ns/net");
+  return { pid, uid, name, args, isInOtherNetns };
 }
 
 /** The process's soft limit on open files, or undefined if it is unreadable. */

@@ -2,6 +2,7 @@
 
 import { expect, test } from "bun:test";
 import { findingsOf } from "#cli/check/checks/all-checks.ts";
+import { checkLeftovers } from "#cli/check/checks/leftovers.ts";
 import type { AgentFacts, Facts } from "#cli/check/facts.ts";
 import { nftChainsOf } from "#cli/check/reading/firewall.ts";
 import type { SelinuxFacts } from "#cli/check/reading/selinux.ts";
@@ -485,6 +486,8 @@ test("leftover checks: other meshes' rules and programs, and our rules without a
       level: "warning",
     });
   const dataplane = { pid: 88, uid: 100, name: "consul-dataplan", args: [] };
+  const inContainer = [...healthy.processes, { ...dataplane, isInOtherNetns: true }];
+  expect(checkLeftovers(healthyFacts({ processes: inContainer }))).toEqual(checkLeftovers(healthy));
   expect(only(healthyFacts({ processes: [...healthy.processes, dataplane] })).message).toContain(
     "Consul",
   );
