@@ -1,8 +1,12 @@
 // The paths and package names that differ between Linux distributions.
 import { existsSync } from "node:fs";
 
-/** The CA bundles of Debian, Red Hat (two paths), SUSE and Alpine. The first that exists is used. */
-export const HOST_CA_BUNDLES = [
+/**
+ * SSL_CERT_FILE, as in OpenSSL, and then the CA bundles of Debian, Red Hat (two paths), SUSE and
+ * Alpine. The first that exists is used.
+ */
+export const hostCaBundles = (): readonly string[] => [
+  ...[process.env["SSL_CERT_FILE"] ?? ""].filter((path) => path !== ""),
   "/etc/ssl/certs/ca-certificates.crt",
   "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
   "/etc/pki/tls/certs/ca-bundle.crt",

@@ -11,7 +11,7 @@ import {
   caCredentialOf,
   type TlsSettings,
 } from "#agent/base/net/tls-settings.ts";
-import { HOST_CA_BUNDLES } from "#agent/io/distribution.ts";
+import { hostCaBundles } from "#agent/io/distribution.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { CertificateChoice, describeLeaf, orderedChain } from "./certificate-choice.ts";
@@ -286,4 +286,4 @@ const filesOf = ({ cert, key, ca, crl }: Parts): string[] =>
 
 /** If none exists, returns the first path, so that reading it reports the error. */
 const hostCaBundle = (): string | undefined =>
-  HOST_CA_BUNDLES.find((path) => versionOf(path) !== "none") ?? HOST_CA_BUNDLES[0];
+  hostCaBundles().find((path) => versionOf(path) !== "none") ?? hostCaBundles()[0];
