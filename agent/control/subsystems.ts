@@ -67,6 +67,7 @@ export function listSubsystems(
     },
     host.redirect,
     agent.threads.blackHoles,
+    agent.threads.blockedUdp,
     {
       pause: () => host.portConflicts.stop(),
       resume: () => void host.portConflicts.apply(),

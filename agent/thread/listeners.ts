@@ -33,6 +33,7 @@ export function openListeners(path: DataPath) {
     rekeyElsewhere: (rekey) => send({ type: "udp_rekey", rekey }),
     endElsewhere: (name) => send({ type: "udp_resume", name }),
     announceFlow: (flow) => send({ type: "udp_flow_continued", flow }),
+    reportPath: (peer, isBlocked) => send({ type: "udp_path", peer, isBlocked }),
     routeReply: (reply) => send({ type: "udp_reply", reply }),
   });
   const acceptors = makeAcceptors(path, datagrams);

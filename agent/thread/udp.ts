@@ -32,6 +32,7 @@ interface UdpDeps {
   /** As in UdpPlaneConfig. */
   endElsewhere(name: SessionName): void;
   announceFlow(flow: ContinuedFlow): void;
+  reportPath(peer: string, isBlocked: boolean): void;
   /** Passes an addressed reply to the main thread. */
   routeReply(reply: CapturedDatagram): void;
   fail(error: unknown): void;
@@ -68,12 +69,13 @@ export class ThreadUdp {
     const { OsDatagrams } = await import("#agent/os/udp/datagram-network.ts");
     const { flowFileAt } = await import("#agent/os/udp/flow-file.ts");
     const { UdpGateways } = await import("./gateway/udp-gateways.ts");
-    const { loop, plane, rekeyElsewhere, endElsewhere, announceFlow, routeReply } = this.#deps;
+    const { loop, plane, rekeyElsewhere, endElsewhere, announceFlow, reportPath, routeReply } =
+      this.#deps;
     const { meshPort, isRedirected, listensIpv6 } = this.#config;
     const network = new OsDatagrams(loop, new AppDials(loop, isRedirected));
     const flowFile = flowFileAt(this.#config.flowFileFd, this.#deps.log);
     const udp = new UdpPlane(
-      { meshPort, flowFile, rekeyElsewhere, endElsewhere, announceFlow, routeReply },
+      { meshPort, flowFile, rekeyElsewhere, endElsewhere, announceFlow, reportPath, routeReply },
       plane,
       network,
     );

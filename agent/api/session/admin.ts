@@ -120,6 +120,7 @@ export interface AgentWarning {
     | "oidc_unavailable"
     | "quota_unavailable"
     | "snapshot_lost"
+    | "udp_blocked"
     | "undeclared_listeners"
     | "state_write_failed";
   readonly message: string;

@@ -25,7 +25,6 @@ import type { OidcQuery } from "#agent/policy/oidc/session.ts";
 import type { ResolvedHost } from "#agent/policy/resolved-hosts.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { ThreadAutoscaler } from "./autoscaler.ts";
-import { BlackHoleReport } from "./black-hole-report.ts";
 import { CrashLoopDetector, tooManyDeaths } from "./crash-loop.ts";
 import {
   type Autoscaling,
@@ -34,6 +33,7 @@ import {
   newThread,
   type Thread,
 } from "./data-thread.ts";
+import { BLACK_HOLE, PathReport, UDP_BLOCKED } from "./path-reports.ts";
 import { LATE_POLL_INTERVAL_MS, POLL_INTERVAL_MS, STALLED_POLLS_MAX } from "./stall-detector.ts";
 import type {
   FromThread,
@@ -63,7 +63,8 @@ const CANNOT_TERMINATE =
 const activityOf = ({ tid }: Thread) => threadActivity(tid ?? 0);
 
 export class DataThreads {
-  readonly blackHoles: BlackHoleReport;
+  readonly blackHoles: PathReport;
+  readonly blockedUdp: PathReport;
   readonly records: ThreadRecords;
   readonly #deps: DataThreadsDeps;
   readonly #threads: Thread[] = [];
@@ -102,7 +103,8 @@ export class DataThreads {
 
   constructor(deps: DataThreadsDeps) {
     this.#deps = deps;
-    this.blackHoles = new BlackHoleReport(deps);
+    this.blackHoles = new PathReport(BLACK_HOLE, deps);
+    this.blockedUdp = new PathReport(UDP_BLOCKED, deps);
     this.records = new ThreadRecords({ clock: deps.clock, threads: () => this.#accepting });
     this.#polls = new PeriodicTask({}, deps, () => this.#poll());
   }
@@ -308,6 +310,10 @@ export class DataThreads {
         return;
       case "black_hole":
         this.blackHoles.add(message.address);
+        return;
+      case "udp_path":
+        if (message.isBlocked) this.blockedUdp.add(message.peer);
+        else this.blockedUdp.remove(message.peer);
         return;
       case "revoked":
         thread.revokedId = message.requestId;

@@ -6,6 +6,7 @@
 //
 // A ready session replaces its keys in place, so that the app sees no new source port
 // (docs/design/mesh-protocol.md). For the same reason it outlasts an outage of up to outageMs.
+import { addressText } from "#agent/base/net/address-text.ts";
 import type { IpFields, RemoteSocket } from "#agent/base/net/datagrams.ts";
 import { handshakeGraceMs, type MeshTarget, type Stream } from "#agent/base/net/net.ts";
 import { probeHost } from "#agent/base/net/peer-waits.ts";
@@ -101,6 +102,8 @@ export class OutboundSession extends ErrorBoundary {
       isSilent: () => this.isSilent,
       ping: () => this.#runProtected(() => this.#ping()),
       onSuspect: () => this.#runProtected(() => this.#checkAddress()),
+      onBlocked: (isBlocked) =>
+        udp.reportPath?.(addressText(target.address, target.port), isBlocked),
       onDead: () => this.#replace(),
     });
     this.reopens = new ReopenRequests(udp, (ids) => this.#runProtected(() => this.#ping(ids)));
@@ -198,6 +201,7 @@ export class OutboundSession extends ErrorBoundary {
   #onRekeyed(): void {
     this.#closeRekey();
     this.#keys?.advance();
+    this.#path.receivedByTcp();
     this.checkKeys();
   }
 

@@ -7,12 +7,16 @@ const PING_INTERVAL_MS = 1_000;
 /** Unanswered pings before the first onSuspect(), and between later ones. */
 const SUSPECT_AFTER = 2;
 const SUSPECT_EVERY = 15;
+/** Unanswered pings after a reply by TCP, until UDP counts as blocked. */
+const BLOCKED_AFTER = 3;
 
 export interface MonitoredPath {
   /** True during an outage of the peer's host, which the session must outlast. */
   isSilent(): boolean;
   ping(): void;
   onSuspect(): void;
+  /** Called with the first result, and with each change. */
+  onBlocked(isBlocked: boolean): void;
   /** Nothing has arrived for flowIdleMs, so the acceptor may have ended the flows anyway. */
   onDead(): void;
 }
@@ -24,6 +28,8 @@ export class PathMonitor {
   #isRunning = false;
   #hasReceived = false;
   #pings = 0;
+  #blockedAtPing = Infinity;
+  #isBlocked: boolean | undefined;
 
   constructor(udp: UdpContext, path: MonitoredPath) {
     this.#udp = udp;
@@ -36,12 +42,18 @@ export class PathMonitor {
     this.#isRunning = true;
     this.#hasReceived = false;
     this.#pings = 0;
+    this.#blockedAtPing = Infinity;
     this.#checkLater();
   }
 
   /** Call it for authentic datagrams only. */
   received(): void {
     this.#hasReceived = true;
+  }
+
+  /** Only a reply by TCP distinguishes a blocked port from an outage or a stalled agent. */
+  receivedByTcp(): void {
+    this.#blockedAtPing = this.#pings + BLOCKED_AFTER;
   }
 
   stop(): void {
@@ -54,12 +66,19 @@ export class PathMonitor {
   }
 
   #check(): void {
+    if (this.#hasReceived) this.#report(false);
     if (this.#hasReceived || this.#path.isSilent()) this.stop();
     else if (this.#pings * PING_INTERVAL_MS >= this.#udp.bounds.flowIdleMs) this.#path.onDead();
     else {
       this.#checkLater();
+      if (this.#pings === this.#blockedAtPing) this.#report(true);
       this.#path.ping();
       if (this.#pings++ % SUSPECT_EVERY === SUSPECT_AFTER) this.#path.onSuspect();
     }
+  }
+
+  #report(isBlocked: boolean): void {
+    if (isBlocked !== this.#isBlocked) this.#path.onBlocked(isBlocked);
+    this.#isBlocked = isBlocked;
   }
 }

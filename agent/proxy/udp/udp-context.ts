@@ -121,6 +121,7 @@ export interface UdpContext {
   portWaitBytes: number;
   /** As in UdpPlaneConfig. */
   readonly announceFlow: ((flow: ContinuedFlow) => void) | undefined;
+  readonly reportPath: ((peer: string, isBlocked: boolean) => void) | undefined;
 }
 
 /** An empty datagram needs memory too. */

@@ -68,6 +68,8 @@ export interface UdpPlaneConfig {
   readonly endElsewhere?: (name: SessionName) => void;
   /** Calls onContinuedElsewhere() of the other threads. Absent: there are none. */
   readonly announceFlow?: (flow: ContinuedFlow) => void;
+  /** Reports whether datagrams return from a peer's mesh port, given as `address:port`. */
+  readonly reportPath?: (peer: string, isBlocked: boolean) => void;
   /** Passes an addressed reply to the main thread, which selects its peer. */
   readonly routeReply?: (reply: CapturedDatagram) => void;
 }
@@ -99,6 +101,7 @@ export class UdpPlane {
       flowFile: config.flowFile,
       portWaitBytes: 0,
       announceFlow: config.announceFlow,
+      reportPath: config.reportPath,
     };
     this.#accepted = new FairSet(bounds.acceptedMax);
     this.#sessions = new SessionPool(this.#udp);

@@ -96,6 +96,19 @@ describe.each(can ? (["nft", "iptables"] as const) : [])(
       }
     });
 
+    test("has a warning in `check` while a firewall drops UDP to the mesh port", async () => {
+      const nft = (rules: string) => on.mesh.hosts.run("b", ["nft", rules], { uid: 0 });
+      const warns = async () =>
+        (await on.mesh.check("a")).stdout.includes(`UDP to ${ADDRESS.b}:15008 gets no reply`);
+      await nft(
+        "table inet site { chain in { type filter hook input priority 0; udp dport 15008 drop; }; }",
+      );
+      expect(await on.sendToLogs(on.client, { withinMs: 300 })).toEqual([]);
+      await eventually("check names the port", warns, 30_000);
+      await nft("delete table inet site");
+      await eventually("the warning ends", async () => !(await warns()), 30_000);
+    }, 70_000);
+
     test("stops serving a client that a new policy denies", async () => {
       const socket = `session ${ADDRESS.b}`;
       const send = (caller: Remote) =>

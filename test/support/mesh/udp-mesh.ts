@@ -32,6 +32,7 @@ export const DENIED = { deny: [], allow: [{ policy: "default/nobody", rules: [] 
 
 /** MeshFixture with a UDP service. */
 export class UdpMesh extends MeshFixture {
+  readonly pathReports: string[] = [];
   readonly cable = new MemoryCable(this.clock);
   readonly atClient = new MemoryDatagrams(this.cable, "10.0.0.1");
   readonly atServer = new MemoryDatagrams(this.cable, "10.0.0.2");
@@ -100,7 +101,9 @@ export class UdpMesh extends MeshFixture {
   planeOf(host: Host, datagrams: MemoryDatagrams): UdpPlane {
     const config = { meshPort: 15_008, bounds: this.#bounds, endElsewhere: this.#endElsewhere };
     const flowFile = this.flowFiles[host === this.client ? "client" : "server"];
-    return new UdpPlane({ ...config, flowFile }, host.plane, datagrams);
+    const reportPath = (peer: string, isBlocked: boolean) =>
+      this.pathReports.push(`${peer} ${isBlocked ? "blocked" : "open"}`);
+    return new UdpPlane({ ...config, flowFile, reportPath }, host.plane, datagrams);
   }
 
   readonly #endElsewhere = (name: SessionName): void =>

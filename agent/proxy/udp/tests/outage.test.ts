@@ -143,6 +143,23 @@ test("a flow keeps its source port while only UDP is lost for 40 seconds", () =>
   expect([mesh.atClient.replies.length, mesh.callers.size]).toEqual([2, 1]);
 });
 
+test("a blocked UDP port is reported after one datagram, and again when it opens", () => {
+  const { mesh, send, setSilent } = withFlow();
+  mesh.settle(2_000);
+  setSilent(true); // an outage of the whole host says nothing about the port
+  send();
+  mesh.settle(10_000);
+  setSilent(false);
+  expect(mesh.pathReports).toEqual(["10.0.0.2:15008 open"]);
+  mesh.cable.fate = () => false;
+  send();
+  mesh.settle(8_000);
+  expect(mesh.pathReports.slice(1)).toEqual(["10.0.0.2:15008 blocked"]);
+  mesh.cable.fate = () => true;
+  mesh.settle(3_000);
+  expect(mesh.pathReports.slice(2)).toEqual(["10.0.0.2:15008 open"]);
+});
+
 test("a flow that gets no replies causes no further connection", () => {
   const { mesh, dialled, send } = withFlow();
   mesh.declare(DENIED);
