@@ -9,20 +9,13 @@
 import { BLACK_HOLE_MS, SMALL_MSS } from "#agent/base/net/small-mss.ts";
 import { ARGUMENTS_AT, type Loop } from "#agent/os/loop/loop.ts";
 import { unreadBytes } from "#agent/os/loop/shared-socket.ts";
-import { SOL_SOCKET, SOL_TCP, TCP_INFO } from "#agent/os/sys/libc.ts";
+import { SOL_SOCKET } from "#agent/os/sys/libc.ts";
+import { readTcpInfo } from "./tcp-info.ts";
 
 const POLL_MS = 250;
 /** Covers two retransmissions on a fast path. Four round trips are added. */
 const STALL_MS = 700;
 
-// struct tcp_info (linux/tcp.h), since Linux 4.1.
-const ESTABLISHED = 1;
-const RETRANSMITS_AT = 2;
-const RTT_US_AT = 68;
-const TOTAL_RETRANSMITS_AT = 100;
-const BYTES_ACKED_AT = 120;
-const BYTES_RECEIVED_AT = 128;
-const INFO_BYTES = 136;
 const SO_MEMINFO = 55;
 const LENGTH_AT = ARGUMENTS_AT + 64;
 const VALUE_AT = ARGUMENTS_AT + 128;
@@ -111,17 +104,14 @@ export class BlackHoles {
 
 /** `bytes` changes with any progress. `isBlocked`: a segment is missing in either direction. */
 function readProgress(loop: Loop, fd: number) {
-  const { words, bytes } = loop.arena;
-  const word = (at: number): number => words[(VALUE_AT + at) >> 2] as number;
-  words[LENGTH_AT >> 2] = INFO_BYTES;
-  const got = loop.libc.getsockopt(fd, SOL_TCP, TCP_INFO, loop.at(VALUE_AT), loop.at(LENGTH_AT));
-  if (got !== 0 || bytes[VALUE_AT] !== ESTABLISHED)
+  const info = readTcpInfo(loop, fd);
+  if (info?.isEstablished !== true)
     return { bytes: 0, rttMs: 0, isBlocked: false, hasRetransmitted: true };
   return {
-    bytes: word(BYTES_ACKED_AT) + word(BYTES_RECEIVED_AT),
-    hasRetransmitted: word(TOTAL_RETRANSMITS_AT) !== 0,
-    rttMs: word(RTT_US_AT) / 1_000,
-    isBlocked: bytes[VALUE_AT + RETRANSMITS_AT] !== 0 || hasReceiveGap(loop, fd),
+    bytes: info.progressBytes,
+    hasRetransmitted: info.totalRetransmits !== 0,
+    rttMs: info.rttMs,
+    isBlocked: info.retransmits !== 0 || hasReceiveGap(loop, fd),
   };
 }
 
