@@ -23,7 +23,16 @@ const PATHS = [
   { name: "a client without an agent, HTTP", from: "c", to: "b", port: 11_004, protocol: "HTTP" },
   { name: "a ServiceEntry", from: "a", to: "c", port: 11_005, protocol: "TCP" },
   { name: "a gateway", from: "c", to: "a", port: 11_006, protocol: "TCP" },
+  { name: "two agents, WebSocket", from: "a", to: "b", port: 11_007, protocol: "HTTP" },
+  {
+    name: "a client without an agent, WebSocket",
+    from: "c",
+    to: "b",
+    port: 11_008,
+    protocol: "HTTP",
+  },
 ] as const;
+const isWebSocket = (name: string): boolean => name.endsWith("WebSocket");
 const portsOn = (host: HostName) =>
   JSON.stringify(
     PATHS.filter(({ to }) => to === host).map(({ port, protocol }) => ({ port, protocol })),
@@ -89,7 +98,7 @@ const RESULTS = {
 };
 const EXPECTED = PATHS.flatMap(({ name, protocol }) =>
   Object.entries(RESULTS)
-    .filter(([title]) => protocol === "TCP" || !title.includes("user timeout"))
+    .filter(([title]) => protocol === "TCP" || isWebSocket(name) || !title.includes("user timeout"))
     .flatMap(([title, [client, server]]) => [
       `${name}, ${title}, client: ${client}`,
       `${name}, ${title}, server: ${server}`,
@@ -125,6 +134,7 @@ timed(isFullTier && (await canRun("twin keepalive")), "a program's own keepalive
       port: name === "a gateway" && hosts !== bare ? GATEWAY_PORT : port,
       listen: port,
       protocol,
+      isWebSocket: isWebSocket(name),
     }));
     const command = ["python3", PROGRAM, JSON.stringify(paths)];
     const program = hosts.spawn("c", command, { uid: 0, log });

@@ -1,6 +1,6 @@
 """Holds both ends of connections with different TCP timeouts through an outage (twin-keepalive.test.ts).
 
-Usage: keepalive-cases.py PATHS, a JSON list of {name, client, server, address, port, listen, protocol}.
+Usage: keepalive-cases.py PATHS, a JSON list of {name, client, server, address, port, listen, protocol, isWebSocket}.
 `client` and `server` name network namespaces. Prints `open`, and then one line for each end:
 `PATH, CASE, END: timed out|ended|kept`. SIGUSR1 reports the start of the outage, and SIGUSR2 its end.
 """
@@ -28,6 +28,9 @@ CASES = {
 TCP_ONLY = [case for case in CASES if "user timeout" in case]
 REQUEST = b"POST / HTTP/1.1\r\nHost: %s\r\nTransfer-Encoding: chunked\r\n\r\n1\r\no\r\n"
 RESPONSE = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\no\r\n"
+UPGRADE = b"Connection: Upgrade\r\nUpgrade: websocket\r\n"
+WEBSOCKET_REQUEST = b"GET / HTTP/1.1\r\nHost: %s\r\n" + UPGRADE + b"\r\n"
+WEBSOCKET_RESPONSE = b"HTTP/1.1 101 Switching Protocols\r\n" + UPGRADE + b"\r\n"
 
 began, ended = threading.Event(), threading.Event()
 
@@ -88,15 +91,18 @@ for path in json.loads(sys.argv[1]):
     listener.bind(("", path["listen"]))
     listener.listen()
     for case, (client_options, server_options) in CASES.items():
-        if path["protocol"] == "HTTP" and case in TCP_ONLY:
+        if path["protocol"] == "HTTP" and not path["isWebSocket"] and case in TCP_ONLY:
             continue
         client = socket_in(path["client"])
         client.connect((path["address"], path["port"]))
-        client.sendall(REQUEST % f"{path['address']}:{path['port']}".encode())
+        request, response, last = (
+            (WEBSOCKET_REQUEST, WEBSOCKET_RESPONSE, b"\r\n\r\n") if path["isWebSocket"] else (REQUEST, RESPONSE, b"\r\no\r\n")
+        )
+        client.sendall(request % f"{path['address']}:{path['port']}".encode())
         server, _ = listener.accept()
-        read_until(server, b"\r\no\r\n")
-        server.sendall(RESPONSE)
-        read_until(client, b"\r\no\r\n")
+        read_until(server, last)
+        server.sendall(response)
+        read_until(client, last)
         # After a user timeout, only keepalive may show the other end that its peer is gone.
         if "user timeout" not in case:
             senders.update([client, server])
