@@ -23,7 +23,7 @@ import { resetBypasses } from "./guard/bypasses.ts";
 import type { SupportedInput } from "./guard/capabilities.ts";
 import { restoreConntrackEntries } from "./guard/conntrack-restore.ts";
 import { OpenPorts } from "./guard/fail-open-ports.ts";
-import { FIREWALLD } from "./guard/firewalld.ts";
+import { FIREWALLD } from "./guard/tproxy.ts";
 import { listAntiSpoofing, restartGrace, restrictToSupported } from "./guard/guard.ts";
 import { MeshNameCapture, removeMeshNames } from "./guard/mesh-names.ts";
 import type { GuardOwnerConfig } from "./guard/owner-process.ts";

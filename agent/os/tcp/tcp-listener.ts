@@ -43,7 +43,7 @@ export class TcpListener implements Watcher {
 
   /**
    * `port` is the listener's own port. Pass it if connections to other ports may arrive
-   * untranslated (agent/redirect/guard/firewalld.ts).
+   * untranslated (agent/redirect/guard/tproxy.ts).
    */
   constructor(loop: Loop, fd: number, acceptor: TcpAcceptor, port?: number) {
     this.#loop = loop;

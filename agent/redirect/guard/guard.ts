@@ -18,7 +18,7 @@ import {
   withMatchableOwners,
 } from "./capabilities.ts";
 import { restartGraceCommands } from "./egress.ts";
-import { FIREWALLD } from "./firewalld.ts";
+import { FIREWALLD } from "./tproxy.ts";
 import {
   type GuardOwnerConfig,
   isGuardOwnerAlive,

@@ -6,7 +6,7 @@ import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
 import { ANTI_SPOOFING } from "./anti-spoofing.ts";
 import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
-import { admit } from "./firewalld.ts";
+import { admit } from "./tproxy.ts";
 
 /**
  * The guard's base chains evaluate a packet while it has the agent's port. Their last rule then

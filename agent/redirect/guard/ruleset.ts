@@ -43,7 +43,7 @@ import {
   pinTproxyDestination,
   TPROXY_SETS,
   tproxyChains,
-} from "./firewalld.ts";
+} from "./tproxy.ts";
 import { GUARD_PRIORITY, origDstChains, TO_ORIG_DST, TO_REDIRECTED_DST } from "./host-firewall.ts";
 import { NOTIFY_QUOTA, rejectChain } from "./reject.ts";
 import { discardChains } from "./udp-discard.ts";

@@ -62,7 +62,7 @@ export interface Exclusions {
 export interface RedirectInput {
   /**
    * This host's firewall accepts all redirected connections, so it must be consulted before the
-   * redirect. See agent/redirect/guard/firewalld.ts.
+   * redirect. See agent/redirect/guard/tproxy.ts.
    */
   readonly consultsFirewall?: boolean | undefined;
   /** This host has no usable nft, so the guard consists of iptables rules. */

@@ -97,7 +97,7 @@ export interface GuardPlan {
   readonly listenerPorts: readonly PortRange[];
   readonly containerPort: number;
   readonly dnsPort: number;
-  /** See agent/redirect/guard/firewalld.ts. */
+  /** See agent/redirect/guard/tproxy.ts. */
   readonly tproxyPorts: readonly number[];
   readonly containerBridges: readonly string[];
   readonly vip4: string;
