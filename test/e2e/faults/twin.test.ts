@@ -48,7 +48,7 @@ timed(isFullTier && (await canRun("twin")), "the mesh keeps what its twin keeps"
           // An agent has acknowledged the last request of redis-cli, so its keepalive of 30 s decides.
           const mayTimeOut = seconds >= 30 && fault !== "10 % loss";
           const onlyWithMesh = losses.onlyWithMesh.filter(
-            (loss) => !(mayTimeOut && /redis-cli.*timed out/.test(loss)),
+            (loss) => !(mayTimeOut && /^busy redis-cli.*(timed out|recv timeout)/.test(loss)),
           );
           expect({ ...losses, onlyWithMesh }).toEqual({ withoutMesh: [], onlyWithMesh: [] });
         },
