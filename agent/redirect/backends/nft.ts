@@ -215,8 +215,12 @@ const ofFamily = (family: Family): string => `meta nfproto ipv${family === "ip" 
  * No such socket has port 0, so the lookup uses that port. If no agent listens, the packet keeps
  * port 0 and a later rule drops it.
  */
-export const tproxyPast = (family: Family, port: number): string =>
-  `${ofFamily(family)} ct direction original th dport set 0 ${toSocket(family, port)} th dport set ct original proto-dst`;
+export const tproxyPast = (
+  family: Family,
+  port: number,
+  restoredPort: "original proto-dst" | "reply proto-src" = "original proto-dst",
+): string =>
+  `${ofFamily(family)} ct direction original th dport set 0 ${toSocket(family, port)} th dport set ct ${restoredPort}`;
 
 /**
  * Without a socket, iptables' TPROXY drops the packet, but nft's continues with the next rule

@@ -37,15 +37,18 @@ import {
   misroutedChain,
   passOlder,
 } from "./egress.ts";
+import { GUARD_PRIORITY, origDstChains, TO_ORIG_DST, TO_REDIRECTED_DST } from "./host-firewall.ts";
+import { NOTIFY_QUOTA, rejectChain } from "./reject.ts";
 import {
-  admittedSets,
+  allowForwarded,
   allowTproxied,
+  FIRST_OF_CLIENT,
+  forwardedZones,
   pinTproxyDestination,
   TPROXY_SETS,
   tproxyChains,
+  tproxyClientSets,
 } from "./tproxy.ts";
-import { GUARD_PRIORITY, origDstChains, TO_ORIG_DST, TO_REDIRECTED_DST } from "./host-firewall.ts";
-import { NOTIFY_QUOTA, rejectChain } from "./reject.ts";
 import { discardChains } from "./udp-discard.ts";
 import {
   CHECK_OTHER_PORTS,
@@ -168,7 +171,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
           ...containerChains(plan, rule),
           ...tproxyChains(plan, rule, conflictRules(plan, rule, "return")),
         ]),
-    ...(form === "owned" ? [zoneChain(rule), ...dnsCaptureChains(plan, rule)] : []),
+    ...(form === "owned" ? [zoneChain(plan, rule), ...dnsCaptureChains(plan, rule)] : []),
     ...(form === "copy" ? [] : bridgedDnsChains(plan)),
     ...(form === "owned" ? sessionChains(plan, rule, conflictRules(plan, rule, "return")) : []),
     {
@@ -225,17 +228,28 @@ function baseChains(
  * would start a second entry in the default zone. Its reply tuple is taken, so NAT would change the
  * source port, and the app's host would send a reset.
  */
-const zoneChain = (rule: MakeRule): GuardChain => ({
+const zoneChain = (plan: RedirectPlan, rule: MakeRule): GuardChain => ({
   name: "app_zone",
   hook: "type filter hook output priority -302; policy accept;",
   rules: [
+    ...keepTracked(plan),
+    ...forwardedZones(plan),
     "meta mark 0 return",
     ANTI_SPOOFING.trace,
     `meta mark ${hex(APP_MARK)} meta l4proto tcp ct original zone set ${APP_ZONE} return`,
     `meta mark ${hex(APP_MARK)} meta l4proto udp ct zone set ${APP_ZONE}`,
     `meta mark & ${hex(PUBLISHED_MASK)} == ${hex(PUBLISHED_MARK)} ct original zone set ${APP_ZONE}`,
-  ].map((text) => rule(text, "agent to app")),
+  ].map((text) => rule(text, "conntrack zones")),
 });
+
+/** A zone overrides a later NOTRACK rule. The redirect of these connections needs conntrack. */
+const keepTracked = ({ families, guard, resolvers }: RedirectPlan): string[] =>
+  families.flatMap((ip) =>
+    [
+      `${ip} daddr ${ip === "ip" ? guard.vip4 : guard.vip6} meta l4proto tcp`,
+      ...(resolvers.length > 0 ? [`tcp dport 53 ${ip} daddr @resolvers_${ip}`] : []),
+    ].map((to) => `${to} meta mark 0 meta skuid != ${guard.agentUid} ct zone set 0`),
+  );
 
 /**
  * With br_netfilter, containers' queries need a chain that runs earlier than iptables can
@@ -343,7 +357,7 @@ function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
     {
       name: "label_in",
       hook: nat("prerouting"),
-      rules: [...pinTproxyDestination(rule), ...labels],
+      rules: [rule(FIRST_OF_CLIENT, ""), ...pinTproxyDestination(rule), ...labels],
     },
     {
       name: "hook_forward",
@@ -416,7 +430,7 @@ function localRules(plan: RedirectPlan, form: GuardForm, rule: MakeRule): string
     // (connect(2), AF_UNSPEC), it could reach any port of this host through a non-local address.
     rule(`${OPENS} meta mark ${hex(APP_MARK)} goto refuse`, "reused app socket"),
     ...conflictRules(plan, rule, "return"),
-    ...(form === "copy" ? [] : [rule(container, "containers")]),
+    ...(form === "copy" ? [] : [rule(container, "containers"), ...allowForwarded(rule)]),
     rule("tcp dport @tcp_ports fib daddr type local goto refuse", "workloads"),
     rule("ip daddr . meta l4proto . th dport @endpoints_ip goto refuse", "mesh endpoints"),
     rule("ip6 daddr . meta l4proto . th dport @endpoints_ip6 goto refuse", "mesh endpoints"),
@@ -593,7 +607,7 @@ function skeleton(plan: RedirectPlan, form: GuardForm, exists: boolean): string[
       ([name, type]) =>
         `set ${name} { ${type} size ${CALLERS_MAX}; flags dynamic,timeout; timeout ${CALLERS_SECONDS}s; }`,
     ),
-    ...admittedSets(),
+    ...tproxyClientSets(),
     ...(form === "copy" ? [] : antiSpoofingSets()),
     ...memberHostSets(),
     ...publishedSets(),

@@ -1,14 +1,16 @@
-// Makes the host firewall's port rules apply to redirected connections. firewalld accepts every
-// redirected connection regardless of its port, because it mistakes the redirect for its own. So
-// each client's first connection is not redirected, but passed to the agent's socket untranslated
-// (TPROXY). If it passes the host's rules, the client is admitted, and its connections are
-// redirected normally for some seconds. TPROXY is not used for all connections, because agent and
-// app would then have sockets with the same two ends.
+// Passes traffic for declared ports to the agent's socket untranslated (TPROXY), where the redirect's
+// NAT cannot be used. It is not used for all connections, because agent and app would then have
+// sockets with the same two ends.
 //
-// Untracked connections (NOTRACK) cannot be redirected either, so they all reach the agent by
-// TPROXY.
+//   firewalld  It accepts every translated connection regardless of its port. So each client's first
+//              connection takes this path. If it passes the host's rules, the client is admitted, and
+//              its connections are redirected normally for some seconds.
+//   NOTRACK    An untracked connection cannot be translated.
+//   forwarded  Another program's NAT rule has led it to the declared port, as from port 80 to 8080.
+//              Conntrack translates a destination only once.
 
-import { REFUSED_MARK, UNREACHABLE_MARK } from "#agent/os/sys/marks.ts";
+import { APP_ZONE, REFUSED_MARK, UNREACHABLE_MARK } from "#agent/os/sys/marks.ts";
+import { tproxyPast } from "#agent/redirect/backends/nft.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
 import type { GuardChain, MakeRule } from "./chain.ts";
@@ -18,8 +20,8 @@ export const FIREWALLD = { family: "inet", table: "firewalld", name: "filter_INP
 
 /** Conntrack label of connections that reach the agent by TPROXY. */
 const TPROXY_LABEL = 98;
-const ADMITTED_SECONDS = 10;
-const ADMITTED_MAX = 65_536;
+const CLIENT_SECONDS = 10;
+const CLIENTS_MAX = 65_536;
 
 export const TPROXY_SETS = {
   tproxy_ports: "type inet_service;",
@@ -34,11 +36,16 @@ const ADMITTED_SETS = {
   admitted_ip: "type ipv4_addr . ipv4_addr . inet_service;",
   admitted_ip6: "type ipv6_addr . ipv6_addr . inet_service;",
 } as const;
+/** Client address, client port and declared port of recently forwarded datagrams. */
+const FORWARDED_SETS = {
+  forwarded_ip: "type ipv4_addr . inet_service . inet_service;",
+  forwarded_ip6: "type ipv6_addr . inet_service . inet_service;",
+} as const;
 
-export const admittedSets = (): string[] =>
-  Object.entries(ADMITTED_SETS).map(
+export const tproxyClientSets = (): string[] =>
+  Object.entries({ ...ADMITTED_SETS, ...FORWARDED_SETS }).map(
     ([name, type]) =>
-      `set ${name} { ${type} size ${ADMITTED_MAX}; flags dynamic,timeout; timeout ${ADMITTED_SECONDS}s; }`,
+      `set ${name} { ${type} size ${CLIENTS_MAX}; flags dynamic,timeout; timeout ${CLIENT_SECONDS}s; }`,
   );
 
 const FAMILIES = [
@@ -46,13 +53,19 @@ const FAMILIES = [
   { ip: "ip6", version: "ipv6", loopback: "[::1]" },
 ] as const;
 const admittedKey = (ip: string): string => `${ip} saddr . ${ip} daddr . tcp dport`;
+const forwardedKey = (ip: string): string => `${ip} saddr . udp sport . udp dport`;
 
 const SYN = "tcp flags & (fin | syn | rst | ack) == syn";
 
-/** After the rules that queue a SYN until the agent has checked for a listener. */
-const AFTER_MANGLE = -148;
+/** TPROXY must find the socket by the translated destination. */
+const AFTER_NAT = -99;
 /** Before br_netfilter's own hook, see planBridged() in agent/redirect/plan/udp.ts. */
 const FIRST = -2_147_483_648;
+
+/** Matches a SYN that another program's NAT has led to a declared port. Ours changes that port. */
+const FORWARDED = `${SYN} ct status dnat tcp dport @tcp_ports`;
+/** For the NAT chain that precedes the redirect. The connect check has set its mark by then. */
+export const FIRST_OF_CLIENT = `${SYN} tcp dport @tproxy_ports jump tproxy_first`;
 
 /**
  * Builds the TPROXY chains. `skipConflicts` are rules that return for connections to programs other
@@ -78,6 +91,15 @@ export function tproxyChains(
   );
   const ofContainers = rule("iifname @bridges return", "containers");
   const give = rule("fib daddr type local goto tproxy_agent", "");
+  const label = rule(`fib daddr type local ct label set ${TPROXY_LABEL}`, "");
+  // While the redirect is missing, a rule for a port also matches calls to other hosts' services.
+  const notForOthers = FAMILIES.flatMap(({ ip }) =>
+    [
+      `ct original ${ip} daddr ${ip === "ip" ? guard.vip4 : guard.vip6} return`,
+      `meta l4proto { tcp, udp } ct original ${ip} daddr . meta l4proto . ct original proto-dst @endpoints_${ip} return`,
+    ].map((text) => rule(text, "not redirected")),
+  );
+  const forwardedDatagram = "udp dport @udp_ports ct status dnat ct direction original";
   return [
     {
       name: "tproxy_agent",
@@ -99,7 +121,22 @@ export function tproxyChains(
         ofContainers,
         isRefused,
         ...FAMILIES.map(({ ip }) => rule(`${admittedKey(ip)} @admitted_${ip} return`, "admitted")),
-        give,
+        label,
+      ],
+    },
+    { name: "forwarded", hook: "", rules: [...skipConflicts, ...notForOthers, label] },
+    {
+      name: "forwarded_udp",
+      hook: "",
+      rules: [
+        rule("fib daddr type != local return", ""),
+        ...skipConflicts,
+        ...notForOthers,
+        ...FAMILIES.map(({ ip }) => rule(`update @forwarded_${ip} { ${forwardedKey(ip)} }`, "")),
+        ...FAMILIES.map(({ ip }) =>
+          rule(`meta l4proto udp ${tproxyPast(ip, inbound, "reply proto-src")} accept`, "no NAT"),
+        ),
+        rule("drop", "no agent"),
       ],
     },
     {
@@ -109,12 +146,13 @@ export function tproxyChains(
     },
     {
       name: "tproxy_in",
-      hook: `type filter hook prerouting priority ${AFTER_MANGLE}; policy accept;`,
+      hook: `type filter hook prerouting priority ${AFTER_NAT}; policy accept;`,
       rules: [
-        rule('iif "lo" return', ""),
+        rule(`iif != "lo" ${FORWARDED} jump forwarded`, ""),
         rule(later, ""),
+        rule('iif "lo" return', ""),
         untracked,
-        rule(`${SYN} tcp dport @tproxy_ports goto tproxy_first`, ""),
+        ...(guard.hasUdp ? [rule(`${forwardedDatagram} goto forwarded_udp`, "")] : []),
       ],
     },
   ];
@@ -127,6 +165,22 @@ export const pinTproxyDestination = (rule: MakeRule): string[] =>
   FAMILIES.map(({ ip, version }) =>
     rule(`meta nfproto ${version} ct label ${TPROXY_LABEL} dnat ${ip} to ${ip} daddr`, "no NAT"),
   );
+
+/**
+ * The agent passes a forwarded datagram on with the client's address and port, and the app replies
+ * directly. In the default zone, the client's entry has that reply, so NAT would change the port.
+ */
+export const forwardedZones = ({ guard }: RedirectPlan): string[] =>
+  (guard.hasUdp ? FAMILIES : []).map(
+    ({ ip }) =>
+      `${forwardedKey(ip)} @forwarded_${ip} meta skuid ${guard.agentUid} meta mark 0 ct zone set ${APP_ZONE}`,
+  );
+
+/** For a local program's SYN, which the chain `tproxy_in` then passes to the agent. */
+export const allowForwarded = (rule: MakeRule): string[] => [
+  rule(`${FORWARDED} jump forwarded`, ""),
+  rule(`ct label ${TPROXY_LABEL} fib daddr type local return`, "TPROXY"),
+];
 
 export const allowTproxied = (rule: MakeRule): string[] =>
   [`ct label ${TPROXY_LABEL}`, "meta l4proto tcp ct state untracked"].map((given) =>

@@ -57,6 +57,12 @@ spec:
   ),
 ).join("\n---");
 
+const strictness = (mode: string): string => `
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: { name: default }
+spec: { mtls: { mode: ${mode} } }`;
+
 /** Replies with the client's address, over TCP and UDP. */
 function serve(kit: Kit, port: number, address: string): void {
   const text = (client = ""): string => `seen ${client.replace("::ffff:", "")}`;
@@ -208,6 +214,46 @@ timed(isFullTier && (await canRun("twin-firewalls")), "other programs' rules", (
     },
     300_000,
   );
+
+  test("a NAT rule that forwards another port to a declared one keeps working, with policies", async () => {
+    const rules = `for t in iptables ip6tables; do for p in tcp udp; do
+      $t -t nat -A PREROUTING -p $p --dport 80 -j REDIRECT --to-ports ${APP_PORT}; done
+      $t -t nat -A OUTPUT -o lo -p tcp --dport 80 -j REDIRECT --to-ports ${APP_PORT}; done`;
+    await Promise.all([mesh.hosts, bare].map((hosts) => programsOn(hosts).onMembers(rules)));
+    const calls = (all: Clients) =>
+      Promise.all(
+        HOST_NAMES.flatMap((from) =>
+          MEMBERS.flatMap((to) => [ADDRESS[to], ADDRESS6[to]]).map(
+            async (to) => `${from} to ${to}: ${await all[from].run(call, to, 80)}`,
+          ),
+        ),
+      );
+    const wanted = await calls(twinClients);
+    expect(wanted.filter((result) => !result.includes(": seen"))).toEqual([]);
+    await untilEqual(() => calls(clients), wanted);
+    const served = async () => (await calls(clients)).filter((result) => result.includes("seen"));
+    await mesh.kill("a");
+    await mesh.kill("b");
+    expect(await served()).toEqual([]);
+    for (const host of MEMBERS) mesh.startAgent(host);
+    for (const host of MEMBERS) await mesh.untilServing(host);
+    await mesh.apply(strictness("STRICT"));
+    await untilEqual(served, []);
+    await mesh.apply(strictness("PERMISSIVE"));
+  });
+
+  test("NOTRACK rules for DNS and for a service's port leave calls by name intact", async () => {
+    await programsOn(mesh.hosts).run(
+      "a",
+      `for port in 53 ${APP_PORT}; do for p in tcp udp; do
+        iptables -t raw -A OUTPUT -p $p --dport $port -j NOTRACK
+        iptables -t raw -A PREROUTING -p $p --sport $port -j NOTRACK; done; done`,
+    );
+    expect(await clients.a.run(call, "open-b", APP_PORT)).not.toContain("failed");
+    const overTcp = { uid: UID.client, env: { RES_OPTIONS: "use-vc" } };
+    const { stdout } = await mesh.hosts.run("a", ["getent", "ahostsv4", "open-b"], overTcp);
+    expect(stdout).toStartWith("240.");
+  });
 
   test("a rule that denies one member a port still does so beside anti-spoofing rules", async () => {
     await programsOn(mesh.hosts).run(
