@@ -15,6 +15,7 @@ import {
   iptablesText,
   setName,
   TABLES,
+  tableOf,
   tablesOf,
 } from "./iptables.ts";
 import {
@@ -37,7 +38,7 @@ export const iptablesBackend: FirewallBackend = {
   describe: iptablesText,
   objects: ({ families, chains }) => ({
     chains: families.flatMap((family) =>
-      chains.map(({ table, name }) => ({ family, table, name: chainName(name) })),
+      chains.map((chain) => ({ family, table: tableOf(chain), name: chainName(chain.name) })),
     ),
     ipsets: families.map((family) => setName("endpoints", family)),
   }),

@@ -27,7 +27,10 @@ import { comment } from "#agent/redirect/plan/stamp.ts";
 export const CHAIN_PREFIX = "IRONMESH_";
 export const chainName = (name: string): string => `${CHAIN_PREFIX}${name.toUpperCase()}`;
 export const setName = (set: SetName, family: Family): string => `ironmesh_${set}_${family}`;
-export const TABLES = ["raw", "mangle", "nat", "filter"] as const;
+export const TABLES = ["raw", "mangle", "nat", "filter", "security"] as const;
+/** `security` is the only table that runs after `filter` for every packet. */
+export const tableOf = ({ table }: Chain): Table | "first" =>
+  table === "last" ? "security" : table;
 const memorySet = (set: DynamicSetName, family: Family): string => `ironmesh_${set}_${family}`;
 export type Table = (typeof TABLES)[number];
 const HOOKS = {
@@ -50,7 +53,7 @@ export interface TableText {
 
 export function tablesOf(plan: RedirectPlan, family: Family): TableText[] {
   return TABLES.flatMap((table) => {
-    const chains = plan.chains.filter((chain) => chain.table === table);
+    const chains = plan.chains.filter((chain) => tableOf(chain) === table);
     if (chains.length === 0) return [];
     return [
       {

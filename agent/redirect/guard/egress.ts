@@ -68,7 +68,7 @@ export const checkLocal = (rule: MakeRule): string =>
 export const checkContainers = (rule: MakeRule): string =>
   rule("iifname @bridges oifname != @bridges goto egress_containers", "");
 
-export function egressChains({ guard, backend }: RedirectPlan, rule: MakeRule): GuardChain[] {
+export function egressChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
   const chain = (name: string, rules: string[], hook = ""): GuardChain => ({ name, hook, rules });
   const toMesh = (verdict: string): string[] => [
     ...toEndpoints(rule, verdict),
@@ -107,10 +107,7 @@ export function egressChains({ guard, backend }: RedirectPlan, rule: MakeRule): 
       rule("goto reject_packet", ""),
     ]),
     chain("egress_local", toMesh("goto direct_local")),
-    chain("egress_containers", [
-      ...(backend === "nft" ? [] : [rule("meta l4proto udp return", "only nft redirects them")]),
-      ...toMesh("goto direct_containers"),
-    ]),
+    chain("egress_containers", toMesh("goto direct_containers")),
     chain("unlist_out", [...unlist, labelLocal], nat("output")),
     chain("unlist_in", [rule("iifname != @bridges return", ""), ...unlist], nat("prerouting")),
   ];

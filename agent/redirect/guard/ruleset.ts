@@ -172,7 +172,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
           ...tproxyChains(plan, rule, conflictRules(plan, rule, "return")),
         ]),
     ...(form === "owned" ? [zoneChain(plan, rule), ...dnsCaptureChains(plan, rule)] : []),
-    ...(form === "copy" ? [] : bridgedDnsChains(plan)),
+    ...(form === "copy" ? [] : bridgedChains(plan)),
     ...(form === "owned" ? sessionChains(plan, rule, conflictRules(plan, rule, "return")) : []),
     {
       name: "inbound",
@@ -252,12 +252,12 @@ const keepTracked = ({ families, guard, resolvers }: RedirectPlan): string[] =>
   );
 
 /**
- * With br_netfilter, containers' queries need a chain that runs earlier than iptables can
- * (planBridged() in plan/udp.ts). The guard therefore holds it for that backend.
+ * With br_netfilter, containers' datagrams need chains that run earlier than iptables can
+ * (planBridged() in plan/udp.ts). The guard therefore holds them for that backend.
  */
-function bridgedDnsChains({ backend, chains, families }: RedirectPlan): GuardChain[] {
+function bridgedChains({ backend, chains, families }: RedirectPlan): GuardChain[] {
   if (backend === "nft") return [];
-  const bridged = chains.filter(({ name }) => name === "dns_bridged");
+  const bridged = chains.filter(({ table }) => table === "first");
   return nftChains({ families, chains: bridged }).map(({ name, type, lines }) => ({
     name,
     hook: type,

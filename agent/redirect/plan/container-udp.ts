@@ -1,7 +1,7 @@
 // Redirects containers' datagrams to declared UDP ports, as udp.ts does for the host's own
-// programs. A mark routes them to this host, and TPROXY passes them to the agent. Only nft can do
-// that for containers (see planBridged() in udp.ts). The sender is identified by its address. No
-// handshake proves that address, so it must at least belong to the bridge's network.
+// programs. A mark routes them to this host, and TPROXY passes them to the agent. Either backend
+// needs one nft chain for that (see planBridged() in udp.ts). The sender is identified by its address.
+// No handshake proves that address, so it must at least belong to the bridge's network.
 
 import { CONTAINER_MARK } from "#agent/os/sys/marks.ts";
 import { arrivalRules, fromBlocked, markBypass, probeRules } from "./containers.ts";
@@ -9,8 +9,8 @@ import type { RedirectInput } from "./input.ts";
 import { dnsPorts, local, rangesOf, udp, vipDatagrams } from "./parts.ts";
 import type { Chain, Match, Rule, Verdict } from "./rules.ts";
 
-const isSupported = ({ backend, containerBridges }: RedirectInput): boolean =>
-  backend === "nft" && containerBridges.length > 0;
+const isSupported = ({ backend, guardsByIptables, containerBridges }: RedirectInput): boolean =>
+  (backend === "nft" || guardsByIptables !== true) && containerBridges.length > 0;
 
 /** The TPROXY rule for containers' datagrams. */
 export const fromContainers = (input: RedirectInput): Rule[] =>

@@ -218,7 +218,7 @@ export const LOOPBACK = { ip: "127.0.0.1", ip6: "::1" } as const;
 
 export interface Chain {
   readonly name: ChainName;
-  /** `first` and `last` run before and after everything else, which iptables cannot do. */
+  /** `first` runs before everything else, which iptables cannot do. `last` runs after every firewall. */
   readonly table: "first" | "raw" | "nat" | "mangle" | "filter" | "last";
   /**
    * Runs after other programs' rules of the same table, which may have changed the packet's mark.

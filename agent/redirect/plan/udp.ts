@@ -90,8 +90,10 @@ export function planUdp(
     rules.push(...replyRules(ports));
   }
   const ofContainers = fromContainers(input);
+  // With iptables the guard holds this chain, and would be recreated at each change of the ports.
+  const bridged = planBridged(input, input.backend === "nft" ? ports : [], ofContainers);
   return [
-    ...(ports.length + ofContainers.length > 0 ? [planBridged(input, ports, ofContainers)] : []),
+    ...(bridged.rules.length > 0 ? [bridged] : []),
     ...planListeners(input, ports),
     { name: "udp_owner", table: "mangle", entry: undefined, rules: owners },
     {

@@ -36,6 +36,7 @@ export function checkNames(facts: Facts): readonly Finding[] {
 
 /** The guard captures these queries if nft can load it (docs/design/redirect.md). */
 const inContainers = (facts: Facts): readonly Finding[] =>
+  facts.kernel.hasContainerBridge === true &&
   facts.kernel.filtersBridges === true &&
   agentOf(facts)?.status.redirect.backend === "iptables" &&
   facts.firewall.ok &&

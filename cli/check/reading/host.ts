@@ -39,7 +39,8 @@ export interface KernelFacts {
   readonly synCookies: number | undefined;
   /** Disabled sysctls that apps need in order to see their clients' addresses. */
   readonly hidesCallers?: readonly string[];
-  /** True if firewall rules apply to the traffic on container bridges (br_netfilter). */
+  readonly hasContainerBridge?: boolean;
+  /** True if firewall rules apply to the traffic on bridges (br_netfilter). */
   readonly filtersBridges?: boolean;
   /** Undefined if conntrack is not active yet. */
   readonly conntrack: ConntrackFacts | undefined;
@@ -115,9 +116,8 @@ export function readKernel(): KernelFacts {
     reservedPorts: (sysctl("net/ipv4/ip_local_reserved_ports") ?? "").trim(),
     synCookies: numberIn(sysctl("net/ipv4/tcp_syncookies")),
     hidesCallers: WANTED.filter((name) => numberIn(sysctl(name.replaceAll(".", "/"))) === 0),
-    filtersBridges:
-      numberIn(sysctl("net/bridge/bridge-nf-call-iptables")) === 1 &&
-      namesIn("/sys/class/net").some((name) => OF_CONTAINERS.test(name)),
+    hasContainerBridge: namesIn("/sys/class/net").some((name) => OF_CONTAINERS.test(name)),
+    filtersBridges: numberIn(sysctl("net/bridge/bridge-nf-call-iptables")) === 1,
     conntrack: readConntrack(),
   };
 }

@@ -240,30 +240,29 @@ print(list(ThreadPoolExecutor(32).map(connect, range(5000))).count(errno.ECONNRE
       expect(await talk(remote, to, "older", "after")).toBe("after");
     });
 
-    if (backend === "nft")
-      test("a container's datagrams reach declared ports, by name and by address", async () => {
-        const app = await mesh.remote("b", UID.datagrams);
-        await app.run((kit, port) => kit.echoDatagrams(port), SYSLOG);
-        await mesh.apply(datagrams);
-        const remote = await container.remote();
-        const vip = await eventually("the name logs resolves", async () => {
-          const reply = await remote.run((kit, server) => kit.query(server, "logs"), ADDRESS.c);
-          return reply.startsWith("240.") && reply;
-        });
-        for (const [host, port] of [
-          [vip, 514],
-          [ADDRESS.b, SYSLOG],
-        ] as const)
-          expect(
-            await remote.run(
-              (kit, to, at) => kit.datagrams({ host: to, port: at, sizes: [64, 1_400] }),
-              host,
-              port,
-            ),
-          ).toEqual([64, 1_400]);
-        const from = 'source_principal="spiffe://mesh.local/ns/default/sa/client"';
-        expect(await mesh.metric("b", "ironmesh_udp_received_datagrams_total", from)).toBe(4);
+    test("a container's datagrams reach declared ports, by name and by address", async () => {
+      const app = await mesh.remote("b", UID.datagrams);
+      await app.run((kit, port) => kit.echoDatagrams(port), SYSLOG);
+      await mesh.apply(datagrams);
+      const remote = await container.remote();
+      const vip = await eventually("the name logs resolves", async () => {
+        const reply = await remote.run((kit, server) => kit.query(server, "logs"), ADDRESS.c);
+        return reply.startsWith("240.") && reply;
       });
+      for (const [host, port] of [
+        [vip, 514],
+        [ADDRESS.b, SYSLOG],
+      ] as const)
+        expect(
+          await remote.run(
+            (kit, to, at) => kit.datagrams({ host: to, port: at, sizes: [64, 1_400] }),
+            host,
+            port,
+          ),
+        ).toEqual([64, 1_400]);
+      const from = 'source_principal="spiffe://mesh.local/ns/default/sa/client"';
+      expect(await mesh.metric("b", "ironmesh_udp_received_datagrams_total", from)).toBe(4);
+    });
 
     test("a published UDP port sees the same client addresses before and after it is declared", async () => {
       const server = await addContainer(mesh.hosts, "b", 1);

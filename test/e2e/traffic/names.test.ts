@@ -287,20 +287,19 @@ for (const backend of can ? ["nft", "iptables"] : [])
       expect(await refusal("web", "-4", UDP.echo)).toContain("refused");
     });
 
-    if (backend === "nft")
-      test("passes a container's datagrams to other machines, but not to its host", async () => {
-        const from = async (name: string) =>
-          (await box.exec(...client(await dig(`${name}.names.test`), UDP.echo))).trim();
-        await eventually("the container gets replies", async () => (await from("git")) === "100");
-        expect(await from("self")).toBe("0");
-        const answer = await box.exec(
-          "dig",
-          "+short",
-          `@${await dig("dns.names.test")}`,
-          "example.org",
-        );
-        expect(answer.trim()).toBe("192.0.2.53");
-      });
+    test("passes a container's datagrams to other machines, but not to its host", async () => {
+      const from = async (name: string) =>
+        (await box.exec(...client(await dig(`${name}.names.test`), UDP.echo))).trim();
+      await eventually("the container gets replies", async () => (await from("git")) === "100");
+      expect(await from("self")).toBe("0");
+      const answer = await box.exec(
+        "dig",
+        "+short",
+        `@${await dig("dns.names.test")}`,
+        "example.org",
+      );
+      expect(answer.trim()).toBe("192.0.2.53");
+    });
 
     test("keeps the policies of a workload's port", async () => {
       await mesh.apply(`${STRICT}${GUARDED}`);

@@ -99,6 +99,8 @@ export const BY_HAND: { readonly [check: string]: string } = {
   "server/version": "needs a build of another version",
   "trust/roots": "needs an expiring root certificate",
   "workloads/bridge": "an operator must choose the tasks' networks",
+  "workloads/container-udp":
+    "test/e2e/hosts/containers.test.ts covers containers with both back ends",
   "workloads/address": "an operator must change the app or the Workload",
   "workloads/conflict": "an operator must change the Workload",
   "workloads/confined": "test machines do not enforce IPAddressDeny=",
