@@ -18,7 +18,7 @@ import {
   SOL_SOCKET,
 } from "#agent/os/sys/libc.ts";
 import { REPLY_MARK, REPLY_PRIORITY } from "#agent/os/sys/marks.ts";
-import { setSendBuffer } from "./udp-socket.ts";
+import { EMSGSIZE, setSendBuffer } from "./udp-socket.ts";
 
 const IPPROTO_RAW = 255;
 const IPPROTO_UDP = 17;
@@ -30,6 +30,10 @@ const IPV4_BYTES = 20;
 const IPV6_BYTES = 40;
 const UDP_BYTES = 8;
 const TTL = 64;
+const IPPROTO_FRAGMENT = 44;
+const FRAGMENT_HEADER_BYTES = 8;
+/** With its headers, a fragment fits IPv6's minimum MTU (RFC 8200 5). A multiple of 8. */
+const FRAGMENT_BYTES = 1_232;
 /** Space for one packet at the end of the scratch region, preceded by its destination sockaddr. */
 const PACKET_AT = SCRATCH_AT + SCRATCH_BYTES - 65_536;
 const TO_AT = PACKET_AT - 64;
@@ -129,7 +133,40 @@ class RawSender implements ReplySender {
       to[PACKET_AT + 1] = tosOf(ipFields);
       to[PACKET_AT + 8] = ttlOf(ipFields) || TTL;
     }
-    return this.#sendPacket(packetBytes);
+    if (this.#sendPacket(packetBytes)) return true;
+    return this.#loop.errno() === EMSGSIZE && this.#sendFragments(datagramBytes);
+  }
+
+  /**
+   * The kernel does not fragment for a raw socket, and a container's bridge has a lower MTU than
+   * loopback. RFC 791 3.2 and RFC 8200 4.5. Each header overwrites bytes that were already sent.
+   */
+  #sendFragments(datagramBytes: number): boolean {
+    const { bytes } = this.#loop.arena;
+    const datagramAt = PACKET_AT + this.#head.length - UDP_BYTES;
+    const ipHeader = bytes.slice(PACKET_AT, datagramAt);
+    const headerBytes = ipHeader.length + (this.#isIpv6 ? FRAGMENT_HEADER_BYTES : 0);
+    const id = crypto.getRandomValues(new Uint8Array(this.#isIpv6 ? 4 : 2));
+    // The kernel would replace an id of 0 in each fragment.
+    if (id.every((byte) => byte === 0)) id[0] = 1;
+    for (let offset = 0; offset < datagramBytes; offset += FRAGMENT_BYTES) {
+      const length = Math.min(FRAGMENT_BYTES, datagramBytes - offset);
+      const more = offset + length < datagramBytes ? 1 : 0;
+      const at = datagramAt + offset - headerBytes;
+      bytes.set(ipHeader, at);
+      if (this.#isIpv6) {
+        writeU16(bytes, at + 4, FRAGMENT_HEADER_BYTES + length);
+        bytes[at + 6] = IPPROTO_FRAGMENT;
+        writeU16(bytes, at + IPV6_BYTES, IPPROTO_UDP << 8);
+        writeU16(bytes, at + IPV6_BYTES + 2, offset | more);
+        bytes.set(id, at + IPV6_BYTES + 4);
+      } else {
+        bytes.set(id, at + 4);
+        writeU16(bytes, at + 6, (more << 13) | (offset >> 3));
+      }
+      if (!this.#sendPacket(headerBytes + length, at)) return false;
+    }
+    return true;
   }
 
   /**
@@ -171,11 +208,11 @@ class RawSender implements ReplySender {
     this.#sendPacket(ipBytes + icmpBytes);
   }
 
-  #sendPacket(packetBytes: number): boolean {
+  #sendPacket(packetBytes: number, packetAt = PACKET_AT): boolean {
     const { libc, arena } = this.#loop;
     arena.bytes.set(this.#to, TO_AT);
     const at = (offset: number): number => this.#loop.at(offset);
-    return libc.sendto(this.#fd, at(PACKET_AT), packetBytes, 0, at(TO_AT), this.#to.length) >= 0;
+    return libc.sendto(this.#fd, at(packetAt), packetBytes, 0, at(TO_AT), this.#to.length) >= 0;
   }
 
   /**

@@ -48,8 +48,8 @@ export const COPY_AT = SCRATCH_AT + SCRATCH_BYTES - 65_536;
 const READS_MAX = 64;
 const UDP_SEGMENT = 103;
 /** Also reports ICMP's "packet too big" for an earlier datagram, such as a path MTU probe. */
-const EMSGSIZE = 90;
-const PATH_CACHE_MS = 1_000;
+export const EMSGSIZE = 90;
+export const PATH_CACHE_MS = 1_000;
 /**
  * Longer datagrams are sent individually. Segments must fit the path MTU, or the kernel rejects the
  * batch.

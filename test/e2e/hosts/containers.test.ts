@@ -255,13 +255,14 @@ print(list(ThreadPoolExecutor(32).map(connect, range(5000))).count(errno.ECONNRE
       ] as const)
         expect(
           await remote.run(
-            (kit, to, at) => kit.datagrams({ host: to, port: at, sizes: [64, 1_400] }),
+            (kit, to, at) =>
+              kit.datagrams({ host: to, port: at, sizes: [64, 1_400, 1_473, 9_000] }),
             host,
             port,
           ),
-        ).toEqual([64, 1_400]);
+        ).toEqual([64, 1_400, 1_473, 9_000]);
       const from = 'source_principal="spiffe://mesh.local/ns/default/sa/client"';
-      expect(await mesh.metric("b", "ironmesh_udp_received_datagrams_total", from)).toBe(4);
+      expect(await mesh.metric("b", "ironmesh_udp_received_datagrams_total", from)).toBe(8);
     });
 
     test("a published UDP port sees the same client addresses before and after it is declared", async () => {
