@@ -5,6 +5,9 @@ import type { OriginalDestination, Scratch, Stream } from "./net.ts";
 /** Maximum UDP payload over IPv4: 65,535 minus both headers. */
 export const DATAGRAM_BYTES_MAX = 65_507;
 
+/** RFC 8899 5.1.2. A sender confirms this payload length before it probes. */
+export const BASE_PLPMTU = 1_200;
+
 /**
  * The IP header fields that travel with a datagram. Bits 0 to 7 are the TOS or traffic class (DSCP
  * and ECN, RFC 3168 5). Bits 8 to 15 are the TTL or hop limit, or 0 for the default. Bit 16 is
@@ -55,7 +58,9 @@ export interface FormerPort {
 }
 
 /** A socket to another agent, or to an endpoint without one. */
-export interface RemoteSocket extends DatagramSocket {
+export interface RemoteSocket extends DatagramSocket, Path {}
+
+export interface Path {
   /**
    * The longest UDP payload that the kernel sends unfragmented, or 0 without a route. The value is
    * cached for a second, unless an ICMP error arrives or the caller sets `bypassesCache`.
@@ -237,6 +242,8 @@ export interface DatagramNetwork {
   ): RemoteSocket | string;
   readonly crypto: DatagramCrypto;
   readonly loopbackMtu: LoopbackMtu;
+  /** The path of datagrams that an unconnected socket sends to `address`. */
+  pathTo(address: string): Path;
   replySender(from: OriginalDestination, to: OriginalDestination): ReplySender;
   /** Tells the local program at `client` that `port` is closed, by ICMP. It gets ECONNREFUSED. */
   refuse(port: OriginalDestination, client: OriginalDestination): void;

@@ -5,7 +5,7 @@ import type {
   DatagramEvents,
   DatagramNetwork,
   FormerPort,
-  LoopbackMtu,
+  Path,
   RemoteSocket,
   ReplySender,
 } from "#agent/base/net/datagrams.ts";
@@ -18,12 +18,12 @@ import { DATAGRAM_CRYPTO } from "./datagram-crypto.ts";
 import { OsLoopbackMtu } from "./loopback-mtu.ts";
 import { RawSockets } from "./raw-sender.ts";
 import { callApp } from "./udp-apps.ts";
-import { UdpSocket } from "./udp-socket.ts";
+import { PATH_CACHE_MS, UdpSocket } from "./udp-socket.ts";
 
 export class OsDatagrams implements DatagramNetwork {
   readonly scratch: Scratch;
   readonly crypto = DATAGRAM_CRYPTO;
-  readonly loopbackMtu: LoopbackMtu;
+  readonly loopbackMtu: OsLoopbackMtu;
   readonly #loop: Loop;
   readonly #batch: DatagramBatch;
   readonly #replies: RawSockets;
@@ -38,6 +38,19 @@ export class OsDatagrams implements DatagramNetwork {
     // The last 64 KiB are reserved for copies of outgoing data.
     const end = SCRATCH_AT + SCRATCH_BYTES - 65_536 - 64;
     this.scratch = { bytes: loop.arena.bytes, start: SCRATCH_AT, end };
+  }
+
+  pathTo(address: string): Path {
+    let bytes = 0;
+    let expiresMs = 0;
+    return {
+      pathBytes: (bypassesCache = false) => {
+        if (!bypassesCache && this.#loop.nowMs() < expiresMs) return bytes;
+        expiresMs = this.#loop.nowMs() + PATH_CACHE_MS;
+        bytes = this.loopbackMtu.bytesTo(address);
+        return bytes;
+      },
+    };
   }
 
   connect(

@@ -26,6 +26,8 @@ export const REASSEMBLY_CHAIN = {
 } as const;
 /** The query for a missing chain can make the kernel search for a module. */
 const RECHECK_MS = 60_000;
+/** The path to each costs four system calls. */
+const ENDPOINTS_MAX = 64;
 /** No datagram is sent to this port. */
 const pathTo = (address: string): UdpPath => ({ to: { address, port: 9 } });
 
@@ -45,6 +47,11 @@ export class OsLoopbackMtu implements LoopbackMtu {
     return limit > 0 && limit <= bytes;
   }
 
+  /** As Path.pathBytes(), without a cache. */
+  bytesTo(address: string): number {
+    return this.#pathBytes(pathTo(address));
+  }
+
   limit(
     { from, to: { address } }: ReplyEnds,
     bytes: number,
@@ -54,7 +61,8 @@ export class OsLoopbackMtu implements LoopbackMtu {
     if (path === undefined) return false;
     // The kernel's own check suffices if the link is the narrowest part of the path.
     if (!isLoopback(from.address) && !this.#fitsLink(address, bytes + 1)) return false;
-    if (endpoints.some((endpoint) => this.#pathBytes(pathTo(endpoint)) > bytes)) return false;
+    if (endpoints.length > ENDPOINTS_MAX) return false;
+    if (endpoints.some((endpoint) => this.bytesTo(endpoint) > bytes)) return false;
     const fd = this.#canReassemble() ? this.#open(path) : undefined;
     if (fd === undefined) return false;
     this.#raw.reportMtu(path.to, localEnd(this.#loop, fd), bytes + headerBytes(false));

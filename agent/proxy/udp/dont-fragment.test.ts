@@ -20,7 +20,8 @@ function flow() {
   const udp = { proxy, datagrams: { loopbackMtu }, drops: { add: () => {} } };
   const rule = new DontFragment(udp as unknown as UdpContext, { from: END, to: END });
   const path = { pathBytes: () => kernel.pathBytes };
-  const admits = (length: number, ipFields = 0) => rule.admits(length, ipFields, path);
+  const admits = (length: number, ipFields = 0) =>
+    rule.admits(new Uint8Array(length), 0, length, ipFields, path);
   admits(1_200);
   return { kernel, admits, reply: () => rule.onPeerDatagram() };
 }
@@ -50,4 +51,45 @@ test("a path that shrinks needs another round trip before datagrams are dropped"
   reply();
   kernel.pathBytes = 1_372;
   expect([admits(100), admits(1_400)]).toEqual([true, true]);
+});
+
+const INITIAL = [0xc0, 0, 0, 0, 1];
+
+/** A flow without a loopback limit, as from a container, on a path for 1,412 bytes. */
+function unlimitedFlow(first = INITIAL) {
+  const clock = { ms: 0 };
+  const udp = { proxy: { context: { nowMs: () => clock.ms } }, drops: { add: () => {} } };
+  const rule = new DontFragment(udp as unknown as UdpContext);
+  const admits = (length: number, head = [0x40]) => {
+    const bytes = new Uint8Array(length);
+    bytes.set(head);
+    return rule.admits(bytes, 0, length, 0, { pathBytes: () => 1_412 });
+  };
+  admits(1_200, first);
+  return { clock, admits, passing: (...lengths: number[]) => lengths.filter((n) => admits(n)) };
+}
+
+test("QUIC's probes are dropped without a loopback limit, in every search", () => {
+  const { clock, passing } = unlimitedFlow();
+  for (let search = 0; search < 10; search++, clock.ms += 600_000)
+    expect(passing(1_452, 1_452, 1_452, 1_420, 1_420, 1_420, 1_412)).toEqual([1_412]);
+});
+
+test("long datagrams of other protocols pass without a loopback limit", () => {
+  expect(unlimitedFlow([0xc0, 0, 0, 0, 7]).passing(1_452)).toEqual([1_452]);
+});
+
+test("a QUIC sender that relies on fragments loses nothing if its handshake shows that", () => {
+  const { admits, passing } = unlimitedFlow();
+  expect(admits(1_452, INITIAL)).toBe(true);
+  expect(passing(1_452)).toEqual([1_452]);
+});
+
+test("a QUIC sender that relies on fragments later gets its retransmissions through", () => {
+  expect(unlimitedFlow().passing(1_452, 1_452, 1_452, 1_452, 50, 1_452)).toEqual([
+    1_452, 50, 1_452,
+  ]);
+  const { passing } = unlimitedFlow();
+  for (let i = 0; i < 32; i++) expect(passing(1_452, 50)).toEqual([50]);
+  expect(passing(1_452)).toEqual([1_452]);
 });

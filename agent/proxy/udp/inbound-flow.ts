@@ -3,7 +3,7 @@
 // is allowed later, it starts afresh.
 
 import { recordedCall } from "#agent/base/format/logged-call.ts";
-import type { AppSocket, DatagramEvents, IpFields } from "#agent/base/net/datagrams.ts";
+import type { AppSocket, DatagramEvents, IpFields, Path } from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import { auditPoliciesKey } from "#agent/observe/logs/policy-log.ts";
 import { FlowFamily } from "#agent/observe/metrics/flow-metrics.ts";
@@ -18,7 +18,7 @@ import {
 } from "#agent/proxy/context/arrival.ts";
 import { type Refusal, refusalOf } from "#agent/proxy/inbound/tcp.ts";
 import { isSameOwner, SIP_IDLE_MS } from "./addressed-replies.ts";
-import { DontFragment, type Path } from "./dont-fragment.ts";
+import { DontFragment } from "./dont-fragment.ts";
 import { FlowLimit } from "./flow-limit.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";
@@ -177,7 +177,7 @@ export class InboundFlow implements Flow {
       if (opened.localPort !== fromPort) this.#recordPort(opened.localPort);
       this.#family.opened();
       if (arrival.is !== "mesh") return;
-      this.#dontFragment = opened.replyEnds && new DontFragment(this.#udp, opened.replyEnds);
+      this.#dontFragment = new DontFragment(this.#udp, opened.replyEnds);
       this.#detectProtocol = (bytes, start, end) => {
         this.#detectProtocol = undefined;
         if (isTftpRequest(bytes, start, end)) {
@@ -240,7 +240,7 @@ export class InboundFlow implements Flow {
     this.lastMs = this.#udp.proxy.context.nowMs();
     this.#isUnreachable = false;
     const { path } = this.#ends;
-    if (path && this.#dontFragment?.admits(end - start, ipFields, path) === false) return;
+    if (path && this.#dontFragment?.admits(bytes, start, end, ipFields, path) === false) return;
     // reply() counts a drop.
     if (this.#ends.reply(bytes, start, end, ipFields)) this.countReply(end - start);
   }

@@ -3,7 +3,7 @@
 
 import type { Timer } from "#agent/base/clock.ts";
 import { recordedCall } from "#agent/base/format/logged-call.ts";
-import type { IpFields, QueuedDatagram, ReplySender } from "#agent/base/net/datagrams.ts";
+import type { IpFields, Path, QueuedDatagram, ReplySender } from "#agent/base/net/datagrams.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import type { MeshTarget, OriginalDestination } from "#agent/base/net/net.ts";
 import { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
@@ -20,7 +20,7 @@ import { isDown } from "#agent/resilience/host-health.ts";
 import { FAILOVERS_MAX } from "#agent/resilience/retry.ts";
 import { SIP_IDLE_MS } from "./addressed-replies.ts";
 import { type UdpPlan, udpPlanFor } from "./destination.ts";
-import { DontFragment, type Path } from "./dont-fragment.ts";
+import { DontFragment } from "./dont-fragment.ts";
 import { EarlyDatagrams } from "./early-datagrams.ts";
 import type { CheckedFlow } from "./endpoint-check.ts";
 import type { FlowAffinity } from "./flow-affinity.ts";
@@ -74,7 +74,9 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   readonly #isContinued: boolean;
   readonly #replySender: ReplySender;
   /** Undefined unless the sender is a program of this host. */
-  readonly #dontFragment: DontFragment | undefined;
+  readonly #dontFragment: DontFragment;
+  /** For replies to a container or a gateway's client. */
+  readonly #toClient: { readonly dontFragment: DontFragment; readonly path: Path } | undefined;
   readonly #startMs: number;
   readonly #queue: QueuedDatagram[] = [];
   readonly #counters: FlowCounters = { receivedBytes: 0, sentBytes: 0, received: 0, sent: 0 };
@@ -138,11 +140,15 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     this.#ends = ends;
     this.#replySender =
       ends.gatewayClient?.replySender ?? udp.datagrams.replySender(ends.original, ends.from);
-    this.#dontFragment =
-      this.program &&
-      new DontFragment(udp, { from: ends.from, to: ends.original }, () =>
+    this.#dontFragment = new DontFragment(
+      udp,
+      this.program && { from: ends.from, to: ends.original },
+      () =>
         this.#pinned ? [] : this.#cluster.view.targets.map(({ dialOpaque }) => dialOpaque.address),
-      );
+    );
+    this.#toClient = this.program
+      ? undefined
+      : { dontFragment: new DontFragment(udp), path: udp.datagrams.pathTo(ends.from.address) };
     this.#startMs = udp.proxy.context.nowMs();
     this.lastMs = this.#startMs;
   }
@@ -350,14 +356,10 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     ipFields: IpFields,
   ): void {
     if (
-      this.#admits(end - start, ipFields, session) &&
+      this.#dontFragment.admits(bytes, start, end, ipFields, session) &&
       session.send(this.id, bytes, start, end, ipFields)
     )
       this.#passed(bytes, start, end, ipFields);
-  }
-
-  #admits(length: number, ipFields: IpFields, path: Path): boolean {
-    return this.#dontFragment?.admits(length, ipFields, path) ?? true;
   }
 
   #join(dial: MeshTarget): OutboundSession | undefined {
@@ -420,12 +422,14 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     if (this.#counters.sent === 0) this.#reportSuccess();
     this.#first = undefined;
     this.#tried = undefined;
-    this.#dontFragment?.onPeerDatagram();
+    this.#dontFragment.onPeerDatagram();
     this.#deliver(bytes, start, end, ipFields, port);
   }
 
   #deliver(bytes: Uint8Array, start: number, end: number, ipFields: IpFields, port?: number): void {
     this.lastMs = this.#udp.proxy.context.nowMs();
+    const toClient = this.#toClient;
+    if (toClient?.dontFragment.admits(bytes, start, end, ipFields, toClient.path) === false) return;
     const { from, original } = this.#ends;
     const sender =
       port === undefined
@@ -584,7 +588,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
       this.#drop("unreachable");
       return;
     }
-    if (!this.#admits(end - start, ipFields, this.#plain)) return;
+    if (!this.#dontFragment.admits(bytes, start, end, ipFields, this.#plain)) return;
     if (this.#plain.send(bytes, start, end, ipFields)) this.#passed(bytes, start, end, ipFields);
     else this.#drop("not_sent");
   }

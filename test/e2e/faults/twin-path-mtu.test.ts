@@ -3,6 +3,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { chownSync, copyFileSync, mkdirSync, writeFileSync } from "node:fs";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
+import { addContainer } from "#test/e2e/support/container.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
 import { timed } from "#test/e2e/support/timed.ts";
@@ -14,6 +15,7 @@ const can = isFullTier && (await canRun("fragments at the path MTU"));
 const MTU = 1_460;
 const ECHO = { undeclared: 7001, declared: 7002 };
 const QUIC = { undeclared: 4433, declared: 4434 };
+const GATEWAY_PORT = 4435;
 const FILE_BYTES = 10_000_000;
 const LIMIT_MS = 120_000;
 const FAMILIES = [
@@ -43,6 +45,21 @@ spec:
   resolution: STATIC
   endpoints: [{ address: "${external}" }]
   ports: [{ number: ${ECHO.declared}, name: echo, protocol: UDP }]
+---
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: edge }
+spec: { hosts: [a], serviceAccount: edge, process: { agent: true } }
+---
+apiVersion: gateway.networking.k8s.io/v1
+kind: Gateway
+metadata: { name: public }
+spec: { gatewayClassName: istio, listeners: [{ name: quic, port: ${GATEWAY_PORT}, protocol: UDP }] }
+---
+apiVersion: gateway.networking.k8s.io/v1alpha2
+kind: UDPRoute
+metadata: { name: files }
+spec: { parentRefs: [{ name: public }], rules: [{ backendRefs: [{ name: files, port: ${QUIC.declared} }] }] }
 `;
 const CADDYFILE = `{
   admin off
@@ -76,7 +93,9 @@ for (const { name, at, ip, vip, fitting } of FAMILIES)
       mesh.hosts.spawn(host, ["sh", "-ec", `cd; exec ${script}`], as);
       await eventually(`${log} starts`, () => mesh.log(log).includes(ready), 30_000);
     }
-    const onMembers = (script: string) => Promise.all([sh("a", script), sh("b", script)]);
+    const onHosts = (hosts: readonly HostName[], script: string) =>
+      Promise.all(hosts.map((host) => sh(host, script)));
+    const onMembers = (script: string) => onHosts(["a", "b"], script);
     /** Each run discovers the path anew. */
     const forgetPaths = () => onMembers(`${ip} route flush cache; nft '${COUNTER}'; sleep 1.1`);
 
@@ -99,6 +118,7 @@ for (const { name, at, ip, vip, fitting } of FAMILIES)
       for (const host of ["b", "c"] as const)
         for (const port of Object.values(ECHO))
           await start(host, host + port, `python3 sizes.py serve ${at[host]} ${port}`, "listens");
+      await mesh.meshctl("host", "grant", "add", "a", "default/edge");
       await mesh.apply(resources(at.c));
     }, LIMIT_MS);
     afterAll(() => mesh?.down(), LIMIT_MS);
@@ -111,11 +131,15 @@ for (const { name, at, ip, vip, fitting } of FAMILIES)
       return name === "IPv6" ? lines.filter((line) => /^(want|dont) /.test(line)) : lines;
     }
 
-    /** Returns the number of fragments on the link. */
-    async function download(address: string, port: number): Promise<number> {
+    /** Returns the number of fragments on the link. `client` runs a script. */
+    async function download(
+      address: string,
+      port: number,
+      client = (script: string) => sh("a", script),
+    ): Promise<number> {
       await forgetPaths();
       const get = `gtlsclient -q --exit-on-all-streams-close --download=received ${address} ${port} https://files/file`;
-      expect(await sh("a", `${get}; wc -c <received/file; rm received/file`)).toBe(`${FILE_BYTES}`);
+      expect(await client(`${get}; wc -c <received/file; rm received/file`)).toBe(`${FILE_BYTES}`);
       const counters = await onMembers("nft list counter inet wire fragments");
       return counters.reduce((sum, text) => sum + Number(/packets (\d+)/.exec(text)?.[1]), 0);
     }
@@ -151,13 +175,34 @@ for (const { name, at, ip, vip, fitting } of FAMILIES)
       expect(await arrivals((await mesh.vipOf(host))[vip], ECHO.declared)).toEqual(withoutMesh);
     }
 
-    if (name === "IPv6") {
-      test("at a router: datagrams that may be fragmented arrive", async () => {
-        await narrowPath();
-        await compareArrivals(at.b, "files.default.mesh");
+    test("a gateway sends no fragments to a QUIC client behind a narrower path", async () => {
+      await sh("c", `nft '${COUNTER}'`);
+      await sh("a", `${ip} route add ${at.c} dev eth0 mtu 1400`);
+      expect(await download(at.a, GATEWAY_PORT, (script) => sh("c", script))).toBe(0);
+      await sh("a", `${ip} route del ${at.c}`);
+      expect(await sh("c", "nft list counter inet wire fragments")).toContain("packets 0 ");
+    });
+
+    if (name === "IPv4")
+      test("a container's QUIC connection has no fragments", async () => {
+        await narrowLinks();
+        const box = await addContainer(mesh.hosts, "a");
+        const variables = Object.entries(env).map(([key, value]) => `${key}=${value}`);
+        const inBox = async (script: string) =>
+          (await box.exec("env", ...variables, "sh", "-ec", `cd; ${script}`)).trim();
+        try {
+          await eventually("the bridge is redirected", async () =>
+            (await sh("a", "ip rule")).includes("docker0"),
+          );
+          const { vip4 } = await mesh.vipOf("files.default.mesh");
+          expect({
+            withoutMesh: await download(at.b, QUIC.undeclared, inBox),
+            virtualIp: await download(vip4, QUIC.declared, inBox),
+          }).toEqual({ withoutMesh: 0, virtualIp: 0 });
+        } finally {
+          await box.remove();
+        }
       });
-      return;
-    }
 
     for (const [narrow, where] of [
       [narrowLinks, "on the link"],
@@ -172,10 +217,28 @@ for (const { name, at, ip, vip, fitting } of FAMILIES)
         }).toEqual({ withoutMesh: 0, realAddress: 0, virtualIp: 0 });
       });
 
+      if (name === "IPv6" && narrow === narrowLinks) continue;
       for (const [kind, real, host] of ENDPOINTS)
         test(`${where}: the same datagrams reach and leave an endpoint ${kind}`, () =>
           compareArrivals(real, host));
     }
+    if (name === "IPv6") return;
+
+    test("after one long datagram, a sender gets EMSGSIZE only if it forbids fragments", async () => {
+      const first = (host: string, port: number): Promise<string> =>
+        sh("a", `python3 sizes.py first ${host} ${port} ${fitting} ${fitting + 1}`, UID.client);
+      await forgetPaths();
+      const withoutMesh = await first(at.c, ECHO.undeclared);
+      expect(withoutMesh).toContain(`do ${fitting + 1} EMSGSIZE ${MTU}`);
+      expect(withoutMesh).toContain(`want ${fitting + 1} arrives`);
+      await forgetPaths();
+      await sh(
+        "a",
+        `python3 sizes.py first external.corp.test ${ECHO.declared} ${fitting + 1}`,
+        UID.client,
+      );
+      expect(await first("external.corp.test", ECHO.declared)).toBe(withoutMesh);
+    });
 
     test("the same datagrams arrive if both hosts exempt them from conntrack", async () => {
       const ports = `{ ${Object.values(ECHO)} }`;

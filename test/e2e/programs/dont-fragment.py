@@ -1,7 +1,8 @@
 # Sends datagrams around the path MTU with each IP_MTU_DISCOVER setting, and prints those that arrive.
 #   dont-fragment.py serve ADDRESS PORT
 #   dont-fragment.py call ADDRESS PORT LENGTH...
-import socket, sys
+#   dont-fragment.py first HOST PORT LENGTH...   (no shorter datagram precedes it)
+import errno, socket, sys
 from concurrent.futures import ThreadPoolExecutor
 
 MODES = {"dont": 0, "want": 1, "do": 2, "probe": 3, "want-on-device": 1}
@@ -51,8 +52,26 @@ def call(case):
         return exchange(s, MODES[name], up, down, 4)
 
 
+def first(name, length):
+    with socket.socket(family, socket.SOCK_DGRAM) as s:
+        s.setsockopt(*option, MODES[name])
+        s.settimeout(3)
+        s.connect(end)
+        try:
+            s.send(b"1 9".ljust(length))
+            s.recv(9)
+            return "arrives"
+        except OSError as e:
+            return f"{errno.errorcode.get(e.errno)} {s.getsockopt(0, 14)}"  # IP_MTU
+
+
 if role == "serve":
     serve()
+if role == "first":
+    for name in "do", "want":
+        for length in sorted(map(int, lengths), reverse=True):
+            print(name, length, first(name, length))
+    sys.exit()
 # A socket on a device has no route to an IPv6 virtual IP.
 names = [name for name in MODES if family == socket.AF_INET or name != "want-on-device"]
 cases = [(name, way, int(n)) for name in names for way in ("up", "down") for n in lengths]

@@ -66,6 +66,7 @@ export class MemoryDatagrams implements DatagramNetwork {
   readonly replies: string[] = [];
   crypto = DATAGRAM_CRYPTO;
   readonly loopbackMtu = { isLimited: () => false, limit: () => false };
+  readonly pathTo = () => ({ pathBytes: () => 0 });
   readonly #cable: MemoryCable;
   readonly #address: string;
 
