@@ -347,13 +347,11 @@ export class DriftDetector {
     );
   }
 
-  /** True for every condition that the fingerprint does not cover. */
+  /** True for every condition that the fingerprint does not cover. It covers an operator's removal. */
   #hasWork(): boolean {
     const isBusy =
       this.#state === "removed" || this.#needsCompare || this.#isCompareDue || this.#repairs > 0;
-    return (
-      isBusy || this.#refused !== this.#loggedRefused || this.#isLegacy || this.#deps.isRemoved()
-    );
+    return isBusy || this.#refused !== this.#loggedRefused || this.#isLegacy;
   }
 
   async #fullCheck(): Promise<void> {
