@@ -23,6 +23,7 @@ import { MemoryLock } from "./control/host/memory-lock.ts";
 import { CredentialWatcher } from "./control/identity/credential-watcher.ts";
 import {
   readOrderedCredentials,
+  storedChallengePaths,
   watchUnstoredSecrets,
 } from "./control/identity/gateway-secrets.ts";
 import { JwksRefresher } from "./control/identity/jwks-refresher.ts";
@@ -196,7 +197,7 @@ function addTraffic(core: Core, agent: Later) {
     onQuota: ({ handle }, message) => quotas.value?.onMessage(handle, message),
     serveOidc: (query) => relyingParty.value?.serve(query),
     onSeries: (series) => agent().metrics.onSeries(series),
-    watchFile: (path): void => credentials.watch(path),
+    watchFiles: (searches): void => void credentials.watch(searches),
     onFatal: core.fatalError.reject,
   });
   const relyingParty = lazyRelyingParty(core, threads);
@@ -224,6 +225,7 @@ function watchCredentials(core: Core, threads: DataThreads): CredentialWatcher {
     watcher.useUnstored(unstored);
     threads.publishUnstoredFiles(unstored);
   });
+  void storedChallengePaths(core.files).then((paths) => watcher.watch(paths.map((path) => [path])));
   return watcher;
 }
 

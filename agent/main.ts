@@ -5,6 +5,7 @@ import { startAgent } from "./agent.ts";
 import { type AgentOptions, MANUAL_SETUP_PAGE } from "./api/options/agent-options.ts";
 import { stackOf } from "./base/errors.ts";
 import { useCachedReads } from "./os/files/cached-reads.ts";
+import { preloadUsers } from "./os/host/host-facts.ts";
 import { useBlockingThread } from "./os/process/blocking-calls.ts";
 import { openServiceManager } from "./os/process/sd-notify.ts";
 
@@ -12,6 +13,7 @@ export async function runAgent(options: AgentOptions): Promise<void> {
   refuseRoot(options);
   useBlockingThread();
   useCachedReads();
+  void preloadUsers();
   const agent = await startAgent(options, openServiceManager(process.env, process.pid));
   // Deno would exit, and so reset every connection for a bug in one background task.
   for (const event of ["uncaughtException", "unhandledRejection"])

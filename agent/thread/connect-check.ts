@@ -3,7 +3,7 @@
 // accepted.
 
 import { ConntrackRestorer, type ConntrackRestorerDeps } from "#agent/os/container-conntrack.ts";
-import { uidOf } from "#agent/os/host/host-facts.ts";
+import { preloadUsers, uidOf } from "#agent/os/host/host-facts.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { ConnectQueue } from "#agent/os/netlink/nfqueue.ts";
 import { ConnectChecker } from "#agent/proxy/connect-check/checker.ts";
@@ -24,6 +24,7 @@ export function startConnectCheck(
   containerPort: number,
   threads: ConntrackRestorerDeps,
 ): ThreadConnectCheck {
+  void preloadUsers();
   const checker = new ConnectChecker(plane);
   const dropped = new DroppedSyns({
     clock: plane.context,

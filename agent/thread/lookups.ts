@@ -10,14 +10,15 @@ import { lookUp } from "#agent/proxy/dns/lookup.ts";
 import { DnsRefresher } from "#agent/proxy/dns/refresher.ts";
 import { forwardersOf, randomId } from "./dns.ts";
 
-export function startLookups(
+export async function startLookups(
   loop: Loop,
   network: Network,
   config: ThreadConfig,
   { metrics, report }: LookupsDeps,
-): DnsRefresher {
+): Promise<DnsRefresher> {
   const deps = { forwarders: forwardersOf(loop, network), timers: loop.wheel, randomId };
   const hostsFile = new HostsFile();
+  await loop.waitFor(hostsFile.preload());
   return new DnsRefresher(
     config, // read at each query
     {

@@ -1,5 +1,6 @@
 // A data thread's handlers of the main thread's queries (agent/control/supervisor/thread-queries.ts).
 
+import type { CredentialState } from "#agent/base/net/tls-settings.ts";
 import type { Query } from "#agent/base/pending-queries.ts";
 import type { ThreadQueries, ThreadQueryName } from "#agent/control/supervisor/thread-queries.ts";
 import { findListeningPorts } from "#agent/proxy/connect-check/listening-apps.ts";
@@ -35,12 +36,13 @@ export function queryHandler(deps: QueryDeps): (query: Query<ThreadQueryName>) =
     redirected: (reply) => reply(calls.redirected.list()),
     reply_candidates: (reply, ends) =>
       reply(ends.map((one) => datagrams.proxy.value?.candidatesFor(one) ?? [])),
-    gateways: (reply, settings) =>
-      reply({
-        credentials: settings.map((terms) => sets.gateways?.inspect(terms)),
-        unboundTcp: sets.gateways?.unbound ?? [],
-        unboundUdp: datagrams.unbound,
-      }),
+    gateways(reply, settings) {
+      const { gateways } = sets;
+      const replyWith = (credentials: readonly CredentialState[]): void =>
+        reply({ credentials, unboundTcp: gateways?.unbound ?? [], unboundUdp: datagrams.unbound });
+      if (gateways === undefined) replyWith([]);
+      else gateways.inspect(settings, replyWith);
+    },
     sockets(reply) {
       rebalancer.pause();
       deps.repair.pause();

@@ -15,7 +15,7 @@ import { CannotListen } from "#agent/os/loop/listen-error.ts";
 import { Loop } from "#agent/os/loop/loop.ts";
 import { HeapTrimmer } from "#agent/os/sys/heap-trimmer.ts";
 import { collectGarbage, shrinkHeap } from "#agent/os/sys/memory.ts";
-import { onUnwatchedFile } from "#agent/os/tls/credential-files.ts";
+import { onUnwatchedFiles } from "#agent/os/tls/credential-files.ts";
 import { makeDataPath } from "./data-path.ts";
 import { Drain } from "./drain.ts";
 import { HeartbeatSender } from "./heartbeats.ts";
@@ -37,7 +37,7 @@ const send = (message: FromThread): void => self.postMessage(message);
  */
 function startThread(config: ThreadConfig): (message: ToThread) => void {
   useCachedReads();
-  onUnwatchedFile((path) => send({ type: "watch_file", path }));
+  onUnwatchedFiles((searches) => send({ type: "watch_files", searches }));
   const loop = new Loop({ usesUring: config.usesUring });
   try {
     return run(openListeners(makeDataPath({ config, loop, send, fail })));

@@ -2,7 +2,14 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { SILENT_LOG } from "#agent/base/log.ts";
-import { readCredentialFile, useWatchedFiles, versionOf } from "#agent/os/tls/credential-files.ts";
+import {
+  isInMemory,
+  onUnwatchedFiles,
+  readCredentialFile,
+  useWatchedFiles,
+  versionOf,
+  whenInMemory,
+} from "#agent/os/tls/credential-files.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { CredentialWatcher } from "./credential-watcher.ts";
 
@@ -34,8 +41,7 @@ test("a data thread reads a watched file from memory, and sees its replacement a
   const { watcher, poll } = world();
   const path = `${directory}/tls.crt`;
   writeFileSync(path, "old");
-  watcher.watch(path);
-  await poll();
+  await watcher.watch([[path]]);
   writeFileSync(path, "newer");
   expect(readCredentialFile(path)).toBe("old");
   await poll();
@@ -47,13 +53,27 @@ test("a data thread reads a watched file from memory, and sees its replacement a
 });
 
 test("a renewed certificate does not return to its older content once it is stored", async () => {
-  const { watcher, poll } = world();
+  const { watcher } = world();
   const path = `${directory}/tls.pem`;
   writeFileSync(path, "old");
-  watcher.watch(path);
-  await poll();
+  await watcher.watch([[path]]);
   watcher.useUnstored([{ path, text: "renewed" }]);
   writeFileSync(path, "renewed");
   watcher.useUnstored([]);
   expect(readCredentialFile(path)).toBe("renewed");
+});
+
+test("the first use of a file waits for the main thread, which reads up to the first path that exists", async () => {
+  const { watcher } = world();
+  const search = ["missing", "found", "unused"].map((name) => `${directory}/${name}`);
+  for (const path of search.slice(1)) writeFileSync(path, "text");
+  onUnwatchedFiles((searches) => void watcher.watch(searches));
+  try {
+    const used = new Promise((resolve) =>
+      whenInMemory([search], () => resolve(search.map(isInMemory))),
+    );
+    expect(await used).toEqual([true, true, false]);
+  } finally {
+    onUnwatchedFiles(undefined);
+  }
 });

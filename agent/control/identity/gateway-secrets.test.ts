@@ -17,6 +17,7 @@ import {
   GIVEN_CREDENTIALS,
   REMOVAL_DELAY_MS,
   readOrderedCredentials,
+  storedChallengePaths,
   watchUnstoredSecrets,
 } from "./gateway-secrets.ts";
 
@@ -84,7 +85,12 @@ test("ACME challenge responses are stored as files and removed when no longer ne
   expect(
     ["another-token-of-them", "../given-challenges/a-token_of-base64url", ""].map(responseTo),
   ).toEqual([undefined, undefined, undefined]);
+  await files.flush();
+  expect(await storedChallengePaths(stateFilesIn(stateDir))).toEqual([
+    join(stateDir, GIVEN_CHALLENGES, "a-token_of-base64url"),
+  ]);
   await receive([]);
+  expect(await storedChallengePaths(files)).toEqual([]);
   expect(responseTo("a-token_of-base64url")).toBeUndefined();
 });
 

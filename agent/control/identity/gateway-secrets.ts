@@ -143,6 +143,12 @@ export class GatewaySecrets {
   }
 }
 
+/** The absolute paths of the challenge responses that an earlier process has stored. */
+export async function storedChallengePaths(files: StateFiles): Promise<readonly string[]> {
+  const tokens = await files.names(GIVEN_CHALLENGES).catch(() => []);
+  return tokens.map((token) => `${files.directory}/${GIVEN_CHALLENGES}/${token}`);
+}
+
 /**
  * Calls `publish` with the credentials and challenges that are not on disk, now and after each
  * change. The paths are absolute.

@@ -7,6 +7,7 @@ import type { LineConsumer } from "#agent/observe/logs/line-consumer.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 import type { SeriesAnnouncement } from "#agent/observe/metrics/series.ts";
 import type { LeftBehind } from "#agent/os/loop/leaked-fds.ts";
+import type { FileSearch } from "#agent/os/tls/credential-files.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
 import type { OidcQuery, OidcResult } from "#agent/policy/oidc/session.ts";
 import type { ResolutionEvent, ResolvedHost } from "#agent/policy/resolved-hosts.ts";
@@ -66,7 +67,7 @@ export interface DataThreadsDeps {
   };
   /** Another program may have changed the host's configuration. */
   onHostChanged(): void;
-  watchFile?(path: string): void;
+  watchFiles?(searches: readonly FileSearch[]): void;
   onHeartbeatEvent(event: HeartbeatEvent): void;
   /** See agent/control/upgrade/relay-moves.ts. */
   onMoving?(thread: Thread, message: HandoverFromThread): void;

@@ -22,7 +22,7 @@ import type { CallEnds, FlowOwnership } from "#agent/os/container-conntrack.ts";
 import type { LoopDescriptors } from "#agent/os/loop/leaked-fds.ts";
 import type { ThreadResources } from "#agent/os/sys/ffi.ts";
 import type { ListenerPorts } from "#agent/os/thread-listeners.ts";
-import type { WatchedFile } from "#agent/os/tls/credential-files.ts";
+import type { FileSearch, WatchedFile } from "#agent/os/tls/credential-files.ts";
 import type { HeartbeatPorts } from "#agent/os/udp/heartbeat-sockets.ts";
 import type { PreparedModule } from "#agent/plugin/sandbox/module.ts";
 import type { JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
@@ -246,7 +246,7 @@ export type ToThread =
   | { readonly type: "issuer_keys"; readonly keys: readonly JwksUpdate[] }
   /** Gateway secrets that are not on disk yet. */
   | { readonly type: "unstored_files"; readonly files: readonly FileContent[] }
-  /** The changes of certificate files. The reply to `watch_file`, and sent to all threads. */
+  /** The changes of certificate files. The reply to `watch_files`, and sent to all threads. */
   | { readonly type: "watched_files"; readonly files: readonly WatchedFile[] }
   | { readonly type: "selectors"; readonly selectors: AppliedSelectors }
   | { readonly type: "containers"; readonly names: ContainerNames }
@@ -303,7 +303,7 @@ export type FromThread =
   /** Another program may have changed the host's configuration. */
   | { readonly type: "host_changed" }
   /** The thread has read this certificate file from the disk. */
-  | { readonly type: "watch_file"; readonly path: string }
+  | { readonly type: "watch_files"; readonly searches: readonly FileSearch[] }
   /** The thread has shrunk its heap. The main thread releases the rest of the memory. */
   | { readonly type: "load_ended" }
   /** These are forwarded to all threads. */

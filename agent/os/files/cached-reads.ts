@@ -1,6 +1,7 @@
 // Keeps an agent's threads from waiting for small files that they read again and again, such as
 // /etc/passwd. A read returns the last result, and renews it in the runtime's thread pool. Only the
-// first read of a key is synchronous. Other commands, which may wait, always read directly.
+// first read of a key is synchronous, so a key that is first needed while the agent serves must be
+// preloaded. Other commands, which may wait, always read directly.
 import { readFile } from "node:fs/promises";
 import { type Timers, within } from "#agent/base/clock.ts";
 import { codeOf } from "#agent/base/errors.ts";
@@ -38,15 +39,21 @@ export function cachedRead<T>(key: string, readSync: () => T, read: () => Promis
   return value;
 }
 
+/** Makes the first read of a key in the thread pool. Never rejects. */
+export async function preloadRead(key: string, read: () => Promise<unknown>): Promise<void> {
+  const value = await read().catch(() => undefined);
+  if (entries?.has(key) === false) entries.set(key, { value, read });
+}
+
 /** Like readText(). */
 export const cachedText = (path: string): string | undefined =>
-  cachedRead(
-    path,
-    () => readText(path),
-    () =>
-      readFile(path, "utf8").catch((cause) =>
-        codeOf(cause) === "ENOENT" ? undefined : Promise.reject(cause),
-      ),
+  cachedRead(path, () => readText(path), textReader(path));
+
+export const preloadText = (path: string): Promise<void> => preloadRead(path, textReader(path));
+
+const textReader = (path: string) => (): Promise<string | undefined> =>
+  readFile(path, "utf8").catch((cause) =>
+    codeOf(cause) === "ENOENT" ? undefined : Promise.reject(cause),
   );
 
 /** Resolves when every result is newer than this call. Waits for the disk, and never rejects. */

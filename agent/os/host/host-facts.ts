@@ -4,7 +4,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import { readText } from "#agent/io/host-files.ts";
-import { cachedText } from "#agent/os/files/cached-reads.ts";
+import { cachedText, preloadText } from "#agent/os/files/cached-reads.ts";
 
 /**
  * Addresses of this host that other hosts may dial. Excludes the loopback and link-local ranges.
@@ -59,9 +59,14 @@ export function listensIpv6(path = "/proc/net/if_inet6"): boolean {
 /** The kernel supports IPv6, so a host that is still booting may get an address later. */
 export const kernelHasIpv6 = (): boolean => existsSync("/proc/net/if_inet6");
 
+const PASSWD = "/etc/passwd";
+
+/** Afterwards, uidOf() never waits for the disk on this thread. */
+export const preloadUsers = (): Promise<void> => preloadText(PASSWD);
+
 /** Numeric uid of a user of /etc/passwd; undefined when there is none. */
 export function uidOf(user: string): number | undefined {
-  const text = cachedText("/etc/passwd");
+  const text = cachedText(PASSWD);
   if (text === undefined) throw new Error("cannot read /etc/passwd");
   const line = text.split("\n").find((row) => row.startsWith(`${user}:`));
   const uid = Number(line?.split(":")[2] ?? Number.NaN);

@@ -1,7 +1,7 @@
 // Reads the static host names of /etc/hosts (hosts(5)), again whenever the file has changed.
 import { readFileSync, type Stats, statSync } from "node:fs";
 import { readFile, stat } from "node:fs/promises";
-import { cachedRead } from "#agent/os/files/cached-reads.ts";
+import { cachedRead, preloadRead } from "#agent/os/files/cached-reads.ts";
 
 type Names = ReadonlyMap<string, readonly string[]>;
 
@@ -12,6 +12,10 @@ export class HostsFile {
 
   constructor(path = "/etc/hosts") {
     this.#path = path;
+  }
+
+  preload(): Promise<void> {
+    return preloadRead(this.#path, () => this.#read());
   }
 
   /** The addresses of a lower-case name as they are written, in the file's order. */

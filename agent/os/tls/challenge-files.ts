@@ -1,10 +1,7 @@
 // Reads ACME HTTP-01 challenge responses, which the agent's main thread stores in one directory,
-// one file per token.
+// one file per token. It also sends them all to the data threads.
 
-import { readdir } from "node:fs/promises";
 import { CHALLENGE_TOKEN } from "#agent/base/net/acme-challenge.ts";
-import { namesIn } from "#agent/io/host-files.ts";
-import { cachedRead } from "#agent/os/files/cached-reads.ts";
 import { isInMemory, readCredentialFile } from "./credential-files.ts";
 
 /** Returns undefined if the config server issued no such token. */
@@ -12,13 +9,7 @@ export function readChallenge(directory: string, token: string): string | undefi
   if (!CHALLENGE_TOKEN.test(token)) return undefined;
   const path = `${directory}/${token}`;
   // Any client can ask for a token, and must not make this thread wait for the disk.
-  const stored = () =>
-    cachedRead(
-      directory,
-      () => namesIn(directory),
-      () => readdir(directory),
-    );
-  if (!isInMemory(path) && !stored().includes(token)) return undefined;
+  if (!isInMemory(path)) return undefined;
   try {
     return readCredentialFile(path);
   } catch {

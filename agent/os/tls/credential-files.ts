@@ -1,7 +1,7 @@
 // Reads certificate files and ACME responses in a data thread. Content that the main thread has not
 // stored yet takes precedence over the disk, so a full disk does not delay a renewal (ADR 95).
-// After a file's first use the main thread polls it for all threads, so that no handshake waits for
-// the disk (agent/control/identity/credential-watcher.ts).
+// The main thread reads and polls the files for all threads, so that no data thread waits for the
+// disk (agent/control/identity/credential-watcher.ts). Only a handshake that needs a new file waits.
 import { readFileSync, type Stats, statSync } from "node:fs";
 import type { FileContent } from "#agent/io/state-files.ts";
 
@@ -13,10 +13,19 @@ export interface WatchedFile {
   readonly text: string | { readonly error: string };
 }
 
+/** The paths that a file can have. The first that exists is used. */
+export type FileSearch = readonly string[];
+
+/** Data threads read further files themselves. */
+export const WATCHED_FILES_MAX = 65_536;
+const WAITERS_MAX = 4_096;
+
 /** By absolute path. An undefined value marks a removed file. */
 let unstored: ReadonlyMap<string, string | undefined> = new Map();
 let watched: ReadonlyMap<string, WatchedFile> = new Map();
-let requestWatch: ((path: string) => void) | undefined;
+let requestWatch: ((searches: readonly FileSearch[]) => void) | undefined;
+/** The callbacks of whenInMemory(), by their searches as JSON. */
+const waiting = new Map<string, { searches: readonly FileSearch[]; waiters: (() => void)[] }>();
 let updates = 0;
 
 /** Replaces this thread's list. The paths are absolute. */
@@ -28,13 +37,44 @@ export function useUnstoredFiles(files: readonly FileContent[]): void {
 export function useWatchedFiles(files: readonly WatchedFile[]): void {
   watched = new Map([...watched, ...files.map((file) => [file.path, file] as const)]);
   updates++;
+  for (const [key, { searches, waiters }] of waiting) {
+    if (searches.every(isResolved)) {
+      waiting.delete(key);
+      for (const waiter of waiters) waiter();
+    } else if (files.some(({ path }) => searches.some((search) => search.includes(path))))
+      requestWatch?.(searches); // a file was removed, so its search continues
+  }
+}
+
+/**
+ * Calls `use` once these searches need no disk, if possible at once. Returns false instead if too
+ * many callers wait.
+ */
+export function whenInMemory(searches: readonly FileSearch[], use: () => void): boolean {
+  if (searches.every(isResolved)) {
+    use();
+    return true;
+  }
+  const key = JSON.stringify(searches);
+  const entry = waiting.get(key) ?? { searches, waiters: [] };
+  if (entry.waiters.length >= WAITERS_MAX) return false;
+  if (!waiting.has(key)) requestWatch?.(searches);
+  waiting.set(key, entry);
+  entry.waiters.push(use);
+  return true;
+}
+
+function isResolved(search: FileSearch): boolean {
+  if (requestWatch === undefined || watched.size >= WATCHED_FILES_MAX) return true;
+  const last = search.find((path) => !isInMemory(path) || versionOf(path) !== "none");
+  return last === undefined || isInMemory(last);
 }
 
 /** Changes with each useWatchedFiles(), after which cached results may be outdated. */
 export const watchedFilesGeneration = (): number => updates;
 
-/** `request` receives each path that versionOf() had to look up on the disk. */
-export function onUnwatchedFile(request: (path: string) => void): void {
+/** `request` receives the files that this thread lacks. Without it, they are read directly. */
+export function onUnwatchedFiles(request: typeof requestWatch): void {
   requestWatch = request;
 }
 
@@ -59,7 +99,7 @@ export function versionOf(path: string | undefined): string {
   if (unstored.has(path)) return unstored.get(path) ?? "none";
   const known = watched.get(path);
   if (known !== undefined) return known.version;
-  requestWatch?.(path);
+  requestWatch?.([[path]]);
   try {
     return versionOfStats(statSync(path, { throwIfNoEntry: false }));
   } catch {

@@ -77,7 +77,7 @@ export class TlsOriginator {
     );
   }
 
-  /** Calls `connect` when the handshake queue allows it, unless the stream is closed by then. */
+  /** Calls `connect` when the files and the handshake queue allow it, unless the stream is closed by then. */
   #begin(
     stream: TlsStream,
     target: TlsOriginationTarget,
@@ -85,19 +85,23 @@ export class TlsOriginator {
   ): Stream {
     stream.peerAddress = target.address;
     stream.peerPort = target.port;
-    const context = this.#files.contextOf(target.tls);
-    if (context === undefined) {
-      this.#loop.again({ onReady: () => stream.failDial("unusable_file") });
-      return stream;
-    }
-    this.#targets.set(stream, { ...target, trust: context.trust });
-    const begin = (): boolean => {
-      if (stream.isGone) return false;
-      connect(context.secureContext);
-      return true;
+    const fail = (): void => this.#loop.again({ onReady: () => stream.failDial("unusable_file") });
+    const withFiles = (): void => {
+      const context = this.#files.contextOf(target.tls);
+      if (context === undefined) {
+        fail();
+        return;
+      }
+      this.#targets.set(stream, { ...target, trust: context.trust });
+      const begin = (): boolean => {
+        if (stream.isGone) return false;
+        connect(context.secureContext);
+        return true;
+      };
+      const waiter = { caller: target.source ?? "", handshakeSteps: 1, beginHandshake: begin };
+      if (this.#handshakeQueue.request(waiter)) begin();
     };
-    const caller = target.source ?? "";
-    if (this.#handshakeQueue.request({ caller, handshakeSteps: 1, beginHandshake: begin })) begin();
+    if (!this.#files.whenClientReady(target.tls, withFiles)) fail();
     return stream;
   }
 

@@ -13,7 +13,7 @@ import type {
   TlsSettings,
 } from "#agent/base/net/tls-settings.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
-import { setOption } from "#agent/os/loop/socket.ts";
+import { setOption, setResetOnClose } from "#agent/os/loop/socket.ts";
 import { SOL_TCP, TCP_QUICKACK } from "#agent/os/sys/libc.ts";
 import type { TcpStream } from "#agent/os/tcp/tcp.ts";
 import { handshakeQueueOf } from "./accept-queue.ts";
@@ -57,6 +57,13 @@ export interface GatewayTlsClient extends TlsOffer {
   refused(reason: GatewayTlsRefusal): void;
 }
 
+interface Waiting {
+  readonly settings: TlsSettings;
+  readonly client: GatewayTlsClient;
+  /** Absent while the files are being read. */
+  readonly context?: TlsContext;
+}
+
 export class GatewayTls {
   readonly #loop: Loop;
   readonly #files: TlsFiles;
@@ -66,14 +73,7 @@ export class GatewayTls {
   readonly #trustWatcher: TrustWatcher;
   /** Handshakes in progress, by address. */
   readonly #unverified = new FairSet<TlsStream>(HANDSHAKES_MAX);
-  readonly #waiting = new WeakMap<
-    TlsStream,
-    {
-      readonly settings: TlsSettings;
-      readonly client: GatewayTlsClient;
-      readonly context: TlsContext;
-    }
-  >();
+  readonly #waiting = new WeakMap<TlsStream, Waiting>();
 
   constructor(loop: Loop, log: Log, credentialDirs: readonly string[]) {
     this.#loop = loop;
@@ -84,22 +84,17 @@ export class GatewayTls {
     this.#view = Buffer.from(loop.arena.buffer);
   }
 
-  inspect(settings: TlsSettings): CredentialState {
-    return this.#files.inspect(settings);
+  /** `reply` may be late, or never called, while the disk is paused. */
+  inspect(all: readonly TlsSettings[], reply: (states: readonly CredentialState[]) => void): void {
+    this.#files.whenServerReady(all, () => reply(all.map((one) => this.#files.inspect(one))));
   }
 
   /** `hello` is everything received on `tcp` so far. `tcp` must not be used afterwards. */
   accept(tcp: TcpStream, hello: Uint8Array, settings: TlsSettings, client: GatewayTlsClient): void {
-    const context = this.#files.serverContextOf(settings, client.serverName);
-    if (context === undefined) {
-      tcp.reset();
-      client.refused("certificate_unavailable");
-      return;
-    }
     const stream = new TlsStream(this.#loop, this.#view, IGNORE, "external");
     stream.peerAddress = tcp.peerAddress;
     stream.peerPort = tcp.peerPort;
-    this.#waiting.set(stream, { settings, client, context });
+    this.#waiting.set(stream, { settings, client });
     const caller = networkOf(tcp.peerAddress);
     const admission = this.#unverified.admit(caller, () => true);
     if (typeof admission === "object") this.#refuse(admission.evict, "overloaded");
@@ -109,6 +104,26 @@ export class GatewayTls {
       this.#notifyRefused(stream, "tls_error"); // does nothing if the handshake has completed
     });
     const fd = tcp.handOff();
+    const refuse = (): void => {
+      setResetOnClose(this.#loop, fd);
+      this.#loop.closeLater(fd);
+      this.#refuse(stream, "certificate_unavailable");
+    };
+    const withFiles = (): void => {
+      const context = this.#files.serverContextOf(settings, client.serverName);
+      if (context === undefined || stream.isGone) refuse();
+      else this.#handshake(stream, { fd, hello, caller }, { settings, client, context });
+    };
+    if (!this.#files.whenServerReady([settings], withFiles)) refuse();
+  }
+
+  #handshake(
+    stream: TlsStream,
+    { fd, hello, caller }: { fd: number; hello: Uint8Array; caller: string },
+    waiting: Required<Waiting>,
+  ): void {
+    const { settings, client, context } = waiting;
+    this.#waiting.set(stream, waiting);
     const begin = (): boolean => {
       if (stream.isGone) {
         this.#loop.closeLater(fd);
@@ -171,7 +186,7 @@ export class GatewayTls {
     handshake: (socket: RawSocket, isDone: boolean, error: Error | null): void => {
       const stream = socket.data;
       const waiting = this.#waiting.get(stream);
-      if (waiting === undefined) return; // a repeated handshake event
+      if (waiting?.context === undefined) return; // a repeated handshake event
       if (!isDone) {
         // The runtime closes the socket, after it has sent its own alert.
         this.#notifyRefused(stream, handshakeFailure(error, waiting.context));

@@ -15,7 +15,13 @@ import { hostCaBundles } from "#agent/io/distribution.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { CertificateChoice, describeLeaf, orderedChain } from "./certificate-choice.ts";
-import { readCredentialFile, versionOf, watchedFilesGeneration } from "./credential-files.ts";
+import {
+  type FileSearch,
+  readCredentialFile,
+  versionOf,
+  watchedFilesGeneration,
+  whenInMemory,
+} from "./credential-files.ts";
 import { contextFlaw, DEFAULT_SERVER_CIPHERS } from "./tls-runtime.ts";
 import type { Trust } from "./trust/trust-watcher.ts";
 
@@ -68,14 +74,34 @@ export class TlsFiles {
   readonly #known = new Map<string, CachedContext>();
   readonly #credentialDirs: readonly string[];
   readonly #choice = new CertificateChoice((one: Credential) =>
-    "name" in one ? this.#part(one.name, "certificate") : one.certificateFile,
+    "name" in one ? firstExisting(this.#search(one.name, "certificate")) : one.certificateFile,
   );
+  /** The settings whose files are in memory. */
+  readonly #ready = new WeakSet<TlsSettings>();
 
   /** `credentialDirs` each have one subdirectory per named credential. The first match is used. */
   constructor(loop: Loop, log: Log, credentialDirs: readonly string[] = []) {
     this.#loop = loop;
     this.#log = log;
     this.#credentialDirs = credentialDirs;
+  }
+
+  /** Calls `use` once serverContextOf() and inspect() need no disk. See whenInMemory(). */
+  whenServerReady(all: readonly TlsSettings[], use: () => void): boolean {
+    const searches: FileSearch[] = [];
+    for (const settings of all)
+      if (!this.#ready.has(settings)) this.#serverParts(settings, collectIn(searches));
+    return whenInMemory(searches, () => {
+      for (const settings of all) this.#ready.add(settings);
+      use();
+    });
+  }
+
+  /** Calls `use` once contextOf() needs no disk. See whenInMemory(). */
+  whenClientReady(files: Files, use: () => void): boolean {
+    const searches: FileSearch[] = [];
+    if (!this.#known.has(keyOf(files))) this.#clientParts(files, collectIn(searches));
+    return whenInMemory(searches, use);
   }
 
   /**
@@ -107,27 +133,24 @@ export class TlsFiles {
     return this.#load(key, () => this.#serverParts(settings), checkedMs).state;
   }
 
-  #serverParts(settings: TlsSettings): Parts {
+  #serverParts(settings: TlsSettings, find = firstExisting): Parts {
     const { clients, minVersion, maxVersion, ciphers = DEFAULT_SERVER_CIPHERS } = settings;
-    const own = settings.credentials.map((one) =>
-      "name" in one
-        ? {
-            certificateFile: this.#part(one.name, "certificate"),
-            keyFile: this.#part(one.name, "key"),
-          }
-        : one,
-    );
+    const { credentials } = settings;
     const cas = clients?.trustedCas;
-    const caFiles =
+    const caSearches =
       cas &&
       ("file" in cas
-        ? cas.file
-        : [cas.name, ...(cas.others ?? [])].map((name) => this.#part(name, "authorities")));
+        ? [[cas.file]]
+        : [cas.name, ...(cas.others ?? [])].map((name) => this.#search(name, "authorities")));
     return {
-      cert: own.map(({ certificateFile }) => certificateFile),
-      key: own.map(({ keyFile }) => keyFile),
-      ca: caFiles,
-      crl: clients?.crlFile,
+      cert: credentials.map((one) =>
+        find("name" in one ? this.#search(one.name, "certificate") : [one.certificateFile]),
+      ),
+      key: credentials.map((one) =>
+        find("name" in one ? this.#search(one.name, "key") : [one.keyFile]),
+      ),
+      ca: caSearches?.map(find),
+      crl: clients?.crlFile && find([clients.crlFile]),
       options: {
         minVersion,
         maxVersion,
@@ -137,20 +160,14 @@ export class TlsFiles {
     };
   }
 
-  /**
-   * Path of one part of a credential. If the file is missing, returns the path that the log should
-   * ask the operator to create.
-   */
-  #part(name: string, part: keyof typeof PARTS): string {
+  #search(name: string, part: keyof typeof PARTS): FileSearch {
     const names = part === "authorities" ? [name, caCredentialOf(name)] : [name];
     const paths = names.flatMap((one) =>
       this.#credentialDirs.flatMap((directory) =>
         PARTS[part].map((file) => `${directory}/${one}/${file}`),
       ),
     );
-    return (
-      paths.find((path) => versionOf(path) !== "none") ?? paths[0] ?? `${name}/${PARTS[part][0]}`
-    );
+    return paths.length > 0 ? paths : [`${name}/${PARTS[part][0]}`];
   }
 
   /**
@@ -158,18 +175,23 @@ export class TlsFiles {
    * log names it.
    */
   contextOf(files: Files): TlsContext | undefined {
+    return this.#contextFor(keyOf(files), () => this.#clientParts(files));
+  }
+
+  #clientParts(files: Files, find = firstExisting): Parts {
     const { caFile, caCredential, crlFile, credential, certificateFile, keyFile } = files;
-    const key = [caFile, caCredential, crlFile, credential, certificateFile, keyFile].join("\0");
-    const caCredentials = caCredential === undefined ? undefined : [caCredential].flat();
-    const part = (name: string | undefined, which: keyof typeof PARTS): string | undefined =>
-      name === undefined ? undefined : this.#part(name, which);
-    return this.#contextFor(key, () => ({
-      cert: part(credential, "certificate") ?? certificateFile,
-      key: part(credential, "key") ?? keyFile,
-      ca: caCredentials?.map((name) => this.#part(name, "authorities")) ?? caFile ?? hostCaBundle(),
-      crl: crlFile,
+    const own = (part: keyof typeof PARTS, file: string | undefined): string | undefined =>
+      credential === undefined ? file && find([file]) : find(this.#search(credential, part));
+    return {
+      cert: own("certificate", certificateFile),
+      key: own("key", keyFile),
+      ca:
+        caCredential === undefined
+          ? find(caFile === undefined ? hostCaBundles() : [caFile])
+          : [caCredential].flat().map((name) => find(this.#search(name, "authorities"))),
+      crl: crlFile && find([crlFile]),
       options: { minVersion: "TLSv1.2" },
-    }));
+    };
   }
 
   #contextFor(key: string, partsOf: () => Parts): TlsContext | undefined {
@@ -284,6 +306,17 @@ interface Parts {
 const filesOf = ({ cert, key, ca, crl }: Parts): string[] =>
   [cert, key, ca, crl].flat().filter((file) => file !== undefined);
 
-/** If none exists, returns the first path, so that reading it reports the error. */
-const hostCaBundle = (): string | undefined =>
-  hostCaBundles().find((path) => versionOf(path) !== "none") ?? hostCaBundles()[0];
+const keyOf = ({ caFile, caCredential, crlFile, credential, certificateFile, keyFile }: Files) =>
+  [caFile, caCredential, crlFile, credential, certificateFile, keyFile].join("\0");
+
+/** If none exists, returns the first path, which the log then asks the operator to create. */
+const firstExisting = (search: FileSearch): string =>
+  search.find((path) => versionOf(path) !== "none") ?? search[0] ?? "";
+
+/** Replaces firstExisting(), to list the searches without making them. */
+const collectIn =
+  (searches: FileSearch[]) =>
+  (search: FileSearch): string => {
+    searches.push(search);
+    return "";
+  };

@@ -39,8 +39,8 @@ export class ThreadGateways {
     return this.#listeners.unbound;
   }
 
-  inspect(settings: TlsSettings): CredentialState {
-    return this.#deps.termination.tls.inspect(settings);
+  inspect(all: readonly TlsSettings[], reply: (states: readonly CredentialState[]) => void): void {
+    this.#deps.termination.tls.inspect(all, reply);
   }
 
   get sockets(): readonly NamedDescriptor[] {

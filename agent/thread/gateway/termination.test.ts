@@ -166,7 +166,11 @@ test("a session survives a reload of the same certificate, but not its replaceme
   const reload = (): void => {
     const serves = first.plane.view?.snapshot.gateways?.[0]?.serves;
     const settings = serves?.is === "tls" ? serves.servers[0]?.terms : undefined;
-    expect(settings && first.gateways.inspect(settings).is).toBe("usable");
+    const states: string[] = [];
+    first.gateways.inspect([settings ?? []].flat(), (all) =>
+      states.push(...all.map(({ is }) => is)),
+    );
+    expect(states).toEqual(["usable"]);
   };
   const again = await returningClient();
   utimesSync(`${directory}/shop/tls.crt`, 1, 1);
