@@ -1,4 +1,10 @@
 // Runs a program to completion, and kills it at a timeout.
+import type {
+  ChildProcess,
+  ChildProcessWithoutNullStreams,
+  SpawnOptions,
+} from "node:child_process";
+import { closeSync, constants, openSync, readSync } from "node:fs";
 
 export interface ExecResult {
   /** As in a shell: 124 after a timeout or a signal, 126 if it cannot start, 127 if it is missing. */
@@ -35,8 +41,8 @@ export function runProgram(
   }: ProgramOptions = {},
 ): Promise<ExecResult> {
   return new Promise((resolve) => {
-    const { spawn } = process.getBuiltinModule("node:child_process"); // loaded lazily, to keep it out of startup
-    const child = spawn(file, args, { env, detached, timeout: timeoutMs, killSignal: "SIGKILL" });
+    const options = { env, detached, timeout: timeoutMs, killSignal: "SIGKILL" } as const;
+    const child = spawnProgram(file, args, options) as ChildProcessWithoutNullStreams;
     const charsMax = { stdout: STDOUT_CHARS_MAX, stderr: stderrCharsMax };
     const output = { stdout: "", stderr: "" };
     for (const name of ["stdout", "stderr"] as const)
@@ -73,8 +79,7 @@ export function runInGroup(
   timeoutMs: number,
   env: NodeJS.ProcessEnv,
 ): Promise<{ readonly code: number | null } | { readonly error: string }> {
-  const { spawn } = process.getBuiltinModule("node:child_process");
-  const child = spawn(file, args, { stdio: "ignore", detached: true, env });
+  const child = spawnProgram(file, args, { stdio: "ignore", detached: true, env });
   const timer = setTimeout(() => {
     try {
       if (child.pid !== undefined) process.kill(-child.pid, "SIGKILL");
@@ -88,6 +93,33 @@ export function runInGroup(
     );
     child.on("exit", (code) => resolve({ code }));
   }).finally(() => clearTimeout(timer));
+}
+
+/**
+ * A child has copies of all our descriptors until the kernel has read the start of its file
+ * (execve(2)), and a connection that we close stays open meanwhile. So we wait for the disk first.
+ */
+export function spawnProgram(
+  file: string,
+  args: readonly string[],
+  options: SpawnOptions,
+): ChildProcess {
+  const directories = (options.env ?? process.env)["PATH"]?.split(":") ?? [];
+  (file.includes("/") ? [file] : directories.map((one) => `${one}/${file}`)).some(readFirstPage);
+  // Loaded lazily, to keep it out of startup.
+  return process.getBuiltinModule("node:child_process").spawn(file, args, options);
+}
+
+function readFirstPage(path: string): boolean {
+  let fd: number | undefined;
+  try {
+    fd = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK);
+    return readSync(fd, Buffer.allocUnsafe(4_096)) > 0;
+  } catch {
+    return false; // spawn() reports the reason
+  } finally {
+    if (fd !== undefined) closeSync(fd);
+  }
 }
 
 /**

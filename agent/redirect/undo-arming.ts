@@ -6,17 +6,14 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import { ownCommand } from "#agent/io/own-command.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import {
-  deleteRecord,
+  callUndo,
   isPending,
   leftMs,
-  readRecords,
-  reread,
   type StateDirOwner,
   type UndoKind,
   type UndoOrder,
   type UndoRecord,
   undoneOptions,
-  writeRecord,
 } from "./undo-records.ts";
 
 const UNDO_UNIT = "ironmesh-undo.path";
@@ -38,31 +35,37 @@ export interface Arming extends StateDirOwner {
  */
 export async function arm(arming: Arming, runner: Runner): Promise<Result<UndoRecord, string>> {
   const { stateDir, kind, order, withinMs } = arming;
-  const earlier = readRecords(stateDir);
+  const earlier = await callUndo("readRecords", stateDir);
   const pending = earlier.find(isPending);
   if (pending !== undefined) return err(pendingText(pending));
   const isByUnit = await hasUnit(stateDir, runner);
   let record: UndoRecord;
   try {
     const triedBefore = kind === "redirect" ? undoneOptions(stateDir) : undefined;
-    record = writeRecord(arming, kind, { ...order, triedBefore }, { withinMs, isByUnit });
+    record = await callUndo(
+      "writeRecord",
+      arming,
+      kind,
+      { ...order, triedBefore },
+      { withinMs, isByUnit },
+    );
   } catch (error) {
     return err(`cannot write the dead-man's switch to ${stateDir}: ${String(error)}`);
   }
-  if (!isByUnit) runner.detach(watchdogCommand(arming), []);
+  if (!isByUnit) await runner.detach(watchdogCommand(arming), []);
   const claimed = await untilClaimed(stateDir, record);
   if (claimed?.state === "armed") {
-    for (const old of earlier) if (old.kind === kind) deleteRecord(old);
+    for (const old of earlier) if (old.kind === kind) await callUndo("deleteRecord", old);
     return ok(claimed);
   }
-  deleteRecord(claimed ?? record);
+  await callUndo("deleteRecord", claimed ?? record);
   const next = isByUnit ? `; run \`systemctl start ${UNDO_UNIT}\`, or install that unit` : "";
   return err(`the watchdog of the dead-man's switch did not start in time${next}`);
 }
 
 async function untilClaimed(stateDir: string, record: UndoRecord): Promise<UndoRecord | undefined> {
   for (let waitedMs = 0; ; waitedMs += POLL_MS) {
-    const now = reread(stateDir, record);
+    const now = await callUndo("reread", stateDir, record);
     if (now?.state !== "requested" || waitedMs >= STARTS_WITHIN_MS) return now;
     await new Promise((resolve) => setTimeout(resolve, POLL_MS));
   }

@@ -21,6 +21,7 @@ import { flushSync, writeAtomicSync } from "#agent/io/atomic-file.ts";
 import { namesIn } from "#agent/io/host-files.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import { cachedRead } from "#agent/os/files/cached-reads.ts";
+import { blockingCaller } from "#agent/os/process/blocking-calls.ts";
 import { mapArena } from "#agent/os/sys/ffi.ts";
 import { CLOCK_MONOTONIC, openLibc } from "#agent/os/sys/libc.ts";
 import type { RedirectInput } from "./plan/input.ts";
@@ -122,7 +123,8 @@ function cachedRecords(stateDir: string): readonly UndoRecord[] {
         .filter((name) => NAME.test(name))
         .map((name) => `${stateDir}/${name}`);
       const known = records.map(({ path, state }) => `${path}.${state}`);
-      if (paths.sort().join() !== known.sort().join()) records = readRecords(stateDir);
+      if (paths.sort().join() !== known.sort().join())
+        records = await callUndo("readRecords", stateDir);
       return records;
     },
   );
@@ -179,6 +181,11 @@ export function transition(record: UndoRecord, state: UndoState): UndoRecord | u
 
 export const deleteRecord = ({ path, state }: UndoRecord): void =>
   rmSync(`${path}.${state}`, { force: true });
+
+export const UNDO_CALLS = { readRecords, reread, writeRecord, transition, deleteRecord };
+
+/** The agent calls those functions only in this way, because they wait for the disk. */
+export const callUndo = blockingCaller(UNDO_CALLS);
 
 /**
  * The last `redirect apply --confirm-within`, if it was undone or interrupted by a reboot. It stays

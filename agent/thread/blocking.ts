@@ -4,7 +4,11 @@ import {
   type BlockingRequest,
   type BlockingResponse,
   callHere,
+  OS_CALLS,
 } from "#agent/os/process/blocking-calls.ts";
+import { UNDO_CALLS } from "#agent/redirect/undo-records.ts";
+
+const CALLS = { ...OS_CALLS, ...UNDO_CALLS };
 
 declare const self: {
   onmessage: ((event: { data: BlockingRequest }) => void) | null;
@@ -12,6 +16,6 @@ declare const self: {
 };
 
 self.onmessage = async ({ data: { id, name, args } }) => {
-  const [result] = await Promise.allSettled([callHere(name, args)]);
+  const [result] = await Promise.allSettled([callHere(CALLS, name, args)]);
   self.postMessage({ id, ...result });
 };

@@ -12,12 +12,10 @@ import { withRedirectLock } from "#agent/redirect/lock.ts";
 import { guardOwnerConfigOf } from "#agent/redirect/redirect-input.ts";
 import { arm } from "#agent/redirect/undo-arming.ts";
 import {
+  callUndo,
   isPending,
   leftMs,
-  readRecords,
-  reread,
   ruleOptionsOf,
-  transition,
   type UndoRecord,
 } from "#agent/redirect/undo-records.ts";
 import { appAddressesOf } from "./app-addresses.ts";
@@ -120,8 +118,8 @@ export class StepVerification {
     await this.#deps.persist(); // the undo returns to the version on disk
     // Close steps left by an earlier agent: this process has since applied the rules of the version
     // on disk.
-    for (const old of readRecords(stateDir))
-      if (old.kind === "step" && isPending(old)) transition(old, "undone");
+    for (const old of await callUndo("readRecords", stateDir))
+      if (old.kind === "step" && isPending(old)) await callUndo("transition", old, "undone");
     const order = { back: ruleOptionsOf(settings), pid: process.pid };
     const withinMs = undoAfterMs(this.#run.step);
     const armed = await withRedirectLock(
@@ -134,10 +132,14 @@ export class StepVerification {
     this.state = "armed";
   }
 
+  async #reread(): Promise<UndoRecord | undefined> {
+    return this.#record && (await callUndo("reread", this.#deps.stateDir, this.#record));
+  }
+
   /** Resolves when root confirms the step on this host. Rejects when the auto-revert fires. */
   async #watchUndoRecord(): Promise<readonly string[]> {
     while (this.state === "armed") {
-      const record = this.#record && reread(this.#deps.stateDir, this.#record);
+      const record = await this.#reread();
       if (record?.state === "confirmed") return ["confirmed by `meshctl host redirect confirm`"];
       if (record !== undefined && leftMs(record) === 0)
         throw new StepFailed(["the step was not confirmed in time"]);
@@ -185,9 +187,9 @@ export class StepVerification {
   }
 
   async #commit(): Promise<void> {
-    const record = this.#record && reread(this.#deps.stateDir, this.#record);
+    const record = await this.#reread();
     const isInTime = record?.state === "armed" && leftMs(record) > 0;
-    const confirmed = isInTime ? transition(record, "confirmed") : record;
+    const confirmed = isInTime ? await callUndo("transition", record, "confirmed") : record;
     if (confirmed?.state !== "confirmed")
       throw new StepFailed(["the step was not confirmed in time"]);
     this.state = "confirmed";
@@ -198,10 +200,11 @@ export class StepVerification {
     this.state = "undone";
     this.#run.isOver = true;
     const isBack = await this.#deps.fallBack();
-    const record = this.#record && reread(this.#deps.stateDir, this.#record);
+    const record = await this.#reread();
     // If the agent could not restore the rules, the watchdog retries until it succeeds.
     const isRestored = isBack && this.#deps.redirect?.status.problem === this.#problemBefore;
-    if (record?.state === "armed") transition(record, isRestored ? "undone" : "undoing");
+    if (record?.state === "armed")
+      await callUndo("transition", record, isRestored ? "undone" : "undoing");
   }
 }
 

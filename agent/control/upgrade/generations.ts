@@ -31,7 +31,7 @@ export interface Generations {
 }
 
 export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): Generations {
-  const { stateDir, upgradeProcessesMax: processesMax } = options;
+  const { adminSocket, upgradeProcessesMax: processesMax } = options;
   const { threads, control, log, isManaged } = deps;
   const usage = new LimitCounters({
     ...deps,
@@ -43,8 +43,8 @@ export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): G
     {
       ...deps,
       usage,
-      pids: () => namesIn(socketDirectory(stateDir)).flatMap((name) => pidOfSocket(name) ?? []),
-      connect: (pid, events) => connectForLines(socketPath(stateDir, pid), events),
+      pids: () => namesIn(socketDirectory(adminSocket)).flatMap((name) => pidOfSocket(name) ?? []),
+      connect: (pid, events) => connectForLines(socketPath(adminSocket, pid), events),
       kill: (pid) => void signalProcess(pid, "SIGKILL"),
       state: () => ({
         keys: threads.keys,
@@ -60,7 +60,7 @@ export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): G
       ...deps,
       usage,
       listen: (accept) =>
-        listenForLines(socketPath(stateDir, process.pid), accept, ({ message }) =>
+        listenForLines(socketPath(adminSocket, process.pid), accept, ({ message }) =>
           log.warn("cannot open the socket for the next agent", { reason: message }),
         ),
       useKeys: (keys) => control()?.useKeys(keys),

@@ -11,10 +11,10 @@ import type { LimitUsage } from "./limit-usage.ts";
 const FORMAT = 1;
 export const REPORT_EVERY_MS = 1_000;
 
-/** Each old process listens here on a socket of its own. */
-export const socketDirectory = (stateDir: string): string => `${stateDir}/old`;
-export const socketPath = (stateDir: string, pid: number): string =>
-  `${socketDirectory(stateDir)}/${pid}.${FORMAT}`;
+/** Each old process listens here on a socket of its own. /run never waits for a disk. */
+export const socketDirectory = (adminSocket: string): string => `${adminSocket}.old`;
+export const socketPath = (adminSocket: string, pid: number): string =>
+  `${socketDirectory(adminSocket)}/${pid}.${FORMAT}`;
 /** Returns undefined if the file is not a socket of this format. */
 export const pidOfSocket = (name: string): number | undefined =>
   Number(new RegExp(`^([1-9][0-9]{0,9})\\.${FORMAT}$`).exec(name)?.[1]) || undefined;

@@ -1,5 +1,6 @@
 // Runs the host's firewall programs. Tests prefix the commands with `ip netns exec NAME`. The only
 // other difference is that they cannot use netlink.
+import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { ExecResult } from "#agent/io/program.ts";
 import { systemEnvironment } from "#agent/io/program.ts";
@@ -17,15 +18,15 @@ export interface Feed {
   /** Closes the input. Resolves when the program has run all commands, or has died. */
   end(): Promise<void>;
   readonly isAlive: boolean;
-  /** The program's latest error output. */
+  /** The program's last error output, once it has ended. */
   readonly lastError: string;
 }
 
 export interface Runner {
   run(argv: readonly string[], input?: string): Promise<ExecResult>;
   feed(argv: readonly string[]): Feed;
-  /** Starts a program that outlives this process, with copies of these descriptors. */
-  detach(argv: readonly string[], descriptors: readonly number[]): void;
+  /** Starts a program that outlives this process, with copies of these descriptors. Keep them open until it resolves. */
+  detach(argv: readonly string[], descriptors: readonly number[]): Promise<void>;
   /** See nft-outline.ts. Absent where programs run in another namespace than this process. */
   readCgroupTable?(table: string): TableOutline | undefined;
   /** See nft-tables.ts. Absent like readCgroupTable(). */
@@ -78,54 +79,44 @@ export const loggedRunner = (runner: Runner, log: Log): Runner => ({
 });
 
 function feedProgram(argv: readonly string[]): Feed {
-  const [program = "", ...args] = argv;
-  const { spawn } = process.getBuiltinModule("node:child_process");
-  const child = spawn(program, args, {
-    stdio: ["pipe", "ignore", "pipe"],
-    env: systemEnvironment(),
-  });
-  const state = { isAlive: true, lastError: "" };
-  const closed = Promise.withResolvers<void>();
-  child.on("error", (error) => {
-    state.isAlive = false;
-    state.lastError = error.message;
-    closed.resolve();
-  });
-  child.on("close", () => {
-    state.isAlive = false;
-    closed.resolve();
-  });
-  child.stdin.on("error", () => {
-    state.isAlive = false;
-  });
-  child.stderr.setEncoding("utf8").on("data", (text: string) => {
-    state.lastError = text.trim().slice(-300);
-  });
+  const env = systemEnvironment();
+  const started = callBlocking("startProgram", argv, { stdio: ["pipe", "ignore", "pipe"], env });
+  let lastError: string | undefined;
+  const ended = started
+    .then(async (pid) =>
+      pid.ok ? (await callBlocking("waitForProgram", pid.value)).lastError : pid.error,
+    )
+    .catch(messageOf)
+    .then((text) => {
+      lastError = text;
+    });
+  const write = (text: string | undefined): void =>
+    void started
+      .then((pid) => (pid.ok ? callBlocking("writeToProgram", pid.value, text) : undefined))
+      .catch(() => undefined); // `ended` has the reason
   return {
-    write(line) {
-      if (state.isAlive) child.stdin.write(`${line}\n`);
-    },
+    write: (line) => write(`${line}\n`),
     end() {
-      child.stdin.end();
-      return closed.promise;
+      write(undefined);
+      return ended;
     },
     get isAlive() {
-      return state.isAlive;
+      return lastError === undefined;
     },
     get lastError() {
-      return state.lastError;
+      return lastError ?? "";
     },
   };
 }
 
-function detachProgram(argv: readonly string[], descriptors: readonly number[]): void {
-  const [program = "", ...args] = argv;
-  const { spawn } = process.getBuiltinModule("node:child_process");
-  const child = spawn(program, args, {
+/** The caller checks whether the program runs. */
+async function detachProgram(
+  argv: readonly string[],
+  descriptors: readonly number[],
+): Promise<void> {
+  await callBlocking("startProgram", argv, {
     stdio: ["ignore", "ignore", "ignore", ...descriptors],
     detached: true,
     env: systemEnvironment(),
   });
-  child.on("error", () => {}); // the caller checks whether the program runs
-  child.unref();
 }

@@ -7,12 +7,13 @@
 //
 //   parent --spawn, sockets--> child: loads, adopts, serves --"serving"--> parent: stops accepting, drains, exits
 //                                 \--exits, or times out--> parent kills the child and continues
-import type { ChildProcess } from "node:child_process";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { ownCommand } from "#agent/io/own-command.ts";
 import type { FileGroup } from "#agent/io/state-files.ts";
 import { F_SETFD, FD_CLOEXEC, openLibc } from "#agent/os/sys/libc.ts";
 import { FDS_MAX, FdPassing } from "#agent/os/tcp/fd-passing.ts";
+import { callBlocking } from "./blocking-calls.ts";
+import { signalProcess } from "./builds.ts";
 import { readMemoryFile } from "./memory-file.ts";
 import type { NamedDescriptor } from "./sd-notify.ts";
 
@@ -91,8 +92,7 @@ export async function startSuccessor(
       if (passing.sendDescriptors(channel.writer, fds.slice(at, at + FDS_MAX)) !== "sent")
         return err(NO_RESOURCES);
     const [program = "", ...before] = target === undefined ? ownCommand() : [target.executable];
-    const { spawn } = process.getBuiltinModule("node:child_process"); // loaded lazily, to keep it out of startup
-    const child = spawn(program, [...before, ...args], {
+    const child = await callBlocking("startProgram", [program, ...before, ...args], {
       stdio: ["ignore", "inherit", "inherit", channel.reader],
       env: {
         ...process.env,
@@ -102,7 +102,8 @@ export async function startSuccessor(
         [COUNT]: `${sockets.length}`,
       },
     });
-    return await untilServing(child, channel.writer, withinMs);
+    if (!child.ok) return err(`${program} cannot be started: ${child.error}`);
+    return await untilServing(child.value, channel.writer, withinMs);
   } finally {
     for (const fd of [state, channel?.reader, channel?.writer])
       if (fd !== undefined) passing.close(fd);
@@ -111,7 +112,7 @@ export async function startSuccessor(
 
 /** Kills the child unless it sends a message on `channel` in time. */
 async function untilServing(
-  child: ChildProcess,
+  pid: number,
   channel: number,
   withinMs: number,
 ): Promise<Result<number, string>> {
@@ -123,17 +124,20 @@ async function untilServing(
   );
   const poll = setInterval(() => {
     const isServing = typeof fdPassing().receiveDescriptors(channel) === "object";
-    if (isServing && child.pid !== undefined) resolve(ok(child.pid));
+    if (isServing) resolve(ok(pid));
   }, POLL_MS);
-  child.on("error", (cause) => fail(`${child.spawnfile} cannot be started: ${cause.message}`));
-  child.once("exit", (code, signal) =>
-    fail(`the new process exited with ${code ?? signal}: see its log`),
+  let hasExited = false;
+  callBlocking("waitForProgram", pid).then(
+    ({ status }) => {
+      hasExited = true;
+      fail(`the new process exited with ${status}: see its log`);
+    },
+    (cause) => fail(String(cause)),
   );
   const outcome = await promise;
   clearTimeout(limit);
   clearInterval(poll);
-  if (outcome.ok) child.unref();
-  else if (child.pid !== undefined) child.kill("SIGKILL");
+  if (!outcome.ok && !hasExited) signalProcess(pid, "SIGKILL");
   return outcome;
 }
 

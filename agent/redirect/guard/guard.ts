@@ -125,7 +125,7 @@ async function changeElements(
   guardOwner: GuardOwnerConfig,
   runner: Runner,
 ): Promise<Result<{ readonly isSentToOwner: boolean }, string>> {
-  const isOwned = isGuardOwnerAlive(guardOwner);
+  const isOwned = await isGuardOwnerAlive(guardOwner);
   const text = `${commandsFor(isOwned ? "copy" : "plain").join("\n")}\n`;
   const result = await runner.run(["nft", "-f", "-"], text);
   if (result.isKilled) return err(NFT_KILLED);
@@ -176,7 +176,7 @@ export async function listAntiSpoofing(
   runner: Runner,
 ): Promise<void> {
   const command = antiSpoofingCommand(GUARD_TABLE.owned, devices, replaces);
-  if (isGuardOwnerAlive(guardOwner)) await sendToGuardOwner(guardOwner, [command], runner);
+  if (await isGuardOwnerAlive(guardOwner)) await sendToGuardOwner(guardOwner, [command], runner);
   else await runner.run(["nft", command]);
 }
 

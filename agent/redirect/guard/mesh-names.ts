@@ -98,7 +98,7 @@ export class MeshNameCapture {
     const { resolvers, searchDomains = [] } = host;
     if (isByIptables(plan)) return ok(undefined);
     const hooks = hookChains(plan, resolvers);
-    const hasOwner = isGuardOwnerAlive(this.#deps.guardOwner);
+    const hasOwner = await isGuardOwnerAlive(this.#deps.guardOwner);
     const inputs = `${hasOwner} ${hooks} ${searchDomains} ${meshNamesFingerprint(snapshot)}`;
     if (inputs === this.#loaded?.inputs) return ok(undefined);
     const loaded = this.#loaded;

@@ -76,7 +76,8 @@ async function sendLines(
 ): Promise<Result<boolean, string>> {
   for (let at = 0; at < lines.length; at += LINES_IN_FLIGHT) {
     await afterGuardChanges?.();
-    if (!isGuardOwnerAlive(guardOwner)) return err("the process that holds the guard ended");
+    if (!(await isGuardOwnerAlive(guardOwner)))
+      return err("the process that holds the guard ended");
     const some = lines.slice(at, at + LINES_IN_FLIGHT);
     const sent = await sendToGuardOwner(guardOwner, some, runner);
     const done = sent.ok ? await untilVersion(table, after(at + some.length - 1), runner) : sent;

@@ -1,17 +1,9 @@
 // The small process that owns the guard's table: nft reading commands from a named pipe (about 3
 // MB). The kernel removes the table when this process exits, so it is independent of any agent.
 // Agents may restart or be killed, and each finds it again by the pipe's path.
-import {
-  closeSync,
-  constants,
-  fstatSync,
-  openSync,
-  readdirSync,
-  readlinkSync,
-  writeSync,
-} from "node:fs";
+import { readdirSync, readlinkSync } from "node:fs";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { Serial } from "#agent/base/serial.ts";
+import { callBlocking } from "#agent/os/process/blocking-calls.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { closeListener } from "#agent/os/tcp/listening-socket.ts";
 import { type ReservedPorts, reservePorts } from "#agent/os/tcp/reserved-ports.ts";
@@ -48,36 +40,14 @@ const POLL_MS = 10;
 
 const wait = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms));
 
-/** Returns undefined if no process reads the pipe. */
-function openPipe(path: string): number | undefined {
-  const flags = constants.O_WRONLY | constants.O_NONBLOCK | constants.O_NOFOLLOW;
-  try {
-    const fd = openSync(path, flags);
-    if (fstatSync(fd).isFIFO()) return fd;
-    closeSync(fd);
-  } catch {
-    // ENOENT: no owner process has run yet. ENXIO: it died.
-  }
-  return undefined;
-}
+/** Resolves to false if no process reads the pipe. */
+const writeLines = ({ path }: GuardOwnerConfig, lines: readonly string[]): Promise<boolean> =>
+  callBlocking("writeToPipe", path, lines, STARTS_WITHIN_MS);
 
-export function isGuardOwnerAlive({ path }: GuardOwnerConfig): boolean {
-  const fd = openPipe(path);
-  if (fd === undefined) return false;
-  closeSync(fd);
-  return true;
-}
+export const isGuardOwnerAlive = (config: GuardOwnerConfig): Promise<boolean> =>
+  writeLines(config, []);
 
-/**
- * Starts an owner process if none is running. Resolves to the pipe's fd once it reads, or undefined
- * on timeout.
- */
-async function connectToOwner(
-  config: GuardOwnerConfig,
-  runner: Runner,
-): Promise<number | undefined> {
-  const running = openPipe(config.path);
-  if (running !== undefined) return running;
+async function spawnOwner(config: GuardOwnerConfig, runner: Runner): Promise<void> {
   endStrays(config);
   // The agent's user can replace the file, so it is opened only with that user's rights.
   const asAgent =
@@ -89,14 +59,11 @@ async function connectToOwner(
         ];
   const { tcp = [], udp = [] } = config.ports ?? {};
   const reserved = reservePorts({ tcp: [...FREED_FDS.map(() => 0), ...tcp], udp, uid: config.uid });
-  runner.detach([...asAgent, "sh", "-c", SCRIPT, "sh", config.path], reserved);
-  for (const fd of reserved) closeListener(fd); // Deno's closeSync() handles only descriptors opened by node:fs
-  for (let waitedMs = 0; waitedMs < STARTS_WITHIN_MS; waitedMs += POLL_MS) {
-    await wait(POLL_MS);
-    const fd = openPipe(config.path);
-    if (fd !== undefined) return fd;
+  try {
+    await runner.detach([...asAgent, "sh", "-c", SCRIPT, "sh", config.path], reserved);
+  } finally {
+    for (const fd of reserved) closeListener(fd); // Deno's closeSync() handles only descriptors opened by node:fs
   }
-  return undefined;
 }
 
 /**
@@ -121,41 +88,25 @@ export const startGuardOwner = (
   runner: Runner,
 ): Promise<Result<void, string>> => sendToGuardOwner(config, [], runner);
 
-/** A long line may take several writes, and no other line must come between them. */
-const writes = new Serial();
-
-/** Resolves when all lines are written to the pipe, which may be before they are executed. */
+/**
+ * Starts an owner process if none is running. Resolves when all lines are written to the pipe, which
+ * may be before they are executed.
+ */
 export async function sendToGuardOwner(
   config: GuardOwnerConfig,
   lines: readonly string[],
   runner: Runner,
 ): Promise<Result<void, string>> {
-  const fd = await connectToOwner(config, runner);
-  if (fd === undefined)
-    return err(`the process that holds the guard did not start within ${STARTS_WITHIN_MS} ms`);
-  try {
-    for (const line of lines) await writes.run(() => writeLine(fd, line));
-    return ok(undefined);
-  } catch (error) {
-    return err(`the process that holds the guard ended: ${String(error)}`);
-  } finally {
-    closeSync(fd);
-  }
-}
-
-async function writeLine(fd: number, line: string): Promise<void> {
-  let left = Buffer.from(`${line}\n`);
-  for (let waitedMs = 0; ; waitedMs += POLL_MS) {
+  for (let waitedMs = 0; waitedMs <= STARTS_WITHIN_MS; waitedMs += POLL_MS) {
     try {
-      // A nearly full pipe accepts only part of a write longer than PIPE_BUF.
-      while (left.length > 0) left = left.subarray(writeSync(fd, left));
-      return;
+      if (await writeLines(config, lines)) return ok(undefined);
     } catch (error) {
-      const isFull = (error as NodeJS.ErrnoException).code === "EAGAIN";
-      if (!isFull || waitedMs > STARTS_WITHIN_MS) throw error;
-      await wait(POLL_MS);
+      return err(`the process that holds the guard ended: ${String(error)}`);
     }
+    if (waitedMs === 0) await spawnOwner(config, runner);
+    await wait(POLL_MS);
   }
+  return err(`the process that holds the guard did not start within ${STARTS_WITHIN_MS} ms`);
 }
 
 /** Stops the owner process, which removes the guard. */
@@ -164,7 +115,7 @@ export async function stopGuardOwner(
   runner: Runner,
 ): Promise<Result<void, string>> {
   endStrays(config);
-  return isGuardOwnerAlive(config)
+  return (await isGuardOwnerAlive(config))
     ? await sendToGuardOwner(config, ["quit"], runner)
     : ok(undefined);
 }

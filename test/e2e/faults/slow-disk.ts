@@ -2,6 +2,7 @@
 // /etc and firewall programs. The agent's cgroups limit its page cache and throttle its reads.
 import { existsSync, mkdirSync, readFileSync, rmdirSync, writeFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
+import { readLink } from "#agent/io/host-files.ts";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { eventually, type Hosts } from "#test/support/hosts/hosts.ts";
 
@@ -56,18 +57,35 @@ export class SlowDisk {
       PATH=${disk}/bin:$PATH; exec >>${disk}/agent.log 2>&1`;
   }
 
-  /** Evicts all that the kernel can of the agent's cache, and completes no read or write during `work`. */
-  async paused(work: () => Promise<unknown>): Promise<void> {
+  /** Completes no write during `work`. */
+  async frozen(work: () => Promise<unknown>): Promise<void> {
     await shell(`fsfreeze -f ${this.directory}`);
     try {
-      this.#throttle("read_bps", 1);
-      writeFileSync(`${this.#cgroup("memory")}/memory.force_empty`, "1");
-      await shell(`blockdev --flushbufs $(findmnt -no SOURCE ${this.directory})`);
       await work();
     } finally {
-      this.#throttle("read_bps", 0);
       await shell(`fsfreeze -u ${this.directory}`);
     }
+  }
+
+  /** Evicts all that the kernel can of the agent's cache, and completes no read or write during `work`. */
+  paused(work: () => Promise<unknown>): Promise<void> {
+    return this.frozen(async () => {
+      try {
+        this.#throttle("read_bps", 1);
+        writeFileSync(`${this.#cgroup("memory")}/memory.force_empty`, "1");
+        await shell(`blockdev --flushbufs $(findmnt -no SOURCE ${this.directory})`);
+        await work();
+      } finally {
+        this.#throttle("read_bps", 0);
+      }
+    });
+  }
+
+  /** Replaces a file of this disk with a copy that is in no cache. */
+  async install(source: string, name: string): Promise<void> {
+    const path = `${this.directory}/${name}`;
+    await shell(`cp -L ${source} ${path}.new; mv ${path}.new ${path}; sync ${path}
+      dd if=${path} iflag=nocache count=0`);
   }
 
   /** Leaves the agent `cacheBytes` beyond the memory that the kernel cannot reclaim. */
@@ -88,6 +106,12 @@ export class SlowDisk {
       writeFileSync(`${memory}/memory.limit_in_bytes`, "-1");
       this.#throttle("read_iops", 0);
     }
+  }
+
+  /** The pids in its cgroups whose executable is this file of the disk. */
+  processesRunning(name: string): readonly string[] {
+    const pids = readFileSync(`${this.#cgroup("memory")}/cgroup.procs`, "utf8").split("\n");
+    return pids.filter((pid) => readLink(`/proc/${pid}/exe`) === `${this.directory}/${name}`);
   }
 
   /** Ends the processes in its cgroups, which the agent started. */

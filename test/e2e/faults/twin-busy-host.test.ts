@@ -1,7 +1,7 @@
 // The mesh must keep every connection that its twin keeps (twin-lab.ts) while host b lacks disk,
 // memory or CPU. No call, gossip probe or watchdog ping may wait for the disk.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { readFileSync } from "node:fs";
+import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
@@ -9,7 +9,7 @@ import { UID } from "#test/e2e/support/ports.ts";
 import { timed } from "#test/e2e/support/timed.ts";
 import { isFullTier } from "#test/support/base/full-tier.ts";
 import { isSkipped, NEEDS_EXECUTABLE } from "#test/support/base/skip.ts";
-import { canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { NEEDS_DISK_CGROUPS, SlowDisk } from "./slow-disk.ts";
 import { TwinLab } from "./twin-lab.ts";
 
@@ -17,6 +17,8 @@ const SUITE = "twin-busy-host";
 const FAULT_MS = 15_000;
 /** Far above the delays of a busy test machine, and far below a wait for the paused disk. */
 const WAIT_MS_MAX = 5_000;
+/** Still above the watchdog's limit. */
+const SHORT_FAULT_MS = 10_000;
 const LIMIT_MS = 300_000;
 const NO_LOSSES = { withoutMesh: [], onlyWithMesh: [] };
 const unitSetting = (name: string): string =>
@@ -32,6 +34,49 @@ spec:
   lua:
     inlineCode: |
       function envoy_on_request(request) request:headers():add("x-run", "${run}") end`;
+
+const TLS_SERVICE = `
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: { name: secure }
+spec:
+  hosts: [secure.test]
+  resolution: STATIC
+  ports: [{ number: 80, name: http, protocol: HTTP, targetPort: 8443 }]
+  endpoints: [{ address: ${ADDRESS.c} }]
+---
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: { name: secure }
+spec:
+  host: secure.test
+  trafficPolicy:
+    connectionPool: { tcp: { connectTimeout: 60s } }
+    tls: { mode: SIMPLE, sni: secure.test, caCertificates: /etc/secure-ca.pem }`;
+
+/** The first to need /etc/hosts. */
+const NAMED_SERVICE = `
+apiVersion: networking.istio.io/v1
+kind: ServiceEntry
+metadata: { name: named }
+spec: { hosts: [named.test], resolution: DNS, ports: [{ number: 80, name: http, protocol: HTTP }] }`;
+
+/** The first to need /etc/passwd, and a second `nft -i` process. */
+const OPEN_WORKLOAD = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: open }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { user: client }
+  services: [{ name: open, ports: [{ port: 7701, protocol: TCP, whileAgentIsDown: OPEN }] }]`;
+
+const ADOPTED_WORKLOAD = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: adopted }
+spec: { hosts: [b], serviceAccount: backend, process: { uid: ${UID.secureOne} } }`;
 
 const canTest =
   isFullTier && (await canRun(SUITE)) && !isSkipped(SUITE, NEEDS_EXECUTABLE ?? NEEDS_DISK_CGROUPS);
@@ -49,11 +94,19 @@ timed(canTest, "on a busy host, the mesh keeps what its twin keeps", () => {
     // The guard's holder reads a pipe in the state directory, which now moves.
     await mesh.redirect("b", "remove");
     await disk.create(mesh.executable ?? "", stateDir);
-    await runOrThrow(["ln", "-sf", `${disk.directory}/state/admin.sock`, stateDir]);
+    // In place of /run, which is on no disk.
+    const socket = `${mesh.stateOf("run")}/admin.sock`;
+    await runOrThrow(["install", "-d", "-o", `${UID.agent}`, mesh.stateOf("run")]);
+    await runOrThrow(["ln", "-sf", socket, stateDir]);
     // One core, as on a small VM, and the priority of the unit.
     const limits = `taskset -pc 0 $$; renice ${unitSetting("Nice")} $$`;
     mesh.hosts.mountCgroups = `${limits}; ${disk.enter(stateDir)}`;
-    mesh.useCommand("b", [`${disk.directory}/meshctl`]);
+    mesh.useCommand("b", [
+      "sh",
+      "-c",
+      `exec ${disk.directory}/meshctl "$@" --admin-socket ${socket}`,
+      "sh",
+    ]);
     mesh.startAgent("b");
     mesh.hosts.mountCgroups = undefined;
     await mesh.untilServing("b");
@@ -61,6 +114,9 @@ timed(canTest, "on a busy host, the mesh keeps what its twin keeps", () => {
       "host a sees b",
       () => !/host is down(?!.*host is up)/s.test(mesh.log("agent-a")),
     );
+    // Otherwise the waits show mainly how long the client's agent queues for a core.
+    const threads = readdirSync(`/proc/${(await mesh.untilServing("a")).pid}/task`);
+    await runOrThrow(["sh", "-c", `renice ${unitSetting("Nice")} ${threads.join(" ")} || true`]);
     await sleep(6_000); // until the agent has trimmed its memory
   }, LIMIT_MS);
   afterAll(async () => {
@@ -78,7 +134,10 @@ timed(canTest, "on a busy host, the mesh keeps what its twin keeps", () => {
   }
 
   /** The main thread serves the status, and also responds to gossip and feeds the watchdog. */
-  async function expectUnharmed(fault: () => Promise<unknown>): Promise<void> {
+  async function expectUnharmed(
+    fault: () => Promise<unknown>,
+    work: () => Promise<unknown> = giveWork,
+  ): Promise<void> {
     const logged = mesh.log("agent-a").length;
     let mainThreadMs = 0;
     const losses = await twin.lossesThrough(async () => {
@@ -86,7 +145,7 @@ timed(canTest, "on a busy host, the mesh keeps what its twin keeps", () => {
       const done = fault().finally(() => {
         isOver = true;
       });
-      const worked = sleep(2_000).then(giveWork);
+      const worked = sleep(2_000).then(work);
       for (; !isOver; await sleep(200)) {
         const startMs = performance.now();
         await mesh.status("b");
@@ -101,7 +160,7 @@ timed(canTest, "on a busy host, the mesh keeps what its twin keeps", () => {
         .slice(logged)
         .match(/host is down/g) ?? [];
     console.log(
-      `longest wait: ${withMesh} ms, ${withoutMesh} ms without the mesh, ${mainThreadMs} ms for the status; marked down ${verdicts.length} times; RSS ${Math.round(mesh.rssOf("b") / 1e6)} MB`,
+      `longest wait: ${withMesh} ms, ${withoutMesh} ms without the mesh, ${mainThreadMs} ms for the status; marked down ${verdicts.length} times`,
     );
     expect(losses).toEqual(NO_LOSSES);
     expect(verdicts).toBeEmpty();
@@ -111,7 +170,71 @@ timed(canTest, "on a busy host, the mesh keeps what its twin keeps", () => {
 
   test(
     "the page cache is dropped, and the disk pauses for 15 s",
-    () => expectUnharmed(() => disk.paused(() => sleep(FAULT_MS))),
+    () =>
+      expectUnharmed(() =>
+        disk.paused(async () => {
+          await sleep(FAULT_MS);
+          // A child that waits in execve(2) would keep the agent's closed connections open.
+          expect(disk.processesRunning("meshctl")).toHaveLength(1);
+        }),
+      ),
+    LIMIT_MS,
+  );
+
+  const shortPause = () => disk.paused(() => sleep(SHORT_FAULT_MS));
+
+  test(
+    "a CA file, /etc/hosts and /etc/passwd are first needed while the disk is paused",
+    async () => {
+      const [key, certificate] = ["key", "pem"].map(
+        (end) => `${mesh.hosts.directory}/secure.${end}`,
+      );
+      const subject = "-subj /CN=secure -addext subjectAltName=DNS:secure.test";
+      const request = `openssl req -x509 -newkey rsa:2048 -nodes ${subject} -keyout ${key} -out ${certificate}`;
+      await runOrThrow(request.split(" "));
+      const server = `openssl s_server -quiet -www -accept 8443 -key ${key} -cert ${certificate}`;
+      mesh.hosts.spawn("c", server.split(" "), { uid: 0, log: "secure" });
+      await disk.install(`${certificate}`, "etc/secure-ca.pem");
+      await disk.install(`${disk.directory}/etc/hosts`, "etc/hosts");
+      await mesh.apply(TLS_SERVICE);
+      const curl = ["curl", "-sS", "-w", "%{http_code}", "-o", "/dev/null", "http://secure.test"];
+      await expectUnharmed(shortPause, async () => {
+        const [call] = await Promise.all([
+          mesh.hosts.run("b", curl, { uid: UID.backend }, 60_000),
+          mesh.apply(`${NAMED_SERVICE}\n---${OPEN_WORKLOAD}`),
+        ]);
+        expect(call).toMatchObject({ stdout: "200" });
+      });
+    },
+    LIMIT_MS,
+  );
+
+  test(
+    "a step of an adoption is confirmed while the disk completes no write",
+    async () => {
+      const file = `${mesh.hosts.directory}/adopted.yaml`;
+      writeFileSync(file, ADOPTED_WORKLOAD);
+      await expectUnharmed(
+        async () => {
+          const isArmed = () =>
+            readdirSync(`${disk.directory}/state`).some((name) => name.endsWith(".armed"));
+          await eventually("the undo is armed", isArmed, 30_000);
+          await disk.frozen(() => sleep(FAULT_MS));
+        },
+        async () => {
+          const { stderr } = await mesh.operate(
+            "adopt",
+            "--apply",
+            "--yes",
+            "-f",
+            file,
+            "--stage-duration",
+            "3s",
+          );
+          expect(stderr).toContain("promoted, but not verified"); // the workload has no traffic
+        },
+      );
+    },
     LIMIT_MS,
   );
 
@@ -132,6 +255,17 @@ timed(canTest, "on a busy host, the mesh keeps what its twin keeps", () => {
         await sleep(FAULT_MS);
         for (const child of busy) child.kill("SIGKILL");
       }),
+    LIMIT_MS,
+  );
+
+  test(
+    "an upgrade starts a new executable while the disk is paused",
+    async () => {
+      await disk.install(mesh.executable ?? "", "meshctl");
+      await expectUnharmed(shortPause, async () =>
+        expect(await mesh.upgrade("b")).toMatchObject({ code: 0 }),
+      );
+    },
     LIMIT_MS,
   );
 
