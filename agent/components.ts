@@ -225,6 +225,7 @@ function watchCredentials(core: Core, threads: DataThreads): CredentialWatcher {
     watcher.useUnstored(unstored);
     threads.publishUnstoredFiles(unstored);
   });
+  readOrderedCredentials(core.files); // so that the first gateway does not wait for the disk
   void storedChallengePaths(core.files).then((paths) => watcher.watch(paths.map((path) => [path])));
   return watcher;
 }

@@ -12,46 +12,44 @@ export class ContainerCgroups {
   readonly #files: StateFiles;
   #mounts: CgroupMounts | undefined;
   /** By the container's name. */
-  #paths: ReadonlyMap<string, string> | undefined;
+  #paths: ReadonlyMap<string, string>;
 
   constructor(files: StateFiles, mounts?: CgroupMounts) {
     this.#files = files;
     this.#mounts = mounts;
+    this.#paths = readPaths(files);
   }
 
   /** Returns undefined if the container has an address or is not running. */
   of(container: string): string | undefined {
-    const path = this.#known.get(container);
+    const path = this.#paths.get(container);
     return path !== undefined && this.#exists(path) ? path : undefined;
   }
 
   /** A container that is missing from `reported` keeps its entry, because a runtime that restarts reports nothing for a while. */
   update(reported: readonly (readonly [name: string, path: string])[]): void {
     const reportedPaths = new Set(reported.map(([, path]) => path));
-    const kept = [...this.#known].filter(
+    const kept = [...this.#paths].filter(
       ([, path]) => !reportedPaths.has(path) && this.#exists(path),
     );
-    const before = textOf(this.#known);
+    const before = textOf(this.#paths);
     this.#paths = new Map([...kept, ...reported].filter(([, path]) => isCgroupPath(path)));
     const text = textOf(this.#paths);
     if (text !== before) void this.#files.store(FILE, text);
-  }
-
-  get #known(): ReadonlyMap<string, string> {
-    try {
-      this.#paths ??= new Map(
-        Object.entries(JSON.parse(this.#files.readSync(FILE)) as Record<string, string>),
-      );
-    } catch {
-      this.#paths = new Map(); // no container was reported yet
-    }
-    return this.#paths;
   }
 
   #exists(path: string): boolean {
     this.#mounts ??= cgroupMounts();
     const { unified, freezer } = this.#mounts;
     return [unified, freezer].some((root) => root !== undefined && existsSync(`${root}/${path}`));
+  }
+}
+
+function readPaths(files: StateFiles): ReadonlyMap<string, string> {
+  try {
+    return new Map(Object.entries(JSON.parse(files.readSync(FILE)) as Record<string, string>));
+  } catch {
+    return new Map(); // no container was reported yet
   }
 }
 
