@@ -170,18 +170,9 @@ timed(canTest, "on a busy host, the mesh keeps what its twin keeps", () => {
 
   test(
     "the page cache is dropped, and the disk pauses for 15 s",
-    () =>
-      expectUnharmed(() =>
-        disk.paused(async () => {
-          await sleep(FAULT_MS);
-          // A child that waits in execve(2) would keep the agent's closed connections open.
-          expect(disk.processesRunning("meshctl")).toHaveLength(1);
-        }),
-      ),
+    () => expectUnharmed(() => disk.paused(() => sleep(FAULT_MS))),
     LIMIT_MS,
   );
-
-  const shortPause = () => disk.paused(() => sleep(SHORT_FAULT_MS));
 
   test(
     "a CA file, /etc/hosts and /etc/passwd are first needed while the disk is paused",
@@ -198,13 +189,16 @@ timed(canTest, "on a busy host, the mesh keeps what its twin keeps", () => {
       await disk.install(`${disk.directory}/etc/hosts`, "etc/hosts");
       await mesh.apply(TLS_SERVICE);
       const curl = ["curl", "-sS", "-w", "%{http_code}", "-o", "/dev/null", "http://secure.test"];
-      await expectUnharmed(shortPause, async () => {
-        const [call] = await Promise.all([
-          mesh.hosts.run("b", curl, { uid: UID.backend }, 60_000),
-          mesh.apply(`${NAMED_SERVICE}\n---${OPEN_WORKLOAD}`),
-        ]);
-        expect(call).toMatchObject({ stdout: "200" });
-      });
+      await expectUnharmed(
+        () => disk.paused(() => sleep(SHORT_FAULT_MS)),
+        async () => {
+          const [call] = await Promise.all([
+            mesh.hosts.run("b", curl, { uid: UID.backend }, 60_000),
+            mesh.apply(`${NAMED_SERVICE}\n---${OPEN_WORKLOAD}`),
+          ]);
+          expect(call).toMatchObject({ stdout: "200" });
+        },
+      );
     },
     LIMIT_MS,
   );
@@ -262,7 +256,13 @@ timed(canTest, "on a busy host, the mesh keeps what its twin keeps", () => {
     "an upgrade starts a new executable while the disk is paused",
     async () => {
       await disk.install(mesh.executable ?? "", "meshctl");
-      await expectUnharmed(shortPause, async () =>
+      const pause = () =>
+        disk.paused(async () => {
+          await sleep(SHORT_FAULT_MS);
+          // A child that waits in execve(2) would keep the agent's closed connections open.
+          expect(disk.processesRunning("meshctl (deleted)")).toHaveLength(1);
+        });
+      await expectUnharmed(pause, async () =>
         expect(await mesh.upgrade("b")).toMatchObject({ code: 0 }),
       );
     },
