@@ -103,6 +103,6 @@ export function spawn(
     { ...process.options, argv: [file, ...args], env, files },
     runMeshctl,
   );
-  started.once("exit", (status) => thread.post(() => child.emit("exit", status)));
+  started.once("exit", (status) => thread.post(() => child.emit("close", status)));
   return Object.assign(child, { pid: started.pid, kill: (signal: string) => started.kill(signal) });
 }
