@@ -120,16 +120,17 @@ export class RelayHandover {
   }
 
   #storeFor(plane: DataPlane, notifySocket: string): StoreRelays {
-    const { loop } = this.#deps;
+    const { loop, send } = this.#deps;
     const fdPassing = new FdPassing(loop.scratch);
     return (relays) => {
       const records = relays.map((relay) => this.#withOriginalDestination(plane, relay));
       const fd = fdPassing.store(records, notifierOf(loop, notifySocket));
       if (fd === undefined) return undefined;
       loop.hold(fd); // so that it is discarded if this thread dies
-      return () => {
+      send({ type: "batch_stored", fd });
+      return (hasMoved) => {
         loop.unwatch(fd);
-        fdPassing.discard(fd);
+        send({ type: "batch_released", fd, hasMoved });
       };
     };
   }

@@ -42,6 +42,8 @@ export interface MovedLink {
   readonly hasPeerEnded: boolean;
   /** False if the move is unplanned: the connection broke, or this agent was killed. */
   readonly isAnnounced: boolean;
+  /** True once a checkpoint exists. The peer then waits for the next process if this one dies. */
+  readonly isCheckpointed: boolean;
   /** The secret of the link's last session, if that was reset or replaced. The peer may still use it. */
   readonly lostSession?: string | undefined;
 }
@@ -160,8 +162,8 @@ export interface LinkClaim extends Pick<MovedLink, "peer" | "lostSession"> {
 }
 
 /**
- * The result of a search that yields no relay. `other_thread`: a new session can reach the link.
- * `unreachable`: an exiting thread or an old process may have it.
+ * The result of a search that yields no relay. `other_thread`: a new session can reach the link, in
+ * this process or the next. `unreachable`: an exiting thread or an old process may have it.
  */
 export type LinkHolder = "none" | "other_thread" | "unreachable";
 
@@ -169,6 +171,30 @@ export type LinkHolder = "none" | "other_thread" | "unreachable";
 export function claimKeyOf({ down: { end } }: MovedRelay): string | undefined {
   if (end.is !== "link" || end.target !== undefined || end.ownEnd === "sent") return undefined;
   return claimKey(end.id, end.peer);
+}
+
+/**
+ * Returns the checkpoint of a parked relay, or undefined if it is ending. Its buffered bytes count as
+ * not yet read, so catchUp() finds them lost unless a later owner has written them.
+ */
+export function checkpointOf(
+  relay: MovedRelay,
+  countersOf: (socket: MovedSocket) => SocketCounters | undefined,
+): MovedRelay | undefined {
+  const rewound = ({ end, unsent, unread, sentBytes }: MovedSide, other: MovedSide) => {
+    const bytes = unread.length + other.unsent.length;
+    const side = { unsent: NO_BYTES, unread: NO_BYTES, sentBytes: sentBytes - unsent.length };
+    if (end.is === "socket") {
+      const now = countersOf(end);
+      return now && { ...side, end: { ...end, counters: { ...now, read: now.read - bytes } } };
+    }
+    if (end.ownEnd === "sent") return undefined;
+    // The peer repeats its end. It must not reach the app before the offsets are compared.
+    const unplanned = { hasPeerEnded: false, isAnnounced: false, lostSession: undefined };
+    return { ...side, end: { ...end, ...unplanned, received: end.received - bytes } };
+  };
+  const [down, up] = [rewound(relay.down, relay.up), rewound(relay.up, relay.down)];
+  return down && up && { ...relay, down, up };
 }
 
 /**

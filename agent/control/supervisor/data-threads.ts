@@ -344,6 +344,8 @@ export class DataThreads {
         this.#autoscaler?.onMessage(thread, message);
         return;
       case "parked":
+      case "batch_stored":
+      case "batch_released":
       case "claim":
       case "only_movable":
       case "peer_probed":

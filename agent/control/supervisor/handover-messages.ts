@@ -26,6 +26,9 @@ export type HandoverToThread =
 
 export type HandoverFromThread =
   | { readonly type: "parked"; readonly relay: MovedRelay }
+  /** A batch of checkpoints. After `batch_released`, the main thread discards it. */
+  | { readonly type: "batch_stored"; readonly fd: number }
+  | { readonly type: "batch_released"; readonly fd: number; readonly hasMoved: boolean }
   | { readonly type: "claim"; readonly requestId: number; readonly claim: LinkClaim }
   /** The reply to `release_link`. It follows the `parked` of that relay. */
   | { readonly type: "link_released"; readonly requestId: number; readonly holder: LinkHolder }

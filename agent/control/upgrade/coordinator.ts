@@ -9,12 +9,14 @@ import type { SharedSlots } from "#agent/base/slots.ts";
 import type { GossipPool } from "#agent/control/gossip/gossip-pool.ts";
 import { AGENT_VERSION } from "#agent/control/state/options.ts";
 import type { Subsystem, Subsystems } from "#agent/control/state/subsystem.ts";
+import { isRunning } from "#agent/io/host-files.ts";
 import { OWN_FILE } from "#agent/io/own-command.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import { findBuilds, signalProcess } from "#agent/os/process/builds.ts";
 import {
   managerEnv,
   type NamedDescriptor,
+  type Notifier,
   type ServiceManager,
 } from "#agent/os/process/sd-notify.ts";
 import {
@@ -30,6 +32,7 @@ import { Upgrade } from "./upgrade.ts";
 
 export interface CoordinatorDeps extends Omit<GenerationsDeps, "build" | "isManaged"> {
   readonly manager: ServiceManager;
+  readonly notifier: Notifier | undefined;
   /** Undefined unless an upgrade started this process. */
   readonly predecessor: Predecessor | undefined;
   /** Descriptors that systemd stored or the predecessor passed. */
@@ -69,6 +72,7 @@ export class UpgradeCoordinator implements Subsystem {
         ...deps,
         slots,
         threads: () => threads.all,
+        isStopping: () => subsystems.isStopping,
         hasOldProcesses: () => !this.generations.older.isEmpty,
       },
     );
@@ -133,9 +137,9 @@ export class UpgradeCoordinator implements Subsystem {
     this.#deps.threads.resume();
   }
 
-  handOver(): void {
+  handOver(pid: number): void {
     this.generations.older.detach("replaced");
-    this.generations.own.begin();
+    this.generations.own.begin(() => isRunning(pid));
   }
 
   /** Resolves when a successor has taken over and this process's last connection has ended. */

@@ -55,6 +55,7 @@ class World {
   state: SharedState = { keys: keysOf("one"), sources: sourcesOf("a", "b"), accessLog: "off" };
   compiler: "works" | "fails" | "hangs" = "works";
   isSilent = false;
+  isSuccessorRunning = true;
   /** Closes the newest channel, as the kernel does when the agent dies. */
   killAgent = (): void => {};
   #accept: ((channel: LineChannel<FromOldProcess>) => LineEvents<ToOldProcess>) | undefined;
@@ -88,7 +89,7 @@ class World {
     this.table.counter("calls").add(100);
     this.old.slots.write(0, 3);
     this.process.open();
-    this.process.begin();
+    this.process.begin(() => this.isSuccessorRunning);
   }
 
   startAgent() {
@@ -248,14 +249,22 @@ test.each(["reports", "applies"])("an old process that no longer %s is killed", 
   expect(world.events.at(-1)).toBe("kill 42");
 });
 
-test("under systemd an old process exits when the serving agent dies", async () => {
+test("under systemd an old process exits when the serving agent dies, and resets no relay", async () => {
   const world = new World();
   world.startAgent();
   await world.pass(100);
   world.killAgent();
   await world.pass(300);
   await world.process.abandoned;
-  expect(world.events.at(-1)).toBe("cut");
+  expect(world.events).not.toContain("cut");
+});
+
+test("under systemd an old process exits when its successor dies before connecting", async () => {
+  const world = new World();
+  world.isSuccessorRunning = false;
+  await world.pass(2_000);
+  await world.process.abandoned;
+  expect(world.events).not.toContain("cut");
 });
 
 test.each(["older", "dead without systemd"])(

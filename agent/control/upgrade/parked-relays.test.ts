@@ -17,6 +17,8 @@ function parking() {
       probe() {},
       slots: { add: () => 0 },
       adopt: () => false,
+      isStopping: () => false,
+      checkpoint: () => undefined,
       release: () => ({ cancel() {} }),
       drop: ({ down }) => void dropped.push(down.end.peerAddress),
     },

@@ -25,6 +25,10 @@ export interface ParkedRelaysDeps extends PeerWaitsDeps {
   release(claim: LinkClaim, done: (holder: LinkHolder) => void): Timer;
   /** Resets the relay's sockets. `reason` is a label of ironmesh_connections_lost_total. */
   drop(relay: MovedRelay, reason: string): void;
+  /** True from the start of a shutdown, although this process may still serve. */
+  isStopping(): boolean;
+  /** Stores checkpoints in case of a kill. Returns a function that releases them, or undefined. */
+  checkpoint(relays: readonly MovedRelay[]): (() => void) | undefined;
 }
 
 /** Sends relays to the next process, and closes our descriptors of those that were sent. */
@@ -46,6 +50,8 @@ const CLAIM_MS = 2_000;
 /** Paces the dials of a peer whose stream may be in an old process. */
 const REDIAL_MS = 100;
 const RETRY_MS = 20;
+/** Most relays leave sooner, and their last owner's checkpoint is retained for longer. */
+const CHECKPOINT_MS = 1_000;
 /** Limits of one batch. */
 const RELAYS_MAX = 126;
 const BYTES_MAX = 16 << 20;
@@ -54,6 +60,8 @@ interface Parked {
   readonly relay: MovedRelay;
   readonly key: string | undefined;
   limit?: Timer;
+  /** The batch with its checkpoint, and the number of its relays that are still parked. */
+  batch?: { size: number; release(): void };
 }
 
 export class ParkedRelays {
@@ -67,6 +75,7 @@ export class ParkedRelays {
   #bytes = 0;
   #state: "holding" | "serving" | PassOn = "holding";
   #retry: Timer | undefined;
+  #checkpointDue: Timer | undefined;
 
   constructor({ relaysMax }: { readonly relaysMax: number }, deps: ParkedRelaysDeps) {
     this.#deps = deps;
@@ -93,6 +102,20 @@ export class ParkedRelays {
     if (key !== undefined) this.#byKey.set(key, parked);
     this.#count(relay, 1);
     if (key === undefined || this.#state !== "serving") this.#flushAfter(0);
+    this.#checkpointDue ??= this.#deps.timers.after(CHECKPOINT_MS, () => this.checkpoint());
+  }
+
+  /** Stores a checkpoint of each relay that has none. */
+  checkpoint(): void {
+    this.#checkpointDue?.cancel();
+    this.#checkpointDue = undefined;
+    if (typeof this.#state === "function") return; // the manager ignores a replaced process
+    for (const members of batchesOf([...this.#all.all()].filter(({ batch }) => !batch))) {
+      const release = this.#deps.checkpoint(members.map(({ relay }) => relay));
+      if (release === undefined) return;
+      const batch = { size: members.length, release };
+      for (const parked of members) parked.batch = batch;
+    }
   }
 
   /** No relay can resume while this agent starts or stops, so that time counts as an outage. */
@@ -151,7 +174,13 @@ export class ParkedRelays {
     const fail = (holder: LinkHolder): void => void this.#takeClaim(key)?.(holder);
     fail("unreachable");
     const waits = [this.#deps.timers.after(CLAIM_MS, () => fail("unreachable"))];
-    this.#claims.set(key, { reply, waits });
+    // Only the process that stays can tell that a stream is unknown. The store may have it.
+    const isLeaving = (): boolean => this.#state !== "serving" || this.#deps.isStopping();
+    const replyOrRedirect: ClaimReply = (found) =>
+      reply(
+        typeof found === "string" && claim.id !== undefined && isLeaving() ? "other_thread" : found,
+      );
+    this.#claims.set(key, { reply: replyOrRedirect, waits });
     if (this.#state !== "serving") return;
     const parked = this.#byKey.get(key);
     if (parked !== undefined) {
@@ -245,6 +274,7 @@ export class ParkedRelays {
     this.#all.delete(callerOf(parked.relay), parked);
     if (parked.key !== undefined) this.#byKey.delete(parked.key);
     this.#count(parked.relay, -1);
+    if (parked.batch !== undefined && --parked.batch.size === 0) parked.batch.release();
   }
 }
 

@@ -17,6 +17,7 @@ import type {
 } from "#agent/control/supervisor/handover-messages.ts";
 import type { NamedDescriptor, Notifier } from "#agent/os/process/sd-notify.ts";
 import { FdPassing, RELAY_BATCH_FORMAT, STORED_RELAYS_NAME } from "#agent/os/tcp/fd-passing.ts";
+import { CheckpointStore } from "./checkpoint-store.ts";
 import { ParkedRelays } from "./parked-relays.ts";
 
 export interface HandoverThread {
@@ -32,9 +33,12 @@ export interface RelayMovesDeps {
   readonly timers: Timers;
   readonly log: Log;
   readonly slots: Slots;
+  /** Undefined without a service manager. */
+  readonly notifier: Pick<Notifier, "notify"> | undefined;
   threads(): readonly HandoverThread[];
   /** They may have outlived the predecessor. */
   hasOldProcesses(): boolean;
+  isStopping(): boolean;
 }
 
 /**
@@ -61,19 +65,21 @@ const QUIET_MS = 3_000;
 export class RelayMoves {
   readonly #deps: RelayMovesDeps;
   readonly #parked: ParkedRelays;
+  readonly #checkpoints: CheckpointStore;
   readonly #ready = new WeakSet<HandoverThread>();
   readonly #lost = new Map<string, number>();
   /** The handlers of `link_released`, by request id. */
   readonly #releases = new Map<number, (holder: LinkHolder) => void>();
   #releaseId = 0;
   #lazyFdPassing: FdPassing | undefined;
-  /** The mailbox of each old process. */
-  readonly #inboxes: Set<number>;
+  /** The mailbox of each old process, with the stored batches that it has sent. */
+  readonly #inboxes: Map<number, number[]>;
   #outbox: ReturnType<FdPassing["openMailbox"]>;
   readonly #poll: PeriodicTask;
   #receivedAtMs = 0;
   #nextThread = 0;
   #hasServed = false;
+  #areInboxesShutDown = false;
   /** Until then the upgrade may fail, so the inboxes still belong to the predecessor. */
   #hasSucceeded = false;
 
@@ -84,6 +90,7 @@ export class RelayMoves {
   ) {
     this.#deps = deps;
     this.#poll = new PeriodicTask({}, deps, () => this.#pollInboxes());
+    this.#checkpoints = new CheckpointStore({ ...deps, fdPassing: () => this.#fdPassing });
     this.#parked = new ParkedRelays(
       { relaysMax },
       {
@@ -93,6 +100,8 @@ export class RelayMoves {
         probe: (address) => this.#nextServing()?.handle.send({ type: "probe_peer", address }),
         adopt: (relay) => this.#adopt(relay),
         release: (claim, done) => this.#release(claim, done),
+        isStopping: deps.isStopping,
+        checkpoint: (relays) => this.#checkpoints.store(relays),
         drop: (relay, reason) => {
           this.#fdPassing.reset(relay);
           this.#countLost(reason, 1);
@@ -100,11 +109,19 @@ export class RelayMoves {
         },
       },
     );
-    this.#inboxes = new Set(kept.filter(({ name }) => name === MAILBOX).map(({ fd }) => fd));
+    this.#inboxes = new Map(kept.filter(({ name }) => name === MAILBOX).map(({ fd }) => [fd, []]));
     const stored = kept.filter(({ name }) => name === STORED_RELAYS_NAME).map(({ fd }) => fd);
-    if (stored.length === 0) return;
-    const { relays, lost } = this.#fdPassing.recover(stored);
-    deps.log.info("took over TCP connections of the previous process", {
+    this.#recover(stored);
+    this.#parked.checkpoint();
+    // An exact record is wrong once its relay continues, and a crash loop must not fill the store.
+    for (const fd of stored) this.#fdPassing.discard(fd);
+  }
+
+  #recover(batches: readonly number[]): void {
+    if (batches.length === 0) return;
+    const { relays, lost } = this.#fdPassing.recover(batches);
+    if (relays.length + lost === 0) return;
+    this.#deps.log.info("took over TCP connections of the previous process", {
       connections: relays.length,
     });
     for (const relay of relays) this.#parked.add(relay);
@@ -136,6 +153,14 @@ export class RelayMoves {
 
   onMessage(thread: HandoverThread, message: HandoverFromThread): void {
     if (message.type === "parked") this.#parked.add(message.relay);
+    else if (message.type === "batch_stored") this.#checkpoints.onStored(thread, message.fd);
+    else if (message.type === "batch_released")
+      // The manager ignores a replaced process, so the batch that repacks this one is not stored.
+      this.#checkpoints.onReleased(
+        thread,
+        message.fd,
+        message.hasMoved || this.#outbox !== undefined,
+      );
     else if (message.type === "only_movable") this.#ready.add(thread);
     else if (message.type === "peer_probed")
       this.#parked.waits.onProbed(message.address, message.result);
@@ -215,29 +240,35 @@ export class RelayMoves {
   #readInboxes(withinMs = READ_MS_MAX): void {
     if (!this.#hasSucceeded) return;
     const untilMs = this.#deps.clock.nowMs() + withinMs;
-    for (const inbox of this.#inboxes) this.#read(inbox, untilMs);
+    for (const [inbox, batches] of this.#inboxes) this.#read(inbox, batches, untilMs);
   }
 
-  #read(inbox: number, untilMs: number): void {
+  #read(inbox: number, batches: number[], untilMs: number): void {
     const { clock } = this.#deps;
     while (clock.nowMs() < untilMs) {
-      const relays = this.#fdPassing.receive(inbox);
-      if (relays === "closed") this.#close(inbox);
-      if (typeof relays === "string") return;
+      const message = this.#fdPassing.receive(inbox);
+      if (message === "closed") this.#onInboxClosed(inbox, batches);
+      if (typeof message === "string") return;
       this.#receivedAtMs = clock.nowMs();
-      for (const relay of relays) this.#parked.add(relay);
+      if (Array.isArray(message)) for (const relay of message) this.#parked.add(relay);
+      else batches.push(...message.batches);
     }
   }
 
-  #close(inbox: number): void {
+  /** If the old process was killed, its batches have the relays that it had not sent. */
+  #onInboxClosed(inbox: number, batches: readonly number[]): void {
     this.#fdPassing.close(inbox);
     this.#inboxes.delete(inbox);
+    if (this.#areInboxesShutDown) return; // it may be alive, and the next process reads the store
+    this.#recover(batches);
+    for (const fd of batches) this.#checkpoints.retain(fd);
   }
 
   #shutDownInboxes(): void {
     if (!this.#hasSucceeded) return;
+    this.#areInboxesShutDown = true;
     this.#poll.stop();
-    for (const inbox of this.#inboxes) this.#fdPassing.refuseMore(inbox);
+    for (const inbox of this.#inboxes.keys()) this.#fdPassing.refuseMore(inbox);
     this.#readInboxes(Number.POSITIVE_INFINITY);
   }
 
@@ -249,7 +280,8 @@ export class RelayMoves {
    */
   openMailbox(): readonly NamedDescriptor[] {
     this.#outbox = this.#fdPassing.openMailbox();
-    const readers = this.#outbox === undefined ? [] : [this.#outbox.reader, ...this.#inboxes];
+    const readers =
+      this.#outbox === undefined ? [] : [this.#outbox.reader, ...this.#inboxes.keys()];
     return readers.map((fd) => ({ name: MAILBOX, fd }));
   }
 
@@ -257,14 +289,18 @@ export class RelayMoves {
   settleMailbox(isInUse: boolean): void {
     if (this.#outbox === undefined) return;
     this.#fdPassing.close(this.#outbox.reader);
-    if (isInUse) return;
+    if (isInUse) {
+      // This precedes MAINPID, after which systemd no longer restarts the agent if we are killed.
+      this.#fdPassing.sendBatches(this.#outbox.writer, this.#checkpoints.all);
+      return;
+    }
     this.#fdPassing.close(this.#outbox.writer);
     this.#outbox = undefined;
   }
 
   /**
-   * For an upgrade. `drain` starts draining the threads. Resolves when they have drained and the
-   * successor has every relay.
+   * For an upgrade. `drain` starts draining the threads. Resolves when they have drained, and the
+   * successor has every relay and has had time to store its checkpoint.
    */
   async handOver(drain: () => Promise<void>): Promise<void> {
     const writer = this.#outbox?.writer;
@@ -272,7 +308,8 @@ export class RelayMoves {
     this.#parked.passOn((relays) => {
       const outcome = writer === undefined ? "failed" : this.#fdPassing.send(writer, relays);
       if (outcome === "sent") for (const relay of relays) this.#fdPassing.release(relay);
-      return outcome;
+      const isUnread = writer !== undefined && !this.#fdPassing.hasReader(writer);
+      return outcome === "failed" && isUnread ? "full" : outcome; // see #stopWithoutReader()
     });
     const drained = drain();
     if (writer === undefined) {
@@ -282,14 +319,25 @@ export class RelayMoves {
         "the new agent cannot take over TCP connections: they stay with this process",
       );
     } else {
-      for (const inbox of this.#inboxes) this.#close(inbox); // the successor reads them now
+      // The successor reads the inboxes now. It could not tell which relays are with us.
+      for (const fd of [...this.#inboxes].flat(2)) this.#fdPassing.close(fd);
+      this.#inboxes.clear();
       this.#broadcast({ type: "move_out", limitMs: undefined });
-      void this.#until(() => !this.#fdPassing.hasReader(writer), POLL_QUIET_MS).then(() =>
-        this.#broadcast({ type: "stop_moving" }),
-      );
+      void this.#stopWithoutReader(writer);
     }
     await drained;
-    await this.untilPassedOn();
+    await this.#until(() => this.isEmpty && this.#checkpoints.all.length === 0, POLL_QUIET_MS);
+  }
+
+  /**
+   * If the successor has died, this process exits before it resets a parked relay, and the next one
+   * finds the checkpoint.
+   */
+  async #stopWithoutReader(writer: number): Promise<void> {
+    await this.#until(() => !this.#fdPassing.hasReader(writer), POLL_QUIET_MS);
+    this.#broadcast({ type: "stop_moving" });
+    await this.#wait(QUIET_MS);
+    this.#parked.passOn(() => "failed");
   }
 
   /** After handOver(): resolves when no relay waits to be sent. */

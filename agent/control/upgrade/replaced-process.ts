@@ -3,7 +3,8 @@
 // configuration, and it reports its connections and metrics.
 //
 //   unattended --an agent connects--> following --that agent is replaced--> unattended --15 minutes--> cuts its connections
-//                                         \--that agent dies, or a version does not compile--> cuts its connections
+//                                         |--a version does not compile--> cuts its connections
+//                                         \--that agent dies under systemd--> exits
 import type { ConfigUnit } from "#agent/api/session/session.ts";
 import { type Clock, SLACK_MS, sleep, type Timer, type Timers, within } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
@@ -64,6 +65,8 @@ export class ReplacedProcess {
   #listener: { close(): void } | undefined;
   #agent: LineChannel<FromOldProcess> | undefined;
   #replacedMs: number | undefined;
+  /** Set until the successor connects. Afterwards its connection shows its death. */
+  #isSuccessorRunning: (() => boolean) | undefined;
   #unattended: Timer | undefined;
   readonly #reports: PeriodicTask;
   /** The count at the previous report, or `settled` once two reports agreed. */
@@ -100,11 +103,14 @@ export class ReplacedProcess {
   }
 
   /** Call when the successor serves. */
-  begin(): void {
+  begin(isSuccessorRunning: () => boolean): void {
     this.#replacedMs = this.#deps.clock.nowMs();
     this.#growth.take(this.#deps.series()); // the successor's counters begin at 0
     this.#begun.resolve();
-    if (this.#agent === undefined) this.#awaitAgent();
+    if (this.#agent === undefined) {
+      this.#isSuccessorRunning = isSuccessorRunning;
+      this.#awaitAgent();
+    }
     this.#report();
     this.#reports.start();
   }
@@ -123,6 +129,7 @@ export class ReplacedProcess {
 
   #accept(channel: LineChannel<FromOldProcess>): LineEvents<ToOldProcess> {
     this.#agent = channel;
+    this.#isSuccessorRunning = undefined;
     this.#unattended?.cancel();
     this.#report();
     let units = new Map<string, ConfigUnit>();
@@ -164,14 +171,17 @@ export class ReplacedProcess {
 
   #loseAgent(isExpected: boolean): void {
     this.#agent = undefined;
+    this.#isSuccessorRunning = undefined;
+    this.#unattended?.cancel();
     if (this.#replacedMs === undefined) return; // the upgrade is failing
     if (isExpected || !this.#config.isManaged) {
       this.#awaitAgent();
       return;
     }
     // The dead agent is a descendant of this process, so systemd misses its exit while this one
-    // lives. The restart would kill this process anyway.
-    this.#cut("the serving agent died", "systemd restarts the service");
+    // lives. Nothing is reset, because the next process continues the relays from their checkpoints.
+    const { connections } = this.#deps.usage;
+    this.#deps.log.error("the serving agent died: this old process exits", { connections });
     void sleep(this.#deps.timers, FLUSH_MS).then(this.#abandoned.resolve);
   }
 
@@ -190,6 +200,7 @@ export class ReplacedProcess {
   }
 
   #poll(): void {
+    if (this.#isSuccessorRunning?.() === false) this.#loseAgent(false);
     const { connections } = this.#deps.usage;
     // Report usage only once the count is stable. A relay in transit would count twice for a
     // second, and the successor could reject it.

@@ -13,7 +13,6 @@ import { FdPassing } from "./fd-passing.ts";
 const libc = openLibc();
 const scratch = { arena: mapArena(8_192), at: 0 };
 const DATA_AT = 4_096;
-const F_DUPFD_CLOEXEC = 1_030;
 const fdPassing = new FdPassing(scratch);
 const peers: Socket[] = [];
 afterEach(() => {
@@ -109,7 +108,6 @@ test("after a kill a relay is recovered once, and only if every byte read was al
     const [down, up] = [await pair(), await pair()];
     const record = relayOf(sideOf(down.fd, true), sideOf(up.fd, true));
     const stored = [store(record), store(record)];
-    const copy = libc.fcntl(stored[0] ?? -1, F_DUPFD_CLOEXEC, 0); // The service manager's copy.
     await new Promise((resolve) => down.peer.write("12345678", resolve));
     expect([read(down.fd, 5), write(up.fd, written)]).toEqual([5, written]);
     fdPassing.release(record);
@@ -120,8 +118,22 @@ test("after a kill a relay is recovered once, and only if every byte read was al
       fdPassing.reset(relay);
     }
     expect(await up.end).toBe("reset");
-    libc.close(copy);
+    for (const fd of stored) fdPassing.discard(fd);
   }
+});
+
+test("a stored batch outlasts its recovery, and yields no relay that this process has", async () => {
+  const [down, up] = [await pair(), await pair()];
+  const record = relayOf(sideOf(down.fd, true), sideOf(up.fd, true));
+  const stored = store(record);
+  expect(fdPassing.recover([stored]).relays).toEqual([]);
+  fdPassing.release(record);
+  for (let kills = 0; kills < 2; kills++) {
+    const { relays } = fdPassing.recover([stored]);
+    expect(relays).toHaveLength(1);
+    for (const relay of relays) fdPassing.release(relay);
+  }
+  fdPassing.discard(stored);
 });
 
 test("a stop job of the agent's unit is distinguished from a restart", () => {

@@ -2,15 +2,17 @@
 // message on a unix socket pair: a memfd with the records, followed by the relays' sockets. The
 // pair has no name, so only a process that was given one end can read it. Nothing is written to
 // disk. An upgrade passes the listeners in the same way (agent/os/process/successor.ts).
-import { readlinkSync } from "node:fs";
+import { readdirSync } from "node:fs";
 import { NO_BYTES } from "#agent/base/bytes.ts";
 import {
   catchUp,
+  checkpointOf,
   type MovedRelay,
   type MovedSide,
   mapSockets,
   socketsOf,
 } from "#agent/base/net/relay-state.ts";
+import { readLink } from "#agent/io/host-files.ts";
 import { moreLibc, readCounters, resetShared, type Scratch } from "#agent/os/loop/shared-socket.ts";
 import {
   createMemoryFile,
@@ -53,6 +55,10 @@ const IOVEC_AT = 64;
 const BYTE_AT = 80;
 const CONTROL_AT = 96;
 const CONTROL_HEAD_BYTES = 16;
+/** The byte of a message whose descriptors are stored batches. In all other messages it is 0. */
+const STORED_BATCHES = 1;
+
+type SendOutcome = "sent" | "full" | "failed";
 
 export class FdPassing {
   readonly #libc = openLibc();
@@ -83,6 +89,11 @@ export class FdPassing {
     return undefined;
   }
 
+  /** Returns the checkpoints of the parked relays that can have one. */
+  checkpoint(relays: readonly MovedRelay[]): MovedRelay[] {
+    return relays.flatMap((relay) => checkpointOf(relay, this.#countersOf) ?? []);
+  }
+
   /**
    * Releases the batch's copies of the sockets. The manager sees the shutdown and drops its
    * descriptor.
@@ -93,24 +104,30 @@ export class FdPassing {
   }
 
   /**
-   * Returns the relays in the batches that the manager stored, and the number of connections lost
-   * because bytes were in flight.
+   * Returns the relays in the stored batches of a process that has ended, and the number of
+   * connections lost because bytes were in flight. It omits those that this process already has. The
+   * batches stay in the store, in case this process is killed too.
    */
   recover(fds: readonly number[]): { readonly relays: MovedRelay[]; readonly lost: number } {
     const all = fds.flatMap((fd) => {
-      const relays = this.receive(fd);
-      endListener(this.#libc, fd);
-      return typeof relays === "string" ? [] : relays;
+      const relays = this.receive(fd, MSG_PEEK);
+      return Array.isArray(relays) ? relays : [];
     });
+    if (all.length === 0) return { relays: [], lost: 0 };
     const isExact = (relay: MovedRelay): boolean => socketsOf(relay)[0]?.counters === undefined;
-    const seen = new Set<string>();
+    const received = new Set(all.flatMap(socketsOf).map(({ fd }) => `${fd}`));
+    const others = readdirSync("/proc/self/fd").filter((fd) => !received.has(fd));
+    const seen = new Set(others.map(inodeOf));
     const relays: MovedRelay[] = [];
     let lost = 0;
-    // A socket may be in two batches: the agent was killed while replacing one, or it also wrote an
-    // exact record when it stopped.
+    // A socket may be in several batches: those of its last owners, and an exact record of a stop.
     for (const relay of [...all.filter(isExact), ...all.filter((one) => !isExact(one))]) {
-      const inode = readlinkSync(`/proc/self/fd/${socketsOf(relay)[0]?.fd}`);
-      const now = seen.has(inode) ? "ended" : isExact(relay) ? relay : this.#catchUp(relay);
+      const inode = inodeOf(`${socketsOf(relay)[0]?.fd}`);
+      const now = seen.has(inode)
+        ? "ended"
+        : isExact(relay)
+          ? relay
+          : catchUp(relay, this.#countersOf);
       seen.add(inode);
       if (now === "ended") this.release(relay);
       else if (now === "bytes_lost") {
@@ -121,15 +138,13 @@ export class FdPassing {
     return { relays, lost };
   }
 
-  #catchUp(relay: MovedRelay): ReturnType<typeof catchUp> {
-    return catchUp(relay, ({ fd }) => readCounters(this.#scratch, fd));
-  }
+  readonly #countersOf = ({ fd }: { readonly fd: number }) => readCounters(this.#scratch, fd);
 
   /**
    * Sends a batch of at most 252 sockets. Our descriptors stay open. `full` means that the reader
    * is behind.
    */
-  send(fd: number, relays: readonly MovedRelay[]): "sent" | "full" | "failed" {
+  send(fd: number, relays: readonly MovedRelay[]): SendOutcome {
     const sockets = relays.flatMap(socketsOf).map((socket) => socket.fd);
     const file = this.createFile(STORED_RELAYS_NAME, piecesOf(relays));
     if (file === undefined) return "failed";
@@ -138,9 +153,16 @@ export class FdPassing {
     return outcome;
   }
 
+  /** Sends copies of our descriptors of stored batches, which receive() returns as `batches`. */
+  sendBatches(fd: number, batches: readonly number[]): void {
+    for (let at = 0; at < batches.length; at += FDS_MAX)
+      this.sendDescriptors(fd, batches.slice(at, at + FDS_MAX), STORED_BATCHES);
+  }
+
   /** Sends one message with 0 to FDS_MAX descriptors. Their flags do not change. */
-  sendDescriptors(fd: number, fds: readonly number[]): "sent" | "full" | "failed" {
+  sendDescriptors(fd: number, fds: readonly number[], byte = 0): SendOutcome {
     this.#prepare(fds.length);
+    this.#words(BYTE_AT)[0] = byte;
     const head = [CONTROL_HEAD_BYTES + 4 * fds.length, 0, SOL_SOCKET, SCM_RIGHTS];
     this.#words(CONTROL_AT).set([...head, ...fds]);
     const sent = this.#libc.sendmsg(fd, this.#address(0), MSG_DONTWAIT | MSG_NOSIGNAL);
@@ -148,9 +170,13 @@ export class FdPassing {
   }
 
   /** Receives the next batch. An unreadable batch yields no relays, and its sockets are reset. */
-  receive(fd: number): MovedRelay[] | "empty" | "closed" {
-    const message = this.receiveDescriptors(fd);
+  receive(
+    fd: number,
+    flags = 0,
+  ): MovedRelay[] | { readonly batches: readonly number[] } | "empty" | "closed" {
+    const message = this.receiveDescriptors(fd, flags);
     if (typeof message === "string") return message;
+    if (this.#words(BYTE_AT)[0] === STORED_BATCHES) return { batches: message.fds };
     const [file, ...sockets] = message.fds;
     const relays = file !== undefined && message.isWhole ? parseBatch(file, sockets) : undefined;
     if (file !== undefined) this.close(file);
@@ -161,9 +187,10 @@ export class FdPassing {
   /** Receives one message without waiting. Its descriptors have close-on-exec. */
   receiveDescriptors(
     fd: number,
+    flags = 0,
   ): { readonly fds: readonly number[]; readonly isWhole: boolean } | "empty" | "closed" {
     this.#prepare(FDS_MAX);
-    const got = this.#libc.recvmsg(fd, this.#address(0), MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
+    const got = this.#libc.recvmsg(fd, this.#address(0), flags | MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
     if (got <= 0) return got < 0 && this.#errno() === EAGAIN ? "empty" : "closed";
     const isWhole = ((this.#words(0)[12] as number) & MSG_CTRUNC) === 0;
     const control = this.#words(CONTROL_AT);
@@ -241,6 +268,8 @@ export class FdPassing {
     return this.#scratch.arena.words.subarray((this.#scratch.at + offset) >> 2);
   }
 }
+
+const inodeOf = (fd: string): string | undefined => readLink(`/proc/self/fd/${fd}`);
 
 /**
  * File layout: the length of the JSON text (32 bits), the text, then all buffered bytes. The text

@@ -10,6 +10,7 @@ import type { Share } from "./caller-shares.ts";
 /** The part of a relay that is needed to move it to another process. */
 export interface MovableConnection {
   readonly canMove: boolean;
+  readonly hasMoved: boolean;
   readonly ageMs: number;
   /**
    * Parks the relay, now or once its peer has paused. A peer may decline, so call it again while

@@ -7,10 +7,12 @@ import type { MovableConnection } from "#agent/proxy/connection/open-connections
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 
 /**
- * Stores copies of the relays' sockets. Returns a function that discards them, or undefined if they
- * were not stored.
+ * Stores copies of the relays' sockets. Returns a function that releases them, or undefined if they
+ * were not stored. After `hasMoved` they stay until a relay's next owner has stored its own.
  */
-export type StoreRelays = (relays: readonly MovedRelay[]) => (() => void) | undefined;
+export type StoreRelays = (
+  relays: readonly MovedRelay[],
+) => ((hasMoved: boolean) => void) | undefined;
 
 const SWEEP_MS = 1_000;
 /** A restored relay is old enough already. */
@@ -22,7 +24,9 @@ export const BATCH_RELAYS_MAX = 126;
 interface Batch {
   readonly members: Map<MovableConnection, MovedRelay>;
   readonly size: number;
-  discard(): void;
+  /** True once a member has left this thread. */
+  hasMoved: boolean;
+  release(hasMoved: boolean): void;
 }
 
 export class RelayCheckpointer {
@@ -50,11 +54,12 @@ export class RelayCheckpointer {
     this.#known.delete(relay);
     if (batch === undefined) return;
     batch.members.delete(relay);
-    if (batch.members.size === 0) this.#discard(batch);
+    batch.hasMoved ||= relay.hasMoved;
+    if (batch.members.size === 0) this.#release(batch);
     else this.opened(false);
   }
 
-  /** Called when this process is about to exit. A batch is still discarded with its last relay. */
+  /** Called when this process is about to exit. A batch is still released with its last relay. */
   stop(): void {
     this.#isStopped = true;
     this.#sweep.cancel();
@@ -70,7 +75,7 @@ export class RelayCheckpointer {
     const all = [...fresh, ...stale.flatMap(({ members }) => [...members])];
     for (let at = 0; at < all.length; at += BATCH_RELAYS_MAX)
       if (!this.#store(new Map(all.slice(at, at + BATCH_RELAYS_MAX)))) break;
-    for (const batch of stale) if (batch.members.size === 0) this.#discard(batch);
+    for (const batch of stale) if (batch.members.size === 0) this.#release(batch);
   }
 
   #findFresh(): (readonly [MovableConnection, MovedRelay])[] {
@@ -86,12 +91,12 @@ export class RelayCheckpointer {
   }
 
   #store(members: Batch["members"]): boolean {
-    const discard = this.#storeRelays([...members.values()]);
-    if (discard === undefined) {
+    const release = this.#storeRelays([...members.values()]);
+    if (release === undefined) {
       this.opened(false);
       return false;
     }
-    const batch = { members, size: members.size, discard };
+    const batch = { members, size: members.size, hasMoved: false, release };
     this.#batches.add(batch);
     for (const relay of members.keys()) {
       const before = this.#known.get(relay);
@@ -102,8 +107,8 @@ export class RelayCheckpointer {
     return true;
   }
 
-  #discard(batch: Batch): void {
+  #release(batch: Batch): void {
     this.#batches.delete(batch);
-    batch.discard();
+    batch.release(batch.hasMoved);
   }
 }

@@ -394,6 +394,69 @@ for (const side of ["caller", "called"] as const)
     }
   });
 
+for (const side of ["caller", "called"] as const)
+  for (const [act, replace] of Object.entries(ACTS))
+    test.each(KINDS.flatMap((kind) => [[kind, "kill"] as const, [kind, "restart"] as const]))(
+      `a %s connection survives a %s at any time after the ${side} agent was ${act}`,
+      (kind, fault) => {
+        const sinceStartMs = [...Array(30).keys(), 50, 99, 150, 1_500, 11_000];
+        for (const afterMs of sinceStartMs) {
+          const mesh = meshFor(kind);
+          const pair = mesh.connect(kind);
+          mesh.pass(KEPT_AFTER_MS);
+          expectAlive(mesh, pair);
+          replace(mesh[side]);
+          while (!mesh[side].isServing) mesh.pass(1);
+          mesh.pass(afterMs);
+          mesh[side][fault](300);
+          mesh.pass(10_000);
+          expect({ afterMs, closed: closedOf(pair) }).toEqual({
+            afterMs,
+            closed: [undefined, undefined],
+          });
+          expectAlive(mesh, pair);
+        }
+      },
+    );
+
+test("a relay that is parked for an absent agent survives kills of its own agent", () => {
+  const mesh = meshFor("mesh");
+  const pair = mesh.connect("mesh");
+  mesh.pass(KEPT_AFTER_MS);
+  mesh.caller.kill(100_000);
+  for (let kills = 0; kills < 3; kills++) {
+    mesh.pass(30_000);
+    mesh.called.kill(300);
+  }
+  mesh.pass(15_000);
+  expectAlive(mesh, pair);
+});
+
+test.each(["mesh", "outsider"] as const)(
+  "a %s relay that was parked with bytes survives a kill only once they are delivered",
+  (kind) => {
+    for (const isDelivered of [true, false]) {
+      const mesh = new MovingMesh({ network: { windowBytes: 1_000 } });
+      const pair = mesh.connect(kind);
+      mesh.pass(KEPT_AFTER_MS);
+      pair.app.stream?.pause();
+      // The peer would resend fewer bytes.
+      pair.client.send("x".repeat(isDelivered ? 20_000 : 200_000));
+      mesh.pass(2_000);
+      mesh.called.restart(300);
+      while (!mesh.called.isServing) mesh.pass(1);
+      if (isDelivered) pair.app.stream?.resume();
+      mesh.pass(isDelivered ? 90 : 0);
+      mesh.called.kill(300);
+      pair.app.stream?.resume();
+      mesh.pass(4_000);
+      if (isDelivered) expect(pair.app.take()).toHaveLength(20_000);
+      if (isDelivered) expectAlive(mesh, pair);
+      else expect([pair.app.closed, mesh.called.lost]).toEqual([RESET, ["bytes_lost"]]);
+    }
+  },
+);
+
 test("an app's connection ends 10 s after the client's agent has returned without it", () => {
   const mesh = meshFor("mesh");
   const { app } = mesh.connect("mesh");

@@ -142,6 +142,36 @@ timed(isFullTier && (await canRun("twin restarts")), "an absent agent", () => {
     return (await Promise.all(counts)).reduce((sum, count) => sum + count);
   };
 
+  async function expectNoLoss(fault: () => Promise<unknown>): Promise<void> {
+    const { withoutMesh, onlyWithMesh } = await twin.lossesThrough(async () => {
+      await sleep(3_000); // a connection is stored once it is a second old
+      await fault();
+    });
+    // A kill loses the bytes that are inside the agent at that moment, which is rare at this load.
+    const inFlight = Math.min(5, await countLost("bytes_lost"));
+    const lost = onlyWithMesh.filter((text) => !UNMOVABLE.test(text));
+    const excused = lost.filter((text) => /^busy .*: lost/.test(text)).slice(0, inFlight);
+    expect([withoutMesh, lost]).toEqual([[], excused]);
+  }
+
+  for (const host of MEMBERS)
+    test.each(["successor", "old agent"])(
+      `SIGKILL for the %s on ${host} as the handover begins`,
+      (victim) =>
+        expectNoLoss(async () => {
+          const { pid: old } = await mesh.untilServing(host);
+          const successors = () =>
+            mesh.log(`agent-${host}`).match(/(?<=upgrade succeeded.*"pid":)\d+/g) ?? [];
+          const [before, untilMs] = [successors().length, performance.now() + 30_000];
+          const upgraded = mesh.upgrade(host);
+          while (successors().length === before && performance.now() < untilMs) await sleep(1);
+          process.kill(victim === "successor" ? Number(successors()[before]) : old, "SIGKILL");
+          await upgraded;
+          await agents.get(host)?.untilReplaced(old);
+        }),
+      LIMIT_MS,
+    );
+
   for (const [signal, seconds] of process.env["TWIN_FAULTS"] === "long" ? LONG : SHORT)
     test(
       `${signal} for ${JSON.stringify(seconds)} s`,
@@ -159,15 +189,9 @@ timed(isFullTier && (await canRun("twin restarts")), "an absent agent", () => {
                 ),
               ]),
             );
-        const { withoutMesh, onlyWithMesh } = await twin.lossesThrough(async () => {
-          await sleep(3_000); // a connection is stored once it is a second old
-          await Promise.all(MEMBERS.filter((host) => host in seconds).map(outlast));
-        });
-        // A kill loses the bytes that are inside the agent at that moment, which is rare at this load.
-        const inFlight = Math.min(5, await countLost("bytes_lost"));
-        const lost = onlyWithMesh.filter((text) => !UNMOVABLE.test(text));
-        const excused = lost.filter((text) => /^busy .*: lost/.test(text)).slice(0, inFlight);
-        expect([withoutMesh, lost]).toEqual([[], excused]);
+        await expectNoLoss(() =>
+          Promise.all(MEMBERS.filter((host) => host in seconds).map(outlast)),
+        );
         expect(await echo(withoutAgent)).toBe("echoed");
         for (const host of MEMBERS)
           expect(await lookUp(host, "web")).toEqual(["NOERROR", "NOERROR", "found"]);

@@ -3,7 +3,7 @@
 import { type ChildProcess, spawnSync } from "node:child_process";
 import { once } from "node:events";
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { isRunning } from "#agent/io/host-files.ts";
+import { isRunning, readText } from "#agent/io/host-files.ts";
 import { enter, eventually } from "#test/support/hosts/hosts.ts";
 import { CAPABILITIES, type Member, type Mesh } from "./mesh.ts";
 import { UID } from "./ports.ts";
@@ -12,6 +12,9 @@ import { UID } from "./ports.ts";
 const SUPERVISION =
   /^(Type|NotifyAccess|Restart\w*|Watchdog\w+|TimeoutStopSec|FileDescriptorStoreMax)=.*/gm;
 const MOUNT_CGROUPS = "mount -t cgroup2 none /sys/fs/cgroup";
+
+export const isAgent = (pid: string): boolean =>
+  readText(`/proc/${pid}/cmdline`)?.includes("\0agent\0") === true;
 
 export class SupervisedAgent {
   readonly #mesh: Mesh;
@@ -65,7 +68,21 @@ export class SupervisedAgent {
     writeFileSync(`${this.#directory}/hold`, "");
     process.kill(pid, signal);
     await during().finally(() => rmSync(`${this.#directory}/hold`));
-    await eventually("the agent has ended", () => !isRunning(pid));
+    await this.untilReplaced(pid);
+  }
+
+  /** Kills the agent, even one that does not serve yet. Returns its pid. */
+  kill(): number {
+    const { pid: manager } = this.#manager;
+    const children = readFileSync(`/proc/${manager}/task/${manager}/children`, "utf8").split(" ");
+    const pid = Number(children.find(isAgent));
+    process.kill(pid, "SIGKILL");
+    return pid;
+  }
+
+  /** Resolves when these processes have ended, and an agent serves. */
+  async untilReplaced(...pids: readonly number[]): Promise<void> {
+    await eventually("the agent has ended", () => !pids.some(isRunning), 30_000);
     await this.#untilServing();
   }
 

@@ -10,12 +10,14 @@ import {
 } from "#agent/base/net/net.ts";
 import {
   catchUp,
+  checkpointOf,
   type LinkClaim,
   type LinkHolder,
   type MovedRelay,
   socketsOf,
 } from "#agent/base/net/relay-state.ts";
 import { SharedSlots } from "#agent/base/slots.ts";
+import { RETAIN_MS } from "#agent/control/upgrade/checkpoint-store.ts";
 import { ParkedRelays } from "#agent/control/upgrade/parked-relays.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { OUTAGE_WAIT_MS } from "#agent/protocol/mesh/mux/pool.ts";
@@ -56,6 +58,14 @@ class AgentProcess {
           return true;
         },
         release: (claim, done) => this.#release(claim, done),
+        isStopping: () => false,
+        checkpoint: (relays) => {
+          const records = relays.flatMap(
+            (relay) => checkpointOf(relay, ({ fd }) => host.sockets[fd]?.counters) ?? [],
+          );
+          const release = host.isManaged ? this.#store(records) : undefined;
+          return release && (() => release(true));
+        },
         drop: (relay, reason) => {
           host.drop(relay, reason);
           this.post(() => this.threads[0]?.mover?.recordLost(relay));
@@ -68,7 +78,6 @@ class AgentProcess {
       () => new Host(fabric, address, { ...options, slots, process }, bugs),
     );
     for (const { plane } of this.threads) plane.swap(host.snapshot);
-    this.parked.serve();
   }
 
   /** Mirrors RelayMoves. */
@@ -86,13 +95,22 @@ class AgentProcess {
     };
   }
 
+  /** Mirrors CheckpointStore. */
+  #store(relays: readonly MovedRelay[]) {
+    const { store, retained, fabric } = this.#host;
+    if (this.#isDead) return undefined;
+    store.add(relays);
+    return (hasMoved: boolean): void => {
+      if (this.#isDead) return;
+      store.delete(relays);
+      if (!hasMoved) return;
+      retained.add(relays);
+      fabric.clock.after(RETAIN_MS, () => retained.delete(relays));
+    };
+  }
+
   #deps(): NonNullable<FixtureOptions["process"]> {
     const host = this.#host;
-    const keep = (relays: readonly MovedRelay[]) => {
-      if (this.#isDead) return undefined;
-      host.store.add(relays);
-      return () => void (this.#isDead || host.store.delete(relays));
-    };
     return {
       network: this.#network(),
       openSocket: ({ fd }) => this.own(host.sockets[fd] as KernelSocket),
@@ -104,7 +122,7 @@ class AgentProcess {
             return true;
           }),
         ),
-      storeRelays: host.isManaged ? keep : undefined,
+      storeRelays: host.isManaged ? (relays) => this.#store(relays) : undefined,
       onResumed: () => void host.resumed++,
       onLost: (reason) => void (this.#isDead || host.lost.push(reason)),
     };
@@ -174,6 +192,8 @@ export class MovingHost {
   readonly bugs: unknown[] = [];
   readonly sockets: KernelSocket[] = [];
   readonly store = new Set<readonly MovedRelay[]>();
+  /** Released batches that are still in the store. */
+  readonly retained = new Set<readonly MovedRelay[]>();
   /** The connections of all dialled sessions. */
   readonly sessions: MemoryStream[] = [];
   readonly lost: string[] = [];
@@ -217,6 +237,8 @@ export class MovingHost {
     this.processes.push(process);
     this.#current = process;
     for (const relay of relays) process.parked.add(relay);
+    process.parked.checkpoint();
+    process.parked.serve();
     this.fabric.host(this.address).listenMesh(15008, {
       alpns: process.anyThread.alpns,
       identityOf: () => SERVER_ID,
@@ -324,8 +346,9 @@ export class MovingHost {
   #replace(old: AgentProcess, stored: readonly MovedRelay[], downMs: number): void {
     for (const process of [old, ...this.#old.splice(0)]) process.die();
     this.#current = undefined;
-    const kept = [...stored, ...[...this.store].flat()];
+    const kept = [...stored, ...[...this.retained, ...this.store].flat()];
     this.store.clear();
+    this.retained.clear();
     const held = new Set(kept.flatMap(socketsOf).map(({ fd }) => fd));
     // A closed socket that still has an owner sends its last bytes, because an agent waits for
     // those (Loop.leftovers).
@@ -344,7 +367,9 @@ export class MovingHost {
       if (first?.counters === undefined) return [relay];
       const now = catchUp(asJson(relay), ({ fd }) => this.sockets[fd]?.counters);
       if (typeof now !== "string") return [now];
-      this.drop(relay, now);
+      if (now === "bytes_lost") this.lost.push(now);
+      const streams = socketsOf(relay).map(({ fd }) => (this.sockets[fd] as KernelSocket).stream);
+      for (const stream of streams.filter(({ isOpen }) => isOpen)) stream.reset();
       return [];
     });
   }

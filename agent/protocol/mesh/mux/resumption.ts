@@ -148,6 +148,7 @@ export class Resumption<Request extends ResumeStream> implements Movable {
     this.#id = moved.id;
     this.#target = moved.target;
     this.#isAnnounced = moved.isAnnounced;
+    this.#isCheckpointed = moved.isCheckpointed;
     this.#lostSession = moved.lostSession;
     stream.mesh = moved.peer;
     stream.peerAddress = (request ?? moved).peerAddress;
@@ -247,7 +248,8 @@ export class Resumption<Request extends ResumeStream> implements Movable {
     const stream = this.#stream;
     if (!this.canMove || stream.isComplete) return "never";
     const isBusy = this.#state === "pausing" || stream.receiver.bufferedBytes > 0;
-    return isBusy ? "later" : { ...this.describe(), isAnnounced: false, lostSession: undefined };
+    if (isBusy) return "later";
+    return { ...this.describe(), isAnnounced: false, isCheckpointed: true, lostSession: undefined };
   }
 
   markCheckpointed(): void {
@@ -508,6 +510,7 @@ export class Resumption<Request extends ResumeStream> implements Movable {
       received: receiver.received,
       ownEnd: ownEnd === "sent" && !isComplete ? "due" : ownEnd,
       isAnnounced: this.#isAnnounced,
+      isCheckpointed: this.#isCheckpointed,
       lostSession: this.#lostSession,
       hasPeerEnded: receiver.end !== "none",
     };

@@ -35,7 +35,8 @@ abstract class MessageSocket extends Socket {
     if (this.error !== 0) return -this.takeError();
     const message = peeks ? this.queue[0] : this.queue.shift();
     if (message === undefined) return -E.EAGAIN;
-    return { ...(peeks ? {} : message), bytes: message.bytes.subarray(0, bytesMax) };
+    if (peeks) for (const file of message.files ?? []) file.retain();
+    return { ...message, bytes: message.bytes.subarray(0, bytesMax) };
   }
 
   shutdown(how: number): number {
