@@ -25,7 +25,7 @@ export type ProbeResult = "listening" | "refused" | "unreachable";
 export interface PeerWaitsDeps {
   readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;
-  /** Runs probeAgent(), and passes its result to onProbed(). */
+  /** Runs probePeer(), and passes its result to onProbed(). */
   probe(address: string): void;
 }
 
@@ -152,33 +152,13 @@ interface ProbeDeps {
   readonly timers: Timers;
 }
 
-/** Calls `report` once, within a second. The peer's agent sees no connection. */
-export function probeHost(
-  to: MeshPort,
-  { network, timers }: ProbeDeps,
-  report: (result: ProbeResult) => void,
-): void {
-  const finish = (result: ProbeResult): void => {
-    limit.cancel();
-    stream.reset();
-    report(result);
-  };
-  const limit = timers.after(PROBE_MS, () => finish("unreachable"));
-  const stream = network.dial(
-    { ...to, is: "plain", isProbe: true },
-    {
-      ...IGNORE,
-      onOpen: () => finish("listening"),
-      onClose: (_, reason) => finish(failedDialResult(reason)),
-    },
-  );
-}
-
 /**
- * Like probeHost(), but `listening` needs a running process. The kernel completes a handshake by
- * itself, so the probe sends a FIN, and waits another second for the connection to be closed.
+ * Calls `report` once. For a `host`, it reports within a second, and the peer's agent sees no
+ * connection. For an `agent`, `listening` needs a running process. The kernel completes a handshake by
+ * itself, so that probe sends a FIN, and waits another second for the connection to be closed.
  */
-export function probeAgent(
+export function probePeer(
+  subject: "host" | "agent",
   to: MeshPort,
   { network, timers }: ProbeDeps,
   report: (result: ProbeResult) => void,
@@ -191,16 +171,17 @@ export function probeAgent(
   const startLimit = (): Timer => timers.after(PROBE_MS, () => finish("unreachable"));
   let limit = startLimit();
   let isConnected = false;
+  const awaitClose = (): void => {
+    isConnected = true;
+    limit.cancel();
+    limit = startLimit();
+    stream.endWrite();
+  };
   const stream = network.dial(
-    { ...to, is: "plain" },
+    { ...to, is: "plain", ...(subject === "host" && { isProbe: true }) },
     {
       ...IGNORE,
-      onOpen: () => {
-        isConnected = true;
-        limit.cancel();
-        limit = startLimit();
-        stream.endWrite();
-      },
+      onOpen: () => (subject === "host" ? finish("listening") : awaitClose()),
       onEnd: () => finish("listening"),
       onClose: (_, reason) => finish(isConnected ? "listening" : failedDialResult(reason)),
     },

@@ -351,7 +351,7 @@ export class MeshTls {
       if (!isCounted) acceptor.onRefused(peer);
       const isUnknown = isCounted && serverName !== "";
       const reason = isUnknown ? "unknown_server_name" : peer;
-      // A peer that leaves without a ClientHello was not rejected. probeAgent() does that.
+      // A peer that leaves without a ClientHello was not rejected. probePeer() does that.
       const hasLeft = serverName === "" && (error as { code?: string })?.code === "ECONNRESET";
       if (!hasLeft)
         acceptor.onRefusedPeer(reason, stream.peerAddress, serverName, stream.foreignIdentity);

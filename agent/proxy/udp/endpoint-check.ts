@@ -3,7 +3,7 @@
 //
 // Each round probes the endpoint's mesh port and those of other endpoints together. If none of the
 // others responds, this host's own link may be down.
-import { type ProbeResult, probeHost } from "#agent/base/net/peer-waits.ts";
+import { type ProbeResult, probePeer } from "#agent/base/net/peer-waits.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
@@ -84,7 +84,7 @@ export class EndpointChecks {
     report: (result: ProbeResult) => void,
   ): void {
     const { network, wheel } = this.#context.deps;
-    if (is === "mesh") probeHost({ address, port }, { network, timers: wheel }, report);
+    if (is === "mesh") probePeer("host", { address, port }, { network, timers: wheel }, report);
     else report("listening");
   }
 }

@@ -9,7 +9,7 @@
 import { addressText } from "#agent/base/net/address-text.ts";
 import type { IpFields, RemoteSocket } from "#agent/base/net/datagrams.ts";
 import { handshakeGraceMs, type MeshTarget, type Stream } from "#agent/base/net/net.ts";
-import { probeHost } from "#agent/base/net/peer-waits.ts";
+import { probePeer } from "#agent/base/net/peer-waits.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
 import { flowForPort, type ProgramFlow } from "./addressed-replies.ts";
@@ -132,7 +132,7 @@ export class OutboundSession extends ErrorBoundary {
     const { network, wheel } = this.context.deps;
     const { address, port } = this.#target;
     this.#isProbing = true;
-    probeHost({ address, port }, { network, timers: wheel }, (result) =>
+    probePeer("host", { address, port }, { network, timers: wheel }, (result) =>
       wheel.after(RECOVERY_MS, () => {
         this.#isProbing = false;
         if (!this.isSilent || this.state !== "ready") return;

@@ -11,7 +11,7 @@ import {
   type Stream,
   type StreamHandler,
 } from "#agent/base/net/net.ts";
-import { PeerWaits, type ProbeResult, probeAgent } from "#agent/base/net/peer-waits.ts";
+import { PeerWaits, type ProbeResult, probePeer } from "#agent/base/net/peer-waits.ts";
 import type { LinkClaim, LinkHolder, MovedEnd, MovedLink } from "#agent/base/net/relay-state.ts";
 import { isRevoked } from "#agent/base/net/revoked-serials.ts";
 import { MuxDialler, type MuxDiallerDeps } from "./dialler.ts";
@@ -161,9 +161,9 @@ export class MuxPool implements Network {
     return this.#lost.release(claim, this.#isDraining);
   }
 
-  /** See probeAgent(). */
+  /** See probePeer(). */
   probe(address: string, report: (result: ProbeResult) => void): void {
-    probeAgent({ address, port: this.#meshPort }, this.#deps, report);
+    probePeer("agent", { address, port: this.#meshPort }, this.#deps, report);
   }
 
   /** Resets the sessions whose peers have not replied to a `pause`, so that their relays can move. */
