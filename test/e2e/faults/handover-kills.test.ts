@@ -88,6 +88,21 @@ timed(isFullTier && (await canRun("kills during a handover")), "relays survive",
     await agentOf(host).untilReplaced(...ending);
   }
 
+  test(
+    "a kill after an upgrade, whose old process has exited and left no batch in the store",
+    () =>
+      expectNoLoss(async () => {
+        const [agent, old] = [agentOf("b"), await pidOf("b")];
+        const before = agent.descriptors;
+        await mesh.upgrade("b");
+        await agent.untilReplaced(old);
+        // Each of the two threads has one batch, unless it had no relay before.
+        await eventually("the store has shrunk", () => agent.descriptors <= before + 1);
+        await agent.untilReplaced(agent.kill());
+      }),
+    LIMIT_MS,
+  );
+
   for (const host of MEMBERS) {
     test(
       `a kill of the successor on ${host} during the handover`,

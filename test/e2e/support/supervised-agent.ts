@@ -2,7 +2,7 @@
 // a user instance in the host's network namespace, so no machine has to boot.
 import { type ChildProcess, spawnSync } from "node:child_process";
 import { once } from "node:events";
-import { mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { isRunning, readText } from "#agent/io/host-files.ts";
 import { enter, eventually } from "#test/support/hosts/hosts.ts";
 import { CAPABILITIES, type Member, type Mesh } from "./mesh.ts";
@@ -69,6 +69,11 @@ export class SupervisedAgent {
     process.kill(pid, signal);
     await during().finally(() => rmSync(`${this.#directory}/hold`));
     await this.untilReplaced(pid);
+  }
+
+  /** The manager's open descriptors, which include its store. */
+  get descriptors(): number {
+    return readdirSync(`/proc/${this.#manager.pid}/fd`).length;
   }
 
   /** Kills the agent, even one that does not serve yet. Returns its pid. */
