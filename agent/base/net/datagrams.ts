@@ -58,7 +58,7 @@ export interface FormerPort {
 }
 
 /** A socket to another agent, or to an endpoint without one. */
-export interface RemoteSocket extends DatagramSocket, Path {}
+export interface RemoteSocket extends DatagramSocket, Path, Pick<AppSocket, "openUnconnected"> {}
 
 export interface Path {
   /**

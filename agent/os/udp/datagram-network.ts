@@ -5,6 +5,7 @@ import type {
   DatagramEvents,
   DatagramNetwork,
   FormerPort,
+  OnDatagramFrom,
   Path,
   RemoteSocket,
   ReplySender,
@@ -19,6 +20,7 @@ import { OsLoopbackMtu } from "./loopback-mtu.ts";
 import { RawSockets } from "./raw-sender.ts";
 import { callApp } from "./udp-apps.ts";
 import { PATH_CACHE_MS, UdpSocket } from "./udp-socket.ts";
+import { openUnconnected } from "./unconnected-socket.ts";
 
 export class OsDatagrams implements DatagramNetwork {
   readonly scratch: Scratch;
@@ -59,9 +61,18 @@ export class OsDatagrams implements DatagramNetwork {
     events: DatagramEvents,
     former?: FormerPort,
   ): RemoteSocket | string {
-    const from = former && { address: address.includes(":") ? "::" : "0.0.0.0", port: former.port };
+    const wildcard = address.includes(":") ? "::" : "0.0.0.0";
+    const from = former && { address: wildcard, port: former.port };
     const path = { to: { address, port }, from, isExclusive: true, takesOver: former?.isShared };
-    return UdpSocket.open(this.#loop, this.#batch, path, events);
+    const socket = UdpSocket.open(this.#loop, this.#batch, path, events);
+    if (typeof socket === "string") return socket;
+    return Object.assign(socket, {
+      openUnconnected: (onDatagram: OnDatagramFrom) => {
+        socket.sharePort();
+        const shared = { to: path.to, from: { address: wildcard, port: socket.localPort } };
+        return openUnconnected(this.#loop, shared, onDatagram);
+      },
+    });
   }
 
   callApp(call: AppCall, events: DatagramEvents): AppSocket | string {

@@ -210,7 +210,7 @@ export class InboundFlow implements Flow {
       isSameOwner(owner, deps.ownerOf(app, client, true)) ||
       clientChanges.selects(`${namespace}/${name}`, owner);
     if (!isOwn) this.#udp.drops.add("denied");
-    return isOwn ? "workload" : "other";
+    return isOwn ? "server" : "other";
   }
 
   take(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {

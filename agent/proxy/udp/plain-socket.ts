@@ -1,8 +1,14 @@
 // The socket of an outbound flow to an endpoint without an agent. It keeps its source port across
 // processes (source-ports.ts).
-import type { DatagramEvents, IpFields, RemoteSocket } from "#agent/base/net/datagrams.ts";
+import type {
+  DatagramEvents,
+  DatagramSocket,
+  IpFields,
+  RemoteSocket,
+} from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import { PortRecord, PortWait } from "./source-ports.ts";
+import { isTftpRequest, TftpSocket } from "./tftp-socket.ts";
 import type { UdpContext } from "./udp-context.ts";
 
 export class PlainSocket {
@@ -13,6 +19,8 @@ export class PlainSocket {
   readonly #to: OriginalDestination;
   readonly #events: DatagramEvents;
   #socket: RemoteSocket | undefined;
+  /** `#socket`, or its wrapper for TFTP. The first datagram decides. */
+  #sender: DatagramSocket | undefined;
   #isShared = false;
   #wait: PortWait | undefined;
 
@@ -26,19 +34,29 @@ export class PlainSocket {
 
   /** Returns false if the datagram is dropped. */
   send(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): boolean {
-    if (this.#socket !== undefined) return this.#socket.send(bytes, start, end, ipFields);
+    if (this.#socket !== undefined) return this.#sendNow(bytes, start, end, ipFields);
     this.#wait ??= new PortWait(this.#udp, {
       open: (acceptsAnyPort) => {
         this.record.load();
         return this.#open(acceptsAnyPort);
       },
       send: (queued) => {
-        if (this.#socket?.send(queued.bytes, 0, queued.bytes.length, queued.ipFields) !== true)
+        if (!this.#sendNow(queued.bytes, 0, queued.bytes.length, queued.ipFields))
           this.#events.onNotSent(1);
       },
     });
     this.#wait.add({ bytes: bytes.slice(start, end), ipFields });
     return true;
+  }
+
+  #sendNow(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): boolean {
+    if (this.#socket === undefined) return false;
+    this.#sender ??= isTftpRequest(bytes, start, end)
+      ? new TftpSocket(this.#socket, this.#events, ({ address }) =>
+          address === this.#to.address ? "server" : "other",
+        )
+      : this.#socket;
+    return this.#sender.send(bytes, start, end, ipFields);
   }
 
   #open(acceptsAnyPort: boolean): boolean {
@@ -74,7 +92,7 @@ export class PlainSocket {
 
   close(): void {
     this.stopSending();
-    this.#socket?.close();
+    (this.#sender ?? this.#socket)?.close();
     this.#socket = undefined;
   }
 }

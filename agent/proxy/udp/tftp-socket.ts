@@ -1,5 +1,5 @@
-// The socket of a TFTP flow to a local app. The server answers each request from a new port, and
-// expects the rest of the transfer there (RFC 1350 4). The client sees only the declared port, so
+// The socket of a TFTP flow to its server. The server answers each request from a new port, and
+// expects the rest of the transfer there (RFC 1350 4). The client sees only the port that it called, so
 // its own host has nothing further to redirect.
 import type {
   AppSocket,
@@ -17,7 +17,7 @@ const ERROR = 5;
 const REQUEST_BYTES_MAX = 512;
 
 /** `closed`: the sending socket is gone, so its owner is unknown. */
-export type Sender = "workload" | "other" | "closed";
+export type Sender = "server" | "other" | "closed";
 
 export class TftpSocket implements DatagramSocket {
   readonly localPort: number;
@@ -31,7 +31,7 @@ export class TftpSocket implements DatagramSocket {
   /** False for a server that replies from the declared port. */
   #usesOtherPorts = false;
 
-  /** `senderAt` is needed because every local user can send to the flow's port. */
+  /** `senderAt` is needed because anyone can send to the flow's port. */
   constructor(
     declared: AppSocket,
     events: DatagramEvents,
