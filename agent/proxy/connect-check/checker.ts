@@ -12,6 +12,7 @@ import { isIstioPeer } from "#agent/policy/clusters.ts";
 import type { InboundAt } from "#agent/policy/lookup/tables.ts";
 import type { Destination } from "#agent/policy/routing.ts";
 import type { ServicePort } from "#agent/policy/snapshot.ts";
+import { PROBE_TIMEOUT_MS, probe } from "#agent/proxy/connection/probe.ts";
 import { programSource } from "#agent/proxy/connection/program-source.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import { appTarget, inboundFor } from "#agent/proxy/context/arrival.ts";
@@ -24,7 +25,6 @@ import { ALPN_CONNECT_CHECK } from "#agent/proxy/upstream/mesh-alpn.ts";
 import { isDown } from "#agent/resilience/host-health.ts";
 import { REDIAL_PAUSE_MS, UPDATE_MS_MAX } from "#agent/resilience/next-attempt.ts";
 import { type AgentReply, queryAgent } from "./client.ts";
-import { PROBE_TIMEOUT_MS, probe } from "./probe.ts";
 
 /**
  * Connections that arrive during a check of their server share the next check. They wait at most

@@ -4,8 +4,8 @@
 import { hasMark, IGNORE, type MeshTarget } from "#agent/base/net/net.ts";
 import type { ConnectResult } from "#agent/base/net/pending-connect.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
+import { PROBE_TIMEOUT_MS, probe } from "#agent/proxy/connection/probe.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
-import { PROBE_TIMEOUT_MS, probe } from "./probe.ts";
 
 /** The index of a result is its byte on the wire. */
 export const CONNECT_RESULTS: readonly ConnectResult[] = ["up", "refused", "unreachable", "silent"];

@@ -1,8 +1,8 @@
 // Probes the TCP ports of this host's apps, at the addresses that mesh traffic would reach.
 
+import { probe } from "#agent/proxy/connection/probe.ts";
 import { type Arrival, appTarget } from "#agent/proxy/context/arrival.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
-import { probe } from "./probe.ts";
 
 /** Shorter than the timeout of the main thread's query. */
 const TIMEOUT_MS = 1_000;

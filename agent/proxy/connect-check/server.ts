@@ -6,9 +6,9 @@ import type { PlainTarget, Stream } from "#agent/base/net/net.ts";
 import type { ConnectResult } from "#agent/base/net/pending-connect.ts";
 import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
 import type { OpenConnection } from "#agent/proxy/connection/open-connections.ts";
+import { probe } from "#agent/proxy/connection/probe.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import { CONNECT_RESULTS } from "./client.ts";
-import { probe } from "./probe.ts";
 
 export class ConnectCheckServer extends ErrorBoundary implements OpenConnection {
   openIndex = -1;

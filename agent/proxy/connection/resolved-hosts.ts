@@ -49,10 +49,13 @@ export function endpointsAt(
 ): readonly Endpoint[] {
   const { lookup, port } = endpoint;
   if (lookup === undefined || resolved === undefined) return [];
-  if (lookup.takes === "first")
-    return resolved.first === undefined
-      ? []
-      : [{ ...endpoint, ...addressFields(resolved.first, port) }];
+  if (lookup.takes === "first") {
+    // The other addresses are fallbacks, which only a connection can use.
+    const others = endpoint.isUdp === true ? [] : (resolved.positions ?? []);
+    return [...new Set([resolved.first, ...others])].flatMap((address) =>
+      address === undefined ? [] : { ...endpoint, ...addressFields(address, port) },
+    );
+  }
   return (resolved.positions ?? []).flatMap((address, index) => {
     const first = lookup.slots[index];
     if (address === undefined || first === undefined) return [];

@@ -79,12 +79,18 @@ export function clusterView(
   const { targets, names } = targetsOf(mesh, cluster, hostNames, by, part);
   for (const { endpoint } of targets) warnOfPlaintext(mesh, cluster, endpoint);
   const caller = snapshot.workloads.find((one) => one.identity === identity);
-  const groups = groupsFor(
-    cluster,
-    caller?.labels ?? {},
-    targets.map(({ endpoint }) => endpoint),
-    () => (caller === undefined ? [] : instancesOf(caller, snapshot)),
-  );
+  const isLogical =
+    targets.length > 1 &&
+    cluster.endpoints.length === 1 &&
+    snapshot.endpoints[cluster.endpoints[0] ?? -1]?.lookup?.takes === "first";
+  const groups = isLogical
+    ? inOrderOfPriority(targets)
+    : groupsFor(
+        cluster,
+        caller?.labels ?? {},
+        targets.map(({ endpoint }) => endpoint),
+        () => (caller === undefined ? [] : instancesOf(caller, snapshot)),
+      );
   const [hostAddress = ""] = snapshot.host.addresses;
   const hashKey = cluster.hashBy && new HashKey(cluster.hashBy, hostAddress);
   const remake = (changes: Part): ClusterView =>
@@ -279,10 +285,13 @@ export function undeclaredPortView(
     name: `PassthroughCluster|${tables.passingServiceAt(vip, port)?.host ?? vip}:${port}`,
     undeclared,
     targets: endpoints.map((endpoint) => targetOf(endpoint, by)),
-    groups: endpoints.map((_, at) => ({ priority: at, weight: 1, positions: [at] })),
+    groups: inOrderOfPriority(endpoints),
     lookups: names.length === 0 ? undefined : { names, renew },
   };
 }
+
+const inOrderOfPriority = (targets: readonly unknown[]): ClusterView["groups"] =>
+  targets.map((_, at) => ({ priority: at, weight: 1, positions: [at] }));
 
 /** Returns the endpoint of the workload at the same address and port, or else `plain` itself. */
 function withRemotePolicy(mesh: Mesh, plain: Endpoint): Endpoint[] {
@@ -375,9 +384,9 @@ function addLookedUp(
   for (const found of all) {
     // If two names resolve to the same address, the first wins.
     if (targets.some((one) => one.endpoint.id === found.id)) continue;
-    // If a name is a single endpoint, key it by the name, so that its connections survive address
-    // changes.
-    const key = endpoint.lookup?.takes === "first" ? endpoint.id : found.id;
+    // If a name is a single endpoint, key its first address by the name, so that its connections
+    // survive address changes.
+    const key = endpoint.lookup?.takes === "first" && found === all[0] ? endpoint.id : found.id;
     targets.push(targetOf(found, by, key));
   }
 }

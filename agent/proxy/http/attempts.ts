@@ -14,6 +14,7 @@ import { SendBuffer } from "#agent/proxy/buffers/send-buffer.ts";
 import {
   dialFault,
   FAULTS,
+  LOST_RACE,
   resetFault,
   responseFault,
 } from "#agent/proxy/upstream/attempt-faults.ts";
@@ -220,13 +221,15 @@ export class Attempts implements Waiter {
     const { connection } = this.#exchange;
     const source = connection.sourceFor(target, plan.pinned !== undefined);
     const idle = this.#wantsNewConnection ? undefined : cluster.takeIdle(target, source);
-    if (idle !== undefined) this.#reuse(idle);
-    else if (isPaused(target, this.#exchange.startMs, this.#context.nowMs()))
+    if (idle !== undefined) {
+      if (cluster.hasAddressList) this.#racePooled(cluster, idle);
+      this.#reuse(idle);
+    } else if (isPaused(target, this.#exchange.startMs, this.#context.nowMs()))
       this.#attemptAfter(REDIAL_PAUSE_MS);
     else if (cluster.claimConnection()) {
       this.#state = "connecting";
       this.#exchange.timing?.enter("connect");
-      this.#limitDial(cluster, target);
+      this.#limitDial(cluster, target, source);
       this.#use(cluster.dial(target, connection.preambleFor(cluster.view.greetings), source));
     } else if (cluster.wait(this)) this.#state = "waiting";
     else this.#exchange.fail(FAILURES.overflow);
@@ -239,10 +242,19 @@ export class Attempts implements Waiter {
     } else if (dialHttp.wireProtocol === "http2") this.#sendBuffer.waitAtLimit(REFUSED_BYTES_MAX);
   }
 
-  #limitDial(cluster: UpstreamCluster, target: Target): void {
+  #limitDial(cluster: UpstreamCluster, target: Target, source: string | undefined): void {
+    this.#failover.startRace(cluster, target, { context: this.#context, source }, () => {
+      if (this.#sendBuffer.isReplayable) this.connectFailed(LOST_RACE);
+    });
     const failOverMs = slowDialMs(cluster, target, this.#failover.count) ?? NEVER;
     this.#dialledMs = this.#context.nowMs();
     this.#stepDueMs = this.#dialledMs + Math.min(cluster.view.limits.connectTimeoutMs, failOverMs);
+  }
+
+  /** Without the mesh, the client might have used a new connection, and reached another address. */
+  #racePooled(cluster: UpstreamCluster, { target, source, stream }: HttpUpstream): void {
+    const deps = { context: this.#context, source, pooled: stream };
+    this.#failover.startRace(cluster, target, deps, () => this.silent());
   }
 
   #reuse(idle: HttpUpstream): void {
@@ -271,6 +283,7 @@ export class Attempts implements Waiter {
   // ---- upstream events
 
   connected(): void {
+    this.#failover.endRace();
     this.#exchange.timing?.onConnected(this.#upstream?.stream);
     if (!this.#mayResend()) this.stream?.agent?.mark(MARK.lastAttempt);
     this.#noteLocalEnd();
@@ -366,6 +379,7 @@ export class Attempts implements Waiter {
 
   /** Accepts this attempt's response and stops the per-try timeout, unless it covers the body. */
   onResponse(status: number): void {
+    this.#failover.endRace();
     this.health.reportStatus(status);
     this.#sendBuffer.endRetries();
     if (this.#tryDueMs !== NEVER && this.#exchange.plan?.retry?.perTryCoversBody !== true)
@@ -470,6 +484,7 @@ export class Attempts implements Waiter {
    */
   drop(isReusable = false, isOver = false): void {
     if (this.#state === "waiting") this.#exchange.plan?.cluster?.leave(this);
+    this.#failover.endRace();
     this.#stopWaiting?.();
     this.#stopWaiting = undefined;
     this.#state = "idle";
@@ -505,6 +520,7 @@ export class Attempts implements Waiter {
   }
 
   stopTimers(): void {
+    this.#failover.endRace();
     this.#tryDueMs = NEVER;
     this.#stepDueMs = NEVER;
   }

@@ -9,7 +9,7 @@ import { SYN_RETRIES_MS } from "#agent/proxy/connection/config.ts";
 import { programSource } from "#agent/proxy/connection/program-source.ts";
 import type { Relay } from "#agent/proxy/connection/relay.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
-import { dialFault } from "#agent/proxy/upstream/attempt-faults.ts";
+import { dialFault, LOST_RACE } from "#agent/proxy/upstream/attempt-faults.ts";
 import { Failover } from "#agent/proxy/upstream/failover.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import { silentTunnelMs, slowDialMs } from "#agent/proxy/upstream/istio-faults.ts";
@@ -93,6 +93,7 @@ export class TcpDialler {
   }
 
   onConnected(): void {
+    this.#failover.endRace();
     this.#timer?.cancel();
     const { target } = this;
     if (target?.dialOpaque.is !== "mesh") {
@@ -121,6 +122,7 @@ export class TcpDialler {
         attempt: this.#failover.count + 1,
       });
     this.#timer?.cancel();
+    this.#failover.endRace();
     const fault = dialFault(target, code, this.#context.nowMs() - this.#dialledMs);
     for (const next of this.#nextSteps(fault)) {
       // Without a backoff, a retry is useful only at another endpoint.
@@ -159,6 +161,7 @@ export class TcpDialler {
 
   end(relay: Relay): void {
     this.#stopWaiting?.();
+    this.#failover.endRace();
     this.#timer?.cancel();
     if (this.#awaitsApp && relay.flags === "UF") this.#report("no_response");
     else if (relay.hasUpstreamEnded) this.onAppResponded();
@@ -208,6 +211,12 @@ export class TcpDialler {
       isPrivileged: !this.#connection.isOfGateway && isPrivilegedPort(peerPort),
       isOnlyEndpoint: pinned !== undefined || cluster.view.targets.length <= 1,
     };
+    this.#failover.startRace(
+      cluster,
+      target,
+      { context: this.#context, source: facts.source },
+      () => this.#connection.relay?.failDial(LOST_RACE),
+    );
     return { ...target.dialOpaque, ...facts };
   }
 

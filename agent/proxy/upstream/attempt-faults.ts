@@ -19,6 +19,9 @@ import { isReplyOfUpdate, istioDialFault, pauseAfterClose } from "./istio-faults
 /** A handshake that is reset after this time has met an overloaded agent. */
 const OVERLOADED_DIAL_MS = 1_500;
 
+/** The code of a dial that is abandoned, because another address has responded (address-race.ts). */
+export const LOST_RACE = "slow_address";
+
 export const FAULTS = {
   /** The destination's agent reports that it could not reach its app. */
   unprocessed: { reachedApp: "no", unusable: "endpoint", verdict: "no_response" },
@@ -30,12 +33,17 @@ export const FAULTS = {
   perTryTimeout: { cause: "per_try_timeout", reachedApp: "maybe" },
 } as const satisfies Record<string, AttemptFault>;
 
-/** `code` is an errno name, a MeshRefusal, a tunnel's error, UNPROCESSED or "host_down". */
+/** `code` is an errno name, a MeshRefusal, a tunnel's error, UNPROCESSED, LOST_RACE or "host_down". */
 export function dialFault(
   { endpoint, dialOpaque }: Target,
   code: string,
   dialMs: number,
 ): AttemptFault {
+  if (code === LOST_RACE) {
+    // The addresses of a logical endpoint share its counters, and one of them works.
+    const verdict = endpoint.lookup?.takes === "first" ? undefined : "unreachable";
+    return { ...FAULTS.silentDial, verdict };
+  }
   const isRejected = isRejectedByAgent(dialOpaque, code);
   const isOutage =
     UNREACHABLE.includes(code) ||

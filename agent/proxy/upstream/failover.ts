@@ -1,5 +1,6 @@
 // Selects the endpoints of one request or TCP connection, and records those that it has tried.
 import { FAILOVERS_MAX } from "#agent/resilience/retry.ts";
+import { AddressRace, type RaceDeps } from "./address-race.ts";
 import type { Target } from "./http-upstream.ts";
 import type { UpstreamCluster } from "./upstream-cluster.ts";
 
@@ -18,11 +19,15 @@ export class Failover {
   #isPinned = false;
   /** The position of the last pod that did not get its whole connect timeout. */
   #slow: number | undefined;
+  #race: AddressRace | undefined;
+  /** The position that has won a race, until next() takes it. */
+  #winner: number | undefined;
 
   reset(): void {
     this.count = 0;
     this.position = -1;
     this.#isPinned = false;
+    this.#winner = undefined;
     this.forgetTried();
   }
 
@@ -43,9 +48,10 @@ export class Failover {
     return pinned ?? cluster.target(this.position);
   }
 
-  /** Fails over to an untried target, or else to the pod that was only slow, or else to an ejected target. */
+  /** Fails over to a race's winner, an untried target, the pod that was only slow, or an ejected target. */
   next(cluster: UpstreamCluster): Target | undefined {
-    let position = this.#pickUntried(cluster);
+    let position = this.#winner ?? this.#pickUntried(cluster);
+    this.#winner = undefined;
     if (position < 0) {
       position =
         this.#slow ?? (this.#isSpent ? -1 : cluster.pickEjected([...this.tried, this.position]));
@@ -63,6 +69,44 @@ export class Failover {
     if (this.#pickUntried(cluster) < 0) return false;
     this.#slow = this.position;
     return true;
+  }
+
+  /**
+   * Call it with each dial, and endRace() when that ends. After `onLost`, next() returns the
+   * winner.
+   */
+  startRace(
+    cluster: UpstreamCluster,
+    dialled: Target,
+    deps: Omit<RaceDeps, "next" | "onLost">,
+    onLost: () => void,
+  ): void {
+    this.endRace();
+    if (!cluster.hasAddressList || this.#isSpent) return;
+    const probed = [dialled];
+    // A new DNS result can change the positions during the race.
+    const positionOf = ({ endpoint }: Target): number =>
+      cluster.view.targets.findIndex((one) => one.endpoint.id === endpoint.id);
+    this.#race = new AddressRace(dialled, {
+      ...deps,
+      next: () => {
+        const avoided = probed.map(positionOf);
+        const position = cluster.pick(avoided, this.hash);
+        const target = avoided.includes(position) ? undefined : cluster.target(position);
+        return target && probed.push(target) <= FAILOVERS_MAX + 1 ? target : undefined;
+      },
+      onLost: (winner) => {
+        if (positionOf(winner) < 0) return;
+        cluster.reportRace(winner, probed.slice(0, probed.indexOf(winner)));
+        this.#winner = positionOf(winner);
+        onLost();
+      },
+    });
+  }
+
+  endRace(): void {
+    this.#race?.cancel();
+    this.#race = undefined;
   }
 
   get #isSpent(): boolean {

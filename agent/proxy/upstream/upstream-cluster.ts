@@ -30,6 +30,8 @@ const RECHECK_MS = 16;
  * With maxConnections set, how soon an idle connection is closed when another thread waits for one.
  */
 const YIELD_MS = 50;
+/** An address that has lost a race is picked last for this long (RFC 8305 4). */
+const SLOW_ADDRESS_MS = 10_000;
 
 export class UpstreamCluster {
   view: ClusterView;
@@ -50,6 +52,8 @@ export class UpstreamCluster {
   #balancer: Pick<Balancer, "pick">;
   #detector: OutlierDetector | undefined;
   #successes: RecentSuccesses | undefined;
+  /** By endpoint id, the time until which it is picked last. */
+  #slowUntilMs: Map<string, number> | undefined;
 
   constructor(view: ClusterView, context: ThreadContext) {
     this.view = view;
@@ -143,7 +147,34 @@ export class UpstreamCluster {
     const { lookups } = this.view;
     if (lookups !== undefined)
       for (const name of lookups.names) this.#context.names.use(name, nowMs);
+    if (this.#slowUntilMs !== undefined) {
+      const avoided = [...tried, ...this.#slowPositions(this.#slowUntilMs, nowMs)];
+      const position = this.#balancer.pick(nowMs, avoided, hash);
+      if (!tried.includes(position)) return position;
+    }
     return this.#balancer.pick(nowMs, tried, hash);
+  }
+
+  #slowPositions(slow: Map<string, number>, nowMs: number): number[] {
+    for (const [id, untilMs] of slow) if (nowMs >= untilMs) slow.delete(id);
+    if (slow.size === 0) this.#slowUntilMs = undefined;
+    return this.view.targets.flatMap(({ endpoint }, at) => (slow.has(endpoint.id) ? at : []));
+  }
+
+  /** True if the targets are addresses that a client would try in turn without the mesh. */
+  get hasAddressList(): boolean {
+    const { lookups, undeclared, targets } = this.view;
+    return (lookups ?? undeclared) !== undefined && targets.length > 1;
+  }
+
+  /** See address-race.ts. */
+  reportRace(winner: Target, losers: readonly Target[]): void {
+    this.#slowUntilMs ??= new Map();
+    this.#slowUntilMs.delete(winner.endpoint.id);
+    for (const { endpoint, idle } of losers) {
+      this.#slowUntilMs.set(endpoint.id, this.#context.nowMs() + SLOW_ADDRESS_MS);
+      closeAll(idle);
+    }
   }
 
   /**

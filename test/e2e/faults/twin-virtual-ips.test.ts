@@ -13,15 +13,17 @@ import { nameUsers, PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 const RESOLVER = "10.79.1.53";
 /** A second network between a and c. It has a's first address, and its default route. */
 const OTHER = { a: "10.79.2.1", c: "10.79.2.3" };
+/** The addresses of a name with two A records. Both are c's. */
+const PAIR = ["10.79.1.61", "10.79.1.62"];
 const LIMIT_MS = 120_000;
 
-const entry = (name: string, port: number, protocol = "TCP"): string => `
+const entry = (name: string, port: number, protocol = "TCP", resolution = "DNS"): string => `
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
 metadata: { name: ${name} }
 spec:
   hosts: [${name}.corp.test]
-  resolution: DNS
+  resolution: ${resolution}
   ports: [{ number: ${port}, name: main, protocol: ${protocol} }]
 `;
 
@@ -118,10 +120,14 @@ timed(isFullTier && (await canRun("virtual IPs")), "a virtual IP and the real ad
          ip addr del ${ADDRESS.a}/24 dev eth0; ip addr add ${ADDRESS.a}/24 dev eth0`,
         0,
       );
-      const aliases = ["db", "web", "dask", "api", "secret"].map((name) => `${name}.corp.test`);
+      for (const address of PAIR) await sh(`ip addr add ${address}/24 dev eth0`, 0, "c");
+      const aliases = ["db", "web", "dask", "api", "secret", "files"].map(
+        (name) => `${name}.corp.test`,
+      );
       const options = `-d -C /dev/null -R -h -z -a ${RESOLVER} --local=/#/
         --host-record=machine.corp.test,${ADDRESS.c},${ADDRESS6.c}
         --host-record=pg1.corp.test,${ADDRESS.c},${ADDRESS6.c} --host-record=other.corp.test,${OTHER.c}
+        ${PAIR.map((address) => `--host-record=pair.corp.test,${address}`).join(" ")}
         --cname=primary.corp.test,pg1.corp.test --cname=${aliases},primary.corp.test`;
       dnsmasq = hosts.spawn("c", ["dnsmasq", ...options.split(/\s+/)], { ...as(0), log: "dns" });
     });
@@ -280,6 +286,71 @@ timed(isFullTier && (await canRun("virtual IPs")), "a virtual IP and the real ad
     expect(await sh(`curl -sS ${vip4}:8000`)).toContain("(7)");
     expect(await sh(`curl -sS ${vip4}:8002`)).toBe(ADDRESS.a);
   });
+
+  /** Runs `check` while c drops all packets to these addresses. */
+  async function whileSilent(addresses: readonly string[], check: () => Promise<void>) {
+    const chain = `chain in { type filter hook input priority 0; ip daddr { ${addresses} } drop; }`;
+    expect(await sh(`nft 'table ip silent { ${chain}; }'`, 0, "c")).toBe("");
+    try {
+      await check();
+    } finally {
+      await sh("nft delete table ip silent", 0, "c");
+    }
+  }
+
+  for (const [name, yaml] of [
+    ["without a ServiceEntry", undefined],
+    ["on a TCP port", entry("pair", 8000)],
+    ["on an HTTP port", entry("pair", 8000, "HTTP")],
+    ["with DNS_ROUND_ROBIN", entry("pair", 8000, "HTTP", "DNS_ROUND_ROBIN")],
+    ["on an undeclared port", entry("pair", 8002)],
+  ] as const)
+    test(
+      `a client reaches a name's other address if one is silent, ${name}`,
+      async () => {
+        if (yaml !== undefined) await mesh.apply(yaml);
+        // With HTTP, the second address falls silent while the agent has a pooled connection to it.
+        const curl = "curl -sS -m 8 --connect-timeout 3.5 pair.corp.test:8000";
+        const calls = async () =>
+          expect(await sh(`for i in 1 2 3; do ${curl}; done`)).toBe(ADDRESS.a.repeat(3));
+        for (const address of PAIR) await whileSilent([address], calls);
+      },
+      LIMIT_MS,
+    );
+
+  test(
+    "connect() to an undeclared port succeeds only if a server has answered",
+    async () => {
+      await mesh.apply(entry("pair", 8002));
+      const connect = (port: number) =>
+        sh(python(`import socket; socket.create_connection(("pair.corp.test", ${port}), 2)`));
+      expect(await connect(8000)).toBe("");
+      expect(await connect(8003)).toContain("ConnectionRefusedError");
+      await whileSilent(PAIR, async () => expect(await connect(8000)).toContain("timed out"));
+    },
+    LIMIT_MS,
+  );
+
+  test(
+    "a TFTP server replies from a new port: declared, undeclared and after the deletion",
+    async () => {
+      await sh("mkdir tftp; seq 20000 >tftp/file");
+      const server = `dnsmasq -d -C /dev/null -p 0 --enable-tftp --tftp-root=${home}/tftp`;
+      mesh.hosts.spawn("c", server.split(" "), { ...as(0), log: "tftp" });
+      await untilLogged("tftp", "TFTP root");
+      const download = (host: string) =>
+        sh(`curl -sS -m 8 'tftp://${host}/file' | cmp - tftp/file`);
+      expect(await download("files.corp.test")).toBe("");
+      await mesh.apply(entry("files", 69, "UDP"));
+      const { vip4, vip6 } = await mesh.vipOf("files.corp.test");
+      expect(await download(vip4)).toBe("");
+      await mesh.apply(entry("files", 8000));
+      expect([await download(vip4), await download(`[${vip6}]`)]).toEqual(["", ""]);
+      await remove(entry("files", 8000));
+      expect(await download(vip4)).toBe("");
+    },
+    LIMIT_MS,
+  );
 
   test("the local address follows the host's, and no reply follows a lost one", async () => {
     await mesh.apply(entry("other", 8000, "HTTP"));
