@@ -6,7 +6,7 @@ import { FIRST_RULES_SLOT } from "#agent/base/slots.ts";
 import { BACKLOG } from "#agent/os/loop/socket.ts";
 import { setsIn, storedTcpListeners, storedToAdopt } from "#agent/os/tcp/listener-names.ts";
 import { ListenerRepair } from "#agent/os/tcp/listener-repair.ts";
-import { ListenerStore, notifierOf } from "#agent/os/tcp/listener-store.ts";
+import { fdStoreQueueOf, ListenerStore } from "#agent/os/tcp/listener-store.ts";
 import type { Acceptors } from "#agent/os/thread-listeners.ts";
 import { ThreadListeners } from "#agent/os/thread-listeners.ts";
 import type { DataPlane } from "#agent/proxy/data-plane.ts";
@@ -60,10 +60,10 @@ export function openListeners(path: DataPath) {
     {
       log: path.log,
       timers: loop.wheel,
-      onReopened({ fd, name }) {
+      onReopened(socket) {
         // systemd has dropped its copy.
         if (config.notifySocket !== undefined)
-          notifierOf(loop, config.notifySocket).notify(["FDSTORE=1", `FDNAME=${name}`], fd);
+          fdStoreQueueOf(loop, config.notifySocket).add(socket);
       },
       sockets: () => [...sets.sockets, ...(names?.sockets() ?? [])],
     },

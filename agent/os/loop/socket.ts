@@ -76,6 +76,18 @@ export function getOption(loop: Loop, fd: number, level: number, name: number): 
   return result === 0 ? (loop.arena.words[VALUE_AT >> 2] as number) : 0;
 }
 
+const SO_COOKIE = 57;
+
+/** A number that the kernel gives to no other socket, or 0 if `fd` is not an open socket. */
+export function socketCookie(loop: Loop, fd: number): number {
+  const { words } = loop.arena;
+  words[LENGTH_AT >> 2] = 8;
+  if (loop.libc.getsockopt(fd, SOL_SOCKET, SO_COOKIE, loop.at(VALUE_AT), loop.at(LENGTH_AT)) !== 0)
+    return 0;
+  const word = VALUE_AT >> 2;
+  return ((words[word] as number) >>> 0) + (words[word + 1] as number) * 2 ** 32;
+}
+
 /** An instruction of classic BPF (struct sock_filter). */
 export type BpfInstruction = readonly [
   code: number,

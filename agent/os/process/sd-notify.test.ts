@@ -4,41 +4,15 @@ import { mkdtempSync, readFileSync, readlinkSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { mapArena, openLibrary } from "#agent/os/sys/ffi.ts";
-import { AF_UNIX, openLibc, SOCK_DGRAM } from "#agent/os/sys/libc.ts";
+import { openLibc } from "#agent/os/sys/libc.ts";
+import { openNotifySocket } from "#test/support/base/notify-socket.ts";
 import { Notifier, openServiceManager } from "./sd-notify.ts";
-
-/**
- * Opens the service manager's end through libc, because the runtime has no Unix datagram sockets.
- * Messages queue in the kernel until they are read.
- */
-function manager(address: string) {
-  const libc = { ...openLibc(), ...openLibrary("libc.so.6", { recvmsg: "i32 i32 at i32" }) };
-  const { base, bytes, words } = mapArena(16_384);
-  const path = Buffer.from(address);
-  if (address.startsWith("@")) path[0] = 0;
-  bytes.set([AF_UNIX, 0, ...path]);
-  const socket = libc.socket(AF_UNIX, SOCK_DGRAM, 0);
-  expect(libc.bind(socket, base, 2 + path.length)).toBe(0);
-  return {
-    /** Reads the next message. `fd` is -1 if no descriptor came with it. */
-    next(): { text: string; fd: number } {
-      words.set([base + 8_192, 0, 4_096, 0], 512 >> 2);
-      words.set([0, 0, 0, 0, base + 512, 0, 1, 0, base + 1_024, 0, 256, 0, 0, 0], 256 >> 2);
-      const count = libc.recvmsg(socket, base + 256, 0);
-      const hasControl = (words[(256 + 40) >> 2] as number) > 0;
-      const text = Buffer.from(bytes.slice(8_192, 8_192 + count)).toString();
-      return { text, fd: hasControl ? (words[(1_024 + 16) >> 2] as number) : -1 };
-    },
-    end: () => void libc.close(socket),
-  };
-}
 
 for (const kind of ["path", "abstract"]) {
   test(`assignments arrive as one datagram, by ${kind}`, () => {
     const directory = mkdtempSync(join(tmpdir(), "im-notify-"));
     const address = kind === "path" ? join(directory, "n") : `@im-notify-${process.pid}`;
-    const { next, end } = manager(address);
+    const { next, end } = openNotifySocket(address);
     const notifier = new Notifier(address);
     expect(notifier.notify(["READY=1", "STATUS=version 3"])).toBe(true);
     expect(notifier.notify(["WATCHDOG=1"])).toBe(true);
@@ -51,11 +25,11 @@ for (const kind of ["path", "abstract"]) {
 
 test("a listener sent to the fd store arrives as the same socket", () => {
   const address = `@im-notify-fd-${process.pid}`;
-  const { next, end } = manager(address);
+  const { next, end } = openNotifySocket(address);
   const listener = Bun.listen({ hostname: "127.0.0.1", port: 0, socket: { data() {} } });
   const { fd } = listener as unknown as { fd: number };
   expect(new Notifier(address).notify(["FDSTORE=1", "FDNAME=im"], fd)).toBe(true);
-  const got = next();
+  const got = next() ?? { text: "", fd: -1 };
   expect(got.text).toBe("FDSTORE=1\nFDNAME=im");
   expect(readlinkSync(`/proc/self/fd/${got.fd}`)).toBe(readlinkSync(`/proc/self/fd/${fd}`));
   openLibc().close(got.fd);

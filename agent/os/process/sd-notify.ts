@@ -3,12 +3,14 @@
 // manager these are absent, and nothing else changes. Any thread may notify, because the manager
 // identifies the sender by process.
 import type { Arena } from "#agent/os/sys/ffi.ts";
-import { mapArena } from "#agent/os/sys/ffi.ts";
+import { errnoReader, mapArena } from "#agent/os/sys/ffi.ts";
 import {
   AF_UNIX,
+  EAGAIN,
   F_SETFD,
   FD_CLOEXEC,
   type Libc,
+  MSG_DONTWAIT,
   MSG_NOSIGNAL,
   openLibc,
   SCM_RIGHTS,
@@ -105,6 +107,7 @@ const SEND_TIMEOUT_US = 250_000;
 
 export class Notifier {
   readonly #libc: Libc = openLibc();
+  readonly #errno = errnoReader();
   readonly #arena: Arena;
   readonly #at: number;
   readonly fd: number;
@@ -135,6 +138,15 @@ export class Notifier {
    * matters.
    */
   notify(assignments: readonly string[], fd?: number): boolean {
+    return this.#send(assignments, fd, 0);
+  }
+
+  /** Like notify(), but never waits. Returns false only if the manager's queue is full. */
+  offer(assignments: readonly string[], fd: number): boolean {
+    return this.#send(assignments, fd, MSG_DONTWAIT) || this.#errno() !== EAGAIN;
+  }
+
+  #send(assignments: readonly string[], fd: number | undefined, flags: number): boolean {
     const text = Buffer.from(assignments.join("\n"));
     if (text.length > TEXT_BYTES_MAX) return false;
     const { bytes } = this.#arena;
@@ -151,7 +163,7 @@ export class Notifier {
       header.set([this.#address(CONTROL_AT), 0, 24, 0], 8);
       this.#words(CONTROL_AT).set([20, 0, SOL_SOCKET, SCM_RIGHTS, fd]);
     }
-    return this.#libc.sendmsg(this.fd, this.#address(0), MSG_NOSIGNAL) >= 0;
+    return this.#libc.sendmsg(this.fd, this.#address(0), MSG_NOSIGNAL | flags) >= 0;
   }
 
   #address(offset: number): number {

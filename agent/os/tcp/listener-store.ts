@@ -14,6 +14,7 @@ import { CannotListen } from "#agent/os/loop/listen-error.ts";
 import { ARGUMENTS_AT, type Loop } from "#agent/os/loop/loop.ts";
 import { listenTcp, localEnd } from "#agent/os/loop/socket.ts";
 import { type NamedDescriptor, Notifier } from "#agent/os/process/sd-notify.ts";
+import { FdStoreQueue } from "./fd-store-queue.ts";
 import { DATAGRAMS, storedName, threadOf } from "./listener-names.ts";
 import { endListener } from "./listening-socket.ts";
 
@@ -88,10 +89,17 @@ export function notifierOf(loop: Loop, path: string): Notifier {
   return notifier;
 }
 
+const queues = new WeakMap<Loop, FdStoreQueue>();
+export function fdStoreQueueOf(loop: Loop, path: string): FdStoreQueue {
+  const queue = queues.get(loop) ?? new FdStoreQueue(loop, notifierOf(loop, path));
+  queues.set(loop, queue);
+  return queue;
+}
+
 export class ListenerStore {
   readonly #loop: Loop;
   readonly #thread: number;
-  readonly #notifier: Notifier | undefined;
+  readonly #queue: FdStoreQueue | undefined;
   readonly #waits: boolean;
   /** `name address port` -> fd. */
   readonly #stored = new Map<string, number>();
@@ -102,7 +110,7 @@ export class ListenerStore {
     this.#loop = loop;
     this.#thread = config.thread;
     this.#waits = config.waits === true;
-    if (config.notifySocket !== undefined) this.#notifier = notifierOf(loop, config.notifySocket);
+    if (config.notifySocket !== undefined) this.#queue = fdStoreQueueOf(loop, config.notifySocket);
     for (const { fd, name } of config.stored) {
       const { address, port } = localEnd(loop, fd);
       const key = `${name} ${address} ${port}`;
@@ -135,6 +143,7 @@ export class ListenerStore {
     const copy = this.#loop.libc.fcntl(fd, F_DUPFD_CLOEXEC, 0);
     if (copy < 0) return undefined;
     this.#names.set(copy, this.describe(fd).name);
+    this.#queue?.onDuplicated(fd, copy);
     return copy;
   }
 
@@ -172,6 +181,7 @@ export class ListenerStore {
    * datagrams. Throws CannotListen.
    */
   open(purpose: Purpose, address: string, port: number, openNew: OpenNew = listenTcp): number {
+    this.#loop.onProgress();
     const stored = this.take(purpose, address, port);
     if (stored !== undefined) return stored;
     const opened = openNew(this.#loop, address, port);
@@ -183,8 +193,7 @@ export class ListenerStore {
   store(purpose: Purpose, fd: number): number {
     const name = nameOf(this.#thread, purpose);
     const index = typeof purpose === "string" ? 0 : (purpose.index ?? 0);
-    if (index * this.#thread < STORED_WORKLOADS)
-      this.#notifier?.notify(["FDSTORE=1", `FDNAME=${name}`], fd);
+    if (index * this.#thread < STORED_WORKLOADS) this.#queue?.add({ fd, name });
     this.#names.set(fd, name);
     return fd;
   }
