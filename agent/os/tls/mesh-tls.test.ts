@@ -1,6 +1,6 @@
 // Tests mesh mTLS on real sockets: authentication, rejections, session resumption and backpressure.
 
-import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, spyOn, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
@@ -682,6 +682,20 @@ describe("a second connection to the same target", () => {
     expect([callers(server), server.resumed]).toEqual([[A], 0]);
     server.stop();
   });
+});
+
+test("a TLS context is created at its identity's first use, and survives other identities' keys", async () => {
+  using created = spyOn(tls, "createSecureContext");
+  const server = serve();
+  const mesh = new MeshTls(loop, MESH_ALPNS, 0);
+  mesh.setKeys({ identities: [a], trustBundle: [root.anchor] });
+  expect(created).not.toHaveBeenCalled();
+  await dialBy(mesh, server.port, { as: A });
+  expect(created).toHaveBeenCalledTimes(2);
+  mesh.setKeys({ identities: [{ ...a }, b], trustBundle: [root.anchor] });
+  expect((await dialBy(mesh, server.port, { as: A })).text).toBe("hello");
+  expect(created).toHaveBeenCalledTimes(2);
+  server.stop();
 });
 
 test("a silent host behind a gateway does not block dials to other hosts behind it", async () => {

@@ -88,7 +88,25 @@ interface Unverified {
   readonly onOver?: () => void;
 }
 
-type Context = { readonly context: unknown };
+/**
+ * An identity's TLS context. It is created at its first use, because creating those of all
+ * workloads at once would pause the thread's traffic.
+ */
+class Context {
+  readonly key: MeshIdentityKey;
+  readonly #trust: readonly string[];
+  #context: unknown;
+
+  constructor(key: MeshIdentityKey, trust: readonly string[]) {
+    this.key = key;
+    this.#trust = trust;
+  }
+
+  get context(): unknown {
+    this.#context ??= createContext(this.key, this.#trust);
+    return this.#context;
+  }
+}
 
 /** A peer that connects and never finishes its handshake is dropped after this. */
 const HANDSHAKE_TIMEOUT_MS = 5_000;
@@ -115,8 +133,6 @@ export class MeshTls {
   #contexts = new Map<string, Context>();
   #trust: readonly string[] = [];
   #trustedNamespaces: readonly string[] = [];
-  /** The leaf certificate of each context. */
-  #leaves = new Map<string, string>();
   readonly #sessions: BoundedMap<string, Uint8Array>;
   #allowsResumption = false;
   readonly #handshakeQueue: HandshakeQueue;
@@ -167,20 +183,23 @@ export class MeshTls {
     const removed = this.#trust.filter((root) => !keys.trustBundle.includes(root)).length;
     const isCompromised = removed > 0 && removed === this.#trust.length;
     const renewed = [...leaves].filter(([identity, leaf]) => {
-      const before = this.#leaves.get(identity);
+      const before = this.#leafOf(identity);
       return before !== undefined && (before !== leaf || removed > 0);
     });
     const isTrustNew = keys.trustBundle.join() !== this.#trust.join();
-    if (isTrustNew || [...leaves].some(([one, leaf]) => this.#leaves.get(one) !== leaf)) {
+    if (isTrustNew || [...leaves].some(([one, leaf]) => this.#leafOf(one) !== leaf)) {
       this.#generation++;
       this.#sessions.clear();
-      const issuers = keys.identities.flatMap(({ certificates }) => certificates.slice(1));
+      const issuers = new Set(keys.identities.flatMap(({ certificates }) => certificates.slice(1)));
       this.#allowsResumption = [...issuers, ...keys.trustBundle].every(allowsResumption);
     }
-    this.#leaves = leaves;
     this.#trust = keys.trustBundle;
     this.#contexts = new Map(
-      keys.identities.map((key) => [key.identity, this.#context(key)] as const),
+      keys.identities.map((key) => {
+        const known = isTrustNew ? undefined : this.#contexts.get(key.identity);
+        const isSame = known?.key.certificates.join() === key.certificates.join();
+        return [key.identity, isSame ? known : new Context(key, keys.trustBundle)] as const;
+      }),
     );
     if (isCompromised) {
       this.#trustedGeneration = this.#generation;
@@ -211,17 +230,8 @@ export class MeshTls {
     for (const stream of this.#verified) if (isRejected(stream)) stream.fail("EKEYREVOKED");
   }
 
-  #context(key: MeshIdentityKey): Context {
-    // The last two options repeat the listener's. Node's type for a context lacks them.
-    const options: tls.TlsOptions = {
-      key: key.keyPem,
-      cert: key.certificates.join("\n"),
-      ca: this.#trust.join("\n"),
-      minVersion: "TLSv1.3",
-      requestCert: true,
-      rejectUnauthorized: false,
-    };
-    return tls.createSecureContext(options) as unknown as Context;
+  #leafOf(identity: string): string | undefined {
+    return this.#contexts.get(identity)?.key.certificates[0];
   }
 
   /** Takes ownership of the listening socket `fd`. `fallback` is presented to clients without SNI. */
@@ -595,6 +605,19 @@ export class MeshTls {
     if (!target.peers.includes(identity.value)) return "wrong_identity";
     return { identity: identity.value, serverName: target.serverName, alpn };
   }
+}
+
+function createContext(key: MeshIdentityKey, trust: readonly string[]): unknown {
+  // The last two options repeat the listener's. Node's type for a context lacks them.
+  const options: tls.TlsOptions = {
+    key: key.keyPem,
+    cert: key.certificates.join("\n"),
+    ca: trust.join("\n"),
+    minVersion: "TLSv1.3",
+    requestCert: true,
+    rejectUnauthorized: false,
+  };
+  return tls.createSecureContext(options).context;
 }
 
 function refuseHandshake(stream: TlsStream, acceptor: MeshAcceptor): void {
