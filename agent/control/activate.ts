@@ -35,7 +35,7 @@ export interface ActivatorDeps {
   readonly log: Log;
 }
 
-/** How long a version waits for the keys of a new workload. */
+/** How long a version waits for the keys of a new workload, unless they are still being issued. */
 const KEYS_WAIT_MS = 3_000;
 /** A successor can wait longer for the quota leader, because its predecessor still serves. */
 const QUOTA_WAIT_MS = 2_000;
@@ -108,9 +108,7 @@ export class SnapshotActivator {
     await subsystems.load(snapshot);
     await this.#deps.plugins.value?.load(snapshot);
     if (upgrade.isReplaced) return this.#publish(snapshot);
-    await this.#waiters.until(KEYS_WAIT_MS, () =>
-      workloads.every(({ identity }) => this.#keyedIdentities.has(identity)),
-    );
+    await this.#awaitKeys(snapshot);
     await this.#deps.quotas.value?.connect(
       snapshot,
       upgrade.isSuccessor ? SUCCESSOR_QUOTA_WAIT_MS : QUOTA_WAIT_MS,
@@ -143,6 +141,13 @@ export class SnapshotActivator {
       `version ${epoch}.${version}, ${workloads.length} workloads; ${redirect.summary}`,
     );
     if (upgrade.isSuccessor) await this.#takeOver();
+  }
+
+  /** Hundreds of certificates take many seconds. A workload without one would fail its calls. */
+  async #awaitKeys({ workloads }: Snapshot): Promise<void> {
+    const hasKeys = () => workloads.every(({ identity }) => this.#keyedIdentities.has(identity));
+    do await this.#waiters.until(KEYS_WAIT_MS, hasKeys);
+    while (!hasKeys() && this.#deps.control()?.identities.isIssuing === true);
   }
 
   /** A version from the disk has its rules already. */

@@ -251,9 +251,9 @@ export class Control implements Subsystem {
     this.#deps.onKeys(keys);
   }
 
-  #follow({ workloads }: Snapshot): void {
+  #follow(snapshot: Snapshot): void {
     // The agent waits for the snapshot's keys, which arrive through onKeys.
-    void this.identities.setIdentities(workloads.map(({ identity }) => identity));
+    this.identities.addIdentities(identitiesOf(snapshot));
     this.#rollouts.start();
   }
 
@@ -297,9 +297,11 @@ export class Control implements Subsystem {
           update: (step) => this.#steps.value?.update(this.#isStopped ? undefined : step),
         },
         onWritten: () => this.session.reportStorage(),
-        onSnapshot: (snapshot) => {
+        onSnapshot: async (snapshot) => {
           if (!this.#isStopped) this.#follow(snapshot);
-          return deps.onSnapshot(snapshot);
+          await deps.onSnapshot(snapshot);
+          // The previous version needed its keys until now.
+          if (!this.#isStopped) void this.identities.setIdentities(identitiesOf(snapshot));
         },
       },
     );
@@ -403,3 +405,6 @@ async function openHost(stateDir: string): Promise<HostState> {
     `this host has not joined a mesh (no host.json in ${stateDir}): run \`meshctl join - --state-dir ${stateDir}\` first and give it a token; an operator makes that with \`meshctl host token create --host HOST\``,
   );
 }
+
+const identitiesOf = ({ workloads }: Snapshot): readonly string[] =>
+  workloads.map(({ identity }) => identity);

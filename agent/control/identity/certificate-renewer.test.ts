@@ -243,6 +243,24 @@ test("a denied identity does not block the other identities", async () => {
   expect(world.renewer.identities.map(({ identity }) => identity)).toEqual([HOST, A, B]);
 });
 
+test.each(["issue", "deny B", "wrong", "unreachable", "too soon"] as const)(
+  "new identities count as being issued until the server's first response is: %s",
+  async (response) => {
+    world.response = response;
+    world.renewer.addIdentities([B, ...Array.from({ length: 200 }, (_, i) => `${A}${i}`)]);
+    expect(world.renewer.isIssuing).toBe(true);
+    await world.pass(100, 10);
+    expect(world.renewer.isIssuing).toBe(false);
+  },
+);
+
+test("adding an identity keeps the keys of the others", async () => {
+  await world.renewer.setIdentities([A]);
+  world.renewer.addIdentities([B]);
+  await world.pass(100, 10);
+  expect(world.renewer.identities.map(({ identity }) => identity)).toEqual([HOST, A, B]);
+});
+
 test("a certificate for another identity is rejected", async () => {
   world.response = "wrong";
   void world.renewer.setIdentities([A]);

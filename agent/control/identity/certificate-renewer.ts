@@ -108,6 +108,8 @@ export class CertificateRenewer {
   #update: TrustUpdate | undefined;
   #isRequesting = false;
   #isStarted = false;
+  /** A request since the last new identity found the server unreachable, or was rate-limited. */
+  #isServerUnavailable = false;
   /** Resolves the latest setIdentities(). */
   #waiting: (() => void) | undefined;
 
@@ -131,6 +133,19 @@ export class CertificateRenewer {
       isRevoked ? [] : notAfterMs,
     );
     return ends.length === 0 ? undefined : Math.min(...ends);
+  }
+
+  /**
+   * True while an identity awaits the response to its first request. That ends in bounded time,
+   * because each request has a timeout.
+   */
+  get isIssuing(): boolean {
+    return (
+      this.#isStarted &&
+      !this.#isServerUnavailable &&
+      isValid(this.own, this.#deps.clock.wallMs()) &&
+      [...this.#wanted.values()].some(({ current, retryAtMs }) => !current && retryAtMs === 0)
+    );
   }
 
   /** The host's own identity, which is presented to the config server. */
@@ -222,6 +237,11 @@ export class CertificateRenewer {
     return current !== undefined && this.#deps.revocations?.isRevoked(current) === true;
   }
 
+  /** Like setIdentities(), but deletes none. */
+  addIdentities(identities: readonly string[]): void {
+    void this.setIdentities([...this.#wanted.keys(), ...identities]);
+  }
+
   /**
    * Sets the SPIFFE IDs of the local workloads, and deletes all others, also from disk. Resolves
    * when all have a certificate. A rejection can delay that indefinitely, so callers need a
@@ -267,6 +287,7 @@ export class CertificateRenewer {
   }
 
   #want(identity: string): void {
+    this.#isServerUnavailable = false;
     const backoff = new Backoff({ baseMs: RETRY_BASE_MS, maxMs: RETRY_MAX_MS }, this.#deps.random);
     this.#wanted.set(identity, {
       current: undefined,
@@ -366,6 +387,7 @@ export class CertificateRenewer {
 
   async #renew(identities: readonly string[]): Promise<void> {
     const result = await this.#request(identities);
+    this.#isServerUnavailable = !result.ok && result.error.is !== "refused";
     if (result.ok) {
       if (result.value > 0) this.#deps.onIdentities(this.identities);
       this.#settle();
