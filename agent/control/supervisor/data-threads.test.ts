@@ -393,7 +393,19 @@ test("a thread that spins on a quarter of a core is ended as soon as it has had 
   }));
   thread(0).iterate();
   clock.until(() => thread(0).ended !== undefined);
-  expect(clock.nowMs() - startMs).toBeWithin(3_000, 3_400);
+  expect(clock.nowMs() - startMs).toBeWithin(6_000, 6_400);
+});
+
+test("a thread that only waits for a core is not ended, and counts as responsive", () => {
+  const { clock, threads, thread } = start(1);
+  const activity = { ranMs: 9_000, isRunnable: true };
+  using _ = spyOn(threadTime, "threadActivity").mockImplementation(() => activity);
+  thread(0).iterate();
+  threads.ping();
+  clock.pass(30_000);
+  expect([thread(0).ended, threads.areResponsive]).toEqual([undefined, true]);
+  activity.isRunnable = false;
+  expect(threads.areResponsive).toBe(false);
 });
 
 test("a thread that cannot be ended ends the agent", () => {

@@ -468,13 +468,15 @@ export class DataThreads {
     for (const thread of this.#threads) thread.beatAtPing = beatOf(thread.config);
   }
   /**
-   * True if every thread's loop has run since ping(). Threads that are new or still loading are
-   * exempt.
+   * True if every thread's loop has run since ping(). Threads that are new, still loading or
+   * waiting for a core are exempt.
    */
   get areResponsive(): boolean {
-    return this.#threads.every(({ beatAtPing, config }) => {
+    return this.#threads.every((thread) => {
+      const { beatAtPing, config, stallDetector } = thread;
       const beat = beatOf(config);
-      return beatAtPing === undefined || beat === 0 || beat !== beatAtPing;
+      if (beatAtPing === undefined || beat === 0 || beat !== beatAtPing) return true;
+      return stallDetector.isStarved(activityOf(thread));
     });
   }
   /**

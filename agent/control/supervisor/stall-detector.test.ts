@@ -21,9 +21,15 @@ test("a blocked or spinning thread counts as stalled after four polls", () => {
   expect(pollsUntilStalled(500, true)).toBe(4);
 });
 
-test("a thread that waits for a core counts as stalled only after 300 ms of CPU without progress", () => {
+test("a thread that waits for a core counts as stalled only after 1 s of CPU without progress", () => {
   expect(pollsUntilStalled(10, true)).toBeUndefined();
-  expect(pollsUntilStalled(50, true)).toBe(7);
+  expect(pollsUntilStalled(100, true)).toBe(11);
+});
+
+test("a starved thread that is asleep at one poll does not count as stalled", () => {
+  const detector = new StallDetector(new Int32Array(new SharedArrayBuffer(4)).fill(1).buffer);
+  for (let poll = 1; poll <= 20; poll++)
+    expect(detector.hasStalled(1, () => ({ ranMs: 0, isRunnable: poll !== 10 }))).toBe(false);
 });
 
 test("a starved thread that advances and sleeps during the poll does not count as stalled", () => {
@@ -34,5 +40,5 @@ test("a starved thread that advances and sleeps during the poll does not count a
     Atomics.add(beat, 0, 1);
     return { ranMs: 0, isRunnable: false };
   };
-  expect(detector.hasStalled(1, afterIteration)).toBe(false);
+  expect(detector.hasStalled(2, afterIteration)).toBe(false);
 });

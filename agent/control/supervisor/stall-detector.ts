@@ -21,14 +21,18 @@ const LATE_POLLS = 1.5;
 /** The poll interval while a thread is late. Its clients wait until the verdict. */
 export const LATE_POLL_INTERVAL_MS = 125;
 
-/** A runnable thread counts as stalled only after using this much CPU without a loop iteration. */
-const SPIN_MS = 300;
+/**
+ * A stalled thread has also run or slept this long since its first poll without progress. Its time
+ * waiting for a core does not count, so a busy host does not shorten the limit.
+ */
+const RUN_OR_SLEEP_MS = 1_000;
 
 export class StallDetector {
   readonly #cell: Int32Array;
   #last = 0;
   #stalledPolls = 0;
   #ranMs = 0;
+  #sleptMs = 0;
 
   constructor(beat: SharedArrayBuffer) {
     this.#cell = new Int32Array(beat);
@@ -41,11 +45,19 @@ export class StallDetector {
    */
   hasStalled(intervals: number, activity: () => ThreadActivity): boolean {
     const now = Atomics.load(this.#cell, 0);
-    if (now === this.#last && this.#stalledPolls === 0) this.countCpuFrom(activity());
-    this.#stalledPolls = now === this.#last ? this.#stalledPolls + intervals : 0;
-    this.#last = now;
+    if (now !== this.#last) {
+      this.#last = now;
+      this.#stalledPolls = 0;
+      return false;
+    }
+    const sample = activity();
+    if (this.#stalledPolls === 0) this.countCpuFrom(sample);
+    // One sample proves little: a starved thread also sleeps briefly, for example on a lock.
+    else if (!sample.isRunnable) this.#sleptMs += intervals * POLL_INTERVAL_MS;
+    this.#stalledPolls += intervals;
     const pollsMax = now === 0 ? STALLED_POLLS_AT_START_MAX : STALLED_POLLS_MAX;
-    if (this.#stalledPolls < pollsMax || this.isStarved(activity())) return false;
+    const ownMs = Math.max(0, sample.ranMs - this.#ranMs) + this.#sleptMs;
+    if (this.#stalledPolls < pollsMax || ownMs < RUN_OR_SLEEP_MS) return false;
     // A starved thread may have iterated and gone to sleep since the first load.
     return Atomics.load(this.#cell, 0) === now;
   }
@@ -57,10 +69,11 @@ export class StallDetector {
 
   countCpuFrom({ ranMs }: ThreadActivity): void {
     this.#ranMs = ranMs;
+    this.#sleptMs = 0;
   }
 
   /** True if the thread is runnable, but has had little CPU since countCpuFrom(). */
   isStarved({ ranMs, isRunnable }: ThreadActivity): boolean {
-    return isRunnable && ranMs - this.#ranMs < SPIN_MS;
+    return isRunnable && ranMs - this.#ranMs < RUN_OR_SLEEP_MS;
   }
 }
