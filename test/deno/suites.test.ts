@@ -108,6 +108,7 @@ function underDeno(deno: string): void {
       "tcp/listener-repair",
       "tcp/local-http",
       "tcp/listener-store",
+      "tcp/fd-store-queue",
       "tcp/fd-passing",
     ];
     // Deno closes a listener's descriptor one loop iteration late, and never if it is closed before

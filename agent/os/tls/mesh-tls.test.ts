@@ -1,6 +1,6 @@
 // Tests mesh mTLS on real sockets: authentication, rejections, session resumption and backpressure.
 
-import { afterAll, beforeAll, describe, expect, spyOn, test } from "bun:test";
+import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
@@ -685,17 +685,26 @@ describe("a second connection to the same target", () => {
 });
 
 test("a TLS context is created at its identity's first use, and survives other identities' keys", async () => {
-  using created = spyOn(tls, "createSecureContext");
   const server = serve();
-  const mesh = new MeshTls(loop, MESH_ALPNS, 0);
-  mesh.setKeys({ identities: [a], trustBundle: [root.anchor] });
-  expect(created).not.toHaveBeenCalled();
-  await dialBy(mesh, server.port, { as: A });
-  expect(created).toHaveBeenCalledTimes(2);
-  mesh.setKeys({ identities: [{ ...a }, b], trustBundle: [root.anchor] });
-  expect((await dialBy(mesh, server.port, { as: A })).text).toBe("hello");
-  expect(created).toHaveBeenCalledTimes(2);
-  server.stop();
+  const { createSecureContext } = tls;
+  let created = 0;
+  tls.createSecureContext = (options) => {
+    created++;
+    return createSecureContext(options);
+  };
+  try {
+    const mesh = new MeshTls(loop, MESH_ALPNS, 0);
+    mesh.setKeys({ identities: [a], trustBundle: [root.anchor] });
+    expect(created).toBe(0);
+    await dialBy(mesh, server.port, { as: A });
+    expect(created).toBe(2);
+    mesh.setKeys({ identities: [{ ...a }, b], trustBundle: [root.anchor] });
+    expect((await dialBy(mesh, server.port, { as: A })).text).toBe("hello");
+    expect(created).toBe(2);
+  } finally {
+    tls.createSecureContext = createSecureContext;
+    server.stop();
+  }
 });
 
 test("a silent host behind a gateway does not block dials to other hosts behind it", async () => {

@@ -58,6 +58,7 @@ timed(isFullTier && (await canRun("many workloads")), "500 workloads on one host
   let mesh: Mesh;
   let local: Remote;
   let remote: Remote;
+  let logWhenApplied: string;
   const expectAllToWork = async (): Promise<void> => {
     expect(await local.run(callAll, NUMBERS, true)).toBe("");
     expect(await remote.run(callAll, NUMBERS, false)).toBe("");
@@ -69,12 +70,15 @@ timed(isFullTier && (await canRun("many workloads")), "500 workloads on one host
     await (await mesh.remote("b", 0)).run(serve, NUMBERS);
     await mesh.meshctl("host", "grant", "add", "b", ...NUMBERS.map((n) => `default/w${n}`));
     await mesh.apply(NUMBERS.map(workload).join("\n---"));
+    logWhenApplied = mesh.log("agent-b");
     const isReady = async () => (await remote.run(callAll, NUMBERS, false)) === "";
-    await eventually("all have a certificate and pass their probe", isReady, 40_000).catch(
-      () => {},
-    );
+    await eventually("all pass their probe", isReady, 40_000).catch(() => {});
   }, 300_000);
   afterAll(() => mesh?.down());
+
+  test("each has its certificate when `apply --wait` returns", () => {
+    expect(NUMBERS.filter((n) => !logWhenApplied.includes(`/sa/w${n}","notAfter"`))).toEqual([]);
+  });
 
   test("each serves, and calls with its own identity", async () => {
     await expectAllToWork();
