@@ -18,7 +18,6 @@ import {
   withMatchableOwners,
 } from "./capabilities.ts";
 import { restartGraceCommands } from "./egress.ts";
-import { FIREWALLD } from "./tproxy.ts";
 import {
   type GuardOwnerConfig,
   isGuardOwnerAlive,
@@ -35,6 +34,7 @@ import {
   type OlderChange,
   olderCommands,
 } from "./ruleset.ts";
+import { FIREWALLD } from "./tproxy.ts";
 
 export interface GuardResult {
   readonly hasChanged: boolean;
