@@ -234,6 +234,7 @@ const zoneChain = (plan: RedirectPlan, rule: MakeRule): GuardChain => ({
   rules: [
     ...keepTracked(plan),
     ...forwardedZones(plan),
+    ...replyZones(plan),
     "meta mark 0 return",
     ANTI_SPOOFING.trace,
     `meta mark ${hex(APP_MARK)} meta l4proto tcp ct original zone set ${APP_ZONE} return`,
@@ -241,6 +242,16 @@ const zoneChain = (plan: RedirectPlan, rule: MakeRule): GuardChain => ({
     `meta mark & ${hex(PUBLISHED_MASK)} == ${hex(PUBLISHED_MARK)} ct original zone set ${APP_ZONE}`,
   ].map((text) => rule(text, "conntrack zones")),
 });
+
+/**
+ * An app's reply joins the zone of the agent's datagram. It would otherwise count as a new outgoing
+ * flow, which a firewall may drop.
+ */
+const replyZones = ({ families, guard }: RedirectPlan): string[] =>
+  (guard.hasUdp ? families : []).map(
+    (ip) =>
+      `udp sport @udp_ports ${ip} daddr . th dport @clients_${ip} meta skuid != ${guard.agentUid} ct zone set ${APP_ZONE}`,
+  );
 
 /** A zone overrides a later NOTRACK rule. The redirect of these connections needs conntrack. */
 const keepTracked = ({ families, guard, resolvers }: RedirectPlan): string[] =>

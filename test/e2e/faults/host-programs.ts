@@ -227,6 +227,16 @@ const cis = (lab: HostPrograms): Promise<undefined> =>
     "sysctl -w net.ipv4.conf.all.rp_filter=0",
   );
 
+/** Stricter than the benchmarks: a new outgoing connection also needs an open port. */
+const egressFilter = (lab: HostPrograms): Promise<undefined> =>
+  lab.onMembers(`nft 'table inet filter {
+    chain output {
+      type filter hook output priority 0; policy drop
+      oif lo accept; ct state established accept; meta l4proto icmpv6 accept
+      th dport { 53, 15010, ${OPEN_PORTS} } accept
+    }
+  }'`);
+
 /** Guides against floods drop invalid packets and unassigned networks, which include the virtual IPs. */
 const bogons = (lab: HostPrograms): Promise<undefined> =>
   lab.onMembers(`iptables -t mangle -A PREROUTING -m conntrack --ctstate INVALID -j DROP
@@ -245,6 +255,7 @@ export const HOST_PROGRAMS: Record<string, (lab: HostPrograms) => Promise<Tunnel
   "Podman's netavark": netavark,
   ufw,
   "the CIS benchmark": cis,
+  "a firewall for outgoing traffic": egressFilter,
   "a list of bogons": bogons,
 };
 
