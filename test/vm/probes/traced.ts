@@ -43,8 +43,10 @@ export const TRACED: Program = {
   probes: [
     {
       what: "whether each of 20 requests without a trace produces a span",
-      script: `key=$RANDOM-$RANDOM; for i in $(seq 20); do curl -s -m 5 -o /dev/null http://$AT:7210/$key; done
-        spans=few; for i in $(seq 15); do sleep 0.2; [ "$(curl -s -m 5 http://$AT:4318/$key | grep -c .)" = 20 ] && spans=each && break; done; echo $spans`,
+      script: `key=$RANDOM-$RANDOM
+        codes=$(for i in $(seq 20); do curl -sS -m 5 -o /dev/null -w '%{http_code}\\n' http://$AT:7210/$key 2>&1; done | sort | uniq -c)
+        for i in $(seq 15); do sleep 0.2; spans=$(curl -s -m 5 http://$AT:4318/$key | grep -c .); [ $spans = 20 ] && break; done
+        [ $spans = 20 ] && echo each || echo $spans spans for $codes`,
     },
     {
       what: "the parent spans of two requests in a client's trace, one sampled and one not",
