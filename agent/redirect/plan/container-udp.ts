@@ -6,7 +6,7 @@
 import { CONTAINER_MARK } from "#agent/os/sys/marks.ts";
 import { arrivalRules, fromBlocked, markBypass, probeRules } from "./containers.ts";
 import type { RedirectInput } from "./input.ts";
-import { dnsPorts, local, rangesOf, udp, vipDatagrams } from "./parts.ts";
+import { dnsPorts, local, rangesOf, toVirtualIps, udp, vipDatagrams } from "./parts.ts";
 import type { Chain, Match, Rule, Verdict } from "./rules.ts";
 
 const isSupported = ({ backend, guardsByIptables, containerBridges }: RedirectInput): boolean =>
@@ -56,7 +56,11 @@ export function planContainerDatagrams(input: RedirectInput, withDns: boolean): 
       name: "udp_containers_in",
       table: "mangle",
       entry: undefined,
-      rules: probeRules("datagrams", mark),
+      rules: [
+        // A virtual IP has no path beside the mesh. A datagram that arrives also unblocks its network.
+        ...toVirtualIps(input, "to", [udp, ...fromBlocked("datagrams")], mark),
+        ...probeRules("datagrams", mark),
+      ],
     },
     {
       name: "udp_containers",

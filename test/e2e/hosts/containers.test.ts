@@ -249,6 +249,14 @@ print(list(ThreadPoolExecutor(32).map(connect, range(5000))).count(errno.ECONNRE
         const reply = await remote.run((kit, server) => kit.query(server, "logs"), ADDRESS.c);
         return reply.startsWith("240.") && reply;
       });
+      // The network's first datagram is lost, as while the agent restarts.
+      const nft = (rules: string) => mesh.hosts.run("a", ["nft", rules], { uid: 0 });
+      await nft(
+        "table inet lose { chain in { type filter hook input priority 0; udp dport 514 drop; }; }",
+      );
+      const lost = { host: vip, port: 514, sizes: [64], withinMs: 500 };
+      expect(await remote.run((kit, options) => kit.datagrams(options), lost)).toEqual([]);
+      await nft("delete table inet lose");
       for (const [host, port] of [
         [vip, 514],
         [ADDRESS.b, SYSLOG],
