@@ -30,7 +30,7 @@ if (suite !== undefined) {
   });
 
   test("QUIC's probes do not pass as fragments", () => {
-    expect(suite("faults/twin-path-mtu", "on the link: a download")).toBe(1);
+    expect(suite("faults/twin-path-mtu", "IPv4.*on the link: a download")).toBe(1);
   });
 
   test("an agent checks requests with a rate limit service", () => {

@@ -2,7 +2,7 @@
 // the tests stop the peer's agent: no stream can then finish its pause, or resume.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { isRunning, readText } from "#agent/io/host-files.ts";
+import { isRunning, namesIn, readText } from "#agent/io/host-files.ts";
 import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
 import { isAgent, SupervisedAgent } from "#test/e2e/support/supervised-agent.ts";
@@ -135,7 +135,10 @@ timed(isFullTier && (await canRun("kills during a handover")), "relays survive",
           const old = await pidOf(host);
           const starts = () => mesh.log(`agent-${host}`).split("agent started").length;
           const before = starts();
-          const children = () => readText(`/proc/${old}/task/${old}/children`) ?? "";
+          const children = () =>
+            namesIn(`/proc/${old}/task`)
+              .map((thread) => readText(`/proc/${old}/task/${thread}/children`) ?? "")
+              .join(" ");
           const [others, untilMs] = [children().split(" "), performance.now() + 20_000];
           const findSuccessor = () =>
             children()

@@ -263,7 +263,7 @@ timed(isFullTier && (await canRun("virtual IPs")), "a virtual IP and the real ad
         async () => (await statuses()) === "200",
       );
       mesh.startServer();
-      await mesh.untilServing("a");
+      await eventually("the server responds", () => mesh.meshctl("status").catch(() => undefined));
       const closed = `{ apiVersion: ironmesh.dev/v1, kind: MeshConfig, metadata: { name: mesh, namespace: istio-system },
       spec: { outboundTrafficPolicy: { mode: REGISTRY_ONLY } } }`;
       await mesh.apply(closed);
