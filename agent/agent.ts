@@ -132,6 +132,8 @@ function controlDeps({ demo, adminSocket }: AgentOptions, agent: AgentComponents
       warnings: () => agent.subsystems.warnings,
       probe: async (services) =>
         (await queryThreads(threads.all.slice(0, 1), "probe", services)).replies.flat(),
+      runProbe: host.runProbe,
+      isUnready: (workload) => host.probes.value?.resultOf(workload) === false,
       uidOf: (user) => host.owners.uidOf(user),
     },
     clearSlots: (reassigned) => {

@@ -157,7 +157,7 @@ test("a host joins, gets its workload's certificate, and receives changes as sig
   const { epoch, version } = first.manifest;
   agent.send({ type: "ack", epoch, version });
 
-  const applied = await operate<{ version: number }>("POST", "/v1/apply", {
+  const applied = await operate<{ version: number }>("POST", "/v1/apply?now=1", {
     documents: [workload("reviews", "vm-1")],
   });
   expect(applied.status).toBe(200);
@@ -200,7 +200,7 @@ test("an up-to-date agent that reconnects receives only later changes", async ()
   await again.opened();
   const { epoch, version, units } = manifest;
   again.hello("vm-resume", { epoch, version, units });
-  await operate("POST", "/v1/apply", { documents: [workload("resumed", "vm-resume")] });
+  await operate("POST", "/v1/apply?now=1", { documents: [workload("resumed", "vm-resume")] });
   const next = await again.manifest();
   expect(next.bodies).toHaveLength(3);
   expect(next.manifest.version).toBe(version + 1);
@@ -215,7 +215,7 @@ test("each change is pushed to a connected agent as the next version", async () 
   const { manifest } = await agent.manifest();
   agent.send({ type: "ack", epoch: manifest.epoch, version: manifest.version });
   for (let i = 0; i < 10; i++) {
-    const applied = operate("POST", "/v1/apply", { documents: [workload(`fast-${i}`, "vm-fast")] });
+    const applied = operate("POST", "/v1/apply?now=1", { documents: [workload(`fast-${i}`, "vm-fast")] });
     const { manifest: next } = await agent.manifest();
     expect(next.version).toBe(manifest.version + i + 1);
     agent.send({ type: "ack", epoch: next.epoch, version: next.version });
@@ -361,7 +361,7 @@ test("an apply with one invalid document changes nothing and reports every probl
   const stored = async () => (await operate<{ version: number }>("GET", "/v1/resources")).body;
   const before = await stored();
   const broken = { ...workload("broken", "vm-1"), spec: { hosts: [], surprise: 1 } };
-  const response = await operate("POST", "/v1/apply", {
+  const response = await operate("POST", "/v1/apply?now=1", {
     documents: [workload("fine", "vm-1"), broken],
   });
   expect([response.status, response.body.error.code]).toEqual([400, "invalid_resource"]);
@@ -377,10 +377,10 @@ test("a dry run reports the changes and stores nothing; a resource is deleted by
   expect(dry.body.results).toEqual([
     { ref: "ironmesh.dev/Workload/default/deleted", change: "created" },
   ]);
-  const path = "/v1/resources/ironmesh.dev%2Fv1/Workload/default/deleted";
+  const path = "/v1/resources/ironmesh.dev%2Fv1/Workload/default/deleted?now=1";
   expect((await operate("DELETE", path)).status).toBe(404);
-  await operate("POST", "/v1/apply", { documents });
-  const again = await operate<{ results: unknown[] }>("POST", "/v1/apply", { documents });
+  await operate("POST", "/v1/apply?now=1", { documents });
+  const again = await operate<{ results: unknown[] }>("POST", "/v1/apply?now=1", { documents });
   expect(again.body.results).toEqual([
     { ref: "ironmesh.dev/Workload/default/deleted", change: "unchanged" },
   ]);
@@ -397,10 +397,10 @@ test("a kind that a connected agent cannot run is rejected with the host's name,
   });
   const { manifest } = await agent.manifest();
   agent.send({ type: "ack", epoch: manifest.epoch, version: manifest.version });
-  const refused = await operate("POST", "/v1/apply", { documents: [workload("new", "vm-1")] });
+  const refused = await operate("POST", "/v1/apply?now=1", { documents: [workload("new", "vm-1")] });
   expect([refused.status, refused.body.error.code]).toEqual([409, "agents_cannot_run"]);
   expect(refused.body.error.problems?.[0]?.reason).toContain("vm-old");
-  const forced = await operate<ApplyResponse>("POST", "/v1/apply?force=1", {
+  const forced = await operate<ApplyResponse>("POST", "/v1/apply?now=1&force=1", {
     documents: [workload("new", "vm-1")],
   });
   expect([forced.status, forced.body.warnings[0]?.reason]).toEqual([

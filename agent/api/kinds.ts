@@ -80,11 +80,6 @@ interface PolicyInfo {
   readonly hasTargetRef: boolean;
   /** Whether agents match its values against each request. They then count against a namespace's quota. */
   readonly matchesRequests: boolean;
-  /**
-   * Whether successful calls verify a staged change. False for a policy that may act too rarely for
-   * the stages, or whose failure looks like a success.
-   */
-  readonly isVerifiable: boolean;
 }
 
 type Row = KindInfo &
@@ -114,7 +109,6 @@ const PLUGIN = {
   rootSelector: "mesh",
   hasTargetRef: false,
   matchesRequests: false,
-  isVerifiable: true,
   isReferenced: false,
   sentTo: "namespace",
   role: "admin", // its code runs in agents that serve other namespaces too
@@ -218,7 +212,6 @@ const TABLE = {
     rootSelector: "namespace",
     hasTargetRef: false,
     matchesRequests: false,
-    isVerifiable: true,
     isReferenced: false,
     sentTo: "namespace",
     role: "admin",
@@ -234,7 +227,6 @@ const TABLE = {
     rootSelector: "ignored",
     hasTargetRef: false,
     matchesRequests: false,
-    isVerifiable: true,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -250,7 +242,6 @@ const TABLE = {
     rootSelector: "mesh",
     hasTargetRef: true,
     matchesRequests: false,
-    isVerifiable: true,
     isReferenced: false,
     sentTo: "all",
     role: "writer",
@@ -266,7 +257,6 @@ const TABLE = {
     rootSelector: "namespace",
     hasTargetRef: true,
     matchesRequests: true,
-    isVerifiable: false, // a redirect to a login that cannot succeed counts as a success
     isReferenced: false,
     sentTo: "namespace",
     role: "admin", // agents send a secret of the mesh to the URL that it names
@@ -282,7 +272,6 @@ const TABLE = {
     rootSelector: "mesh",
     hasTargetRef: true,
     matchesRequests: true,
-    isVerifiable: true,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -299,7 +288,6 @@ const TABLE = {
     rootSelector: "namespace",
     hasTargetRef: true,
     matchesRequests: false,
-    isVerifiable: true,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -323,7 +311,6 @@ const TABLE = {
     rootSelector: "mesh",
     hasTargetRef: false,
     matchesRequests: true,
-    isVerifiable: true,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -339,7 +326,6 @@ const TABLE = {
     rootSelector: "mesh",
     hasTargetRef: true,
     matchesRequests: true,
-    isVerifiable: false,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -355,7 +341,6 @@ const TABLE = {
     rootSelector: "mesh",
     hasTargetRef: true,
     matchesRequests: true,
-    isVerifiable: false,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -371,7 +356,6 @@ const TABLE = {
     rootSelector: "mesh",
     hasTargetRef: true,
     matchesRequests: true,
-    isVerifiable: true,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -387,7 +371,6 @@ const TABLE = {
     rootSelector: "mesh",
     hasTargetRef: true,
     matchesRequests: true,
-    isVerifiable: false,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",
@@ -403,7 +386,6 @@ const TABLE = {
     rootSelector: "mesh",
     hasTargetRef: false,
     matchesRequests: false,
-    isVerifiable: true,
     isReferenced: false,
     sentTo: "namespace",
     role: "writer",

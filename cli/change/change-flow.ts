@@ -2,6 +2,7 @@
 // its effects, prompt for confirmation, then commit. `diff` stops after the dry run.
 
 import type { ApplyResponse, OpenedWorkload } from "#agent/api/operator/operator-api.ts";
+import { lacksPrediction, TRAFFIC_RISKS } from "#agent/api/operator/prediction.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import type { Problem } from "#agent/base/result.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
@@ -14,7 +15,7 @@ import { NOTHING_CHECKED, predictionLines } from "#cli/output/prediction-text.ts
 import type { ChangeQuery } from "#registry/changes/routes.ts";
 import type { ChangeOptions } from "./change-options.ts";
 import { followChange } from "./follow-change.ts";
-import { confirmRisks, findRisks, lacksPrediction } from "./risks.ts";
+import { confirmRisks, findRisks } from "./risks.ts";
 import { inTurn, STAGED_CHANGES, throwIfFailed } from "./staged-change.ts";
 
 const SUBJECTS_PRINTED_MAX = 20;
@@ -39,13 +40,12 @@ export async function runChange(
 ): Promise<void> {
   const common: ChangeQuery = {
     force: flag(options.force),
-    staged: flag(options.now ? false : options.staged),
-  };
-  // A prediction waits for agents, so a hostile host could delay an urgent change.
-  const plan = await dryRunChange(terminal, change, {
-    ...common,
+    now: flag(options.now),
+    stageMs: options.stageDuration,
+    // A prediction waits for agents, so a hostile host could delay an urgent change.
     predict: flag(options.prediction),
-  });
+  };
+  const plan = await dryRunChange(terminal, change, common);
   if (options.dryRun === true) {
     await print(terminal, options.output, plan, () => tableOf(plan, " (dry run)"));
     return printEffects(terminal, plan);
@@ -55,12 +55,9 @@ export async function runChange(
     if (change !== "unchanged") terminal.err(clean(`${titleOfRef(ref)} will be ${change}`));
   printEffects(terminal, plan);
   await confirmRisks(terminal, risks, options);
-  const how: ChangeQuery = {
-    ...common,
-    planId: plan.planId,
-    stageMs: options.stageDuration,
-    confirmed: flag(options.yes ?? [...risks, ...(options.confirm ?? [])].includes("broken-calls")),
-  };
+  const accepted = [...risks, ...(options.confirm ?? [])];
+  const confirmed = TRAFFIC_RISKS.filter((risk) => options.yes || accepted.includes(risk));
+  const how = { ...common, planId: plan.planId, confirm: confirmed.join(",") || undefined };
   const started = await inTurn(terminal, () => send(terminal, change, how, plan.warnings));
   const staged =
     started.staged && (await followChange(STAGED_CHANGES, client, terminal, started.staged));
@@ -85,9 +82,11 @@ export const dryRunChange = (terminal: Terminal, change: Change, how: ChangeQuer
 
 /** Prints the predicted effect on traffic, and the lost protections, to standard error. */
 export function printEffects(terminal: Terminal, plan: ApplyResponse): void {
-  const { prediction, opened = [], weakened = [] } = plan;
+  const { prediction, opened = [], weakened = [], unverifiable = [] } = plan;
   if (lacksPrediction(plan)) terminal.err(NOTHING_CHECKED);
   for (const line of prediction ? predictionLines(prediction) : []) terminal.err(line);
+  for (const text of unverifiable.slice(0, SUBJECTS_PRINTED_MAX))
+    terminal.err(clean(`cannot verify ${text}`));
   for (const one of opened) terminal.err(`warning: ${clean(openedText(one))}`);
   for (const [protection, losses] of Map.groupBy(weakened, (loss) => loss.protection)) {
     const subjects = formatList(

@@ -30,26 +30,18 @@ export const withChangeOptions = (command: Command) =>
       "store the change even if it breaks a PolicyTest, a writer's resource would exceed its role, or an agent cannot enforce it and would deny more traffic",
     )
     .option(
-      "--staged",
-      "send the change to a few hosts first; if it harms traffic, roll it back and exit with 3",
+      "--stage-duration <duration>",
+      "if the change needs stages, watch each for this long (default: the MeshConfig's, or 4s)",
+      parser("--stage-duration", duration("2s", "10m")),
     )
     .addOption(
-      new Option(
-        "--stage-duration <duration>",
-        "stage the change, and watch each of its three stages for this long (default: the MeshConfig's, or 4s)",
-      )
-        .argParser(parser("--stage-duration", duration("2s", "10m")))
-        .implies({ staged: true }),
-    )
-    .addOption(
-      new Option(
-        "--now",
-        "store the change at once, even if the MeshConfig stages changes",
-      ).conflicts("staged"),
+      new Option("--now", "store the change at once, without stages or evidence").conflicts(
+        "stageDuration",
+      ),
     )
     .option(
       "--no-prediction",
-      "do not wait for the predicted effect on recorded calls; needs a confirmation",
+      "do not wait for the predicted effect on recorded calls, and skip the stages; needs a confirmation",
     )
     .option(
       "--wait [duration]",

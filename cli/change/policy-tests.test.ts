@@ -122,7 +122,7 @@ test("a stored test blocks apply, a staged apply, delete, prune and undo, even w
   expect(await repo.admin("diff -f -", input(typo))).toMatchObject({ ...BLOCKED, exitCode: 2 });
   for (const [command, document] of [
     ["apply -f -", typo],
-    ["apply -f - --staged", typo],
+    ["apply -f - --now", typo],
     ["apply -f -", policy("all", { action: "DENY", rules: [{}] }, "istio-system")],
     ["delete -f -", readers],
     ["delete -f -", app("visitor")],
@@ -130,7 +130,7 @@ test("a stored test blocks apply, a staged apply, delete, prune and undo, even w
     [`resource undo ${version - 1}`, {}],
   ] as const)
     expect(await repo.admin(`${command} --yes`, input(document))).toMatchObject(BLOCKED);
-  const { body } = await repo.mesh.request("POST", "/v1/apply?staged=1", { documents: [typo] });
+  const { body } = await repo.mesh.request("POST", "/v1/apply", { documents: [typo] });
   expect(body).toMatchObject({ error: { code: "tests_failed" } });
   const path = "/v1/resources/security.istio.io%2Fv1/AuthorizationPolicy/default/readers";
   expect((await repo.mesh.request("DELETE", path)).status).toBe(409);

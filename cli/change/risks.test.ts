@@ -91,7 +91,7 @@ beforeAll(async () => {
     certificate: certificates.join("\n"),
     key: keyPem,
   });
-  const { exitCode, err } = await run("apply --yes", "shop", "", "");
+  const { exitCode, err } = await run("apply --now --yes", "shop", "", "");
   expect(err).not.toContain("warning");
   expect(exitCode, err).toBe(0);
   const outbound = from("shop", { side: "outbound", workload: "default/shop", port: 80 });
@@ -168,14 +168,12 @@ test.each<Case>([
 });
 
 test.each<Case>([
-  ["strict", "name: strict", "name: renamed", "every changed field was checked"],
-  ["deny", "name: deny", "name: renamed", "every changed field was checked"],
+  ["strict", "name: strict", "name: renamed", "no recorded call changes"],
+  ["deny", "name: deny", "name: renamed", "no recorded call changes"],
   ["shop", "name: shop", "name: renamed", "no recorded call changes"],
-  ["shop", "1002", "1003", "incomplete\nnot checked: Workload default/shop: spec.process"],
-  ["site", "5s", "1ms", "not checked: VirtualService default/site: spec.http.timeout"],
-  ["site", "uri: /v1", "uri: /v1/a", "the rewrite of the path or host changes"],
-  ["site", "/new", "/nwe", "the target of the redirect changes"],
-  ["rule", "host: hello", "host: hello, exportTo: [.]", "spec.trafficPolicy"],
+  ["shop", "1002", "1003", "changes process of workload default/shop"],
+  ["site", "5s", "1ms", "changes timeoutMs of route default/site"],
+  ["site", "uri: /v1", "uri: /v1/a", "changes rewrite of route default/site"],
   ["rule", "app: hello", "app: helo", "did you mean `app=hello`?"],
   ["rule", "host: hello", "host: hello, exportTo: [defualt]", "did you mean `default`?"],
   ["deny", '"8080"', '"8080", "8081"', "did you mean `8080`?"],

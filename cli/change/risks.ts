@@ -3,7 +3,7 @@
 // prompt.
 
 import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
-import { breaksLiveCalls } from "#agent/api/operator/prediction.ts";
+import { trafficRisks } from "#agent/api/operator/prediction.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 
@@ -13,23 +13,19 @@ const RISKS = {
   "weaker-security": "weakens security",
   "broken-calls": "breaks live calls",
   unpredicted: "has no complete prediction",
+  unverified: "has no evidence that it works",
 };
 export type Risk = keyof typeof RISKS;
 export const RISK_NAMES = Object.keys(RISKS) as Risk[];
 
 export function findRisks(plan: ApplyResponse, isPrune = false): Risk[] {
-  const { results, opened, weakened, prediction } = plan;
-  const applies: Record<Risk, boolean> = {
-    prune: isPrune && results.some(({ change }) => change === "deleted"),
-    "weaker-security": opened !== undefined || weakened !== undefined,
-    "broken-calls": breaksLiveCalls(prediction),
-    unpredicted: lacksPrediction(plan) || prediction?.hasFailed === true,
-  };
-  return RISK_NAMES.filter((risk) => applies[risk]);
+  const { results, opened, weakened } = plan;
+  return [
+    ...(isPrune && results.some(({ change }) => change === "deleted") ? ["prune" as const] : []),
+    ...(opened !== undefined || weakened !== undefined ? ["weaker-security" as const] : []),
+    ...trafficRisks(plan),
+  ];
 }
-
-export const lacksPrediction = ({ results, prediction }: ApplyResponse): boolean =>
-  prediction === undefined && results.some(({ change }) => change !== "unchanged");
 
 /** Adds one value of `--confirm` to the earlier ones. */
 export function collectRisks(text: string, earlier: readonly Risk[] = []): readonly Risk[] {

@@ -1,7 +1,7 @@
-// Tests `meshctl apply --staged` and `meshctl rollout stage` with a real config server and a stub host.
+// Tests the stages of `meshctl apply` and `meshctl rollout stage` with a real config server and a stub host.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { from, getting, istio, RECORDING_HELLO, recordOf } from "#test/support/replay/records.ts";
-import { admitting, app, input, openRepository } from "#test/support/server/resource-repository.ts";
+import { from, getting, RECORDING_HELLO, recordOf } from "#test/support/replay/records.ts";
+import { app, input, openRepository } from "#test/support/server/resource-repository.ts";
 
 let repo: Awaited<ReturnType<typeof openRepository>>;
 beforeAll(async () => {
@@ -12,7 +12,13 @@ beforeAll(async () => {
 });
 afterAll(() => repo.close());
 
-const BREAKING = input(istio("security", "AuthorizationPolicy", admitting("other")));
+const limit = (requests: number) =>
+  input({
+    apiVersion: "ironmesh.dev/v1",
+    kind: "RateLimit",
+    metadata: { name: "hello", namespace: "default" },
+    spec: { limits: [{ name: "all", requests }] },
+  });
 
 /** Runs `meshctl rollout stage VERB ID` while the apply waits. */
 function stageAnd(verb: string) {
@@ -21,21 +27,29 @@ function stageAnd(verb: string) {
     expect((await repo.writer(command)).err).toContain("or an admin may end this change");
     expect((await repo.admin(command)).exitCode).toBe(0);
   };
-  return repo.admin("apply --staged --yes -f -", {
-    ...BREAKING,
+  return repo.admin("apply -f -", {
+    ...limit(100),
     user: { wait, type: async () => "" },
   });
 }
 
-test("a change that breaks live calls does not start without a confirmation", async () => {
-  const { exitCode, err } = await repo.admin("apply --staged -f -", BREAKING);
-  expect([exitCode, err]).toEqual([1, expect.stringContaining("add --confirm broken-calls")]);
+test("a change of calls that do not occur now needs a confirmation, and then no stages", async () => {
+  const { connection, calls } = getting(from("shop"), "/");
+  const record = repo.mesh.callRecords.get("hello");
+  const nightly = calls.map((call) => ({ ...call, idleMs: 86_400_000 }));
+  repo.mesh.callRecords.set("hello", recordOf({ connection, calls: nightly }));
+  const { exitCode, err } = await repo.admin("apply -f -", limit(200));
+  expect([exitCode, err]).toEqual([1, expect.stringContaining("add --confirm unverified")]);
+  expect(err).toMatch(/cannot verify .*rate limit default\/hello:all: .*from default\/shop/);
+  expect((await repo.admin("apply --confirm unverified -f -", limit(200))).exitCode).toBe(0);
   expect((await repo.admin("rollout stage status --wait")).err).toContain("no such staged change");
+  await repo.admin("delete ratelimit hello --yes");
+  repo.mesh.callRecords.set("hello", record);
 });
 
 test.each([
   ["abort", 3, "aborted by", 1],
-  ["promote", 5, "promoted by", 2],
+  ["promote", 0, "promoted by", 2],
 ])("`stage %s` makes apply and status exit with %d", async (verb, exitCode, note, count) => {
   const result = { exitCode, err: expect.stringContaining(note) };
   expect(await stageAnd(verb)).toMatchObject(result);
@@ -50,8 +64,8 @@ test("`stage abort` names a host that has not received the rollback", async () =
     repo.mesh.agent("hello").socket.terminate();
     printed = (await repo.admin("rollout stage abort")).err;
   };
-  await repo.admin("apply --staged --yes -f -", {
-    ...input(istio("security", "AuthorizationPolicy", admitting("third"))),
+  await repo.admin("apply -f -", {
+    ...limit(50),
     user: { wait, type: async () => "" },
   });
   expect(printed).toMatch(/disconnected .*hello/);

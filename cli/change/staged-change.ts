@@ -1,11 +1,7 @@
 // Starts a staged change in its turn, and describes its progress and result.
 
-import {
-  EXIT_HARM_SUSPECTED,
-  EXIT_NOT_VERIFIED,
-  EXIT_ROLLED_BACK,
-} from "#agent/api/operator/change-phases.ts";
-import type { StagedView } from "#agent/api/staging/staged-change.ts";
+import { EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
+import { NOT_VERIFIED, type StagedView } from "#agent/api/staging/staged-change.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { Refusal } from "#cli/client/server-client.ts";
@@ -48,20 +44,10 @@ export const STAGED_CHANGES: PendingKind<StagedView> = {
 };
 
 export function throwIfFailed(view: StagedView | undefined): void {
-  if (view?.assessment === "unverified")
-    throw new CommandFailure(
-      "the change is stored, but not verified",
-      `test it with a real client and a new connection; \`meshctl resource undo ${view.version}\` reverts it`,
-      EXIT_NOT_VERIFIED,
-    );
-  if (view?.assessment === "harmed")
-    throw new CommandFailure(
-      "the change is stored, but it may harm traffic",
-      `check the calls in the warning, and run \`meshctl resource undo ${view.version}\` if that effect is not intended`,
-      EXIT_HARM_SUSPECTED,
-    );
   if (view?.phase !== "rolled_back") return;
-  const hint = "correct the change, or apply it with --now if that effect is intended";
+  const hint = view.notes[0]?.startsWith(NOT_VERIFIED)
+    ? "repeat it while those calls occur or with a longer --stage-duration, or add --confirm unverified"
+    : "correct the change, or apply it with --now if that effect is intended";
   throw new CommandFailure(
     "the change was rolled back, and nothing was stored",
     hint,

@@ -92,8 +92,8 @@ const SUGGESTIONS: readonly (readonly [command: string, description: string])[] 
     "delete virtualservice reviews",
     "send traffic to all versions again; only v2 and v3 call ratings",
   ],
-  [`apply -f ${EXAMPLES}/plugin-maintenance.yaml`, "a Lua plug-in replies to user mallory"],
-  [`apply -f ${EXAMPLES}/quota.yaml`, "one quota for ratings on both its hosts"],
+  [`apply -f ${EXAMPLES}/plugin-maintenance.yaml --now`, "a Lua plug-in replies to user mallory"],
+  [`apply -f ${EXAMPLES}/quota.yaml --now`, "one quota for ratings on both its hosts"],
   ["policy quota", "each client's used and remaining requests"],
   [`apply -f ${EXAMPLES}/reviews-only-productpage.yaml`, "only productpage may read reviews"],
   [

@@ -24,7 +24,7 @@ test("a prediction names workloads and ports only where its lines would otherwis
     refused("reviews", "v2", 80),
     refused("reviews", "v2", 81),
   ];
-  expect(predictionLines({ effects, replayed: 4, gaps: [], unchecked: [], omitted: 0 })).toEqual([
+  expect(predictionLines({ effects, replayed: 4, gaps: [], changed: [], omitted: 0 })).toEqual([
     "refuses shop -> hello, 12 a second",
     "refuses shop -> reviews at v1, 12 a second",
     "refuses shop -> reviews:80 at v2, 12 a second",

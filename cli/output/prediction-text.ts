@@ -4,36 +4,25 @@ import { UNKNOWN } from "#agent/api/session/edges.ts";
 import { unreachable } from "#agent/base/assert.ts";
 
 const EFFECTS_PRINTED_MAX = 40;
-const UNCHECKED_PRINTED_MAX = 10;
+const CHANGES_PRINTED_MAX = 10;
 export const NOTHING_CHECKED = "not checked: the effect on traffic, because no call was replayed";
 
-/** Returns one line for each effect, gap, and resource with unchecked fields. */
+/** Returns one line for each effect, changed setting and gap. */
 export function predictionLines(prediction: Prediction): string[] {
-  const { effects, replayed, gaps, unchecked, overMs = 0 } = prediction;
+  const { effects, replayed, gaps, changed, overMs = 0 } = prediction;
   const omitted = prediction.omitted + Math.max(0, effects.length - EFFECTS_PRINTED_MAX);
-  const isUnchanged = effects.length === 0 && replayed > 0;
-  const scope =
-    unchecked.length + gaps.length === 0
-      ? "every changed field was checked"
-      : "the check is incomplete";
-  const moreUnchecked = unchecked.length - UNCHECKED_PRINTED_MAX;
+  const isUnchanged = effects.length + changed.length === 0 && replayed > 0;
+  const moreChanges = changed.length - CHANGES_PRINTED_MAX;
   return [
     ...effects.slice(0, EFFECTS_PRINTED_MAX).map((one) => effectLine(one, effects)),
     ...(omitted > 0 ? [`and ${omitted} more effects: see \`-o json\``] : []),
     ...(isUnchanged
-      ? [
-          `no recorded call changes its access or route (${replayed} distinct, from the last ${period(overMs)}); ${scope}`,
-        ]
+      ? [`no recorded call changes (${replayed} distinct, from the last ${period(overMs)})`]
       : []),
+    ...changed.slice(0, CHANGES_PRINTED_MAX).map(({ title }) => `changes ${title}`),
+    ...(moreChanges > 0 ? [`and ${moreChanges} more settings: see \`-o json\``] : []),
     ...gaps.map((gap) => `not replayed: ${gap}`),
-    ...(replayed === 0
-      ? [NOTHING_CHECKED]
-      : unchecked
-          .slice(0, UNCHECKED_PRINTED_MAX)
-          .map(({ resource, fields }) => `not checked: ${resource}: ${fields.join(", ")}`)),
-    ...(replayed > 0 && moreUnchecked > 0
-      ? [`not checked: ${moreUnchecked} more resources: see \`-o json\``]
-      : []),
+    ...(replayed === 0 ? [NOTHING_CHECKED] : []),
   ];
 }
 

@@ -138,9 +138,9 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
         policy("edited", "ALLOW"),
         policy("dropped", "ALLOW"),
       ])
-        await cli("apply --yes -f -", one);
+        await cli("apply --now --yes -f -", one);
       await cli(
-        "apply --yes -f -",
+        "apply --now --yes -f -",
         `${cluster("gone", "evicted")}\n---\n${cluster("narrowed", "shop, evicted")}`,
       );
       const unreachable = { address: "https://127.0.0.1:1", token: "token" };
@@ -151,16 +151,16 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       writeFileSync(at("first/ca/more/file"), "any file");
       await local(`backup ${at("backup")} --recipient ${recipient}`);
 
-      await cli("apply --yes -f -", rollout("recent"));
+      await cli("apply --now --yes -f -", rollout("recent"));
       for (const line of ["abort aborted", "abort recent", "promote advanced", "promote stopped"])
         await cli(`rollout ${line}`);
       await cli("auth operator revoke fired");
       for (const name of ["edited", "added"])
-        await cli(`apply --yes -f - --applyset ${name}`, policy(name));
+        await cli(`apply --now --yes -f - --applyset ${name}`, policy(name));
       await cli("cluster disconnect gone --yes");
-      await cli("apply --yes -f -", cluster("narrowed", "shop"));
+      await cli("apply --now --yes -f -", cluster("narrowed", "shop"));
       await cli("host drain old --skip-check --no-wait");
-      await cli("delete --yes authorizationpolicy dropped");
+      await cli("delete --now --yes authorizationpolicy dropped");
       late = await connect("late", await joinHost("late", lateToken));
       await cli("host grant remove old default/db");
       brief = await connect("brief", await joinHost("brief", await tokenFor("brief")));
@@ -182,7 +182,7 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
 
     test("a backup among writes has one version in its rows and in its audit log", async () => {
       const writes = Array.from({ length: 12 }, (_, i) =>
-        cli("apply --yes -f -", policy(`busy-${i}`)),
+        cli("apply --now --yes -f -", policy(`busy-${i}`)),
       );
       await Promise.race(writes);
       await Promise.all([local(`backup ${at("busy")} --recipient ${recipient}`), ...writes]);
@@ -212,7 +212,7 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
     if (kind === "Consul")
       test("a restore leaves a newer mesh in Consul unchanged", async () => {
         expect((await restore("beside")).out).toContain("Consul still holds the mesh");
-        await cli("apply --yes -f -", policy("still-writable"));
+        await cli("apply --now --yes -f -", policy("still-writable"));
         expect(await local("review")).toBe("no restore is pending");
       });
 
@@ -282,7 +282,7 @@ describe.each(process.env["IRONMESH_TIER"] === "full" ? ["SQLite", "Consul"] : [
       ])
         expect(review).toMatch(line);
       await expect(local(`confirm ${earlier}`)).rejects.toThrow("findings have changed");
-      await cli("apply --yes -f -", await local("review --resources"));
+      await cli("apply --now --yes -f -", await local("review --resources"));
       await cli("cluster disconnect gone --yes");
       expect(await local("review")).not.toMatch(/added|edited|narrowed|gone/);
     });

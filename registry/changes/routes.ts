@@ -11,6 +11,7 @@ import {
   OPERATOR_BODY_BYTES_MAX,
   type ValidateResponse,
 } from "#agent/api/operator/operator-api.ts";
+import { TRAFFIC_RISKS, type TrafficRisk } from "#agent/api/operator/prediction.ts";
 import { isAdmin, type Role, writableNamespaces } from "#agent/api/operator/roles.ts";
 import { STAGE_MAX_MS, STAGE_MIN_MS } from "#agent/api/staging/staged-change.ts";
 import { withoutProviderHeaders } from "#agent/api/telemetry/provider-headers.ts";
@@ -54,15 +55,21 @@ const applyBody = validateBody.extend({
     .optional(),
 });
 
+const isTrafficRisk = (name: string): name is TrafficRisk =>
+  TRAFFIC_RISKS.some((risk) => risk === name);
 const text = z.string().optional();
 const changeQuery = z.strictObject({
   dryRun: queryFlag.describe("1 stores nothing. A reader may dry-run an apply."),
-  predict: queryFlag.describe("0 makes a dry run wait for no agent."),
+  predict: queryFlag.describe("0 waits for no agent, and predicts nothing."),
   planId: text.describe("From the dry run. The change fails if its plan differs now."),
   force: queryFlag.describe("As `--force`. It needs the role admin."),
-  staged: queryFlag.describe("Default: as the MeshConfig says."),
+  now: queryFlag.describe("As `--now`: no stages, and no confirmation."),
   stageMs: queryNumber.min(STAGE_MIN_MS).max(STAGE_MAX_MS).optional(),
-  confirmed: queryFlag.describe("1 accepts the predicted effects."),
+  confirm: z
+    .string()
+    .refine((text) => text.split(",").every(isTrafficRisk), `must list ${TRAFFIC_RISKS.join(", ")}`)
+    .optional()
+    .describe(`The accepted risks, separated by commas: ${TRAFFIC_RISKS.join(", ")}.`),
 });
 export type ChangeQuery = z.output<typeof changeQuery>;
 const listQuery = z.object({ kind: text, namespace: text, name: text, status: queryFlag });
@@ -135,9 +142,9 @@ async function applyAs(
   const check = isUnchecked ? undefined : await checkFor(roles, deps);
   const isByWriter = check !== undefined && !isAdmin(roles);
   const staging = {
-    isStaged: query.staged && query.staged === "1",
+    isUrgent: query.now === "1",
     stageMs: query.stageMs,
-    isConfirmed: query.confirmed === "1",
+    confirmed: query.confirm?.split(",").filter(isTrafficRisk) ?? [],
     credential: credentialOf(c),
   };
   const request: ApplyRequest = {
@@ -151,7 +158,7 @@ async function applyAs(
     planId: query.planId,
     writableNamespaces: isByWriter ? writableNamespaces(roles) : undefined,
     isByAdmin: isAdmin(roles),
-    predictsFor: isDryRun && query.predict === "0" ? undefined : roles,
+    predictsFor: query.predict === "0" ? undefined : roles,
     ignoresProviderHeaders: !isAdmin(roles),
   };
   const applied = await applyOrStage(request, staging, deps);

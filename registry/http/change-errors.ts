@@ -23,9 +23,6 @@ const RESPONSES = {
     "nothing was changed: the deletions or the lost protections differ from the dry run. Run the command again",
   ],
   change_pending: [409, "nothing was changed: another change is pending. Wait, or use --now"],
-  unconfirmed: [
-    409,
-    "nothing was changed: this change breaks live calls. If that is intended, add --confirm broken-calls",
-  ],
+  unconfirmed: [409, "nothing was changed: this change has a risk that is not confirmed"],
   conflict: [409, "conflict with concurrent changes to the mesh: try again"],
 } as const;

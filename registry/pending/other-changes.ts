@@ -1,5 +1,5 @@
-// The rules for a change that arrives while another one is pending. It never waits. It undoes the
-// pending change if the two conflict, and it must stay valid whether that one is promoted or undone.
+// The rules for a change that arrives while another one is pending. An urgent one never waits: it
+// undoes the pending change if the two conflict. Each must stay valid whether that one is promoted or undone.
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { type DeletionRequest, planDeletions } from "#registry/changes/review/deletions.ts";
@@ -15,7 +15,7 @@ export interface OtherChange {
   readonly applied?: readonly ResourceDocument[];
   /** Absent: the author may change everything. */
   readonly check?: EditCheck | undefined;
-  /** The dry run of a staged change, which starts only after the pending one. */
+  /** A conflict rejects this change with `change_pending`, and undoes nothing. */
   readonly waitsForPending?: boolean | undefined;
 }
 

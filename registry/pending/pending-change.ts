@@ -1,4 +1,4 @@
-// A pending change: a step of `meshctl adopt --apply`, or a change of `meshctl apply --staged`. Its
+// A pending change: a step of `meshctl adopt --apply`, or a staged change of resources. Its
 // resources are stored outside the configuration and overlay it. They enter the configuration only
 // at the commit, so an undo deletes no resource and overwrites no operator's edit. Pure: Mesh
 // computes each change inside its transaction.

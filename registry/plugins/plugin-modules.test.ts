@@ -58,7 +58,7 @@ const resource = (kind: Kind, name: string, spec: object, more = {}) => ({
   metadata: { name, ...more },
   spec,
 });
-const apply = (document: object, query = "", operator = server.operator) =>
+const apply = (document: object, query = "?now=1", operator = server.operator) =>
   apiRequest<ApplyResponse>(
     server.registry,
     "POST",
@@ -154,7 +154,7 @@ test("a module is fetched once, stays pinned when its origin changes, and return
   await server.close();
   await start();
   [served, fetches] = [first, 0];
-  expect((await server.operate("POST", `/v1/changes/${version}/undo`)).status).toBe(200);
+  expect((await server.operate("POST", `/v1/changes/${version}/undo?now=1`)).status).toBe(200);
   expect([fetches, await download(first), await download(second)]).toEqual([0, true, 404]);
 });
 

@@ -20,7 +20,8 @@ interface Sum {
 }
 
 /** Shares follow the current rates. The counts matter only on an idle edge. */
-const weightOf = ({ perSecond, count }: RecordedCall): number => perSecond + (1 + count) * 1e-12;
+export const weightOf = ({ perSecond, count }: RecordedCall): number =>
+  perSecond + (1 + count) * 1e-12;
 
 class EdgeSums {
   readonly #edge: Edge;

@@ -2,7 +2,12 @@
 // each call as the data path does, and evaluates its policies and routes.
 import type { RequestAttributes } from "#agent/api/messages/call-record.ts";
 import { allEndpointsOf } from "#agent/policy/clusters.ts";
-import { type GatewayHttp, type GatewayPort, tlsServerFor } from "#agent/policy/gateway-ports.ts";
+import {
+  type GatewayHttp,
+  type GatewayPort,
+  type GatewayTlsServer,
+  tlsServerFor,
+} from "#agent/policy/gateway-ports.ts";
 import { gatewayRoutes, virtualHostsOf } from "#agent/policy/lookup/gateway-hosts.ts";
 import { portOf, type ServiceAt, type ServiceScope } from "#agent/policy/lookup/service-names.ts";
 import { Tables } from "#agent/policy/lookup/tables.ts";
@@ -39,8 +44,8 @@ export class HostReplay {
   readonly #workloads: ReadonlyMap<string, number>;
   readonly #services: ReadonlyMap<string, number>;
 
-  constructor(snapshot: ReplaySnapshot) {
-    this.snapshot = snapshot;
+  constructor(snapshot: Omit<ReplaySnapshot, "used">) {
+    this.snapshot = { ...snapshot, used: [] };
     this.#tables = new Tables(snapshot);
     this.#workloads = new Map(
       snapshot.workloads.map((one, i) => [`${one.namespace}/${one.name}`, i]),
@@ -59,7 +64,7 @@ export class HostReplay {
 
   /** Undefined for an outbound call, and for a port that the host does not serve. */
   calledPort(connection: KnownConnection): CalledPort | undefined {
-    const workload = this.#workload(connection);
+    const workload = this.workload(connection);
     if (workload === undefined || connection.side === "outbound") return undefined;
     const isUdp = connection.protocol === "udp";
     if (connection.side === "gateway") {
@@ -87,10 +92,11 @@ export class HostReplay {
     return connection.side === "inbound" ? UNDECLARED : PASSES;
   }
 
-  /** The decision of the client's or the gateway's routes. */
+  /** The decision of the client's or the gateway's routes. `snapshot.used` then lists its configuration. */
   route(connection: KnownConnection, recorded: RequestAttributes): Outcome {
+    this.snapshot.used.length = 0;
     if (connection.side === "inbound") return PASSES;
-    const workload = this.#workload(connection);
+    const workload = this.workload(connection);
     const seen = afterPlugins(workload, recorded);
     const isChecked =
       connection.side === "gateway" && workload?.authorization.extAuthz !== undefined;
@@ -110,12 +116,13 @@ export class HostReplay {
     );
   }
 
-  #workload({ workload }: KnownConnection) {
+  /** The local workload that makes or receives the call. */
+  workload({ workload }: KnownConnection) {
     return this.snapshot.workloads[this.#workloads.get(workload) ?? -1];
   }
 
   #client(connection: KnownConnection) {
-    return connection.workload === "" ? this.snapshot.host : this.#workload(connection);
+    return connection.workload === "" ? this.snapshot.host : this.workload(connection);
   }
 
   #gateway({ workload, port, protocol, destination }: KnownConnection) {
@@ -136,24 +143,22 @@ export class HostReplay {
         ? dependsOn("the client's protocol")
         : this.#routed(serves, connection, request);
     if (!connection.isTls) return dependsOn("the client's protocol");
+    const outcomeAt = (server: GatewayTlsServer): Outcome => {
+      this.snapshot.used.push({ terms: server.terms });
+      return this.#routed(server.serves, connection, request);
+    };
     const { serverName } = connection;
     if (serverName === undefined) {
-      const basis = serves.servers.map((one) => ({
-        ...one,
-        serves: this.#routed(one.serves, connection, request),
-      }));
+      const basis = serves.servers.map((server) => [server.serverNames, outcomeAt(server)]);
       return dependsOn("the SNI", basis);
     }
     const server = tlsServerFor(serves, serverName || undefined);
     if (server === undefined) return NO_SERVER;
-    const outcome = this.#routed(server.serves, connection, request);
-    const { terms } = server;
+    const outcome = outcomeAt(server);
     const named = request.authority && tlsServerFor(serves, bareHost(request.authority));
-    if (named && named !== server)
-      return dependsOn("the client's reuse of connections", [outcome, terms]);
-    return outcome.is === "unknown"
-      ? { ...outcome, basis: [outcome.basis, terms] }
-      : { ...outcome, parts: outcome.parts.map((part) => ({ ...part, tls: [part.tls, terms] })) };
+    return named && named !== server
+      ? dependsOn("the client's reuse of connections", outcome)
+      : outcome;
   }
 
   #routed(
@@ -163,7 +168,9 @@ export class HostReplay {
   ): Outcome {
     if (serves.is === "tcp") return replayTcpRoutes(this.snapshot, serves.routes, connection);
     if (connection.protocol !== "http") return dependsOn("the client's protocol");
-    const outcomeOf = ({ routes, wantsHttps }: GatewayHttp["hosts"][number]): Outcome => {
+    const outcomeOf = (virtualHost: GatewayHttp["hosts"][number]): Outcome => {
+      const { routes, wantsHttps } = virtualHost;
+      this.snapshot.used.push({ virtualHost });
       if (wantsHttps && request.scheme === "http")
         return certain("passes", "the gateway redirects to HTTPS");
       const outcome = replayHttpRoutes(this.snapshot, routes, request);
@@ -270,17 +277,18 @@ export class HostReplay {
   #toService(port: ServicePort, connection: KnownConnection, request: KnownRequest): Outcome {
     const [snapshot, tables] = [this.snapshot, this.#tables];
     const workload = this.#workloads.get(connection.workload);
+    snapshot.used.push({ servicePort: port });
     if (connection.protocol === "http" && port.protocol !== "tcp")
       return replayHttpRoutes(snapshot, tables.httpRoutesFor(workload, port), request);
-    const whole = clusterOutcome(snapshot, tables.clusterFor(workload, port));
-    if (connection.protocol === "udp") return whole;
+    const whole = () => clusterOutcome(snapshot, tables.clusterFor(workload, port));
+    if (connection.protocol === "udp") return whole();
     const isGrpc =
       port.protocol === "auto" && tables.httpRoutesFor(workload, port).some((one) => one.isGrpc);
     if (port.protocol === "http" || isGrpc) {
       const failsEitherWay =
-        alwaysFails(whole) &&
+        alwaysFails(whole()) &&
         alwaysFails(replayHttpRoutes(snapshot, tables.httpRoutesFor(workload, port), request));
-      return failsEitherWay ? whole : dependsOn("the client's protocol");
+      return failsEitherWay ? whole() : dependsOn("the client's protocol");
     }
     const named = tables.tlsRoutesFor(workload, port);
     if (named.length === 0)

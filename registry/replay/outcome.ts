@@ -1,6 +1,7 @@
 // The outcome of a recorded call under one configuration, and the difference between two outcomes.
 import type { PredictedEffect } from "#agent/api/operator/prediction.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
+import type { RedirectAction } from "#agent/policy/routing.ts";
 
 export type Outcome =
   /** The shares add up to 1. */
@@ -8,26 +9,16 @@ export type Outcome =
   /** `basis` is the configuration that decides. With an equal basis, the outcome is the same. */
   | { readonly is: "unknown"; readonly reason: string; readonly basis: unknown };
 
-/** Replay cannot evaluate these settings of a call, and only reports that they change. */
-const COMPARED = {
-  tls: "the TLS settings change",
-  port: "the destination port changes",
-  rewrite: "the rewrite of the path or host changes",
-  redirect: "the target of the redirect changes",
-};
-type Compared = keyof typeof COMPARED;
-
-export interface OutcomePart
-  extends Readonly<Partial<Record<Compared, unknown>>>,
-    Pick<PredictedEffect, "share" | "to" | "status" | "reason"> {
+export interface OutcomePart extends Pick<PredictedEffect, "share" | "to" | "status" | "reason"> {
   readonly kind: "passes" | "refused" | "unroutable";
+  readonly redirect?: RedirectAction | undefined;
 }
 
 export type CallEffect = Pick<PredictedEffect, "kind" | "share" | "to" | "status" | "reason">;
 
-export const certain = (kind: OutcomePart["kind"], reason = "", tls?: unknown): Outcome => ({
+export const certain = (kind: OutcomePart["kind"], reason = ""): Outcome => ({
   is: "known",
-  parts: [{ kind, share: 1, reason, tls }],
+  parts: [{ kind, share: 1, reason }],
 });
 
 export const dependsOn = (attribute: string, basis?: unknown): Outcome => ({
@@ -67,15 +58,11 @@ function shifts(before: readonly OutcomePart[], after: readonly OutcomePart[]): 
   const broken = total(after.filter(fails)) - total(before.filter(fails));
   const failing = total(gains.filter(fails));
   const isRepair = total(gains) - failing + broken < SHARE_MIN;
-  const effects = gains.flatMap(({ kind, share, to, status, reason }): CallEffect | [] => {
+  return gains.flatMap(({ kind, share, to, status, reason }): CallEffect | [] => {
     if (kind === "passes") return { kind: isRepair ? "admitted" : "moved", share, to, reason };
     // Calls that already fail for another reason do not count.
     return broken > SHARE_MIN
       ? { kind, share: (share * broken) / failing, to, status, reason }
       : [];
   });
-  const changed = (Object.keys(COMPARED) as Compared[]).filter((key) =>
-    after.some((part) => !fails(part) && !isSameJson((earlier(part) ?? part)[key], part[key])),
-  );
-  return [...effects, ...changed.flatMap((key) => unknown(COMPARED[key]))];
 }

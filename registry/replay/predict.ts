@@ -1,22 +1,27 @@
 // Predicts the effect of a change: replays each affected host's recorded calls against its snapshot
-// before and after the change (ADR 129).
+// before and after the change (ADR 129), and compares the settings that act on them (ADR 131).
 
-import type { CallGroup, ConnectionAttributes } from "#agent/api/messages/call-record.ts";
+import type {
+  CallGroup,
+  ConnectionAttributes,
+  RequestAttributes,
+} from "#agent/api/messages/call-record.ts";
 import type { Prediction } from "#agent/api/operator/prediction.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import type { PlannedChange } from "#registry/changes/plan/change.ts";
 import { referencedNames } from "#registry/changes/rule-references.ts";
 import { credentialOf } from "#registry/model/gateway-secrets.ts";
+import { callSettings } from "./call-settings.ts";
 import { ChangedClients } from "./changed-clients.ts";
 import { ChangedExports } from "./changed-exports.ts";
+import { newSettings, SettingSums, undecidedSettings } from "./changed-settings.ts";
 import { EffectSums } from "./effect-sums.ts";
 import type { HostReplay } from "./host-replay.ts";
 import { listenerFailure } from "./listener-changes.ts";
 import { lostPodOutcome } from "./lost-pods.ts";
 import { findLostServices, withoutServices } from "./lost-services.ts";
-import { alwaysFails, certain, effectsOf } from "./outcome.ts";
+import { alwaysFails, certain, effectsOf, type Outcome } from "./outcome.ts";
 import { type ReplayDeps, ReplayRun, type Requester } from "./replay-run.ts";
-import { uncheckedFields } from "./unchecked-fields.ts";
 
 const EFFECTS_MAX = 1_000;
 
@@ -30,7 +35,7 @@ export async function predict(
   deps: ReplayDeps,
 ): Promise<Prediction> {
   const run = new ReplayRun(change, deps);
-  const sums = new EffectSums();
+  const [sums, settings] = [new EffectSums(), new SettingSums()];
   const clients = new ChangedClients(change);
   const facts = [change.before.publication.facts, change.after.publication.facts] as const;
   const exports = new ChangedExports(...facts);
@@ -65,23 +70,32 @@ export async function predict(
     const lostPod = lostPodOutcome(connection, ...facts);
     const exportOutcome = exports.of(host, connection, { before, after });
     const edge = sums.of(connection);
+    const accessOf = (request: RequestAttributes, next: RequestAttributes): Outcome => {
+      const decided = lostPod ?? after.access(later, next);
+      return alwaysFails(decided) ? decided : (exportOutcome?.(request) ?? decided);
+    };
+    const routeOf = (next: RequestAttributes): Outcome =>
+      failure
+        ? certain("unroutable", failure)
+        : withoutServices(lostServices, after.route(later, next), connection.service);
     return run.eachCall(group, (call) => {
       const { request = {} } = call;
       const next = keepsPaths ? request : { ...request, path: undefined };
-      const decided = lostPod ?? after.access(later, next);
-      const access = alwaysFails(decided) ? decided : (exportOutcome?.(request) ?? decided);
-      edge.add(
-        call,
-        effectsOf(before.access(connection, request), access),
-        alwaysFails(access)
-          ? []
-          : effectsOf(
-              before.route(connection, request),
-              failure
-                ? certain("unroutable", failure)
-                : withoutServices(lostServices, after.route(later, next), connection.service),
-            ),
-      );
+      const [oldAccess, access] = [before.access(connection, request), accessOf(request, next)];
+      const [oldRoute, route] = [before.route(connection, request), routeOf(next)];
+      const ofPolicies = effectsOf(oldAccess, access);
+      const ofRoutes = alwaysFails(access) ? [] : effectsOf(oldRoute, route);
+      edge.add(call, ofPolicies, ofRoutes);
+      // The settings of a call that fails with or without them can do no harm.
+      if ([oldAccess, oldRoute, access, route].some(alwaysFails)) return;
+      if (!keepsPaths) routeOf(request); // otherwise every route's settings would count as new
+      const old = callSettings(before, connection, request);
+      const now = callSettings(after, later, request);
+      settings.add(host, later, call, (now.services.length > 0 ? now : old).services, [
+        ...newSettings(old, now),
+        ...undecidedSettings(ofPolicies, "access", connection),
+        ...undecidedSettings(ofRoutes, "route", connection),
+      ]);
     });
   };
   const hosts = affectedHosts(change, clients.changesIdentity);
@@ -106,7 +120,7 @@ export async function predict(
       ...(needsTap ? ["paths, hosts and addresses, which require the tap role"] : []),
     ],
     hasFailed: hasWorkloads && (run.hasFailed || run.overMs === undefined),
-    unchecked: uncheckedFields(change.edits),
+    changed: settings.changed,
   };
 }
 

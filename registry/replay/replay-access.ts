@@ -129,15 +129,14 @@ function authorize(called: CalledPort, sent: ReplayInput): Outcome {
   }
   const uncertain = readings.find((reading) => !decideCase(reading, input, "worst").allowed);
   const tokenRules = input.request?.tokenRules ?? [];
-  const tls = called.port.endsTls;
   if (provider === undefined && tokenRules.length === 0 && uncertain === undefined)
-    return certain("passes", "", tls);
+    return certain("passes");
   const evaluated = uncertain ?? readings[0];
   const { deny = [], allow = [] } = evaluated ?? {};
   const attribute = evaluated && findUnknown(evaluated);
   const checked = checks.map((one) => [one.provider.name, basisOf(one.policies)]);
   return dependsOn(
     provider === undefined ? (attribute ?? "the token") : `the ext_authz provider ${provider}`,
-    [basisOf(deny), basisOf(allow), checked, tokenRules, tls],
+    [basisOf(deny), basisOf(allow), checked, tokenRules],
   );
 }

@@ -4,16 +4,11 @@ import { isSameJson } from "#agent/base/same-json.ts";
 import { every, some, type Truth } from "#agent/policy/authz/truth.ts";
 import type { Endpoint } from "#agent/policy/clusters.ts";
 import type { PeerAuthentications } from "#agent/policy/compile/services/peer-authentication.ts";
+import type { GatewayTlsServer, VirtualHost } from "#agent/policy/gateway-ports.ts";
 import { routeIn, tcpRouteIn } from "#agent/policy/lookup/match-route.ts";
 import { headerReader, type RequestView } from "#agent/policy/request-view.ts";
-import type {
-  Destination,
-  HttpMatch,
-  HttpRoute,
-  RedirectAction,
-  TcpRoute,
-} from "#agent/policy/routing.ts";
-import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { Destination, HttpMatch, HttpRoute, TcpRoute } from "#agent/policy/routing.ts";
+import type { ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
 import { candidateRoutes } from "./candidate-routes.ts";
 import { type KnownConnection, KnownRequest } from "./known-call.ts";
 import { certain, dependsOn, isSameTarget, type Outcome, type OutcomePart } from "./outcome.ts";
@@ -21,7 +16,17 @@ import { certain, dependsOn, isSameTarget, type Outcome, type OutcomePart } from
 export interface ReplaySnapshot extends Snapshot {
   /** The mTLS modes of other hosts' ports. Absent: they are not evaluated. */
   readonly peerAuthentications?: PeerAuthentications;
+  /** Replay appends to it. */
+  readonly used: UsedConfig[];
 }
+
+/** Configuration that may act on a call. `cluster` is an index, for a call without a route. */
+export type UsedConfig =
+  | { readonly route: HttpRoute | TcpRoute }
+  | { readonly cluster: number | undefined }
+  | { readonly servicePort: ServicePort }
+  | { readonly virtualHost: VirtualHost }
+  | Pick<GatewayTlsServer, "terms">;
 
 export const NO_ROUTE = certain("unroutable", "no route matches");
 
@@ -39,7 +44,8 @@ export function replayHttpRoutes(
   let next = redirected(request, first);
   for (let redirects = 0; next !== undefined; redirects++) {
     if (redirects === REDIRECTS_MAX) return REDIRECT_LOOP;
-    const outcome = matchRoute(snapshot, routes, next);
+    // The client's next request has its own entry in the record.
+    const outcome = matchRoute({ ...snapshot, used: [] }, routes, next);
     if (outcome === NO_ROUTE) return DEAD_REDIRECT;
     next = redirected(next, outcome);
   }
@@ -48,8 +54,8 @@ export function replayHttpRoutes(
 
 /** The client's next request, with unknown headers. Undefined: there is none, or it may go elsewhere. */
 function redirected(request: KnownRequest, outcome: Outcome): KnownRequest | undefined {
-  if (outcome.is === "unknown" || outcome.parts[0]?.redirect === undefined) return undefined;
-  const action = outcome.parts[0].redirect as RedirectAction;
+  const action = outcome.is === "known" ? outcome.parts[0]?.redirect : undefined;
+  if (action === undefined) return undefined;
   const {
     authority = request.authority,
     scheme = request.scheme,
@@ -74,18 +80,19 @@ const matchRoute = (
   request: KnownRequest,
 ): Outcome =>
   firstMatch(
+    snapshot,
     candidateRoutes(routes, request),
     (route) =>
       some(route.matches, (match) => every(testsOf(route, match), (test) => test(request))),
     (route) => actionOutcome(snapshot, route),
-    NO_ROUTE,
+    () => NO_ROUTE,
   );
 
 export function replayTcpRoutes(
   snapshot: ReplaySnapshot,
   routes: readonly TcpRoute[],
   { destination, serverName }: KnownConnection,
-  otherwise = NO_ROUTE,
+  otherwise = () => NO_ROUTE,
 ): Outcome {
   const truthOf = (route: TcpRoute): Truth =>
     some(route.matches, (match) => {
@@ -99,34 +106,39 @@ export function replayTcpRoutes(
     });
   const outcomeOf = ({ destinations }: TcpRoute) =>
     known(destinationParts(snapshot, destinations, 1));
-  return firstMatch(routes, truthOf, outcomeOf, otherwise);
+  return firstMatch(snapshot, routes, truthOf, outcomeOf, otherwise);
 }
 
-export const clusterOutcome = (snapshot: ReplaySnapshot, cluster: number | undefined): Outcome =>
-  known([clusterPart(snapshot, cluster, 1)]);
+export function clusterOutcome(snapshot: ReplaySnapshot, cluster: number | undefined): Outcome {
+  snapshot.used.push({ cluster });
+  return known([clusterPart(snapshot, cluster, 1)]);
+}
 
 /** A route belongs to one snapshot. */
 const routeOutcomes = new WeakMap<HttpRoute | TcpRoute, Outcome>();
 
 function firstMatch<Route extends HttpRoute | TcpRoute>(
+  { used }: ReplaySnapshot,
   routes: readonly Route[],
   truthOf: (route: Route) => Truth,
   outcomeOf: (route: Route) => Outcome,
-  otherwise: Outcome,
+  otherwise: () => Outcome,
 ): Outcome {
   const possible: { attribute: string; matches: unknown; outcome: Outcome }[] = [];
-  let last = otherwise;
+  let matched: Outcome | undefined;
   for (const route of routes) {
     const truth = route.matches.length === 0 || truthOf(route);
     if (truth === false) continue;
     const outcome = routeOutcomes.get(route) ?? outcomeOf(route);
     routeOutcomes.set(route, outcome);
+    used.push({ route });
     if (truth === true) {
-      last = outcome;
+      matched = outcome;
       break;
     }
     possible.push({ attribute: truth, matches: route.matches, outcome });
   }
+  const last = matched ?? otherwise();
   const other = possible.find(({ outcome }) => !isSameJson(outcome, last));
   return other === undefined ? last : dependsOn(other.attribute, [possible, last]);
 }
@@ -215,10 +227,7 @@ function actionOutcome(snapshot: ReplaySnapshot, { action }: HttpRoute): Outcome
       status,
       reason: `fault injection responds with ${status}`,
     },
-    ...destinationParts(snapshot, action.destinations, 1 - percent / 100).map((part) => ({
-      ...part,
-      rewrite: action.rewrite,
-    })),
+    ...destinationParts(snapshot, action.destinations, 1 - percent / 100),
   ]);
 }
 
@@ -248,7 +257,7 @@ function clusterPart(
   const cluster = clusters[index ?? -1];
   if (cluster === undefined)
     return { kind: "unroutable", share, reason: "the route's host, port or subset does not exist" };
-  const { subset, port, isOriginalDst } = cluster;
+  const { subset, isOriginalDst } = cluster;
   const to = { service: services[cluster.service]?.host ?? cluster.name, subset };
   if (cluster.endpoints.length === 0 && !isOriginalDst) {
     const reason = `${subset === undefined ? "" : `subset ${subset} of `}${to.service} has no endpoints`;
@@ -265,7 +274,7 @@ function clusterPart(
       to,
       reason: `${to.service} requires mTLS, which the client does not use`,
     };
-  return { kind: "passes", share, to, port, reason: "", tls: [usesMtls, cluster.tls] };
+  return { kind: "passes", share, to, reason: "" };
 }
 
 /** Adds up the parts with the same target, and omits empty ones. */

@@ -25,9 +25,9 @@ export function chooseHosts(
 
 /**
  * Takes a quarter of the hosts that enforce the change on live traffic. It takes up to half of them
- * to cover more edges, or to give a tightening its two witnesses.
+ * to cover more edges.
  */
-function canariesOf({ scope, isTightening }: StageChecks, busy: readonly HostReport[]): string[] {
+function canariesOf({ scope }: StageChecks, busy: readonly HostReport[]): string[] {
   const candidates = busy
     .map(({ host, edges }) => {
       const enforced = edges.filter((one) => isEnforcedOn(one, scope));
@@ -35,7 +35,7 @@ function canariesOf({ scope, isTightening }: StageChecks, busy: readonly HostRep
       return { host, uncovered: new Set(keys.map(String)) };
     })
     .filter(({ uncovered }) => uncovered.size > 0);
-  const least = Math.max(isTightening ? 2 : 1, Math.ceil(candidates.length / 4));
+  const least = Math.ceil(candidates.length / 4);
   const most = Math.min(CANARIES_MAX, Math.ceil(candidates.length / 2));
   const chosen: string[] = [];
   while (chosen.length < most) {

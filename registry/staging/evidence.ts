@@ -1,20 +1,9 @@
 // Checks a staged change for evidence of success: finds the traffic that has vanished, and the
 // reasons why a change without harm is still not verified. Pure.
-import { UNKNOWN } from "#agent/api/session/edges.ts";
-import {
-  isEnforcedOn,
-  isInScope,
-  OUTCOME,
-  SAMPLE_INTERVAL_MS,
-} from "#agent/api/staging/stage-report.ts";
+import type { ChangedEdge, ChangedSettings } from "#agent/api/operator/prediction.ts";
+import { isLocalReply, SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
 import { CONFIDENCE, DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
-import {
-  hasVanished,
-  healthOf,
-  isSteady,
-  isVerified,
-  SUCCESSES_MIN,
-} from "#agent/base/statistics/health.ts";
+import { hasVanished, isSteady, isVerified } from "#agent/base/statistics/health.ts";
 import type { StageChecks } from "#registry/store/store.ts";
 import { edgesText, type Harm, listed, sum } from "./harm.ts";
 import type { Period, Sample, Samples } from "./samples.ts";
@@ -23,6 +12,8 @@ import type { Period, Sample, Samples } from "./samples.ts";
 export const SILENT_SAMPLES = 12;
 /** Traffic that ends later than this many samples after a stage's start may be a job that is done. */
 const ONSET_SAMPLES = 4;
+/** The accepted probability that no call of the stages had a new setting. */
+const UNTESTED_CHANCE_MAX = 0.02;
 
 const successesOf = ({ calls, errors }: Period): number => calls - errors;
 
@@ -65,67 +56,84 @@ export function findVanished(samples: Samples): Harm[] {
       outcome: "vanished",
       text: `${edgesText(group)}: steady traffic has had no success for ${(silent * SAMPLE_INTERVAL_MS) / 1_000} s (reported by ${listed(group.map(({ host }) => host))})`,
       isPersistent: silent >= SILENT_SAMPLES,
-      hasLostSuccesses: true,
     };
   });
 }
 
 /** One sentence for each piece of missing evidence. Empty: the change is verified. */
-export function missingEvidence(samples: Samples, checks: StageChecks): string[] {
+export function missingEvidence(samples: Samples, { changed }: StageChecks): string[] {
   const stopped = stoppedEdges(samples);
   const all = [...samples.exposed, ...samples.unserved];
   return [
     ...(stopped.length > 0 ? [`${edgesText(stopped)}: its traffic stopped during the change`] : []),
-    ...failingServices(all),
-    ...newDestinations(samples.exposed),
     ...failingNewClients(samples.unserved),
-    ...checks.subjects.flatMap((subject) => {
-      const edges = all.filter(
-        (edge) =>
-          isInScope(edge, subject.scope) && subject.backends?.includes(edge.service) !== false,
-      );
-      return missingFor(subject, edges) ?? exceededLimit(subject, edges) ?? [];
+    ...changed.flatMap((settings) => {
+      if (settings.evidence === "probe") return []; // the baseline has run it
+      const reason = missingFor(settings, all) ?? exceededLimit(settings, all);
+      return reason === undefined ? [] : `${settings.title}: ${reason}`;
     }),
-    ...checks.unverifiable,
   ];
 }
 
-type Subject = StageChecks["subjects"][number];
-
-/** A new token bucket is full, and may outlast the stages. Its keys and paths may count fewer calls. */
-function exceededLimit({ title, scope, limits = [] }: Subject, edges: readonly Sample[]) {
-  const counted = edges.filter((edge) => edge.unit !== "handshakes" && isEnforcedOn(edge, scope));
-  const rateOf = (some: readonly Sample[]) =>
-    sum(some, ({ now }) => (1_000 * now.calls) / Math.max(1, now.overMs));
-  const busiest = Math.max(
-    0,
-    ...Map.groupBy(counted, ({ host }) => host)
-      .values()
-      .map(rateOf),
+const isOn = (sample: Sample, edge: ChangedEdge): boolean =>
+  (["reporter", "workload", "caller", "service"] as const).every(
+    (field) => edge[field] === undefined || edge[field] === sample[field],
   );
-  return limits.some(
-    ({ perSecond, isMeshWide }) => (isMeshWide ? rateOf(counted) : busiest) > perSecond,
-  )
-    ? `the traffic exceeds the rate of ${title}, so calls may get 429 once its burst is used up`
-    : undefined;
+
+/**
+ * Agents count whole edges, so the recorded share estimates the calls that had the settings. Each
+ * new error of the edge, or of its proxy, may be one of them.
+ */
+function missingFor({ evidence, edges }: ChangedSettings, all: readonly Sample[]) {
+  const unit = evidence === "handshakes" ? evidence : "calls";
+  let [chanceOfNone, expected] = [1, 0];
+  const related = new Set<Sample>();
+  for (const edge of edges) {
+    const own = all.filter((sample) => sample.unit === unit && isOn(sample, edge));
+    const calls = sum(own, (sample) => (sample.hasLateSuccess ? sample.now.calls : 0));
+    chanceOfNone *= (1 - edge.share) ** calls;
+    expected += edge.share * calls;
+    const local = all.filter(
+      (sample) =>
+        unit === "calls" && isLocalReply(sample) && isOn(sample, { ...edge, service: undefined }),
+    );
+    for (const sample of [...own, ...local]) related.add(sample);
+  }
+  const errors = newErrors([...related]);
+  if (errors >= Math.max(1, expected / 2))
+    return `${Math.round(errors)} more ${unit} failed than before, and about ${Math.round(expected)} had the change`;
+  if (chanceOfNone <= UNTESTED_CHANCE_MAX) return undefined;
+  if (expected > 0) return `these ${unit} are too rare for the stages`;
+  if (unit === "handshakes") return "no client completed a TLS handshake";
+  const pools = all.filter(
+    (sample) => sample.unit === "replies" && edges.some((edge) => isOn(sample, edge)),
+  );
+  return pools.some(({ hasLateSuccess }) => hasLateSuccess)
+    ? `${edgesText(pools)} used only connections from before the change, and new ones may fail`
+    : "no such call succeeded during the stages";
 }
 
-function missingFor(subject: Subject, edges: readonly Sample[]) {
-  const withSuccess = (unit: Sample["unit"]) =>
-    edges.filter((edge) => edge.unit === unit && edge.hasLateSuccess);
-  const successes = successCount(edges);
-  if (successes < SUCCESSES_MIN)
-    return `${successes || "no"} successful calls used ${subject.title}, and ${SUCCESSES_MIN} are needed`;
-  const untested = subject.handshakePorts.find(
-    (port) => !withSuccess("handshakes").some(({ service }) => service.endsWith(`:${port}`)),
-  );
-  if (untested !== undefined)
-    return `no client completed a TLS handshake with port ${untested} of ${subject.title}`;
-  const keyOf = ({ caller, service }: Sample) => `${caller} ${service}`;
-  const connected = new Set(withSuccess("calls").map(keyOf));
-  const pools = withSuccess("replies").filter((edge) => !connected.has(keyOf(edge)));
-  return subject.needsNewConnections && pools.length > 0
-    ? `${edgesText(pools)}: only connections from before the change were used, and new ones may fail`
+/** The errors beyond the earlier rate, less two standard deviations of that estimate. */
+function newErrors(samples: readonly Sample[]): number {
+  const usual = sum(samples, ({ before, now }) => {
+    const scale = now.overMs / Math.max(1, before.overMs);
+    return (before.errors + 2 * Math.sqrt(before.errors * (1 + 1 / Math.max(1, scale)))) * scale;
+  });
+  return sum(samples, ({ now }) => now.errors) - usual;
+}
+
+/** A new token bucket is full, and may outlast the stages. Its keys may count fewer calls. */
+function exceededLimit({ limit, edges }: ChangedSettings, all: readonly Sample[]) {
+  if (limit === undefined) return undefined;
+  const rateOf = (sample: Sample): number => {
+    const { share = 0 } = edges.find((edge) => isOn(sample, edge)) ?? {};
+    const isCounted = sample.unit !== "handshakes";
+    return isCounted ? (1_000 * share * sample.now.calls) / Math.max(1, sample.now.overMs) : 0;
+  };
+  return Map.groupBy(all, ({ host }) => (limit.isMeshWide ? "" : host))
+    .values()
+    .some((samples) => sum(samples, rateOf) > limit.perSecond)
+    ? "the traffic exceeds its rate, so calls may get 429 once its burst is used up"
     : undefined;
 }
 
@@ -149,24 +157,6 @@ function callCount(edges: readonly Sample[], countOf: (period: Period) => number
   return Math.max(0, ...ends.map((some) => sum(some, ({ now }) => countOf(now))));
 }
 
-/** A wrong selector, label or service name adds endpoints that respond, but with another app's content. */
-function newDestinations(exposed: readonly Sample[]): string[] {
-  const unpredicted = exposed.filter(({ mayStop, before }) => !mayStop && before.calls > 0);
-  return [...Map.groupBy(unpredicted, ({ service }) => service)].flatMap(([service, group]) => {
-    const known = new Set(group.flatMap(({ before }) => Object.keys(before.outcomes)));
-    return group
-      .flatMap(({ now }) => Object.entries(now.outcomes))
-      .filter(
-        ([outcome, [count]]) =>
-          outcome.startsWith(OUTCOME.to) && !known.has(outcome) && count >= DEFAULT_CRITERIA.badMin,
-      )
-      .map(
-        ([outcome]) =>
-          `calls to ${service} now also go ${outcome}, and the mesh cannot check their content`,
-      );
-  });
-}
-
 /** A client that was idle in the baseline may have worked until the change. */
 function failingNewClients(unserved: readonly Sample[]): string[] {
   const failing = unserved.filter(
@@ -179,24 +169,4 @@ function failingNewClients(unserved: readonly Sample[]): string[] {
   return failing.length === 0
     ? []
     : [`${edgesText(failing)}: most calls fail, and there were none to compare before the change`];
-}
-
-/** An outage that began before the change is no harm of it, but it is no success either. */
-function failingServices(edges: readonly Sample[]): string[] {
-  const known = edges.filter(
-    ({ unit, service, isPublic }) => unit === "calls" && (service !== UNKNOWN || isPublic),
-  );
-  return [
-    ...Map.groupBy(known, ({ service, workload }) => (service === UNKNOWN ? workload : service)),
-  ].flatMap(([service, group]) => {
-    const failures = group
-      .flatMap(({ now }) => Object.entries(now.outcomes))
-      .filter(([outcome]) => outcome === OUTCOME.failed || outcome.startsWith("5"))
-      .filter(([, [, samples]]) => samples >= DEFAULT_CRITERIA.badMin);
-    const failed = failures.reduce((total, [, [count]]) => total + count, 0);
-    const calls = sum(group, ({ now }) => now.calls);
-    return healthOf({ succeeded: calls - failed, failed, denied: 0 }) === "failing"
-      ? `${Math.round((100 * failed) / calls)} % of the calls to ${service} fail`
-      : [];
-  });
 }

@@ -16,7 +16,6 @@ import type { Period, Sample, Samples } from "./samples.ts";
 const LEAST = {
   error: { rise: DEFAULT_CRITERIA.tolerance, samples: 3 },
   slow: { rise: 0.2, samples: 5 },
-  moved: { rise: 0.3, samples: 3 },
 };
 /** A host without the change has the same problem if it has this part of the rise. */
 const SHARED_PART = 1 / 3;
@@ -28,8 +27,6 @@ export interface Harm {
   readonly text: string;
   /** False: it may be a single burst. */
   readonly isPersistent: boolean;
-  /** False: the errors came on top of the usual successes, as a client can provoke them. */
-  readonly hasLostSuccesses: boolean;
 }
 
 /** Sums find a small, wide rise. Single hosts show a rise that another host's counts would dilute. */
@@ -98,13 +95,11 @@ function harmOf(
   controls: readonly Sample[],
   gMin: number,
 ): Harm | undefined {
-  const isMove = outcome.startsWith(OUTCOME.to);
-  const least = LEAST[isMove ? "moved" : isError(outcome) ? "error" : "slow"];
+  const least = LEAST[isError(outcome) ? "error" : "slow"];
   const countOf = ({ outcomes, calls }: Period) => Math.min(calls, outcomes[outcome]?.[0] ?? 0);
   const { share, usual, rise, calls, earlier } = compare(group, countOf);
-  const allowed = isMove ? Math.max(...group.map(({ mayMove }) => mayMove)) : 0;
   // `isPersistent` takes the place of `badMin`.
-  const criteria = { ...DEFAULT_CRITERIA, tolerance: least.rise + allowed, badMin: 0 };
+  const criteria = { ...DEFAULT_CRITERIA, tolerance: least.rise, badMin: 0 };
   const isWorse = (reference: CallCounts, confidence: number): boolean =>
     compareSamples(reference, { calls, bad: share * calls }, { ...criteria, confidence }) ===
     "worse";
@@ -146,7 +141,6 @@ function harmOf(
     outcome,
     text: `${edgesText(seen)}: ${percent(share)} of ${calls} ${unit} ${verbOf(outcome)}, against ${percent(usual)} before (reported by ${listed(hosts)})`,
     isPersistent: seen.some(({ now }) => (now.outcomes[outcome]?.[1] ?? 0) >= least.samples),
-    hasLostSuccesses,
   };
 }
 
@@ -190,5 +184,5 @@ function verbOf(outcome: string): string {
   if (outcome === OUTCOME.slow) return "were slow or hung";
   if (outcome === OUTCOME.reset) return "were reset";
   if (outcome === OUTCOME.failed) return "failed";
-  return isError(outcome) ? `got ${outcome}` : `went ${outcome}`;
+  return `got ${outcome}`;
 }

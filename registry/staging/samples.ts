@@ -38,10 +38,6 @@ export interface Sample extends EdgeName {
   readonly mayStop: boolean;
   /** Anyone can cause client errors and failed handshakes here. */
   readonly isPublic: boolean;
-  /** The share of calls that may go to other workloads, according to the prediction. */
-  readonly mayMove: number;
-  /** The change has a rule for these calls that replay could not evaluate. */
-  readonly isUnpredicted: boolean;
 }
 
 export interface Samples {
@@ -101,14 +97,6 @@ function samplerOf(
   checks: StageChecks,
 ) {
   const effects = checks.effects.filter((effect) => isOn(name, effect));
-  const mayMove = effects.reduce(
-    (sum, { kind, share }) => sum + (kind === "moved" ? share : 1),
-    checks.comparesDestinations &&
-      name.reporter === "source" &&
-      !isEnforcedByPeers(name, checks.scope)
-      ? 0
-      : 1,
-  );
   const periodOf = (stages: readonly Stage[]): Period => {
     const outcomes: Record<string, readonly [number, number]> = {};
     let [calls, errors] = [stages.reduce((sum, one) => sum + (counts[one]?.calls ?? 0), 0), 0];
@@ -149,8 +137,6 @@ function samplerOf(
     hasLateSuccess: now.some((stage) => (counts[stage]?.lastActive ?? 0) > MIXED_SAMPLES),
     mayStop: effects.some(({ kind }) => kind !== "unknown" && kind !== "admitted"),
     isPublic: checks.gateways.includes(name.workload),
-    mayMove,
-    isUnpredicted: effects.some(({ kind }) => kind === "unknown"),
   });
 }
 

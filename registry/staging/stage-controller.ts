@@ -19,7 +19,7 @@ import {
   stagedViewOf,
   updateStaged,
 } from "./staged-changes.ts";
-import { isBaselineOver, verdictOf } from "./verdict.ts";
+import { isBaselineOver, probeVerdict, verdictOf } from "./verdict.ts";
 
 export interface StageControllerDeps extends ReportsDeps {
   readonly pending: PendingChanges;
@@ -107,23 +107,23 @@ export class StageController {
     { hosts }: MeshState,
   ): Transition | undefined {
     if (!isBaselineOver(reports, hosts.length, elapsedMs - record.stageMs)) return undefined;
+    const nowMs = this.#deps.clock.wallMs();
+    const probes = probeVerdict(record.checks, reports);
+    if (probes.is === "roll_back") return rollBack(record, probes.notes, nowMs);
     const members = hosts.map(({ name }) => name);
     const chosen = chooseHosts(record.checks, reports, members);
-    const late = reports.filter(({ overMs }) => overMs.baseline === undefined);
-    const missing = late.map(({ host }) => `${host} reported no baseline in time`);
-    const unverifiable = [...record.checks.unverifiable, ...missing];
     const next = {
       ...record,
       ...chosen,
-      checks: { ...record.checks, unverifiable },
-      untilMs: this.#deps.clock.wallMs() + deadlineMsOf(record),
+      notes: probes.notes,
+      untilMs: nowMs + deadlineMsOf(record),
     };
     const { canaries } = chosen;
     if (canaries.length > 0)
       return (state) =>
         updateStaged(state, { ...next, phase: "applying" }, `sent to ${canaries.join(", ")}`);
     const why = record.checks.withoutCanaries ?? "no affected host reported traffic";
-    return toAllHosts({ ...next, notes: [`no canary stage: ${why}`] });
+    return toAllHosts({ ...next, notes: [...next.notes, `no canary stage: ${why}`] });
   }
 
   #afterStage(
@@ -134,13 +134,16 @@ export class StageController {
     const verdict = verdictOf(record, reports, elapsedMs);
     const nowMs = this.#deps.clock.wallMs();
     if (verdict.is === "wait") return undefined;
-    if (verdict.is === "roll_back")
-      return (state) => pendingStage(state, record).end("rolled_back", verdict.notes, nowMs);
+    if (verdict.is === "roll_back") return rollBack(record, verdict.notes, nowMs);
     if (record.phase === "applying") return toAllHosts(record);
-    const checked = { ...record, assessment: verdict.assessment };
-    return (state) => commitPending(state, pendingStage(state, checked), verdict.notes, nowMs);
+    return (state) => commitPending(state, pendingStage(state, record), verdict.notes, nowMs);
   }
 }
+
+const rollBack =
+  (record: StagedRecord, notes: readonly string[], nowMs: number): Transition =>
+  (state) =>
+    pendingStage(state, record).end("rolled_back", notes, nowMs);
 
 const toAllHosts =
   (record: StagedRecord): Transition =>

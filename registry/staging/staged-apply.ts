@@ -1,18 +1,20 @@
-// Starts a staged change. It passes the same validation and role checks as any apply, but its
-// transaction stores a pending record instead of the resources.
+// The path of an operator's change of resources: predict it, then store it at once, stage it, or
+// reject it (ADR 131). A staged change passes the same validation and role checks as any other, but
+// its transaction stores a pending record instead of the resources.
 import type { MeshConfigSpec } from "#agent/api/ironmesh/mesh-config.ts";
 import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
-import { breaksLiveCalls } from "#agent/api/operator/prediction.ts";
+import { type TrafficRisk, trafficRisks } from "#agent/api/operator/prediction.ts";
 import { durationMs } from "#agent/api/schema/duration.ts";
 import { STAGE_DEFAULT_MS } from "#agent/api/staging/staged-change.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
-import type { ApplyRequest, Refusal } from "#registry/changes/plan/change.ts";
+import type { ApplyRequest, Refusal, Stage } from "#registry/changes/plan/change.ts";
 import { editsOf } from "#registry/model/edits.ts";
+import { pendingOf } from "#registry/pending/current.ts";
 import type { PendingChanges } from "#registry/pending/pending-changes.ts";
 import type { MeshState, StagedRecord, Store } from "#registry/store/store.ts";
-import { checksOf } from "./checks.ts";
+import { checksOf, planStages } from "./checks.ts";
 import type { StageController } from "./stage-controller.ts";
 import { newestFirst, startStaged } from "./staged-changes.ts";
 
@@ -25,11 +27,10 @@ const CHARS_MAX = 2_000_000;
 const UNITS_MAX = 5_000;
 
 export interface Staging extends Pick<StagedRecord, "credential"> {
-  /** Absent: the MeshConfig decides. */
-  readonly isStaged?: boolean | undefined;
+  /** The change is stored without stages or evidence, and waits for no other change. */
+  readonly isUrgent: boolean;
   readonly stageMs?: number | undefined;
-  /** The operator accepts the predicted effects. */
-  readonly isConfirmed: boolean;
+  readonly confirmed: readonly TrafficRisk[];
 }
 
 export interface StagedApplyDeps {
@@ -40,62 +41,91 @@ export interface StagedApplyDeps {
   readonly clock: Clock;
 }
 
-const refusal = (code: Refusal["code"], reason: string) =>
-  err<Refusal>({ code, problems: [{ path: "", reason, severity: "error" }] });
+const refusal = (code: Refusal["code"], ...reasons: readonly string[]) =>
+  err<Refusal>({
+    code,
+    problems: reasons.map((reason) => ({ path: "", reason, severity: "error" })),
+  });
 
-/** Applies the request at once, or in stages. Resolves when the change is stored or has started. */
+/** Resolves when the change is stored or its stages have started. */
 export async function applyOrStage(
-  request: ApplyRequest,
+  given: ApplyRequest,
   staging: Staging,
   deps: StagedApplyDeps,
 ): Promise<Result<ApplyResponse, Refusal>> {
   const { mesh, store, stages, clock } = deps;
+  if (staging.isUrgent) return mesh.apply(given);
+  const request = { ...given, waitsForPending: true };
   const { user: by, isByWriter = false } = request;
   const stored = await store.state();
   const config = stored.resources.find(({ document }) => document.kind === "MeshConfig");
-  const { byDefault, stageDuration } =
-    (config?.document.spec as MeshConfigSpec | undefined)?.staging ?? {};
-  // An undo is a repair, so the default does not delay it.
-  const isStaged = staging.isStaged ?? (byDefault === true && request.undoes === undefined);
-  if (!isStaged || request.isDryRun) return mesh.apply({ ...request, waitsForPending: isStaged });
+  const { stageDuration } = (config?.document.spec as MeshConfigSpec | undefined)?.staging ?? {};
   const usualMs = stageDuration === undefined ? STAGE_DEFAULT_MS : durationMs(stageDuration);
-  const { stageMs = usualMs, isConfirmed, credential } = staging;
+  const { stageMs = usualMs, confirmed, credential } = staging;
   const stageMaxMs = Math.max(usualMs, WRITER_STAGE_MAX_MS);
   if (isByWriter && stageMs > stageMaxMs)
     return refusal("forbidden", `a writer's stage may last up to ${stageMaxMs / 1_000} s`);
-  const refuseStart = (state: MeshState) => {
-    const reason = deps.pending.refuseStart(state) ?? pauseOf(state, by, clock.wallMs());
-    return reason === undefined ? undefined : refusal("change_pending", reason);
-  };
-  const plan = refuseStart(stored) ?? (await mesh.apply({ ...request, isDryRun: true }));
-  if (!plan.ok) return plan;
-  const { prediction } = plan.value;
+
+  const planned = await mesh.apply({ ...request, isDryRun: true, precedesCommit: !given.isDryRun });
+  if (!planned.ok) return planned;
+  const { prediction } = planned.value;
+  const { isStaged, checked, unverifiable } = planStages(prediction ?? { changed: [] }, stageMs);
+  const plan = { ...planned.value, isStaged, unverifiable };
+  if (request.isDryRun) return ok(plan);
+  const busy = deps.pending.refuseStart(stored);
+  if (busy !== undefined && (isStaged || sharesNamespace(plan, stored, mesh.settings)))
+    return refusal("change_pending", busy);
+  const unconfirmed = trafficRisks(plan).filter((risk) => !confirmed.includes(risk));
+  if (unconfirmed.length > 0)
+    return refusal("unconfirmed", ...unverifiable, `add --confirm ${unconfirmed.join(",")}`);
+  if (!isStaged) return mesh.apply(request);
+
   const id = crypto.randomUUID().slice(0, 8);
-  const applied = await mesh.apply({
-    ...request,
-    stage: (state, { put, remove }, versions) => {
-      const [before, after] = [versions.before.publication, versions.after.publication];
-      if (breaksLiveCalls(prediction) && !isConfirmed)
-        return err({ code: "unconfirmed", problems: [] });
-      if (JSON.stringify(put).length > CHARS_MAX || after.differenceTo(before).length > UNITS_MAX)
-        return refusal(
-          "invalid_resource",
-          "the change is too large to stage: split it, or use --now",
-        );
-      const checks = checksOf({
-        edits: editsOf(state, put, remove),
-        before,
-        after,
-        prediction,
-        isConfirmed,
-      });
-      const start = { id, by, isByWriter, put, remove, stageMs, checks, sinceMs: clock.wallMs() };
-      return refuseStart(state) ?? ok(startStaged(state, { ...start, credential }));
-    },
-  });
+  const stage: Stage = (state, { put, remove }, versions) => {
+    const [before, after] = [versions.before.publication, versions.after.publication];
+    if (JSON.stringify(put).length > CHARS_MAX || after.differenceTo(before).length > UNITS_MAX)
+      return refusal("invalid_resource", TOO_LARGE);
+    const reason = deps.pending.refuseStart(state) ?? pauseOf(state, by, clock.wallMs());
+    if (reason !== undefined) return refusal("change_pending", reason);
+    const checks = checksOf({
+      edits: editsOf(state, put, remove),
+      before,
+      after,
+      effects: prediction?.effects ?? [],
+      checked,
+      isConfirmed: confirmed.includes("broken-calls"),
+      needsEvidence: !confirmed.includes("unverified"),
+    });
+    const start = { id, by, isByWriter, put, remove, stageMs, checks, sinceMs: clock.wallMs() };
+    return ok(startStaged(state, { ...start, credential }));
+  };
+  const applied = await mesh.apply({ ...request, stage });
   if (!applied.ok) return applied;
   return ok({ ...applied.value, staged: (await stages.views()).find((one) => one.id === id) });
 }
+
+const TOO_LARGE = "the change is too large to stage: split it, or use --now";
+
+/**
+ * A prediction assumes that the pending change will be promoted. Resources of other namespaces
+ * rarely depend on that, so only they need not wait. Unchanged resources count, because the request
+ * may repeat the stored form of a pending one.
+ */
+function sharesNamespace(
+  { results }: ApplyResponse,
+  state: MeshState,
+  { rootNamespace }: Mesh["settings"],
+): boolean {
+  const { put = [], remove = [] } = pendingOf(state)?.record ?? {};
+  const pending = new Set([...put.map(({ metadata }) => metadata), ...remove].map(namespaceOf));
+  return results.some(({ ref, change }) => {
+    const namespace = ref.split("/")[2];
+    const isMeshWide = pending.has(rootNamespace) || namespace === rootNamespace;
+    return pending.has(namespace) || (isMeshWide && change !== "unchanged");
+  });
+}
+
+const namespaceOf = ({ namespace }: { readonly namespace?: string }) => namespace;
 
 function pauseOf(state: MeshState, user: string, nowMs: number): string | undefined {
   const [last] = newestFirst(state);

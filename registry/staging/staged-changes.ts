@@ -1,6 +1,7 @@
-// The records of `meshctl apply --staged`, and their transitions. Pure.
+// The records of staged changes, and their transitions. Pure.
 import { titleOf } from "#agent/api/resource.ts";
 import { isPendingPhase, NOTES_MAX, undoAfterMs } from "#agent/api/session/adoption.ts";
+import type { NewProbe } from "#agent/api/staging/stage-report.ts";
 import { STAGE_OF_PHASE, type StagedView } from "#agent/api/staging/staged-change.ts";
 import { editLines } from "#registry/model/edit-lines.ts";
 import { editsOf } from "#registry/model/edits.ts";
@@ -9,7 +10,7 @@ import {
   type PendingChange,
   type StepChange,
 } from "#registry/pending/pending-change.ts";
-import type { MeshState, StagedRecord } from "#registry/store/store.ts";
+import type { MeshState, StageChecks, StagedRecord } from "#registry/store/store.ts";
 
 /** The store retains this many records. */
 const RECORDS_MAX = 20;
@@ -83,6 +84,7 @@ export function pendingStage(state: MeshState, record: StagedRecord): PendingCha
       stage: STAGE_OF_PHASE[phase],
       stageMs,
       ...(phase === "preparing" || reporters.includes(host) ? { scope: checks.scope } : {}),
+      ...(phase === "preparing" ? { probes: probesFor(host, checks) } : {}),
     }),
     dependsOn: () => false,
     end: (last, reasons, endedAtMs) => {
@@ -92,6 +94,12 @@ export function pendingStage(state: MeshState, record: StagedRecord): PendingCha
     },
   };
 }
+
+/** A probe's headers may be secret, so only its own hosts receive it. */
+const probesFor = (host: string, { changed }: StageChecks): NewProbe[] =>
+  changed.flatMap(({ probe }) =>
+    probe?.hosts.includes(host) ? { workload: probe.workload, spec: probe.spec } : [],
+  );
 
 export const stagedViewOf = (record: StagedRecord, leftMs: number): StagedView => ({
   id: record.id,
@@ -103,7 +111,6 @@ export const stagedViewOf = (record: StagedRecord, leftMs: number): StagedView =
   resources: record.titles,
   canaries: record.canaries,
   notes: record.notes,
-  assessment: record.phase === "promoted" ? (record.assessment ?? "unverified") : undefined,
   startedAtMs: record.sinceMs,
   endedAtMs: record.endedAtMs,
   version: record.phaseVersion,

@@ -1,5 +1,6 @@
 // Tests the choice of canaries and the verdict, from the agent's counting code to the decision.
 import { expect, test } from "bun:test";
+import type { ChangedSettings } from "#agent/api/operator/prediction.ts";
 import { LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
 import { STAGES } from "#agent/api/staging/staged-change.ts";
@@ -9,36 +10,31 @@ import type { GrownSeries } from "#agent/observe/metrics/series-growth.ts";
 import type { StageChecks } from "#registry/store/store.ts";
 import { chooseHosts } from "./canaries.ts";
 import type { HostReport } from "./reports.ts";
-import { isBaselineOver, verdictOf } from "./verdict.ts";
+import { isBaselineOver, probeVerdict, verdictOf } from "./verdict.ts";
 
 const NONE: ChangeScope = { services: [], clients: [], destinations: [], backed: [] };
+const TIMEOUT: ChangedSettings = {
+  title: "timeoutMs of route web",
+  evidence: "calls",
+  edges: [{ reporter: "source", service: "web", share: 1 }],
+  idleMs: 0,
+};
 const ROUTE: StageChecks = {
   scope: { ...NONE, services: ["web"] },
-  isTightening: false,
-  hasPlugins: false,
-  hasReplayedPolicy: false,
   hasOnlyPolicies: false,
   hosts: [],
   gateways: [],
-  unverifiable: [],
-  subjects: [
-    {
-      title: "route",
-      scope: { ...NONE, services: ["web"] },
-      needsNewConnections: true,
-      handshakePorts: [],
-    },
-  ],
+  changed: [TIMEOUT],
+  needsEvidence: true,
   isConfirmed: false,
   effects: [],
-  comparesDestinations: true,
 };
 const POLICY: StageChecks = {
   ...ROUTE,
   scope: { ...NONE, destinations: ["default/v1"], backed: ["web"] },
-  isTightening: true,
-  hasReplayedPolicy: true,
+  changed: [{ ...TIMEOUT, edges: [{ reporter: "destination", caller: "shop", share: 1 }] }],
 };
+const PROMOTED = /^promoted: \d+ calls succeeded/;
 /** Four clients and four destinations. */
 const HOSTS = ["c1", "c2", "c3", "c4", "d1", "d2", "d3", "d4"];
 
@@ -46,7 +42,6 @@ interface Call {
   readonly status?: number;
   readonly flags?: string;
   readonly ms?: number;
-  readonly to?: string;
   readonly count?: number;
   readonly service?: string;
   /** Replaces the request with a count of this metric. */
@@ -63,7 +58,7 @@ type Model = (at: {
 
 function seriesOf(
   host: string,
-  { status = 200, flags = "-", ms = 5, to = "v1", count = 1, service = "web", metric }: Call,
+  { status = 200, flags = "-", ms = 5, count = 1, service = "web", metric }: Call,
 ): GrownSeries[] {
   const labels = {
     reporter: host.startsWith("c") ? "source" : "destination",
@@ -72,7 +67,7 @@ function seriesOf(
     source_workload: "shop",
     destination_service: service,
     destination_workload_namespace: "default",
-    destination_workload: to,
+    destination_workload: "v1",
     response_code: `${status}`,
     response_flags: flags,
   };
@@ -127,26 +122,26 @@ function run(checks: StageChecks, model: Model, edit = (all: HostReport[]) => al
   return "waits";
 }
 
-const predicted = (
-  checks: StageChecks,
-  kind: "refused" | "unroutable" | "moved" | "unknown",
-  share = 1,
-): StageChecks => ({
+const IDLE = { count: 0 };
+const REPLY = { metric: "istio_tcp_sent_bytes_total" };
+const OPENED = { metric: "istio_tcp_connections_opened_total" };
+const FAILED_DIAL = { metric: "istio_tcp_connections_closed_total", status: 0 };
+
+const predicted = (checks: StageChecks, kind: "refused" | "unroutable"): StageChecks => ({
   ...checks,
-  effects: [{ kind, caller: "shop", service: "web", share, to: { service: "web" } }],
+  effects: [{ kind, caller: "shop", service: "web", to: { service: "web" } }],
 });
 
 test.each<[Call, string]>([
   [{ status: 404 }, "got 404"],
   [{ status: 0 }, "were reset"],
   [{ ms: 250 }, "were slow"],
-  [{ to: "v2" }, "went to v2"],
 ])("a route with the effect %j is rolled back while one client has it", (harm, text) => {
   const result = run(ROUTE, ({ runs, call }) => runs && call < 5 && harm);
   expect(result).toMatch(new RegExp(`^canary: .* ${text}.*by c1\\)`));
 });
 
-test("a change is not verified if a host with traffic has lost its baseline", () => {
+test("a change is not stored if a host with traffic has lost its baseline", () => {
   const rebooted = (report: HostReport): HostReport =>
     report.host === "c1" ? { ...report, overMs: { canary: 4_000, all: 4_000 }, edges: [] } : report;
   expect(
@@ -155,13 +150,13 @@ test("a change is not verified if a host with traffic has lost its baseline", ()
       () => false,
       (all) => all.map(rebooted),
     ),
-  ).toBe("promoted: not verified: c1 lost its baseline in a restart");
+  ).toBe("all: not verified: c1 lost its baseline in a restart");
 });
 
 test("no call counts as slow without a baseline", () => {
   const traffic = new StageTraffic(ROUTE.scope);
   traffic.add("all", seriesOf("c1", { ms: 250 }), 0);
-  expect(traffic.edges[0]?.counts.all?.outcomes).toEqual({ "to v1": [1, 1] });
+  expect(traffic.edges[0]?.counts.all?.outcomes).toEqual({});
 });
 
 test("harm that needs all hosts is found in the last stage", () => {
@@ -170,40 +165,26 @@ test("harm that needs all hosts is found in the last stage", () => {
   );
 });
 
-test("a move is compared with its predicted share", () => {
-  const moves: Model = ({ runs, call }) => runs && call < 6 && { to: "v2" };
-  expect(run(predicted(ROUTE, "moved", 0.6), moves)).toStartWith("promoted: verified");
-  expect(run(predicted(ROUTE, "moved", 0.1), moves)).toStartWith("canary:");
-});
-
-test.each<[string, Model, string]>([
-  [
-    "an outage that hosts without the change have too",
-    ({ stage }) => stage > 0 && { status: 500 },
-    "not verified",
-  ],
-  [
-    "one burst of errors",
-    ({ runs, sample }) => runs && sample === 0 && { status: 503 },
-    "verified",
-  ],
+test.each<[string, Model]>([
+  ["one burst of errors", ({ runs, sample }) => runs && sample === 0 && { status: 503 }],
   [
     "a short stall of the machine",
     ({ stage, sample }) => stage === 2 && sample < 3 && { ms: 1_000 },
-    "verified",
   ],
+  ["an outage from before the change", ({ call }) => call > 4 && { status: 503 }],
+  ["an error that replaces another", ({ runs, call }) => call < 4 && { status: runs ? 504 : 500 }],
   [
-    "an error that replaces another",
-    ({ runs, call }) => call < 4 && { status: runs ? 504 : 500 },
-    "not verified",
+    "an occasional client",
+    ({ host, stage, sample }) => host === "c1" && stage + sample > 2 && IDLE,
   ],
-])("%s rolls back no change", (_, model, assessment) => {
-  expect(run(ROUTE, model)).toStartWith(`promoted: ${assessment}`);
+  ["a pool that reconnects", ({ call, sample }) => (call === 0 && sample === 4 ? OPENED : REPLY)],
+])("%s rolls back no change", (_, model) => {
+  expect(run(ROUTE, model)).toMatch(PROMOTED);
 });
 
 test.each([
   [8, /^all: .*20 % of 80 calls got 504/],
-  [3, /^promoted: not verified: .*8 % of 80 calls got 504.*may be chance/],
+  [3, /^all: not verified: .*8 % of 80 calls got 504.*may be chance/],
 ])(
   "with 10 calls a second, %d errors in each stage are not reported as harmless",
   (errors, result) => {
@@ -215,12 +196,14 @@ test.each([
   },
 );
 
-test("random background errors roll back no change", () => {
+test("random background errors are no harm, and rarely count as missing evidence", () => {
   const random = new SeededRandom(47);
-  for (let percent = 1; percent <= 30; percent++)
-    expect(run(ROUTE, () => 100 * random.unit() < percent && { status: 500 })).toStartWith(
-      "promoted",
-    );
+  const results = Array.from({ length: 30 }, (_, percent) =>
+    run(ROUTE, () => 100 * random.unit() < 1 + percent && { status: 500 }),
+  );
+  const others = results.filter((result) => !PROMOTED.test(result));
+  for (const result of others) expect(result).toContain("may be chance");
+  expect(others.length).toBeLessThanOrEqual(2);
 });
 
 test("denials roll back a policy unless they were predicted, and a prediction excuses no other error", () => {
@@ -229,42 +212,8 @@ test("denials roll back a policy unless they were predicted, and a prediction ex
     ({ host, stage, runs, call }) =>
       (host.startsWith("c") ? call < 5 * stage : runs) && { status };
   expect(run(POLICY, gets(403))).toStartWith("canary:");
-  expect(run(predicted(POLICY, "refused"), gets(403))).toStartWith("promoted");
+  expect(run({ ...predicted(POLICY, "refused"), changed: [] }, gets(403))).toStartWith("promoted");
   expect(run(predicted(POLICY, "refused"), gets(429))).toStartWith("canary:");
-});
-
-test.each<[string, Model]>([
-  ["a lying destination", ({ host, runs }) => host === "d1" && runs && { status: 503, count: 1e6 }],
-  [
-    "a lying client",
-    ({ host, stage }) => host === "c1" && stage > 0 && { status: 503, count: 1e6 },
-  ],
-  [
-    "a client that provokes denials",
-    ({ host, runs }) => runs && /c1|d/.test(host) && { status: 403 },
-  ],
-  [
-    "extra denials at all gateways",
-    ({ runs, call }) => call === 0 && { status: 403, count: runs ? 20 : 0 },
-  ],
-])("%s cannot roll back a tightening, and the operator is warned", (_, model) => {
-  expect(run({ ...POLICY, hasPlugins: true }, model)).toMatch(
-    /^promoted: warning: .*no tightening/,
-  );
-});
-
-test("unpredicted denials of one client host roll back a policy only if a destination reports them too", () => {
-  const unknown = predicted(POLICY, "unknown");
-  const reportedBy =
-    (...hosts: string[]): Model =>
-    ({ host, stage }) =>
-      stage === 2 && hosts.includes(host) && { status: 403 };
-  expect(run(unknown, reportedBy("c1", "d1"))).toStartWith("all:");
-  expect(run(unknown, reportedBy("c1"))).toStartWith("promoted: warning");
-  expect(run(unknown, reportedBy("d1"))).toStartWith("promoted: warning");
-  expect(run({ ...unknown, isConfirmed: true }, reportedBy("c1", "d1"))).toStartWith(
-    "promoted: warning",
-  );
 });
 
 test("one host's forged successes hide no harm", () => {
@@ -273,28 +222,74 @@ test("one host's forged successes hide no harm", () => {
   ).toStartWith("all:");
 });
 
-test("a plug-in's errors on two canaries roll it back, although retries hide them from clients", () => {
+test("a plug-in's errors roll it back, although retries hide them from clients", () => {
   const fails: Model = ({ host, runs }) => host.startsWith("d") && runs && { status: 503 };
-  expect(run({ ...POLICY, hasPlugins: true }, fails)).toMatch(/^canary: .*by d1, d2\)/);
+  expect(run(POLICY, fails)).toMatch(/^canary: .*by d1\)/);
 });
 
-test("one silent or rejecting host does not stop a tightening, but several do", () => {
-  const rejecting = (count: number) => (all: HostReport[]) =>
-    all.map((one, i) => (i < count ? { ...one, rejection: "no slots" } : one));
+test("a rejecting host rolls a change back, and a silent one is missing evidence", () => {
   const fine = () => ({});
-  expect(run(POLICY, fine, (all) => all.slice(1))).toMatch(
-    /^promoted: not verified: no report came from c1/,
+  const rejects = (report: HostReport) => ({ ...report, rejection: "no slots" });
+  expect(run(POLICY, fine, (all) => all.slice(1))).toBe(
+    "all: not verified: no report came from c1",
   );
   expect(run(POLICY, fine, (all) => all.slice(4))).toBe("waits");
-  expect(run(POLICY, fine, rejecting(1))).toStartWith("promoted: warning");
-  expect(run(POLICY, fine, rejecting(2))).toStartWith("canary: the agent of c1 rejected");
+  expect(run(POLICY, fine, (all) => all.map(rejects))).toStartWith("canary: the agent of c1 rej");
 });
 
-test("a canary is a host with traffic, and a change without traffic is reported as not verified", () => {
+test("a confirmation replaces missing evidence, but excuses no harm", () => {
+  const confirmed = { ...ROUTE, needsEvidence: false };
+  expect(run(confirmed, () => IDLE)).toStartWith("promoted: not verified: timeoutMs");
+  expect(run(confirmed, ({ runs }) => runs && { status: 503 })).toStartWith("canary:");
+});
+
+test.each<[number, Model, RegExp]>([
+  [0.05, () => false, PROMOTED],
+  [0.001, () => false, /^all: not verified: .*too rare for the stages/],
+  // One error in each stage and host is within the tolerance for harm.
+  [
+    0.02,
+    ({ runs, sample, call }) => runs && sample === 0 && call === 0 && { status: 404 },
+    /^all: not verified: .*5 more calls failed than before, and about 8 had the change/,
+  ],
+])("other calls of an edge do not verify a path with the share %d", (share, model, result) => {
+  const edges = TIMEOUT.edges.map((edge) => ({ ...edge, share }));
+  expect(run({ ...ROUTE, changed: [{ ...TIMEOUT, edges }] }, model)).toMatch(result);
+});
+
+test("calls to another service are no evidence", () => {
+  const edges = TIMEOUT.edges.map((edge) => ({ ...edge, service: "legacy" }));
+  expect(run({ ...ROUTE, changed: [{ ...TIMEOUT, edges }] }, () => false)).toBe(
+    "all: not verified: timeoutMs of route web: no such call succeeded during the stages",
+  );
+});
+
+test.each<[Record<string, string | undefined>, string]>([
+  [{ d1: undefined }, "proceed: the new probe passed on d1"],
+  [{ d1: undefined, d2: "status 404" }, "roll_back: the new probe fails on d2: status 404"],
+  [{}, "roll_back: not verified: probe: it passed on no host"],
+  [{ d1: undefined, c1: "forged" }, "proceed: the new probe passed on d1"],
+  [{ c1: undefined }, "roll_back: not verified: probe: it passed on no host"],
+])("a new probe with the results %j", (failures, text) => {
+  const workload = "default/v1";
+  const probe = { workload, spec: {}, hosts: ["d1", "d2"] };
+  const changed = [{ ...TIMEOUT, title: "probe", evidence: "probe" as const, probe }];
+  const reports = Object.entries(failures).map(
+    ([host, failure]): HostReport => ({
+      ...{ type: "stage", id: "", overMs: {}, edges: [] },
+      host,
+      probes: [{ workload, failure }],
+    }),
+  );
+  const { is, notes } = probeVerdict({ ...ROUTE, changed }, reports);
+  expect(`${is}: ${notes}`).toBe(text);
+});
+
+test("a canary is a host with traffic, and a change without traffic is not stored", () => {
   expect(
     run(ROUTE, ({ host, runs }) => (host === "c3" ? runs && { status: 503 } : { count: 0 })),
   ).toStartWith("canary:");
-  expect(run(ROUTE, () => ({ count: 0 }))).toContain("not verified");
+  expect(run(ROUTE, () => ({ count: 0 }))).toStartWith("all: not verified");
 });
 
 test("the baseline waits longer for a slow host than for a disconnected one", () => {
@@ -305,11 +300,6 @@ test("the baseline waits longer for a slow host than for a disconnected one", ()
   expect(isBaselineOver([busy, slow], 2, 20_000)).toBe(true);
   expect(isBaselineOver([slow], 2, 20_000)).toBe(false);
 });
-
-const IDLE = { count: 0 };
-const REPLY = { metric: "istio_tcp_sent_bytes_total" };
-const OPENED = { metric: "istio_tcp_connections_opened_total" };
-const FAILED_DIAL = { metric: "istio_tcp_connections_closed_total", status: 0 };
 
 test.each<[string, Model, RegExp]>([
   [
@@ -323,24 +313,19 @@ test.each<[string, Model, RegExp]>([
     /^all: .*no success/,
   ],
   [
-    "traffic that also ends without the change",
-    ({ stage }) => stage > 0 && IDLE,
-    /^promoted: not verified/,
+    "an outage that hosts without the change have too",
+    ({ stage }) => stage > 0 && { status: 500 },
+    /^all: not verified/,
   ],
   [
-    "an occasional client",
-    ({ host, stage, sample }) => host === "c1" && stage + sample > 2 && IDLE,
-    /^promoted: verified/,
+    "traffic that also ends without the change",
+    ({ stage }) => stage > 0 && IDLE,
+    /^all: not verified/,
   ],
   [
     "a pool that does not reconnect",
     () => REPLY,
-    /^promoted: not verified: .*only connections from before/,
-  ],
-  [
-    "a pool that reconnects",
-    ({ call, sample }) => (call === 0 && sample === 4 ? OPENED : REPLY),
-    /^promoted: verified/,
+    /^all: not verified: .*only connections from before/,
   ],
   [
     "a pool whose first dials fail",
@@ -348,25 +333,15 @@ test.each<[string, Model, RegExp]>([
     /^canary: .*calls failed/,
   ],
   [
-    "an outage from before the change",
-    ({ call }) => call > 4 && { status: 503 },
-    /^promoted: not verified: 50 % of the calls to web fail/,
-  ],
-  [
     "a client that begins after the change, and fails",
     ({ host, stage }) => host === "c4" && (stage < 2 ? IDLE : { status: 401 }),
-    /^promoted: not verified: .*most calls fail/,
-  ],
-  [
-    "a few calls to a new workload",
-    ({ runs, call }) => runs && call === 0 && { to: "legacy" },
-    /^promoted: not verified: .*also go to legacy/,
+    /^all: not verified: .*most calls fail/,
   ],
 ])("evidence of success: %s", (_, model, result) => {
   expect(run(ROUTE, model)).toMatch(result);
 });
 
-test("one host's outage rolls back a tightening only if no other host enforces it", () => {
+test("an outage rolls back a change, unless it was predicted or the change cannot cause it", () => {
   const outages = [
     { cause: "port" as const, subject: "web", text: "no certificate", isPersistent: true },
   ];
@@ -376,33 +351,32 @@ test("one host's outage rolls back a tightening only if no other host enforces i
   expect(resultOf(ROUTE)).toStartWith("all: no certificate");
   expect(resultOf(predicted(ROUTE, "unroutable"))).toStartWith("promoted");
   expect(resultOf(predicted(ROUTE, "refused"))).toStartWith("all:");
-  expect(resultOf({ ...POLICY, hasOnlyPolicies: true })).toStartWith("promoted: verified");
-  expect(resultOf(POLICY)).toStartWith("promoted: warning");
-  expect(resultOf({ ...POLICY, soleEnforcer: "d1" })).toStartWith("canary: no certificate");
+  expect(resultOf({ ...POLICY, hasOnlyPolicies: true })).toMatch(PROMOTED);
 });
 
-test("a scanner's 404s at a gateway roll back nothing, unless they replace successes", () => {
+test("a scanner's 404s at a gateway are no harm, unless they replace successes", () => {
   const gateway = { ...ROUTE, gateways: ["default/shop"] };
-  expect(
-    run(gateway, ({ runs, call }) => call === 0 && { status: 404, count: runs ? 20 : 0 }),
-  ).toStartWith("promoted: verified");
+  const scans =
+    (count: number): Model =>
+    ({ runs, call }) =>
+      call === 0 && { status: 404, count: runs ? count : 0 };
+  expect(run(gateway, scans(5))).toMatch(PROMOTED);
+  // So many errors could also be those of all changed calls.
+  expect(run(gateway, scans(20))).toStartWith("all: not verified");
   expect(run(gateway, ({ runs, call }) => runs && call < 5 && { status: 404 })).toStartWith(
     "canary:",
   );
 });
 
 test.each([
-  [10, false, "not verified: the traffic exceeds"],
-  [30, false, "verified"],
-  [30, true, "not verified: the traffic exceeds"],
+  [10, false, /^all: not verified: .*the traffic exceeds/],
+  [30, false, PROMOTED],
+  [30, true, /^all: not verified: .*the traffic exceeds/],
 ])(
   "four hosts with 20 calls a second each, and a limit of %d (mesh-wide: %p)",
   (perSecond, isMeshWide, text) => {
-    const subjects = ROUTE.subjects.map((subject) => ({
-      ...subject,
-      limits: [{ perSecond, isMeshWide }],
-    }));
-    expect(run({ ...ROUTE, subjects }, () => ({}))).toStartWith(`promoted: ${text}`);
+    const changed = [{ ...TIMEOUT, limit: { perSecond, isMeshWide } }];
+    expect(run({ ...ROUTE, changed }, () => ({}))).toMatch(text);
   },
 );
 
@@ -417,7 +391,7 @@ test.each([
       scope: { ...NONE, clients: ["default/shop"] },
       gateways: ["default/shop"],
     };
-    const own = (status: number): Call => ({ service: "unknown", to: "unknown", status });
+    const own = (status: number): Call => ({ service: "unknown", status });
     const model: Model = ({ runs, call }) =>
       call === 0 ? own(usual) : runs && call < 4 && own(broken);
     expect(run({ ...gateway, scope: ROUTE.scope }, model)).toContain(`got ${broken}`);
@@ -434,9 +408,9 @@ test("truncated responses roll a change back, unless their clients left", () => 
 test("a promotion states the failures that the operator has confirmed", () => {
   const aborts: Model = ({ host, runs, call }) =>
     runs && host.startsWith("c") && call < 4 && { status: 500 };
-  const checks = predicted(ROUTE, "unroutable", 0.4);
+  const checks = predicted(ROUTE, "unroutable");
   expect(run(checks, aborts)).toMatch(
-    /^promoted: warning: .*web: 160 calls failed, as predicted\W+\d+ other calls succeeded$/,
+    /^promoted: warning: .*web: 160 calls failed, as predicted\W+\d+ calls succeeded with the change$/,
   );
   expect(run(checks, () => false)).not.toContain("warning");
 });

@@ -2,8 +2,8 @@
 import type { StageOutage } from "#agent/api/messages/stage-report.ts";
 import { isBreaking } from "#agent/api/operator/prediction.ts";
 import { SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
+import { NOT_VERIFIED } from "#agent/api/staging/staged-change.ts";
 import { CONFIDENCE } from "#agent/base/statistics/compare-samples.ts";
-import type { Assessment } from "#agent/base/statistics/health.ts";
 import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
 import {
   findVanished,
@@ -26,17 +26,13 @@ const REASONS_MAX = 3;
 const DETECTS_MORE = "a longer --stage-duration detects more";
 /** A stage waits this much longer to see whether a silence or an outage lasts. */
 const UNDECIDED_WAIT_MS = 1_000 + SILENT_SAMPLES * SAMPLE_INTERVAL_MS;
-/** The share of good changes that the last evaluation may roll back, and may warn about. */
-const RISK = { rollback: 0.005, warning: 0.05 };
+/** The last stage lasts at most this long, or twice its duration, while evidence is missing. */
+const EVIDENCE_WAIT_MS = 20_000;
+/** The share of good changes that one evaluation may take for harmful, and may doubt. */
+const RISK = { rollback: 0.005, doubt: 0.05 };
 
-export type Verdict =
-  | { readonly is: "wait" }
-  | { readonly is: "roll_back"; readonly notes: readonly string[] }
-  | {
-      readonly is: "proceed";
-      readonly notes: readonly string[];
-      readonly assessment?: Assessment;
-    };
+type Decision = { readonly is: "roll_back" | "proceed"; readonly notes: readonly string[] };
+export type Verdict = { readonly is: "wait" } | Decision;
 
 type Staged = Pick<StagedRecord, "phase" | "checks" | "canaries" | "awaited" | "stageMs">;
 
@@ -50,6 +46,34 @@ export function isBaselineOver(
   if (done.length >= hostCount) return true;
   const isUsable = done.length === reports.length && done.some(({ edges }) => edges.length > 0);
   return done.length > 0 && lateMs >= (isUsable ? ABSENT_WAIT_MS : 2 * SILENT_WAIT_MS);
+}
+
+/** Evaluates the new readiness probes at the end of the baseline, when no host acts on them yet. */
+export function probeVerdict(checks: StageChecks, reports: readonly HostReport[]): Decision {
+  const probes = checks.changed.flatMap(({ probe, title }) => {
+    if (probe === undefined) return [];
+    const results = reports.flatMap(({ host, probes: own = [] }) => {
+      const result = own.find(({ workload }) => workload === probe.workload);
+      return result && probe.hosts.includes(host) ? { host, ...result } : [];
+    });
+    return { title, results };
+  });
+  const failures = probes.flatMap(({ title, results }) =>
+    results.flatMap(({ host, failure }) =>
+      failure === undefined ? [] : `the new ${title} fails on ${host}: ${failure}`,
+    ),
+  );
+  if (failures.length > 0) return { is: "roll_back", notes: failures.slice(0, REASONS_MAX) };
+  const untested = probes.filter(({ results }) => results.length === 0);
+  if (untested.length > 0)
+    return unverified(
+      untested.map(({ title }) => `${title}: it passed on no host`),
+      checks,
+    );
+  const notes = probes.map(
+    ({ title, results }) => `the new ${title} passed on ${listed(results.map(({ host }) => host))}`,
+  );
+  return { is: "proceed", notes: notes.slice(0, REASONS_MAX) };
 }
 
 /** `elapsedMs` is the time since this server first saw the stage. */
@@ -69,8 +93,7 @@ export function verdictOf(
     ({ isPersistent }) => isPersistent,
   );
   const reasons = [...lasting.map(({ text }) => text), ...textsOf(harm)].slice(0, REASONS_MAX);
-  const isProven = () => !checks.isTightening || isCorroborated(samples, lasting, checks);
-  if (reasons.length > 0 && isProven()) return { is: "roll_back", notes: reasons };
+  if (reasons.length > 0) return { is: "roll_back", notes: reasons };
 
   const done = reports.filter(({ overMs }) => (overMs[stage] ?? 0) >= stageMs);
   const silent = awaited.filter((name) => !done.some(({ host }) => host === name));
@@ -78,26 +101,26 @@ export function verdictOf(
   if (isUndecided && elapsedMs < stageMs + UNDECIDED_WAIT_MS) return { is: "wait" };
   if (!isStageOver(staged, silent.length, elapsedMs)) return { is: "wait" };
   if (stage === "canary") return { is: "proceed", notes: [] };
-  const doubts = findErrors(samples, RISK.warning).slice(0, 1);
+  const doubts = findErrors(samples, RISK.doubt).slice(0, 1);
   const isSuspicious = doubts.length > 0 || findHarm(samples, CONFIDENCE.likely).some(() => true);
   if (isSuspicious && elapsedMs < 2 * stageMs) return { is: "wait" };
-  const found =
-    reasons.length > 0
-      ? reasons
-      : textsOf(findErrors(samples, RISK.rollback)).slice(0, REASONS_MAX);
-  if (found.length > 0) return isProven() ? { is: "roll_back", notes: found } : suspected(found);
-  return promotion(samples, silent, [
+  const errors = textsOf(findErrors(samples, RISK.rollback)).slice(0, REASONS_MAX);
+  if (errors.length > 0) return { is: "roll_back", notes: errors };
+  const missing = [
+    ...(silent.length > 0 ? [`no report came from ${listed(silent)}`] : []),
     ...doubts.map(({ text }) => `${text}. That may be chance: ${DETECTS_MORE}`),
     ...outages.map(({ text }) => text),
     ...reports
       .filter(({ host, overMs }) => awaited.includes(host) && overMs.baseline === undefined)
       .map(({ host }) => `${host} lost its baseline in a restart`),
     ...missingEvidence(samples, checks),
-  ]);
+  ];
+  if (missing.length === 0) return promotion(samples);
+  const mayWait = checks.needsEvidence && elapsedMs < Math.max(2 * stageMs, EVIDENCE_WAIT_MS);
+  return mayWait ? { is: "wait" } : unverified(missing, checks);
 }
 
 interface Outage {
-  readonly host: string;
   readonly text: string;
   readonly isPersistent: boolean;
 }
@@ -125,12 +148,10 @@ function outagesOf(reports: readonly HostReport[], { phase, canaries, checks }: 
   return reports.flatMap(({ host, rejection, outages = [] }) =>
     rejection === undefined
       ? outages.filter(counts).map(({ text, isPersistent }) => ({
-          host,
           text: `${text} (reported by ${host})`,
           isPersistent,
         }))
       : {
-          host,
           text: `the agent of ${host} rejected the change: ${rejection}`,
           isPersistent: true,
         },
@@ -147,80 +168,21 @@ function isStageOver(
   return elapsedMs >= stageMs + SILENT_WAIT_MS && silentCount <= Math.max(1, awaited.length / 4);
 }
 
-/**
- * True if the harm remains without the reports of any single host. A client can provoke any response
- * from honest destinations, so only clients are witnesses. Destinations also count for:
- * - a 5xx after a change of plug-ins, because retries may hide it from the clients;
- * - the loss of a client's usual calls that replay could not predict, unless the operator confirmed.
- */
-function isCorroborated(
-  samples: Samples,
-  outages: readonly Outage[],
-  checks: StageChecks,
-): boolean {
-  const { exposed, controls } = samples;
-  const withPlugins = checks.hasPlugins ? exposed : [];
-  const unpredicted = exposed.filter(
-    ({ isUnpredicted }) => !checks.isConfirmed && (isUnpredicted || !checks.hasReplayedPolicy),
-  );
-  const isHarmedWithout = (excluded: string | undefined): boolean => {
-    const at = (end: string, edges = exposed) => {
-      const others = {
-        ...samples,
-        exposed: edges.filter(({ host, reporter }) => host !== excluded && reporter === end),
-        controls: controls.filter(({ host }) => host !== excluded),
-      };
-      return [() => findHarm(others, CONFIDENCE.likely), () => findVanished(others)]
-        .values()
-        .flatMap((find) => find())
-        .filter(({ isPersistent }) => isPersistent);
-    };
-    return (
-      outages.some(({ host }) => host !== excluded) ||
-      // An external client can provoke denials at several gateways.
-      at("source").some(
-        ({ hasLostSuccesses, outcome }) => hasLostSuccesses || !outcome.startsWith("4"),
-      ) ||
-      at("destination", withPlugins).some(({ outcome }) => outcome.startsWith("5")) ||
-      at("destination", unpredicted).some(({ hasLostSuccesses }) => hasLostSuccesses)
-    );
-  };
-  if (!isHarmedWithout(undefined)) return false;
-  // Hosts without the outcome count too, because a forged baseline can also cause a rise.
-  return new Set([...exposed, ...controls, ...outages].map(({ host }) => host))
-    .values()
-    .every((host) => host === checks.soleEnforcer || isHarmedWithout(host));
-}
-
 /** One text for each outcome, since the groups of findHarm() overlap. */
 const textsOf = (harm: Iterable<Harm>): string[] =>
   [...Map.groupBy(harm, ({ outcome }) => outcome).values()].flatMap(([first]) => first?.text ?? []);
 
-const suspected = (harm: readonly string[]): Verdict => ({
-  is: "proceed",
-  notes: harm.map(
-    (text) => `warning: ${text}. One host or client may cause that, so it rolls back no tightening`,
-  ),
-  assessment: "harmed",
-});
+function unverified(missing: readonly string[], { needsEvidence }: StageChecks): Decision {
+  const notes = [...new Set(missing)].map((text) => `${NOT_VERIFIED}${text}`);
+  return { is: needsEvidence ? "roll_back" : "proceed", notes };
+}
 
-function promotion(samples: Samples, silent: readonly string[], gaps: readonly string[]): Verdict {
-  const missing = silent.length === 0 ? gaps : [`no report came from ${listed(silent)}`, ...gaps];
-  const notes = [...new Set(missing)].map((text) => `not verified: ${text}`);
-  const failures = predictedFailures(samples);
-  if (notes.length > 0)
-    return { is: "proceed", notes: [...notes, ...failures], assessment: "unverified" };
+function promotion(samples: Samples): Decision {
   const calls = successCount([...samples.exposed, ...samples.unserved]);
-  if (failures.length > 0)
-    return {
-      is: "proceed",
-      notes: [...failures, `${calls} other calls succeeded`],
-      assessment: "failing_as_predicted",
-    };
-  const advice = calls < FEW_CALLS ? `: ${DETECTS_MORE}` : "";
-  return {
-    is: "proceed",
-    notes: [`verified by ${calls} successful calls${advice}`],
-    assessment: "verified",
-  };
+  const advice = calls > 0 && calls < FEW_CALLS ? `: ${DETECTS_MORE}` : "";
+  const notes = [
+    ...predictedFailures(samples),
+    `${calls} calls succeeded with the change${advice}`,
+  ];
+  return { is: "proceed", notes };
 }

@@ -7,7 +7,7 @@ import { groupOf } from "#agent/api/kinds.ts";
 import type { LoggedRecord } from "#agent/api/operator/audit.ts";
 import { serviceKey, taskKey } from "#agent/api/operator/discovered.ts";
 import type { TokenGroup } from "#agent/api/operator/operator-api.ts";
-import type { PredictedEffect } from "#agent/api/operator/prediction.ts";
+import type { ChangedSettings, PredictedEffect } from "#agent/api/operator/prediction.ts";
 import type { Role } from "#agent/api/operator/roles.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { StepChecks, StepContent, StepPhase, StepView } from "#agent/api/session/adoption.ts";
@@ -16,7 +16,6 @@ import { revocationKey } from "#agent/api/session/revocations.ts";
 import type { AddressClaim } from "#agent/api/session/session.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import type { Assessment } from "#agent/base/statistics/health.ts";
 import type { AuditDetail, AuditSearch } from "./audit/reader.ts";
 import type { AuditAppend, AuditSegments } from "./audit/segments.ts";
 import { AUDIT_INFIX, AUDIT_PREFIX } from "./audit-classes.ts";
@@ -162,7 +161,7 @@ export interface PendingRecord {
   readonly notes: readonly string[];
 }
 
-/** A change of `meshctl apply --staged`. */
+/** A change of resources that runs in stages. */
 export interface StagedRecord extends PendingRecord {
   readonly isByWriter: boolean;
   readonly stageMs: number;
@@ -172,8 +171,6 @@ export interface StagedRecord extends PendingRecord {
   /** The version in which its phase began. */
   readonly phaseVersion: number;
   readonly endedAtMs?: number;
-  /** See StagedView. */
-  readonly assessment?: Assessment | undefined;
   readonly canaries: readonly string[];
   /** The hosts that report after the baseline. A stage waits for those that had traffic. */
   readonly reporters: readonly string[];
@@ -183,40 +180,22 @@ export interface StagedRecord extends PendingRecord {
 /** How a staged change is checked. */
 export interface StageChecks {
   readonly scope: ChangeScope;
-  /** It may restrict access, so one host must not be able to revert it. */
-  readonly isTightening: boolean;
-  /** It has a policy whose effect on usual calls is known from replay. */
-  readonly hasReplayedPolicy: boolean;
   /** It cannot close a port or break a listener, so such outages have another cause. */
   readonly hasOnlyPolicies: boolean;
   /** The hosts of the workloads in its scope. Only the first ones if there are many. */
   readonly hosts: readonly string[];
-  /** The only host that enforces it. That host could ignore it, and so gains nothing from a rollback. */
-  readonly soleEnforcer?: string | undefined;
   /** The gateways' workloads, whose clients are anonymous. */
   readonly gateways: readonly string[];
-  /** Each changed resource needs its own evidence of success. */
-  readonly subjects: readonly {
-    readonly title: string;
-    readonly scope: ChangeScope;
-    readonly needsNewConnections: boolean;
-    /** The TLS ports of a gateway that each need a handshake. */
-    readonly handshakePorts: readonly number[];
-    readonly limits?: readonly { readonly perSecond: number; readonly isMeshWide: boolean }[];
-    /** For a route: the services whose calls count. Absent: all in the scope. */
-    readonly backends?: readonly string[] | undefined;
-  }[];
-  /** One sentence for each effect that traffic cannot confirm. */
-  readonly unverifiable: readonly string[];
-  readonly hasPlugins: boolean;
+  /** The new settings for which the stages get evidence. */
+  readonly changed: readonly ChangedSettings[];
+  /** False: the operator has confirmed the change, so only harm rolls it back. */
+  readonly needsEvidence: boolean;
   /** The operator has accepted the effects. */
   readonly isConfirmed: boolean;
   readonly effects: readonly Pick<
     PredictedEffect,
-    "kind" | "caller" | "service" | "workload" | "share" | "to" | "status"
+    "kind" | "caller" | "service" | "workload" | "to" | "status"
   >[];
-  /** The prediction covers every move of requests between workloads. */
-  readonly comparesDestinations: boolean;
   /** Why all hosts must get the change at once. Absent: they need not. */
   readonly withoutCanaries?: string | undefined;
 }

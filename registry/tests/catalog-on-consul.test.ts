@@ -211,7 +211,7 @@ const JOBS = [
 
 test("the mesh's services appear in Consul with meta, weights and the health of their agent", async () => {
   const documents = [...JOBS, PAY];
-  expect((await operate("POST", "/v1/apply", { documents })).status).toBe(200);
+  expect((await operate("POST", "/v1/apply?now=1", { documents })).status).toBe(200);
   await untilEndpoints("jobs.example.com", "10.0.0.1");
   const healthy = await until("pay in Consul", async () => {
     const seen = await inConsul("pay");

@@ -72,7 +72,7 @@ async function applied(
   document: object,
 ): Promise<number | "killed" | "refused"> {
   const body = { documents: [document] };
-  const result = await apiRequest<ApplyResponse>(server, "POST", "/v1/apply", body, as).catch(
+  const result = await apiRequest<ApplyResponse>(server, "POST", "/v1/apply?now=1", body, as).catch(
     () => undefined,
   );
   if (result === undefined) return "killed";

@@ -158,7 +158,7 @@ test("a host joins at one server with the other's token, and both servers push t
     await connected(first, "vm-1", credentials),
     await connected(second, "vm-2", other),
   ];
-  const applied = await operate<ApplyResponse>(first, "POST", "/v1/apply", {
+  const applied = await operate<ApplyResponse>(first, "POST", "/v1/apply?now=1", {
     documents: [workload("reviews")],
   });
   expect(applied.status).toBe(200);
@@ -290,7 +290,7 @@ test("taps and upgrade orders reach the other server's agent, within the operato
   });
   const declared = workload("tapped");
   const documents = [{ ...declared, spec: { ...declared.spec, hosts: ["vm-far"] } }];
-  expect((await operate(second, "POST", "/v1/apply", { documents })).status).toBe(200);
+  expect((await operate(second, "POST", "/v1/apply?now=1", { documents })).status).toBe(200);
   const tara = { name: "tara", roles: ["tap:default"] };
   const { token } = (await operate<{ token: string }>(second, "POST", "/v1/operators", tara)).body;
   const post = (path: string, body: object) =>
@@ -380,7 +380,7 @@ test("two servers share a session's lock and its logout, and only with hosts of 
     credentialName: "wiki",
   };
   await operate(first, "PUT", "/v1/secrets/wiki", { clientSecret: "secret" });
-  await operate(first, "POST", "/v1/apply", {
+  await operate(first, "POST", "/v1/apply?now=1", {
     documents: [
       { ...wiki, spec: { ...wiki.spec, hosts: ["vm-wiki"] } },
       { ...wiki, kind: "OIDCAuthentication", spec },
@@ -459,7 +459,7 @@ test("both servers see a rollout's requests of all agents, and one of them takes
     metadata: { name: "shop" },
     spec: { ...spec, stepDuration: "1s" },
   };
-  await operate(first, "POST", "/v1/apply?force=1", { documents: [rollout] });
+  await operate(first, "POST", "/v1/apply?now=1&force=1", { documents: [rollout] });
   const seenAt = async (server: Registry): Promise<RolloutView | undefined> =>
     (await operate<RolloutsResponse>(server, "GET", "/v1/rollouts")).body.rollouts[0];
   const { sinceMs = 0 } = (await seenAt(first)) ?? {};
@@ -487,7 +487,7 @@ test("with Consul stopped, changes fail and name it, certificates renew, and cha
     await connected(second, "vm-1", otherCredentials),
   ];
   await consul.kill();
-  const refused = await operate(first, "POST", "/v1/apply", { documents: [workload("late")] });
+  const refused = await operate(first, "POST", "/v1/apply?now=1", { documents: [workload("late")] });
   expect([refused.status, refused.body.error.code]).toEqual([503, "store_unavailable"]);
   expect(refused.body.error.message).toContain(`Consul at ${consul.access.url}`);
   expect(refused.body.error.message).toContain("nothing was stored");
@@ -503,7 +503,7 @@ test("with Consul stopped, changes fail and name it, certificates renew, and cha
   expect(renewed.status).toBe(200);
   expect((await operate<ListResponse>(second, "GET", "/v1/resources")).status).toBe(200);
   await consul.resume();
-  const applied = await operate<ApplyResponse>(second, "POST", "/v1/apply", {
+  const applied = await operate<ApplyResponse>(second, "POST", "/v1/apply?now=1", {
     documents: [workload("late")],
   });
   expect(applied.status).toBe(200);
@@ -555,10 +555,10 @@ test("a server learns which hosts have sessions with other servers, excluding it
 
 test("with a hung Consul, changes fail and do not hang", async () => {
   consul.pause();
-  const refused = await operate(first, "POST", "/v1/apply", { documents: [workload("frozen")] });
+  const refused = await operate(first, "POST", "/v1/apply?now=1", { documents: [workload("frozen")] });
   consul.unpause();
   expect([refused.status, refused.body.error.code]).toEqual([503, "store_unavailable"]);
-  const after = await operate(first, "POST", "/v1/apply", { documents: [workload("thawed")] });
+  const after = await operate(first, "POST", "/v1/apply?now=1", { documents: [workload("thawed")] });
   expect(after.status).toBe(200);
 });
 

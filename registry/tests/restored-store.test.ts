@@ -55,7 +55,7 @@ function deny(server: Registry, name: string) {
     metadata: { name, namespace: "default" },
     spec: { action: "DENY", rules: [{}] },
   };
-  return operate<ApplyResponse>(server, "POST", "/v1/apply", { documents: [policy] });
+  return operate<ApplyResponse>(server, "POST", "/v1/apply?now=1", { documents: [policy] });
 }
 
 const readinessOf = async (server: Registry) =>

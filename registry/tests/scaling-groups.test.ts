@@ -30,7 +30,7 @@ const apply = (name: string, where: object) => {
   const services = [{ name, ports: [{ port: 80, protocol: "HTTP" }] }];
   const spec = { ...where, serviceAccount: name, process: { user: name }, services };
   const document = { apiVersion: "ironmesh.dev/v1", kind: "Workload", metadata: { name }, spec };
-  return server.operate<ApplyResponse>("POST", "/v1/apply", { documents: [document] });
+  return server.operate<ApplyResponse>("POST", "/v1/apply?now=1", { documents: [document] });
 };
 const withRole = (role: string) => ({ hostSelector: { matchLabels: { role } } });
 const statusOf = async (host: Credentials): Promise<number> =>

@@ -228,20 +228,5 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
       await ansible.play(...args, "-e", "mesh_server_resources_confirm=prune,weaker-security");
       expect(await stored()).toEqual(["a1", "manual", "web"]);
     });
-
-    test("a staged change without traffic is stored with a warning", async () => {
-      const config = {
-        apiVersion: "ironmesh.dev/v1",
-        kind: "MeshConfig",
-        metadata: { name: "mesh", namespace: "istio-system" },
-        spec: { staging: { byDefault: true, stageDuration: "2s" } },
-      };
-      await meshctl(["apply", "-f", "-"], JSON.stringify(config));
-      const play = await ansible.play(
-        ...argsOf([write("web.json", JSON.stringify(app("web", "shop", "other")))]),
-      );
-      expect(changesOf(play)).toEqual([1]);
-      expect(play.stderr).toMatch(/stored,\s+but\s+not\s+verified/);
-    });
   });
 });

@@ -145,9 +145,10 @@ async function vipOf(name: string, host = SITE.a): Promise<string> {
 export async function declare(name: string, resources: string, site = SITE): Promise<void> {
   const file = `${DIRECTORY}/${name}.yaml`;
   writeFileSync(file, resources);
-  // An older executable may have no --yes.
-  const yes = meshctlOf(site, "apply", "--help").includes("--yes") ? ["--yes"] : [];
-  meshctlOf(site, "apply", "-f", file, "--wait", ...yes);
+  // An older executable may lack these options.
+  const help = meshctlOf(site, "apply", "--help");
+  const options = ["--now", "--yes"].filter((option) => help.includes(option));
+  meshctlOf(site, "apply", "-f", file, "--wait", ...options);
 }
 
 /** Adds a port to the service `backend`. */

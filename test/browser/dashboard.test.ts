@@ -230,7 +230,7 @@ describe("dashboard with six services", () => {
         metadata: { name: "page" },
         spec,
       };
-      await mesh.request("POST", "/v1/apply?force=1", { documents: [rollout] });
+      await mesh.request("POST", "/v1/apply?now=1&force=1", { documents: [rollout] });
       await page.waitForSelector(".rollouts li[data-health=ok]");
       const traffic = await textOf(page, ".rollouts li");
       for (const part of ["default/page", "running, 10 %", "no agent has reported any"])

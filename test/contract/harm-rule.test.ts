@@ -17,17 +17,13 @@ function stageRollsBack(errors: number): boolean {
   const scope = { services: ["web"], clients: [], destinations: [], backed: [] };
   const checks = {
     scope,
-    isTightening: false,
-    hasPlugins: false,
-    hasReplayedPolicy: false,
     hasOnlyPolicies: false,
     hosts: [],
     gateways: [],
-    unverifiable: [],
-    subjects: [],
+    changed: [],
+    needsEvidence: false,
     isConfirmed: false,
     effects: [],
-    comparesDestinations: true,
   };
   const counts = {
     baseline: { ...STEADY, calls: CALLS, outcomes: {} },

@@ -250,7 +250,7 @@ function underDeno(deno: string): void {
       (name) => `--filename=docs/examples/${name}.yaml`,
     );
     expect(meshctl("policy", "test", ...files)).toContain("4 of 4 cases passed");
-    const prune = ["apply", "--applyset", "mesh", "--prune", "--yes"];
+    const prune = ["apply", "--applyset", "mesh", "--prune", "--now", "--yes"];
     meshctl(...prune, ...files);
     expect(meshctl(...prune, ...files.slice(0, 1))).toMatch(/reviews-readers +deleted/);
     expect(

@@ -111,7 +111,7 @@ describe.skipIf(!canBoot("backup, restore and move", ["age"]))("a config server"
     await join(b, "productpage");
     await c.sh("meshctl host remove stolen");
     c.write("root/mesh.yaml", `${REVIEWS_AND_CALLER}---${DENY}`);
-    await c.sh("meshctl apply -f /root/mesh.yaml --wait --yes");
+    await c.sh("meshctl apply -f /root/mesh.yaml --wait --now --yes");
     await eventually("the app responds", async () => (await statusOf("")) === "200");
     const contexts = await c.sh("cat ~/.config/ironmesh/contexts.json");
     await withoutFailures(async () => {

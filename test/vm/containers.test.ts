@@ -113,7 +113,7 @@ afterAll(async () => {
 
 const apply = (resources: string): Promise<string> =>
   c.sh(
-    `cat > /root/some.yaml <<'EOF'\n${resources}\nEOF\nmeshctl apply --yes --wait -f /root/some.yaml`,
+    `cat > /root/some.yaml <<'EOF'\n${resources}\nEOF\nmeshctl apply --now --yes --wait -f /root/some.yaml`,
   );
 
 const MOUNTS = "-v /usr:/usr:ro -v /etc:/etc:ro -v /srv:/srv:ro";

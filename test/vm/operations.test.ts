@@ -97,16 +97,16 @@ describe.skipIf(!isHere)("docs/operations", () => {
     const strict = codeOf(page, "kind: PeerAuthentication");
     c.write("root/port.yaml", `${strict}  ${codeOf(page, "9090").replace("9090", "9080")}`);
     c.write("root/strict.yaml", strict);
-    await c.sh(`meshctl apply --yes --wait -f /root/port.yaml && ${PLAINTEXT}`);
+    await c.sh(`meshctl apply --now --yes --wait -f /root/port.yaml && ${PLAINTEXT}`);
     await until(
       c,
-      `cd; ${codeOf(page, "apply -f strict.yaml").replace("--wait", "--wait --yes")}`,
+      `cd; ${codeOf(page, "apply -f strict.yaml").replace("--wait", "--wait --now --yes")}`,
       /STRICT/,
     );
     await until(c, PLAINTEXT, /000/);
     await runCode(c, page, "delete -f");
     await until(c, PLAINTEXT, /200/);
-    await c.sh("meshctl apply --yes --wait -f /root/strict.yaml");
+    await c.sh("meshctl apply --now --yes --wait -f /root/strict.yaml");
     await expectTraffic();
   });
 
@@ -151,7 +151,7 @@ describe.skipIf(!isHere)("docs/operations", () => {
     expect(await c.sh("meshctl auth whoami --context staging")).toContain("write:search");
     await run("context list", "ann --replace", "revoke ann", "ann --state-dir", "audit --match");
     expect(await c.sh("cat /root/audit.csv")).toContain("grafana");
-    await c.sh("meshctl delete --yes -f /root/strict.yaml");
+    await c.sh("meshctl delete --now --yes -f /root/strict.yaml");
     await until(c, PLAINTEXT, /200/);
     const version = /(\d+) +admin +delete/.exec(await c.sh("meshctl auth audit"))?.[1];
     await runScript(c, codeOf("operators", "undo 42").replaceAll("42", `${version} --yes`));

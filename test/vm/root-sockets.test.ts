@@ -69,7 +69,7 @@ afterAll(async () => {
 const apply = (process: string): Promise<string> =>
   operator(
     c,
-    `cat > /root/all.yaml <<'END'\n${resources(process)}\nEND\nmeshctl apply --yes --wait -f /root/all.yaml`,
+    `cat > /root/all.yaml <<'END'\n${resources(process)}\nEND\nmeshctl apply --now --yes --wait -f /root/all.yaml`,
   );
 async function found(): Promise<readonly Finding[]> {
   const { stdout } = await c.exec("meshctl", "check", "-o", "json");

@@ -206,7 +206,7 @@ export const KEYWORDS = {
   "docs/tasks/scaling-groups.md#rotate-or-revoke-a-token": "join token leaked or exposed by accident",
   "docs/tasks/single-sign-on.md#single-sign-on": "require user login for an internal web app, OIDC, OAuth, Okta, Keycloak, Google",
   "docs/tasks/spiffe.md#enable-the-workload-api": "certificate or SVID for an app",
-  "docs/tasks/staged-changes.md#stage-a-change": "apply configuration gradually, a few hosts first, automatic rollback",
+  "docs/tasks/staged-changes.md#how-a-change-is-checked": "apply configuration gradually, a few hosts first, automatic rollback",
   "docs/tasks/tracing.md#enable-tracing": "Jaeger, OpenTelemetry, send traces",
   "docs/tasks/tracing.md#no-traces-arrive": "missing spans",
   "docs/tasks/tracing.md#sampling": "trace rate, percentage",

@@ -240,12 +240,6 @@ export const meshConfigSpec = fields(
         "Not in Istio. The `iss` claim of JWT-SVIDs, and the URL at which verifiers find the OpenID discovery document. After a change, each verifier needs the new URL. Default: no claim and no document.",
       ),
     staging: fields({
-      byDefault: z
-        .boolean()
-        .optional()
-        .describe(
-          "`meshctl apply` and `meshctl delete` stage each change, unless `--now` is given. Default: false.",
-        ),
       stageDuration: duration
         .refine((text) => {
           const parsed = parseDuration(text);

@@ -5,6 +5,7 @@ import * as z from "zod";
 import {
   OUTAGES_MAX,
   OUTCOMES_MAX,
+  PROBES_MAX,
   STAGE_EDGES_MAX,
   STAGES,
 } from "#agent/api/staging/staged-change.ts";
@@ -12,7 +13,7 @@ import type { Parsed } from "./parsed.ts";
 
 const count = z.number().min(0).max(1e12);
 const name = z.string().regex(/^[!-~]{0,512}$/);
-const outcome = z.string().regex(/^(?:\d{3}|reset|failed|slow|to [!-~]{0,253})$/);
+const outcome = z.string().regex(/^(?:\d{3}|reset|failed|slow)$/);
 const counts = z.strictObject({
   /** In the edge's unit. */
   calls: count,
@@ -57,6 +58,13 @@ const outage = z.strictObject({
 });
 export type StageOutage = Parsed<typeof outage>;
 
+const probeResult = z.strictObject({
+  workload: name,
+  /** Absent: it passed. */
+  failure: sentence.optional(),
+});
+export type ProbeResult = Parsed<typeof probeResult>;
+
 export const stageReport = z.strictObject({
   type: z.literal("stage"),
   id: z.string().max(64),
@@ -64,6 +72,8 @@ export const stageReport = z.strictObject({
   overMs: z.partialRecord(z.enum(STAGES), count),
   edges: z.array(edge).max(STAGE_EDGES_MAX),
   outages: z.array(outage).max(OUTAGES_MAX).optional(),
+  /** The results of PendingStage.probes. It omits a failure if the app was not ready anyway. */
+  probes: z.array(probeResult).max(PROBES_MAX).optional(),
 });
 /** Counts are totals for each stage, so one report is enough for a server that has just started. */
 export type StageReport = Parsed<typeof stageReport>;

@@ -11,9 +11,7 @@ export const CHANGE_ACTIONS = ["promote", "abort"] as const;
 export type ChangeAction = (typeof CHANGE_ACTIONS)[number];
 
 export const EXIT_ROLLED_BACK = 3;
-/** The change was promoted although hosts reported harm. */
-export const EXIT_HARM_SUSPECTED = 4;
-/** The change was promoted without evidence that it works. */
+/** A step of an adoption was promoted without evidence that it works. */
 export const EXIT_NOT_VERIFIED = 5;
 
 export const PHASE_HEALTH = {

@@ -72,6 +72,10 @@ export interface ApplyResponse {
   readonly planId?: string;
   /** Only for a dry run that changes something. */
   readonly prediction?: Prediction | undefined;
+  /** Only for a dry run without ?now=1: live calls get new settings, so the change needs stages. */
+  readonly isStaged?: boolean | undefined;
+  /** Likewise: one sentence for each new setting for which no stage can get evidence. */
+  readonly unverifiable?: readonly string[] | undefined;
 }
 export interface AppliedResource {
   /** See refOf in agent/api/resource.ts: `GROUP/KIND/NAMESPACE/NAME`. */

@@ -1,6 +1,8 @@
 // The predicted effect of a change: the config server replays the agents' recorded calls against
 // the configuration before and after it (ADR 129).
 
+import type { NewProbe } from "#agent/api/staging/stage-report.ts";
+
 export interface Prediction {
   /** Effects that break calls come first, then the busiest. Unaffected edges are absent. */
   readonly effects: readonly PredictedEffect[];
@@ -14,15 +16,45 @@ export interface Prediction {
   readonly gaps: readonly string[];
   /** A host that may be connected sent no record, no host sent one, or the time limit ended the replay. */
   readonly hasFailed?: boolean | undefined;
-  /** The changed fields that replay does not evaluate. They may break calls without any effect above. */
-  readonly unchecked: readonly UncheckedFields[];
+  /** The new settings of recorded calls. Those that need a confirmation come first. */
+  readonly changed: readonly ChangedSettings[];
 }
 
-export interface UncheckedFields {
-  /** Such as `Workload default/db`. */
-  readonly resource: string;
-  /** Paths without list indices, such as `spec.http.timeout`. */
-  readonly fields: readonly string[];
+/**
+ * What shows that new settings work:
+ * - `none`: the same apps receive the calls in the same form, so the absence of harm is enough.
+ * - `calls`: successful requests, new connections or new UDP flows that have the settings.
+ * - `handshakes`: successful TLS handshakes at a gateway's port.
+ * - `probe`: a successful run of the new readiness probe.
+ * - `confirmation`: a wrong value can look like a success, so only an operator can decide.
+ */
+export type Evidence = "none" | "calls" | "handshakes" | "probe" | "confirmation";
+
+/** Compiled settings that get the same new values for some recorded calls. */
+export interface ChangedSettings {
+  /** Names the fields as `meshctl config` does, such as `timeoutMs of route default/web:api`. */
+  readonly title: string;
+  readonly evidence: Evidence;
+  /** Why it needs a confirmation. */
+  readonly reason?: string | undefined;
+  /** The busiest edges with such calls. */
+  readonly edges: readonly ChangedEdge[];
+  /** Time since the last such call began. */
+  readonly idleMs: number;
+  /** The sustained rate of a rate limit. */
+  readonly limit?: { readonly perSecond: number; readonly isMeshWide: boolean } | undefined;
+  /** `hosts` must run it. */
+  readonly probe?: (NewProbe & { readonly hosts: readonly string[] }) | undefined;
+}
+
+/** The fields are as in a StageEdge. An absent one matches every value. */
+export interface ChangedEdge {
+  readonly reporter: "source" | "destination";
+  readonly workload?: string | undefined;
+  readonly caller?: string | undefined;
+  readonly service?: string | undefined;
+  /** The part of the edge's recorded calls that gets the settings, from 0 to 1. */
+  readonly share: number;
 }
 
 /**
@@ -69,6 +101,26 @@ export interface PredictedEffect {
 export const isBreaking = ({ kind }: Pick<PredictedEffect, "kind">): boolean =>
   kind === "refused" || kind === "unroutable";
 
-/** True if recorded calls that pass now will certainly fail. */
-export const breaksLiveCalls = (prediction: Prediction | undefined): boolean =>
-  prediction?.effects.some(isBreaking) === true;
+/** The values of `--confirm` that concern traffic. The server requires their confirmation too. */
+export const TRAFFIC_RISKS = ["broken-calls", "unpredicted", "unverified"] as const;
+export type TrafficRisk = (typeof TRAFFIC_RISKS)[number];
+
+interface Plan {
+  readonly results: readonly { readonly change: string }[];
+  readonly prediction?: Prediction | undefined;
+  readonly unverifiable?: readonly string[] | undefined;
+}
+
+export const lacksPrediction = ({ results, prediction }: Plan): boolean =>
+  prediction === undefined && results.some(({ change }) => change !== "unchanged");
+
+/** The risks in the response to a dry run. */
+export function trafficRisks(plan: Plan): TrafficRisk[] {
+  const { prediction, unverifiable = [] } = plan;
+  const applies: Record<TrafficRisk, boolean> = {
+    "broken-calls": prediction?.effects.some(isBreaking) === true,
+    unpredicted: lacksPrediction(plan) || prediction?.hasFailed === true,
+    unverified: unverifiable.length > 0,
+  };
+  return TRAFFIC_RISKS.filter((risk) => applies[risk]);
+}

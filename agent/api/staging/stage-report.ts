@@ -2,6 +2,7 @@
 // affected traffic, and the agents' counts of that traffic.
 
 import type { EdgeName } from "#agent/api/messages/stage-report.ts";
+import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
 import type { Stage } from "./staged-change.ts";
@@ -26,6 +27,14 @@ export interface PendingStage extends Pick<PendingStep, "id" | "phase" | "within
   readonly stageMs: number;
   /** Absent: this host sends no reports. */
   readonly scope?: ChangeScope | undefined;
+  /** New readiness probes of this host's workloads. It runs them in the baseline, before they can act. */
+  readonly probes?: readonly NewProbe[] | undefined;
+}
+
+export interface NewProbe {
+  /** `NAMESPACE/NAME` */
+  readonly workload: string;
+  readonly spec: ReadinessProbe;
 }
 
 /** The pending change as one host receives it. */
@@ -39,8 +48,6 @@ export const OUTCOME = {
   failed: "failed",
   /** Much slower than in the baseline, or still without a response. */
   slow: "slow",
-  /** Followed by the name of the workload that received the call. */
-  to: "to ",
 } as const;
 
 const has = (names: readonly string[], name: string): boolean =>
@@ -77,8 +84,7 @@ export function scopedEdge(
   );
 }
 
-export const isError = (outcome: string): boolean =>
-  outcome !== OUTCOME.slow && !outcome.startsWith(OUTCOME.to);
+export const isError = (outcome: string): boolean => outcome !== OUTCOME.slow;
 
 /** True if the agent of this workload enforces the change for it. */
 export const isEnforcedFor = (workload: string, scope: ChangeScope): boolean =>

@@ -1,12 +1,11 @@
-// Types and limits for `meshctl apply --staged` (ADR 130). A staged change is a pending change, like
-// a step of `meshctl adopt`, and each of its stages is one of that step's phases.
+// Types and limits for the stages of `meshctl apply` (ADR 130). A staged change is a pending change,
+// like a step of `meshctl adopt`, and each of its stages is one of that step's phases.
 //
 //   baseline --> canary --> all --> promoted
-//       +----------+---------+--harm, deadline, operator--> rolled_back
+//       +----------+---------+--harm, no evidence, deadline, operator--> rolled_back
 
 import type { PendingView } from "#agent/api/operator/change-phases.ts";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
-import type { Assessment } from "#agent/base/statistics/health.ts";
 
 export const STAGE_DEFAULT_MS = 4_000;
 export const STAGE_MIN_MS = 2_000;
@@ -22,6 +21,9 @@ export const STAGE_OF_PHASE = {
 export const STAGES = ["baseline", "canary", "all"] as const;
 export type Stage = (typeof STAGES)[number];
 
+/** Begins each note about missing evidence. */
+export const NOT_VERIFIED = "not verified: ";
+
 /** GET lists StagedChanges. POST to `/ID` takes `{action: ChangeAction}`. */
 export const STAGES_PATH = "/v1/stages";
 
@@ -29,8 +31,6 @@ export interface StagedView extends PendingView {
   /** `KIND NAMESPACE/NAME`. Only the first ones if there are many. */
   readonly resources: readonly string[];
   readonly canaries: readonly string[];
-  /** Set once it is promoted. `harmed`: hosts reported harm that one host or client could have caused. */
-  readonly assessment?: Assessment | undefined;
   readonly startedAtMs: number;
   readonly endedAtMs?: number | undefined;
   /** The version in which this stage or phase began. `meshctl resource undo` takes that of a promoted change. */
@@ -46,3 +46,4 @@ export const STAGE_EDGES_MAX = 64;
 export const OUTCOMES_MAX = 16;
 
 export const OUTAGES_MAX = 8;
+export const PROBES_MAX = 200;

@@ -54,8 +54,6 @@ export function hasVanished(before: Activity, silent: number, confidence: number
   return isSteady(before) && compareSamples(gaps, silence, criteria) === "worse";
 }
 
-export type Assessment = "verified" | "failing_as_predicted" | "harmed" | "unverified";
-
 /** Fewer successes verify no change. */
 export const SUCCESSES_MIN = 5;
 

@@ -25,6 +25,7 @@ import { HostRedirect } from "./host-redirect.ts";
 import { ListenerWarnings } from "./listener-warnings.ts";
 import type { Readiness, ReadinessDeps } from "./readiness.ts";
 import { type HostDns, ResolverWatcher } from "./resolver-watcher.ts";
+import type { RunProbe } from "./run-probe.ts";
 import { SelectorPublisher } from "./selector-publisher.ts";
 import { TaskNetworks } from "./task-networks.ts";
 import { TaskProblems, type TaskProblemsDeps } from "./task-problems.ts";
@@ -67,6 +68,7 @@ export interface HostComponents {
   readonly taskNetworks: TaskNetworks;
   readonly taskProblems: TaskProblems;
   readonly probes: LazySubsystem<Readiness>;
+  readonly runProbe: RunProbe;
   /** Call it when the kernel reports a change of the host's network. */
   onChanged(): void;
 }
@@ -161,7 +163,8 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
     containers,
     taskNetworks,
     taskProblems,
-    probes: lazyProbes(options.execProbes, deps),
+    probes: lazyProbes(probeRunner(options.execProbes, deps), deps),
+    runProbe: probeRunner(options.execProbes, deps),
     onChanged: () => void withCurrentFiles(timers, check),
   };
 }
@@ -173,7 +176,15 @@ async function withCurrentFiles(timers: HostDeps["timers"], check: () => void): 
   if (!isCurrent) await renewCachedReads().then(check);
 }
 
-function lazyProbes(mayExec: boolean, deps: HostDeps): LazySubsystem<Readiness> {
+const probeRunner =
+  (mayExec: boolean, deps: HostDeps): RunProbe =>
+  async (probe, timeoutMs) => {
+    const { runProbe } = await import("./run-probe.ts"); // must not delay the first snapshot
+    const address = deps.snapshot()?.host.addresses[0];
+    return runProbe(probe, timeoutMs, { address, mayExec });
+  };
+
+function lazyProbes(runProbe: RunProbe, deps: HostDeps): LazySubsystem<Readiness> {
   return new LazySubsystem(
     ({ workloads }) => workloads.some(({ probe }) => probe !== undefined),
     async () =>
@@ -181,13 +192,7 @@ function lazyProbes(mayExec: boolean, deps: HostDeps): LazySubsystem<Readiness> 
         ...deps,
         report: (request) =>
           deps.reportReadiness({ ...request, addresses: hostAddresses().slice(0, ADDRESSES_MAX) }),
-        runProbe: async (probe, timeoutMs) => {
-          const { runProbe } = await import("./run-probe.ts"); // must not delay the first snapshot
-          return runProbe(probe, timeoutMs, {
-            address: deps.snapshot()?.host.addresses[0],
-            mayExec,
-          });
-        },
+        runProbe,
       }),
   );
 }

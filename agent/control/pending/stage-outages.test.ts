@@ -33,6 +33,8 @@ async function lastingOutages(
     warnings: () => state.warnings ?? [],
     probe: async (services) =>
       services.map((service) => ({ service, port: 5432, result: state.result ?? "up" })),
+    runProbe: async () => undefined,
+    isUnready: () => false,
     uidOf: (user) => (user === "shop" ? 1_000 : undefined),
   };
   let outages = new StageOutages(checks);

@@ -6,6 +6,7 @@ import type { AgentWarning } from "#agent/api/session/admin.ts";
 import { isEnforcedFor, type PendingStage } from "#agent/api/staging/stage-report.ts";
 import { OUTAGES_MAX } from "#agent/api/staging/staged-change.ts";
 import type { PortProbe } from "#agent/base/net/pending-connect.ts";
+import type { RunProbe } from "#agent/control/host/run-probe.ts";
 import type { LocalWorkload, ProcessSelector } from "#agent/policy/local-workload.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 
@@ -20,6 +21,9 @@ export interface HostChecks {
   warnings(): readonly AgentWarning[];
   /** Probes each TCP port of these services, without their apps noticing. */
   probe(services: readonly string[]): Promise<readonly PortProbe[]>;
+  readonly runProbe: RunProbe;
+  /** True if the workload is unready by its current probe. */
+  isUnready(workload: string): boolean;
   uidOf(user: string): number | undefined;
 }
 
@@ -183,5 +187,5 @@ const containsSlice = (outer: string, inner: string): boolean =>
   inner === outer || inner.startsWith(outer.replace(/\.slice$/, "-"));
 
 const keyOf = ({ service, port }: PortProbe): string => `${service}:${port}`;
-const printable = (text: string): string =>
+export const printable = (text: string): string =>
   text.slice(0, TEXT_CHARS_MAX).replaceAll(/[^ -~]/g, "?");

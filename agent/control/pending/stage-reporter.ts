@@ -1,8 +1,13 @@
 // This agent's checks of a staged change: it samples its traffic, and reports the totals.
-import { type PendingStage, SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
+import type { ProbeResult } from "#agent/api/messages/stage-report.ts";
+import {
+  type NewProbe,
+  type PendingStage,
+  SAMPLE_INTERVAL_MS,
+} from "#agent/api/staging/stage-report.ts";
 import { SeriesGrowth } from "#agent/observe/metrics/series-growth.ts";
 import { loadStage, saveStage } from "./saved-stage.ts";
-import { StageOutages } from "./stage-outages.ts";
+import { type HostChecks, printable, StageOutages } from "./stage-outages.ts";
 import { StageTraffic } from "./stage-traffic.ts";
 import type { StepDeps, StepRun } from "./step-run.ts";
 
@@ -20,6 +25,10 @@ export async function reportStages(run: StepRun<PendingStage>, deps: StepDeps): 
   const watcher = deps.hostChecks && new StageOutages(deps.hostChecks, saved?.outages);
   const overMs = saved?.overMs ?? {};
   let baselineDueMs = stageMs;
+  let probes: readonly ProbeResult[] | undefined;
+  void runProbes(run.step.probes ?? [], deps.hostChecks).then((results) => {
+    probes = results;
+  });
   if (saved !== undefined && run.step.phase !== "preparing") await run.pause(RESUME_DELAY_MS);
   growth.take(deps.series());
   while (run.step.scope !== undefined) {
@@ -34,8 +43,23 @@ export async function reportStages(run: StepRun<PendingStage>, deps: StepDeps): 
     const [{ edges }, snapshot] = [traffic, deps.snapshot()];
     const outages = snapshot && watcher?.sample(run.step, snapshot, edges);
     saveStage({ id, overMs, traffic: traffic.totals, outages: watcher?.baseline }, deps);
-    if (stage === "baseline" && totalMs < baselineDueMs) continue;
+    if (stage === "baseline" && (totalMs < baselineDueMs || probes === undefined)) continue;
     baselineDueMs = totalMs + BASELINE_REPEAT_MS;
-    deps.reportStage({ type: "stage", id, overMs, edges, outages });
+    deps.reportStage({ type: "stage", id, overMs, edges, outages, probes });
   }
+}
+
+/** A probe gets a second try, because one failure makes no app unready either. */
+async function runProbes(
+  probes: readonly NewProbe[],
+  host: HostChecks | undefined,
+): Promise<ProbeResult[]> {
+  if (host === undefined) return [];
+  const results = probes.map(async ({ workload, spec }): Promise<ProbeResult | []> => {
+    const run = () => host.runProbe(spec, (spec.timeoutSeconds || 1) * 1_000).catch(String);
+    const failure = (await run()) && (await run());
+    if (failure === undefined) return { workload };
+    return host.isUnready(workload) ? [] : { workload, failure: printable(failure) };
+  });
+  return (await Promise.all(results)).flat();
 }

@@ -195,9 +195,8 @@ function withSample(
 ): Counts {
   const outcomes = { ...before.outcomes };
   for (const [outcome, count] of found) {
-    // Destinations may take only half of the entries, so that they displace no error.
-    const limit = outcome.startsWith(OUTCOME.to) ? OUTCOMES_MAX / 2 : OUTCOMES_MAX;
-    if (count <= 0 || (!(outcome in outcomes) && Object.keys(outcomes).length >= limit)) continue;
+    const isFull = !(outcome in outcomes) && Object.keys(outcomes).length >= OUTCOMES_MAX;
+    if (count <= 0 || isFull) continue;
     const [total, samples] = outcomes[outcome] ?? [0, 0];
     const isRare = outcome === OUTCOME.slow && count < SLOW_SHARE_MIN * calls;
     outcomes[outcome] = [total + count, samples + (isRare ? 0 : 1)];
@@ -208,16 +207,15 @@ function withSample(
 
 /** Undefined: the series counts no calls. */
 function outcomesOf({ name, labels }: GrownSeries): readonly string[] | undefined {
-  const { reporter, destination_workload: peer = UNKNOWN, response_flags: flags = "-" } = labels;
-  const to = reporter === "source" && peer !== UNKNOWN ? [`${OUTCOME.to}${peer}`] : [];
+  const { response_flags: flags = "-" } = labels;
   switch (name) {
     case "istio_requests_total":
-      return [...errorOf(labels, flags), ...to];
+      return errorOf(labels, flags);
     case "ironmesh_request_stalls_total":
       return [OUTCOME.slow];
     case "istio_tcp_connections_opened_total":
     case "ironmesh_udp_flows_opened_total":
-      return to;
+      return [];
     case "ironmesh_tcp_connections_denied_total":
       return ["403"];
     case "istio_tcp_connections_closed_total":

@@ -28,8 +28,12 @@ options:
     description: The risks that the change may have, as in C(meshctl apply --confirm). Any other risk fails the task, and nothing is stored.
     type: list
     elements: str
-    choices: [prune, weaker-security, broken-calls, unpredicted]
+    choices: [prune, weaker-security, broken-calls, unpredicted, unverified]
     default: []
+  now:
+    description: Stores the change without stages or evidence, as C(meshctl apply --now) does.
+    type: bool
+    default: false
   force_conflicts:
     description: Takes over resources that belong to another set.
     type: bool
@@ -59,10 +63,6 @@ changes:
   description: Maps each changed resource (GROUP/KIND/NAMESPACE/NAME) to C(created), C(configured) or C(deleted).
   type: dict
   returned: success
-unverified:
-  description: A staged change is stored, but the traffic did not show that it works. Use it in C(failed_when) to stop a play.
-  type: bool
-  returned: success
 """
 
 import json
@@ -70,9 +70,8 @@ import os
 
 from ansible.module_utils.basic import AnsibleModule
 
-RISKS = ["prune", "weaker-security", "broken-calls", "unpredicted"]
+RISKS = ["prune", "weaker-security", "broken-calls", "unpredicted", "unverified"]
 EXIT_ROLLED_BACK = 3
-EXIT_NOT_VERIFIED = 5
 
 
 class Resources:
@@ -96,7 +95,7 @@ class Resources:
         for path, name in self.files.items():
             err = err.replace(path, name)
         if code not in exit_codes or not out:
-            # apply also fails after it has stored a change: for suspected harm, or a slow agent.
+            # --wait fails after the change is stored, if an agent is slow or rejects it.
             is_stored = command == "apply" and bool(out) and code != EXIT_ROLLED_BACK
             self.module.fail_json(msg="meshctl %s failed: %s" % (command, err.strip()), changed=is_stored)
         return code, json.loads(out), err.splitlines()
@@ -110,6 +109,7 @@ def main():
             "contents": {"type": "list", "elements": "str", "required": True, "no_log": True},
             "resource_set": {"type": "str", "required": True},
             "confirm": {"type": "list", "elements": "str", "choices": RISKS, "default": []},
+            "now": {"type": "bool", "default": False},
             "force_conflicts": {"type": "bool", "default": False},
             "context_file": {"type": "path", "required": True},
             "executable": {"type": "path", "required": True},
@@ -122,14 +122,15 @@ def main():
         module.fail_json(msg="The list of resource files is empty. To delete all resources of the set, use `meshctl delete`.")
     if module.check_mode and not os.path.exists(module.params["context_file"]):
         module.warn("The dry run of the resources was skipped, because the config server is not set up yet.")
-        module.exit_json(changed=True, changes={}, unverified=False)
+        module.exit_json(changed=True, changes={})
 
     resources = Resources(module)
-    code, plan, messages = resources.run("diff", (0, 1))
+    _, plan, messages = resources.run("diff", (0, 1))
     for message in messages:
         module.warn(message)
     confirmed = module.params["confirm"]
-    if set(plan["risks"]) - set(confirmed):
+    now = ["--now"] if module.params["now"] else []
+    if set(plan["risks"]) - set(confirmed) - ({"unverified"} if now else set()):
         module.fail_json(
             msg="Nothing was changed. If these risks are intended, add -e mesh_server_resources_confirm=%s for one run." % ",".join(plan["risks"]),
             changes={change["ref"]: change["change"] for change in plan["changes"]},
@@ -138,15 +139,15 @@ def main():
 
     results = plan["changes"]
     if not module.check_mode:
-        code, applied, later = resources.run("apply", (0, EXIT_NOT_VERIFIED), "--wait", *["--confirm=" + risk for risk in confirmed])
+        _, applied, later = resources.run("apply", (0,), "--wait", *now, *["--confirm=" + risk for risk in confirmed])
         results = applied["results"]
         for message in later:
-            if (code == EXIT_NOT_VERIFIED or "warning:" in message) and message not in messages:
+            if ("not verified:" in message or "warning:" in message) and message not in messages:
                 module.warn(message)
     changes = {one["ref"]: one["change"] for one in results if one["change"] != "unchanged"}
     # Resources may hold secrets, such as headers, so only diff mode returns their lines.
     text = "".join("%s %s\n%s\n" % (one["ref"], one["change"], "\n".join(one["lines"])) for one in plan["changes"])
-    module.exit_json(changed=bool(changes), changes=changes, unverified=code == EXIT_NOT_VERIFIED, diff={"prepared": text if module._diff else ""})
+    module.exit_json(changed=bool(changes), changes=changes, diff={"prepared": text if module._diff else ""})
 
 
 if __name__ == "__main__":

@@ -126,21 +126,14 @@ async function connect(cli: CommandContext, name: string, options: ConnectOption
       `nothing was changed: the ${failed.check} check failed`,
       "follow the steps above, and run this command again",
     );
-  const storeToken = async (): Promise<void> => {
-    if (credentials === undefined) return;
-    const { isChanged } = await routes.credentials.$put({ param: { name }, json: credentials });
-    terminal.err(`the token is ${isChanged ? "stored" : "unchanged"}`);
-  };
   const change: Change = {
-    async send(query) {
-      const response = await client.v1.apply.$post({ json: { documents: [document] }, query });
-      // Not after runChange(), which throws for a staged change that is stored but not verified.
-      if (query.dryRun !== "1") await storeToken();
-      return response;
-    },
+    send: (query) => client.v1.apply.$post({ json: { documents: [document] }, query }),
   };
   if (chosen) await runChange(terminal, client, change, options);
-  else if (!options.dryRun) await storeToken();
+  if (credentials !== undefined && !options.dryRun) {
+    const { isChanged } = await routes.credentials.$put({ param: { name }, json: credentials });
+    terminal.err(`the token is ${isChanged ? "stored" : "unchanged"}`);
+  }
   if (spec.discovery && !options.dryRun) await awaitSource(terminal, client, name);
 }
 

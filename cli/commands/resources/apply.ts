@@ -10,7 +10,7 @@ export const addApply: AddCommand = (program, cli) => {
   const command = withFileChange(withChangeOptions(program.command("apply")))
     .summary("create or update resources from files")
     .description(
-      "Creates or updates all resources in the files atomically. It validates them first, and reports each problem with its file and line. On a terminal, it prompts before it prunes resources, opens a workload or breaks live calls.",
+      "Creates or updates all resources in the files atomically. It validates them first, and reports each problem with its file and line. A change that gives live calls new settings runs in stages, and is stored only with evidence that it works. Other risks need a confirmation.",
     )
     .action(async (options) => {
       const { client, change } = await readChange(cli, options);
@@ -18,7 +18,7 @@ export const addApply: AddCommand = (program, cli) => {
     });
   examples(
     command,
-    "meshctl apply -f canary.yaml --wait",
+    "meshctl apply -f canary.yaml",
     "meshctl apply -f mesh/ --dry-run",
     "meshctl apply -f mesh/ -R --applyset mesh --prune",
     "cat policy.yaml | meshctl apply -f -",

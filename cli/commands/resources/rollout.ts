@@ -67,7 +67,7 @@ export const addRollout: AddCommand = (program, cli) => {
     .command("stage")
     .summary("show and control staged changes")
     .description(
-      "The command `meshctl apply --staged` sends a change to a few hosts and then to all, and rolls it back if it harms traffic. The config servers run it, also after the command has ended.",
+      "If a change gives live calls new settings, `meshctl apply` sends it to a few hosts and then to all. It is rolled back if it harms traffic, or if no call shows that it works. The config servers run it, also after the command has ended.",
     );
   addPendingCommands(stage, cli, STAGED_CHANGES);
 };

@@ -38,13 +38,20 @@ export class Operator {
   }
 
   async apply(name: ExampleName): Promise<void> {
-    await this.runOrThrow("apply", "-f", examplePath(name), "--yes");
+    await this.runOrThrow("apply", "-f", examplePath(name), "--now", "--yes");
   }
 
   /** Applies the file, and waits until every affected agent runs it. Resolves to milliseconds. */
   async applyAndWait(name: ExampleName): Promise<number> {
     const startedMs = performance.now();
-    const { code, stderr } = await this.run("apply", "-f", examplePath(name), "--wait", "--yes");
+    const { code, stderr } = await this.run(
+      "apply",
+      "-f",
+      examplePath(name),
+      "--wait",
+      "--now",
+      "--yes",
+    );
     if (code !== 0 || stderr.includes(DISCONNECTED_TEXT))
       throw new Error(`${name} did not reach all agents: ${stderr}`);
     return Math.round(performance.now() - startedMs);
@@ -57,7 +64,7 @@ export class Operator {
   }
 
   async delete(kind: string, name: string): Promise<void> {
-    await this.runOrThrow("delete", kind, name, "--yes");
+    await this.runOrThrow("delete", kind, name, "--now", "--yes");
   }
 
   /** `address`: the host's address. Default: the server uses the source address of the join request. */

@@ -94,13 +94,13 @@ const roleCheckOf = ({ check, isDryRun, isForced }: ApplyRequest) =>
   isDryRun || isForced ? undefined : check;
 
 function refusalOf(
-  { isDryRun, undoes, isForced }: ApplyRequest,
+  { isDryRun, precedesCommit, undoes, isForced }: ApplyRequest,
   refused: readonly Problem[],
   skewProblems: readonly Problem[],
 ): Refusal | undefined {
   // Warnings may quote the earlier resources of an undo, so its dry run requires the role too.
   // Forcing overrides both checks, so a refusal lists the findings of both.
-  if (refused.length > 0 && !isForced && (!isDryRun || undoes))
+  if (refused.length > 0 && !isForced && (!isDryRun || precedesCommit || undoes))
     return { code: "forbidden", problems: [...refused, ...skewProblems] };
   const isSkewed = skewProblems.some(({ severity }) => severity === "error");
   return isSkewed ? { code: "agents_cannot_run", problems: skewProblems } : undefined;

@@ -58,8 +58,16 @@ export class ChangeValidator {
 
   /** The result's change may also undo the pending one: see ../pending/other-changes.ts. */
   async validate(state: MeshState, computed: Computed, by: Author) {
-    const { change, applied, stage } = computed;
+    const { stage, waitsForPending } = computed;
     if (stage !== undefined) return this.#validateStaged(state, computed, by, stage);
+    const valid = await this.#validateBesidePending(state, computed, by);
+    return valid.ok && waitsForPending && !by.isDryRun && undoIn(state, valid.value.change)
+      ? err<Refusal>({ code: "change_pending", problems: [] })
+      : valid;
+  }
+
+  async #validateBesidePending(state: MeshState, computed: Computed, by: Author) {
+    const { change, applied } = computed;
     const pending = pendingBeside(state, change);
     if (pending === undefined) return this.#validateOne(state, computed, by);
     const withoutPending = (what: string) => {

@@ -39,6 +39,8 @@ export interface ApplyRequest extends DeletionRequest, Pick<OtherChange, "waitsF
   readonly isForced?: boolean;
   /** Absent: the operator may change everything. A dry run reports the check's problems as warnings. */
   readonly check?: EditCheck | undefined;
+  /** The dry run of a request that is no dry run itself. `check` rejects it too. */
+  readonly precedesCommit?: boolean;
   /** See ApplyResponse.planId. */
   readonly planId?: string | undefined;
   readonly isByWriter?: boolean;

@@ -149,7 +149,7 @@ test("get services omits a deleted service, although the graph still has its tra
   await repo.mesh.apply([app("removed")]);
   await repo.mesh.steady({ hello: [sample("hello", "removed")] });
   expect((await repo.admin("get services")).out).toContain("removed");
-  await repo.admin("delete workload removed --yes");
+  await repo.admin("delete workload removed --now --yes");
   expect((await repo.admin("edges")).out).toContain("removed");
   expect((await repo.admin("get services")).out).not.toContain("removed");
 });

@@ -21,7 +21,7 @@ export const both = <T>({ before, now }: Results<T>, pick: (result: T) => number
 export async function smallChanges(fleets: Fleets, rounds: number): Promise<Figure[]> {
   const routes = await inTurns(fleets, rounds, (fleet, round) => {
     const documents = [route(0, round + 1)];
-    return fleet.measure(() => fleet.server.operate("POST", "/v1/apply", { documents }));
+    return fleet.measure(() => fleet.server.operate("POST", "/v1/apply?now=1", { documents }));
   });
   const endpoints = await inTurns(fleets, rounds, (fleet, round) => {
     const [ready, unready] = round % 2 === 0 ? [[PROBED], []] : [[], [PROBED]];

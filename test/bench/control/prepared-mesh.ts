@@ -43,7 +43,7 @@ export async function prepareMesh(
   await inLanes(sizes.agents, JOINS_AT_ONCE, async (i) => {
     hosts[i] = await join(server, secrets, i);
   });
-  await server.operate("POST", "/v1/apply", { documents: meshDocuments(sizes) });
+  await server.operate("POST", "/v1/apply?now=1", { documents: meshDocuments(sizes) });
   await server.stop("SIGTERM");
   const mesh = { sizes, stateDir, hosts };
   await Bun.write(note, JSON.stringify(mesh));

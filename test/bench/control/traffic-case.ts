@@ -172,7 +172,7 @@ class Churn {
       if (changes.length === 0) continue;
       const documents = changes.map(poolEntry);
       try {
-        const { version } = await server.operate<ApplyResponse>("POST", "/v1/apply", { documents });
+        const { version } = await server.operate<ApplyResponse>("POST", "/v1/apply?now=1", { documents });
         this.#version = Math.max(this.#version, version);
         this.#count += changes.length;
         for (const n of changes) this.#addresses.set(n % POOL_SIZE, poolEntry(n).spec.address);
@@ -232,7 +232,7 @@ const documentsOf = (hasProbe: boolean) => [
 async function declare({ meshctl, directory }: Contender, hasProbe: boolean) {
   const stateDir = mkdtempSync(`${directory}/declared-`);
   const server = await new Server(meshctl, stateDir).start();
-  await server.operate("POST", "/v1/apply", { documents: documentsOf(hasProbe) });
+  await server.operate("POST", "/v1/apply?now=1", { documents: documentsOf(hasProbe) });
   await server.stop("SIGTERM");
   return { stateDir };
 }

@@ -5,16 +5,11 @@ import { type Mesh, summarize } from "./mesh.ts";
 import { type Mutation, mutate } from "./mutation.ts";
 import { listing, printCase, type Row } from "./report.ts";
 
-const OUTCOMES = {
-  0: "verified",
-  1: "refused",
-  3: "reverted",
-  4: "suspected",
-  5: "unverified",
-} as const;
+const OUTCOMES = { 0: "stored", 1: "refused", 3: "reverted" } as const;
 type Outcome = (typeof OUTCOMES)[keyof typeof OUTCOMES] | "error";
-const STORED: readonly Outcome[] = ["verified", "suspected", "unverified"];
 const BATCH_SIZE = 12;
+/** Weaker security always needs a confirmation, so only the checks of traffic decide here. */
+const APPLY = "apply --confirm weaker-security -f -";
 
 interface Classified {
   readonly seed: number;
@@ -88,14 +83,14 @@ export async function runChanges(
 
 async function stage(mesh: Mesh, { seed, mutation, forced }: Classified): Promise<Trial> {
   const startMs = Date.now();
-  const { code, stdout, stderr } = await mesh.meshctl("apply --staged -f -", mutation.changed);
+  const { code, stdout, stderr } = await mesh.meshctl(APPLY, mutation.changed);
   const tookMs = Date.now() - startMs;
   const output = stdout + stderr;
   // A crash or a lost server also exits with 1.
   const isError = !(code in OUTCOMES) || (code === 1 && !output.includes("nothing was changed"));
   const outcome = isError ? "error" : OUTCOMES[code as keyof typeof OUTCOMES];
   if (isError) await mesh.meshctl("rollout stage abort");
-  const stored = STORED.includes(outcome) ? summarize(await mesh.judge()) : undefined;
+  const stored = outcome === "stored" ? summarize(await mesh.judge()) : undefined;
   // After a rollback, the mesh must work without another change.
   if (outcome === "reverted") await mesh.recover();
   else if (outcome !== "refused") await mesh.restore(mutation.original);
@@ -129,14 +124,10 @@ function tabulate(trials: readonly Trial[]): Row[] {
       ...row(harmful, "refused", "reverted"),
       seeds: [],
     },
-    row(harmful, "verified"),
-    row(harmful, "suspected"),
-    row(harmful, "unverified"),
+    row(harmful, "stored"),
     row(harmless, "reverted"),
     row(harmless, "refused"),
-    row(harmless, "suspected"),
-    row(harmless, "unverified"),
-    { ...row(harmless, "verified"), seeds: [] },
+    { ...row(harmless, "stored"), seeds: [] },
     listing(
       "failed commands",
       trials.filter(({ outcome }) => outcome === "error"),

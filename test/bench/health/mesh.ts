@@ -273,7 +273,7 @@ export class Mesh {
   #store(documents: readonly Document[]): Promise<ApplyResponse> {
     return this.#server.operate(
       "POST",
-      "/v1/apply?force=1",
+      "/v1/apply?force=1&now=1",
       JSON.parse(this.#serialize({ documents })),
       true,
     );

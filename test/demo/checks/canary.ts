@@ -32,7 +32,7 @@ export const canary: Step = {
     } finally {
       // Clean up even after a failure, so that later steps are unaffected.
       for (const kind of ["virtualservice", "destinationrule"])
-        await operator.run("delete", kind, "reviews", "--yes");
+        await operator.run("delete", kind, "reviews", "--now", "--yes");
     }
   },
 };

@@ -114,7 +114,13 @@ async function withoutConsul(context: CheckContext): Promise<string> {
   const before = await versions();
   await consul.stop("SIGKILL");
   const startedMs = performance.now();
-  const refused = await demo.operator.run("apply", "-f", examplePath("strict.yaml"), "--yes");
+  const refused = await demo.operator.run(
+    "apply",
+    "-f",
+    examplePath("strict.yaml"),
+    "--now",
+    "--yes",
+  );
   const refusedMs = Math.round(performance.now() - startedMs);
   const output = refused.stderr + refused.stdout;
   assertThat(refused.code !== 0, () => "an apply was accepted without Consul");

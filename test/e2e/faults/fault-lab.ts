@@ -188,7 +188,7 @@ export class FaultLab {
   async changeRoute(): Promise<void> {
     const file = `${this.mesh.hosts.directory}/route-${++this.#changes}.yaml`;
     writeFileSync(file, routeWith(60 + this.#changes));
-    await this.mesh.operate("apply", "-f", file, "--yes");
+    await this.mesh.operate("apply", "-f", file, "--now", "--yes");
   }
 
   /** The calls of a client that have ended so far. */

@@ -102,7 +102,7 @@ timed(isFullTier && (await canRun("virtual IPs")), "a virtual IP and the real ad
   }
   async function remove(yaml: string): Promise<void> {
     writeFileSync(`${home}/removed.yaml`, yaml);
-    await mesh.meshctl("delete", "-f", `${home}/removed.yaml`, "--wait", "--yes");
+    await mesh.meshctl("delete", "-f", `${home}/removed.yaml`, "--wait", "--now", "--yes");
   }
 
   beforeAll(async () => {

@@ -195,7 +195,7 @@ suite("with a connected cluster", () => {
     expect(await isWithdrawn()).toBe(true);
     await disconnect();
     writeFileSync(path("newer.yaml"), await succeed("server", "review", "--resources"));
-    await lab.mesh.meshctl("apply", "-f", path("newer.yaml"), "--yes");
+    await lab.mesh.meshctl("apply", "-f", path("newer.yaml"), "--now", "--yes");
     await confirm();
     expect(await isWithdrawn()).toBe(true);
     expect(await lab.mesh.endpointsAt("a")).not.toContain("10.244.");

@@ -210,7 +210,7 @@ test("a new policy closes a denied client's stream in an old process, and no oth
   await mesh.apply(DENY_CLIENT);
   await eventually("the tunnel is closed", () => tunnel.failures.length > 0);
   for (const holder of lasting) await holder.expectAlive();
-  await mesh.meshctl("delete", "authorizationpolicy", "revoked", "--yes");
+  await mesh.meshctl("delete", "authorizationpolicy", "revoked", "--now", "--yes");
 });
 
 test("open streams do not block an upgrade, and an operator can stop an old process", async () => {

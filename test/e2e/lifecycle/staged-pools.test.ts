@@ -41,13 +41,18 @@ describe.skipIf(!can)("with a pool as the only client", () => {
   test.each([
     ["targetPort: 4300", "targetPort: 4303", 3, "new connections to ledger.default.mesh:4300 fail"],
     ["uid: 4302", "uid: 4304", 3, "Workload default/pool no longer selects the processes"],
-    ["connectTimeout: 5s", "connectTimeout: 6s", 5, "only connections from before the change"],
-  ])("%s changed to %s exits with %d", async (before, after, exitCode, reason) => {
+    ["connectTimeout: 5s", "connectTimeout: 4s", 3, "only connections from before the change"],
+    ["trafficPolicy: {", "trafficPolicy: { proxyProtocol: {},", 1, "accepts the new first bytes"],
+    ["[b]", "[b]\n  probe: { tcpSocket: { port: 4303 } }", 3, "fails on b: ECONNREFUSED"],
+    ["[b]", "[b]\n  probe: { tcpSocket: { port: 4300 } }", 0, "passed on b"],
+    ["connectTimeout: 5s", "connectTimeout: 6s", 0, "no recorded call changes"],
+  ])("%j changed to %j exits with %d", async (before, after, exitCode, reason) => {
+    const mark = crypto.randomUUID();
     const { vip4 } = await mesh.vipOf("ledger.default.mesh");
-    const script = `const s = net.connect(4300, "${vip4}").once("data", () => console.log("${after}"));
+    const script = `const s = net.connect(4300, "${vip4}").once("data", () => console.log("${mark}"));
       setInterval(() => s.write("x"), 50)`;
     const pool = mesh.hosts.spawn("a", ["node", "-e", script], { uid: 4302, log: "pool" });
-    await eventually("the pool has a response", () => mesh.log("pool").includes(after));
+    await eventually("the pool has a response", () => mesh.log("pool").includes(mark));
     const file = `${mesh.hosts.directory}/staged.yaml`;
     writeFileSync(file, RESOURCES.replace(before, after));
     const options = ["--stage-duration", "2s", "--confirm", "weaker-security", "--wait"];

@@ -1,4 +1,4 @@
-// Tests `meshctl apply --staged` with real agents under load, also while the CLI and servers die.
+// Tests the stages of `meshctl apply` with real agents under load, also while the CLI and servers die.
 // test/bench/health/ stages generated changes of many kinds.
 
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
@@ -21,13 +21,6 @@ const WITHIN_MS = 90_000;
 const STAGE = "5s";
 const HANGS = "fault: { delay: { fixedDelay: 60s, percentage: { value: 100 } } }";
 const FAILS = "rewrite: { uri: /status/500 }";
-/** Makes a change count as a tightening. */
-const POLICY = `
----
-apiVersion: security.istio.io/v1
-kind: AuthorizationPolicy
-metadata: { name: unused }
-spec: { selector: { matchLabels: { app: absent } } }`;
 let mesh: Mesh;
 let url = "";
 
@@ -41,16 +34,17 @@ async function startLoad(): Promise<void> {
   url = `http://${(await mesh.vipOf("web.default.mesh")).vip4}/`;
   const load = `setInterval(() => http.get("${url}", (r) => r.resume()).on("error", () => {}), 100)`;
   mesh.hosts.spawn("a", ["node", "-e", load], { uid: UID.client, log: "load" });
+  await mesh.curl(url); // a change is staged only if it affects a recorded call
 }
 
-function applyArgs(field: string, otherDocument = ""): string[] {
+function applyArgs(field: string): string[] {
   const file = `${mesh.hosts.directory}/staged.yaml`;
   writeFileSync(
     file,
     `apiVersion: networking.istio.io/v1
 kind: VirtualService
 metadata: { name: web }
-spec: { hosts: [web], http: [{ route: [{ destination: { host: web } }], ${field} }] }${otherDocument}`,
+spec: { hosts: [web], http: [{ route: [{ destination: { host: web } }], ${field} }] }`,
   );
   return ["apply", "-f", file, "--stage-duration", STAGE, "-o", "json"];
 }
@@ -86,7 +80,7 @@ describe.skipIf(!can)("with one server", () => {
   test("a good change is promoted although the CLI dies and the server restarts", async () => {
     await killDuring("first");
     mesh.startServer();
-    const notes = [expect.stringMatching(/verified by \d+ successful calls/)];
+    const notes = [expect.stringMatching(/\d+ calls succeeded with the change/)];
     expect(await result()).toMatchObject({ phase: "promoted", canaries: ["a"], notes });
     expect(await mesh.meshctl("get", "virtualservice", "web", "-o", "yaml")).toContain("first");
   });
@@ -97,24 +91,16 @@ describe.skipIf(!can)("with one server", () => {
     expect([code, await markNow()]).toEqual([3, "first"]);
   });
 
-  test("a tightening that harms one client host is stored, and the command names its undo", async () => {
-    const { code, stderr } = await mesh.operate(...applyArgs(FAILS, POLICY));
-    expect(code, stderr).toBe(4);
-    await mesh.meshctl(
-      "resource",
-      "undo",
-      /meshctl resource undo (\d+)/.exec(stderr)?.[1] ?? "",
-      "--wait",
-      "--yes",
-    );
-    expect(await markNow()).toBe("first");
+  test("a change that makes requests fail is rolled back, also if all risks are confirmed", async () => {
+    const { code, stderr } = await mesh.operate(...applyArgs(FAILS), "--wait", "--yes");
+    expect([code, await markNow()], stderr).toEqual([3, "first"]);
   });
 
   test("a route's own error status rolls back nothing once the operator has confirmed it", async () => {
-    const rejects = `${marks("first")}, fault: { abort: { httpStatus: 429, percentage: { value: 50 } } }`;
+    const rejects = `${marks("other")}, fault: { abort: { httpStatus: 429, percentage: { value: 50 } } }`;
     const { staged } = JSON.parse(await mesh.meshctl(...applyArgs(rejects), "--yes"));
     expect(staged.phase).toBe("promoted");
-    await mesh.meshctl("resource", "undo", `${staged.version}`, "--wait");
+    await mesh.meshctl("resource", "undo", `${staged.version}`, "--wait", "--now");
   });
 
   test("agents roll back at the deadline without any server", async () => {

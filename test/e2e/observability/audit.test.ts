@@ -189,6 +189,6 @@ test("a killed agent's successor records a possible loss", async () => {
 });
 
 test("a removed sink receives the record of its removal", async () => {
-  await mesh.meshctl("delete", "meshconfig", "mesh", "-n", "istio-system", "--yes");
+  await mesh.meshctl("delete", "meshconfig", "mesh", "-n", "istio-system", "--now", "--yes");
   await untilAllHave("delete MeshConfig");
 });

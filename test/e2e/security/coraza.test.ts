@@ -83,7 +83,9 @@ async function install(name: "coraza" | "lua", code: object): Promise<void> {
   };
   const type = { apiVersion: "extensions.istio.io/v1alpha1", kind: "TrafficExtension" };
   writeFileSync(file, JSON.stringify({ ...type, metadata: { name }, spec }));
-  expect(await mesh.operate("apply", "-f", file, "--wait", "--yes")).toMatchObject({ code: 0 });
+  expect(await mesh.operate("apply", "-f", file, "--wait", "--now", "--yes")).toMatchObject({
+    code: 0,
+  });
 }
 
 /** Returns the distinct statuses. A range in `path` sends several requests. */

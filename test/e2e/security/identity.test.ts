@@ -118,9 +118,9 @@ describe.skipIf(!can)("identity", () => {
         expect(text).toMatch(/URI=spiffe:\/\/[^"]*host\.b"/);
       }
     }
-    await mesh.meshctl("delete", "authorizationpolicy", "forbidden", "--wait", "--yes");
-    await mesh.meshctl("delete", "destinationrule", "web", "--wait", "--yes");
-    await mesh.meshctl("delete", "serviceentry", "own", "--wait", "--yes");
+    await mesh.meshctl("delete", "authorizationpolicy", "forbidden", "--wait", "--now", "--yes");
+    await mesh.meshctl("delete", "destinationrule", "web", "--wait", "--now", "--yes");
+    await mesh.meshctl("delete", "serviceentry", "own", "--wait", "--now", "--yes");
   });
 
   test("plaintext from a host without an agent passes without identity under PERMISSIVE, and is reset under STRICT", async () => {
@@ -247,7 +247,7 @@ describe.skipIf(!can)("meshctl explain", () => {
       verdict: "denied",
       reason: "AuthorizationPolicy default/forbidden denies it: spec.rules[0] matches",
     });
-    await mesh.meshctl("delete", "authorizationpolicy", "forbidden", "--wait", "--yes");
+    await mesh.meshctl("delete", "authorizationpolicy", "forbidden", "--wait", "--now", "--yes");
   });
 });
 
@@ -286,7 +286,7 @@ describe.skipIf(!can)("HBONE with a peer that has no agent", () => {
     const { tail } = await mesh.hbone({ authority, send, times: 20 });
     expect(tail.match(/HTTP\/1\.1 200/g)).toHaveLength(5);
     expect(tail.match(/HTTP\/1\.1 429/g)).toHaveLength(15);
-    await mesh.meshctl("delete", "ratelimit", "five", "--wait", "--yes");
+    await mesh.meshctl("delete", "ratelimit", "five", "--wait", "--now", "--yes");
   });
 
   test("can carry concurrent HTTP/2 requests with bodies to an HTTP port", async () => {
@@ -313,7 +313,7 @@ describe.skipIf(!can)("HBONE with a peer that has no agent", () => {
     await mesh.apply(FORBIDDEN);
     expect(await statusOf(on(BACKEND.echo))).toBe(401);
     expect(await statusOf(on(BACKEND.counter))).toBe(200);
-    await mesh.meshctl("delete", "authorizationpolicy", "forbidden", "--wait", "--yes");
+    await mesh.meshctl("delete", "authorizationpolicy", "forbidden", "--wait", "--now", "--yes");
   });
 
   test("is used towards an endpoint with Istio's tunnel label, whose identity is verified", async () => {
@@ -328,8 +328,8 @@ describe.skipIf(!can)("HBONE with a peer that has no agent", () => {
     expect((await mesh.curl("http://impostor.test/impostor")).code).toBe("503");
     const failures = "ironmesh_upstream_connect_failures_total";
     await counted(1, () => mesh.metric("a", failures, 'code="wrong_identity"'));
-    await mesh.meshctl("delete", "serviceentry", "marked", "--wait", "--yes");
-    await mesh.meshctl("delete", "serviceentry", "impostor", "--wait", "--yes");
+    await mesh.meshctl("delete", "serviceentry", "marked", "--wait", "--now", "--yes");
+    await mesh.meshctl("delete", "serviceentry", "impostor", "--wait", "--now", "--yes");
   });
 });
 

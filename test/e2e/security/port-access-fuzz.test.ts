@@ -49,7 +49,9 @@ const untilGuardedBy = (table: string): Promise<boolean> =>
 const events: Readonly<Record<string, () => Promise<unknown>>> = {
   "a port is declared": () => lab.mesh.apply(EXTRA),
   "a port is withdrawn": () =>
-    lab.mesh.meshctl("delete", "workload", "extra", "--yes").catch(() => "it was not there"),
+    lab.mesh
+      .meshctl("delete", "workload", "extra", "--now", "--yes")
+      .catch(() => "it was not there"),
   "the agent is killed": async () => {
     await lab.mesh.kill("b");
     lab.mesh.startAgent("b");

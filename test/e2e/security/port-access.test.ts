@@ -46,7 +46,7 @@ const CHANGES: Readonly<Record<string, (lab: PortAccessLab) => Promise<unknown>>
   "rules changing": async ({ mesh }) => {
     for (let i = 0; i < 2; i++) {
       await mesh.apply(EXTRA);
-      await mesh.meshctl("delete", "workload", "extra", "--yes");
+      await mesh.meshctl("delete", "workload", "extra", "--now", "--yes");
     }
   },
   upgrading: async ({ mesh }) =>

@@ -100,6 +100,6 @@ test("a pipeline refuses changes of clients that really break their calls", asyn
     expect([code, await status()]).toEqual([1, "200"]);
     await mesh.meshctl(...args, "--confirm", "broken-calls");
     await eventually("the calls fail", async () => (await status()) !== "200");
-    if (command === "apply") await mesh.meshctl("delete", "-f", file, "--wait", "--yes");
+    if (command === "apply") await mesh.meshctl("delete", "-f", file, "--wait", "--now", "--yes");
   }
 });

@@ -106,7 +106,7 @@ describe.skipIf(!can)("open connections", () => {
   });
 
   test("are not reset by a new Workload, and HTTP takes its identity", async () => {
-    await mesh.meshctl("delete", "workload", "client", "--yes");
+    await mesh.meshctl("delete", "workload", "client", "--now", "--yes");
     await mesh.apply(FEED.replace("name: feed }", "name: feed, labels: { a: b } }")); // waits for the hosts
     await select(`uid: ${UID.client}`);
     expect(await app()).toEqual({ accounts: [HOST, CLIENT], closed: ["http2"] });

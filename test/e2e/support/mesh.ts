@@ -328,7 +328,14 @@ export class Mesh {
   /** Resolves when every connected agent has applied the configuration. */
   async apply(yaml: string): Promise<void> {
     writeFileSync(`${this.hosts.directory}/resources.yaml`, yaml);
-    await this.meshctl("apply", "-f", `${this.hosts.directory}/resources.yaml`, "--wait", "--yes");
+    await this.meshctl(
+      "apply",
+      "-f",
+      `${this.hosts.directory}/resources.yaml`,
+      "--wait",
+      "--now",
+      "--yes",
+    );
   }
 
   remote(host: HostName, uid: number): Promise<Remote> {

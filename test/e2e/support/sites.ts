@@ -141,7 +141,7 @@ export class Sites {
   async apply(yaml: string): Promise<void> {
     const file = `${this.#files.directory}/resources.yaml`;
     writeFileSync(file, yaml);
-    await this.meshctl("apply", "-f", file, "--wait", "--yes");
+    await this.meshctl("apply", "-f", file, "--wait", "--now", "--yes");
   }
 
   run(

@@ -212,7 +212,7 @@ spec:
     const lock = ["flock", mesh.stateOf("b"), "sh", "-c", "echo locked; sleep 6"];
     mesh.hosts.spawn("b", lock, { uid: 0, log: "lock" });
     await eventually("the rules are locked", () => mesh.log("lock").includes("locked"));
-    await mesh.meshctl("delete", "workload", "shop", "--yes");
+    await mesh.meshctl("delete", "workload", "shop", "--now", "--yes");
     await eventually(
       "host b has the version",
       async () => !(await mesh.endpointsAt("b")).includes(`${PORT}`),

@@ -65,7 +65,7 @@ for (const when of can ? ["by real agents"] : [])
       const own = one === 0 ? [FLOWS, 0] : [0, FLOWS];
       expect(await spread("without")).toEqual(own);
 
-      await mesh.meshctl("delete", "workload", `statsd-${one}`, "--yes");
+      await mesh.meshctl("delete", "workload", `statsd-${one}`, "--now", "--yes");
       await eventually(
         "the other instance receives all datagrams",
         async () => `${await spread("without")}` === `${other}`,

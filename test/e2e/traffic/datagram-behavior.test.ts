@@ -86,7 +86,7 @@ describe.each(can ? ["IPv4", "IPv6"] : [])("a UDP program between %s hosts", (fa
         JSON.stringify({ apiVersion: "security.istio.io/v1", kind, metadata, spec }),
       );
       await untilAnswered(false);
-      await mesh.meshctl("delete", kind, metadata.name, "--yes");
+      await mesh.meshctl("delete", kind, metadata.name, "--now", "--yes");
       await untilAnswered(true);
     }
   });

@@ -129,7 +129,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
         const socket = "logged";
         for (let i = 0; i < 7; i++)
           expect(await on.sendToLogs(on.client, { socket })).toEqual([64]);
-        await on.mesh.meshctl("delete", "workload", "logs", "--yes");
+        await on.mesh.meshctl("delete", "workload", "logs", "--now", "--yes");
         for (const [host, cluster] of [
           ["a", /logs\.default\.mesh/],
           ["b", /^inbound\|5140\|\|$/],

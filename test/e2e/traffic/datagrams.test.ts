@@ -226,7 +226,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           query: { to: { workload: "default/logs", port: DATAGRAMS.echo } },
         });
         // An existing flow is re-evaluated, so the client needs no new socket.
-        await on.mesh.meshctl("delete", "authorizationpolicy", "client-only", "--yes");
+        await on.mesh.meshctl("delete", "authorizationpolicy", "client-only", "--now", "--yes");
         await eventually("the previously denied client gets a reply", async () => {
           return (
             (await on.sendToLogs(on.stranger, { socket: "refused", withinMs: 300 })).length === 1
@@ -250,7 +250,7 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           .find((line) => line.includes(":calm"));
         const id = /"decision":"([^"]+)"/.exec(refused ?? "")?.[1] ?? "";
         expect(await on.mesh.meshctl("explain", id)).toContain("RateLimit default/calm");
-        await on.mesh.meshctl("delete", "ratelimit", "calm", "--yes");
+        await on.mesh.meshctl("delete", "ratelimit", "calm", "--now", "--yes");
         expect(await on.untilEchoed(on.client, { socket: "hasty" })).toBe(true);
       });
 

@@ -27,15 +27,14 @@ const anyHarmfulVariant = fc.constantFrom(
 );
 
 /** docs/tasks/safe-changes.md#exit-codes */
-const STORED: readonly unknown[] = [0, 4, 5];
 const ROLLED_BACK = 3;
 /** A confirmation of broken calls would prevent the rollback. */
-const STAGED = "--staged --confirm unpredicted,weaker-security,prune";
+const STAGED = "--confirm unpredicted,weaker-security,prune";
 /** A checked change must notice this many failed calls. */
 const FAILURES_MIN = 15;
 const ATTEMPTS_MAX = 20;
 /** A harmful change, or one whose review a concurrent change has outdated. */
-const RIGHT_REFUSAL = /--confirm broken-calls|differ from the dry run/;
+const RIGHT_REFUSAL = /--confirm \S*(?:broken-calls|unverified)|differ from the dry run/;
 /** `--wait` is right to name the hosts that `scale-in` has just powered off. */
 const ONLY_POWERED_OFF = /not on version \d+:(?:,? spare-temporary\d+)+$/m;
 
@@ -80,7 +79,7 @@ async function change(
   for (const name of names) model.propose(name);
   const result = await attempt(world, line);
   const isDelivered = result.err.includes(`${world.mesh.hosts.length} connected agents run`);
-  if (STORED.includes(result.status)) model.resolve(kind, names, isDelivered);
+  if (result.status === 0) model.resolve(kind, names, isDelivered);
   else if (result.status === ROLLED_BACK || /nothing was (stored|changed)/.test(result.err))
     model.resolve(kind, before);
   else model.resolve(kind, [...before, ...names]);
@@ -248,7 +247,7 @@ export const ACTIONS = {
     await change(
       world,
       [before],
-      `resource undo ${JSON.parse(result.out).version} --yes --context ${via}`,
+      `resource undo ${JSON.parse(result.out).version} --now --yes --context ${via}`,
     );
   }),
 

@@ -141,7 +141,7 @@ export class World {
     await Promise.all(mesh.hosts.map((host) => mesh.join(host, this.versionOn(host))));
     const features = model.held.flatMap(({ name }) => (isAbsent(name) ? [] : documentOf(name)));
     await mesh.require(
-      `apply -f ${this.write("mesh", [...workloads(), ...features])} --yes --wait`,
+      `apply -f ${this.write("mesh", [...workloads(), ...features])} --now --yes --wait`,
     );
     await this.sleep(Model.PUSH_MS);
     for (const client of this.setup.clients) this.addClient(client);

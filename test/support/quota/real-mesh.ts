@@ -63,7 +63,7 @@ export class RealMesh {
     ownResolver(directory);
     const stateDir = mkdtempSync(`${directory}/declared-`);
     const first = await new Server([meshctl], stateDir).start();
-    await first.operate("POST", "/v1/apply", { documents: DOCUMENTS });
+    await first.operate("POST", "/v1/apply?now=1", { documents: DOCUMENTS });
     await first.stop("SIGTERM");
     raisePriority();
     const { servers } = await startConsulServers(
@@ -102,7 +102,7 @@ export class RealMesh {
     ];
     const { version } = await (this.#servers[0] as Server).operate<ApplyResponse>(
       "POST",
-      "/v1/apply",
+      "/v1/apply?now=1",
       { documents },
     );
     for (const host of this.hosts)

@@ -38,7 +38,7 @@ export const until = (what: string, isDone: () => Promise<boolean> | boolean) =>
 export async function startWebMesh(programs: Programs, agents: number) {
   const stateDir = mkdtempSync(`${programs.directory}/server-`);
   const server = await new Server([programs.meshctl], stateDir).start();
-  await server.operate("POST", "/v1/apply", { documents });
+  await server.operate("POST", "/v1/apply?now=1", { documents });
   const token = await tokenForAll(server, 1);
   const hosts: RealHost[] = [];
   await inLanes(agents, 3, async () => {

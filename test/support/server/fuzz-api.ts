@@ -6,6 +6,7 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { join } from "node:path";
 import { rootOf } from "#agent/io/trust-anchor.ts";
+import { from, getting, recordOf } from "#test/support/replay/records.ts";
 import { startLoginIssuer } from "#test/support/security/login-issuer.ts";
 import { rowSample, sample } from "./reporting-mesh.ts";
 import { admitting, app, openRepository } from "./resource-repository.ts";
@@ -45,9 +46,11 @@ await mesh.apply([
 const edge = sample("shop", "hello", { failed: 60 });
 await mesh.steady({ shop: [edge] });
 await mesh.report("shop", [edge], 60_000, [rowSample(edge, "route", "main")]);
-const staging = "/v1/apply?staged=1&stageMs=600000&confirmed=1";
+mesh.callRecords.set("hello", recordOf(getting(from("shop"), "/")));
+const limit = resource("ironmesh.dev/v1", "RateLimit", { limits: [{ name: "all", requests: 9 }] });
+const staging = "/v1/apply?stageMs=600000&confirm=unpredicted";
 const { staged } = await send<{ staged: { id: string } }>("POST", staging, {
-  documents: [allowing("spare")],
+  documents: [limit],
 });
 // These agents reply to no query, so each one would wait for its timeout.
 for (const name of ["hello", "shop", "spare"]) mesh.agent(name).socket.terminate();
@@ -62,7 +65,7 @@ await send("POST", "/v1/tokens", token);
 const { tokens } = await send<{ tokens: { id: string }[] }>("GET", "/v1/tokens");
 const tap = { kind: "tap", target: "hello", nonce: "a", rate: 1, tail: 0 };
 const { ticket } = await send("POST", "/v1/taps", tap);
-const { version } = await send("POST", "/v1/apply", { documents: [app("undone")] });
+const { version } = await send("POST", "/v1/apply?now=1", { documents: [app("undone")] });
 
 /** Requests that succeed. Random ones would seldom name something that exists. */
 const EXAMPLES: Record<string, Record<string, unknown>> = {

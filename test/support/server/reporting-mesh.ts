@@ -143,7 +143,7 @@ export class ReportingMesh {
   }
 
   async apply(documents: readonly object[]): Promise<void> {
-    const applied = await this.request("POST", "/v1/apply", { documents });
+    const applied = await this.request("POST", "/v1/apply?now=1", { documents });
     if (applied.status !== 200) throw new Error(JSON.stringify(applied.body));
   }
 
@@ -170,7 +170,12 @@ export class ReportingMesh {
     if (joined.status !== 200) throw new Error(JSON.stringify(joined.body));
     const credentials = { cert: joined.body.certificates.join(""), key: keyPem };
     this.#credentials.set(host, credentials);
-    const agent = new TestAgent(this.registry, credentials);
+    await this.connect(host, hello);
+  }
+
+  /** Opens a session of a host that has joined. */
+  async connect(host: string, hello: object): Promise<void> {
+    const agent = new TestAgent(this.registry, this.#credentials.get(host) as Credentials);
     await agent.opened();
     agent.hello(host, { ...RECORDING_HELLO, ...hello });
     this.#agents.set(host, agent);

@@ -42,7 +42,7 @@ export async function openRepository() {
     /** Deletes all files and resources. */
     async reset(): Promise<void> {
       rmSync(root, { recursive: true, force: true });
-      await admin("delete -f - --yes", input(...(await stored()).resources));
+      await admin("delete -f - --now --yes", input(...(await stored()).resources));
     },
     async close(): Promise<void> {
       await mesh.close();

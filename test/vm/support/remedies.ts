@@ -11,7 +11,7 @@ export type Fault = { readonly here: string } | { readonly operator: string };
 const STATE = "/var/lib/ironmesh/agent";
 const UNIT = "ironmesh-agent";
 const workload = (spec: string): string =>
-  `echo '{"apiVersion": "ironmesh.dev/v1", "kind": "Workload", "metadata": {"name": "extra", "namespace": "default"}, "spec": ${spec}}' | meshctl apply --yes -f -`;
+  `echo '{"apiVersion": "ironmesh.dev/v1", "kind": "Workload", "metadata": {"name": "extra", "namespace": "default"}, "spec": ${spec}}' | meshctl apply --now --yes -f -`;
 
 export const FAULTS: { readonly [check: string]: readonly Fault[] } = {
   "agent/not-running": [

@@ -21,6 +21,7 @@ mesh_server_source_files: {}
 mesh_server_client_secrets: {}
 mesh_server_resource_set: default
 mesh_server_resources_confirm: []
+mesh_server_resources_now: false
 mesh_server_resources_force_conflicts: false
 mesh_server_purge: false
 mesh_server_backup_recipients: []

@@ -142,9 +142,13 @@ argument_specs:
       mesh_server_resources_confirm:
         type: list
         elements: str
-        choices: [prune, weaker-security, broken-calls, unpredicted]
+        choices: [prune, weaker-security, broken-calls, unpredicted, unverified]
         default: []
         description: The risks that the change may have. Any other risk fails the play, and nothing is stored. Set it for one run.
+      mesh_server_resources_now:
+        type: bool
+        default: false
+        description: Stores the change without stages or evidence, as for a limit that must reject traffic. Set it for one run.
       mesh_server_resources_force_conflicts:
         type: bool
         default: false

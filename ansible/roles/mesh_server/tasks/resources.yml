@@ -23,6 +23,7 @@
     contents: "{{ query('ansible.builtin.file', *mesh_server_files, rstrip=false) }}"
     resource_set: "{{ mesh_server_resource_set }}"
     confirm: "{{ mesh_server_resources_confirm }}"
+    now: "{{ mesh_server_resources_now }}"
     force_conflicts: "{{ mesh_server_resources_force_conflicts }}"
     context_file: "{{ mesh_server_contexts }}"
     executable: "{{ mesh_server_executable }}"

@@ -1,0 +1,176 @@
+// Edits one field of a working mesh, and checks the evidence that a real config server requires.
+import { afterAll, beforeAll, expect, test } from "bun:test";
+import { parse } from "yaml";
+import { type Kind, typeOf } from "#agent/api/kinds.ts";
+import type { CallGroup } from "#agent/api/messages/call-record.ts";
+import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
+import { ANNOUNCED } from "#agent/policy/fail-closed/enforced-fields.ts";
+import { from, getting, recordOf } from "#test/support/replay/records.ts";
+import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
+
+const DAY_MS = 86_400_000;
+const served = (name: string, port: number, protocol: string) =>
+  `services: [{name: ${name}, ports: [{port: ${port}, targetPort: ${8_000 + port}, protocol: ${protocol}}]}]`;
+const WEB = "selector: {matchLabels: {app: web}}";
+/** `KIND NAME LABELS`, and the spec. */
+const MESH: Record<string, string> = {
+  "Workload web app:web,version:v1": `hosts: [a], serviceAccount: web, process: {uid: 1001}, ${served("web", 80, "HTTP")},
+    probe: {httpGet: {path: /ready, port: 8080}}`,
+  "Workload web-v2 app:web,version:v2": `hosts: [b], serviceAccount: web, process: {uid: 1001}, ${served("web", 80, "HTTP")}`,
+  "Workload cart app:cart": `hosts: [b], serviceAccount: cart, process: {uid: 1002}, ${served("cart", 81, "HTTP")}`,
+  "Workload db app:db": `hosts: [a], serviceAccount: db, process: {uid: 1003}, ${served("db", 82, "TCP")}`,
+  "Workload shop app:shop": "hosts: [b], serviceAccount: shop, process: {uid: 1004}",
+  "Workload nightly app:nightly": "hosts: [b], serviceAccount: nightly, process: {uid: 1005}",
+  "VirtualService web": `hosts: [web], http: [{name: old, match: [{uri: {exact: /old}}], redirect: {uri: /new}},
+    {name: report, match: [{uri: {prefix: /report}}], timeout: 60s, route: [{destination: {host: web}}]},
+    {name: main, timeout: 5s, route: [{destination: {host: web}}], corsPolicy: {allowOrigins: [{exact: "https://a"}]}}]`,
+  "DestinationRule web": "host: web, subsets: [{name: v2, labels: {version: v2}}]",
+  "DestinationRule db": "host: db, trafficPolicy: {connectionPool: {tcp: {maxConnections: 50}}}",
+  "RateLimit web": `${WEB}, limits: [{name: all, requests: 500}]`,
+};
+
+const documentOf = (title: string, spec: string) => {
+  const [kind, name, labels = ""] = title.split(" ");
+  return {
+    ...typeOf(kind as Kind),
+    metadata: { name, namespace: "default", labels: parse(`{${labels.replaceAll(":", ": ")}}`) },
+    spec: parse(`{${spec}}`),
+  };
+};
+
+const outbound = (client: string, service: string, port: number) =>
+  from(client, {
+    side: "outbound",
+    protocol: service === "db" ? "tcp" : "http",
+    workload: `default/${client}`,
+    service: `${service}.default.mesh`,
+    port,
+  });
+const edit = ({ connection, calls }: CallGroup, parts: object, request = {}): CallGroup => ({
+  connection,
+  calls: calls.map((call) => ({ ...call, ...parts, request: { ...call.request, ...request } })),
+});
+const pool = { count: 3, perSecond: 0, idleMs: 0 };
+const ON_B = recordOf(
+  getting(outbound("shop", "web", 80), "/", "/old"),
+  edit(getting(outbound("shop", "web", 80), "/cors"), {}, { nameBits: -1 }),
+  edit(getting(outbound("nightly", "web", 80), "/report"), { perSecond: 0, idleMs: DAY_MS }),
+  { connection: outbound("shop", "db", 82), calls: [pool] },
+);
+
+let mesh: ReportingMesh;
+beforeAll(async () => {
+  mesh = await ReportingMesh.start();
+  const hello = { capabilities: ANNOUNCED };
+  await mesh.joinAs("a", "10.0.0.1", hello, "web", "db");
+  await mesh.joinAs("b", "10.0.0.2", hello, "web", "cart", "shop", "nightly");
+  await mesh.apply(Object.entries(MESH).map(([title, spec]) => documentOf(title, spec)));
+  const inbound = from("shop", { workload: "default/web", service: "web.default.mesh" });
+  mesh.callRecords.set("a", recordOf(getting(inbound, "/")));
+  mesh.callRecords.set("b", ON_B);
+});
+afterAll(() => mesh.close());
+
+async function plan(...documents: object[]) {
+  const reply = await mesh.request<ApplyResponse>("POST", "/v1/apply?dryRun=1", { documents });
+  expect(reply.status, JSON.stringify(reply.body)).toBe(200);
+  return reply.body;
+}
+
+/** Replaces a text in the title or the spec of the first resource whose title begins with `name`. */
+function edited(name: string, old: string, now: string) {
+  const [title = "", spec = ""] =
+    Object.entries(MESH).find(([known]) => `${known} `.startsWith(`${name} `)) ?? [];
+  expect(`${title}${spec}`).toContain(old);
+  return documentOf(title.replace(old, now), spec.replace(old, now));
+}
+
+const MAIN = "{name: main, timeout: 5s, route: [{destination: {host: web}}]";
+const POOL = "trafficPolicy: {connectionPool: {tcp: {";
+
+test.each([
+  ["Workload web", "app:web", "app:web,team:blue"],
+  ["VirtualService web", "http: [", "http: [{match: [{uri: {prefix: /a}}], redirect: {uri: /}}, "],
+  ["VirtualService web", "name: main", "name: renamed"],
+  ["VirtualService web", "5s", "6s"],
+  ["VirtualService web", "timeout: 60s, ", ""],
+  ["DestinationRule web", "subsets: [", "subsets: [{name: v1, labels: {version: v1}}, "],
+  ["DestinationRule db", "50", "60"],
+  ["DestinationRule db", "Pool: {", "Pool: {http: {http2MaxRequests: 1}, "],
+  ["RateLimit web", "500", "600"],
+  [
+    "RateLimit web",
+    "limits: [",
+    "limits: [{name: a, to: [{operation: {paths: [/a]}}], requests: 1}, ",
+  ],
+  ["Workload cart", "8081", "8085"],
+])("no recorded call changes with %s: %p to %p", async (name, old, now) => {
+  const { prediction, isStaged, unverifiable } = await plan(edited(name, old, now));
+  expect([prediction?.changed, isStaged, unverifiable]).toEqual([[], false, []]);
+});
+
+test("a new service with its policy is stored at once, and without a confirmation", async () => {
+  const documents = [
+    documentOf(
+      "Workload blog app:blog",
+      `hosts: [a], serviceAccount: web, process: {uid: 1006}, ${served("blog", 83, "HTTP")}`,
+    ),
+    documentOf("AuthorizationPolicy blog", "selector: {matchLabels: {app: blog}}"),
+  ];
+  const { status, body } = await mesh.request<ApplyResponse>("POST", "/v1/apply", { documents });
+  expect([status, body.staged]).toEqual([200, undefined]);
+});
+
+test.each([
+  ["VirtualService web", "5s", "4s", "calls: timeoutMs of route default/web:main"],
+  ["VirtualService web", "timeout: 5s", "timeout: 5s, rewrite: {uri: /a}", "calls: rewrite of"],
+  ["VirtualService web", "timeout: 5s", "timeout: 5s, retries: {attempts: 5}", "none: retry of"],
+  ["VirtualService web", MAIN, MAIN.replace("web}", "web, subset: v2}"), "none: endpoints of"],
+  ["VirtualService web", "Origins: [", 'Origins: [{exact: "https://b"}, ', "calls: cors of"],
+  ["DestinationRule db", "50", "40", "calls: maxConnections of calls to db.default.mesh"],
+  ["RateLimit web", "500", "400", "calls: perSecondMax, burstMax of rate limit default/web:all"],
+  ["Workload web", "/ready", "/redy", "probe: probe of workload default/web"],
+  ["Workload shop", "1004", "1044", "calls: process of workload default/shop"],
+  ["Workload db", "8082", "8084", "calls: targetPort of calls to db.default.mesh"],
+])("the stages get the evidence for %s: %p to %p", async (name, old, now, text) => {
+  const { prediction, isStaged, unverifiable } = await plan(edited(name, old, now));
+  const lines = prediction?.changed.map(({ evidence, title }) => `${evidence}: ${title}`);
+  expect(lines?.[0]).toStartWith(text);
+  expect([isStaged, unverifiable]).toEqual([true, []]);
+});
+
+test.each([
+  ["VirtualService web", "60s", "6s", "the last came from default/nightly"],
+  ["Workload nightly", "1005", "1055", "the last came from default/nightly"],
+  ["VirtualService web", "/new", "/nwe", "the content of its own response"],
+  ["VirtualService web", "https://a", "https://b", "only a browser notices"],
+  ["VirtualService web", MAIN, MAIN.replace("web}", "cart}"), "they may reach default/cart"],
+  ["Workload cart", "name: cart, ports: [{port: 81", "name: web, ports: [{port: 80", "another app"],
+  ["DestinationRule db", "trafficPolicy: {", "trafficPolicy: {proxyProtocol: {}, ", "first bytes"],
+  ["DestinationRule db", POOL, `${POOL}idleTimeout: 1m, `, "long after the stages"],
+])("only a confirmation stores %s: %p to %p", async (name, old, now, reason) => {
+  const documents = [edited(name, old, now)];
+  expect((await plan(...documents)).unverifiable).toEqual([expect.stringContaining(reason)]);
+  const { status, body } = await mesh.request("POST", "/v1/apply", { documents });
+  expect([status, JSON.stringify(body)]).toEqual([409, expect.stringContaining(reason)]);
+});
+
+test("another normalization of paths needs calls, but no confirmation", async () => {
+  const config = documentOf("MeshConfig mesh", "pathNormalization: {normalization: NONE}");
+  mesh.callRecords.set("b", recordOf(getting(outbound("shop", "web", 80), "/")));
+  const { isStaged, unverifiable } = await plan({
+    ...config,
+    metadata: { name: "mesh", namespace: "istio-system" },
+  });
+  mesh.callRecords.set("b", ON_B);
+  expect([isStaged, unverifiable]).toEqual([true, []]);
+});
+
+test("a prediction has the share of the changed calls, and none of the new values", async () => {
+  const headers = "timeout: 5s, headers: {request: {set: {x-key: hunter2}}}";
+  const { prediction } = await plan(edited("VirtualService web", "timeout: 5s", headers));
+  expect(JSON.stringify(prediction)).not.toContain("hunter2");
+  expect(prediction?.changed[0]?.edges).toEqual([
+    { reporter: "source", workload: "default/shop", service: "web.default.mesh", share: 0.666667 },
+  ]);
+});
