@@ -89,16 +89,23 @@ function valuesOf(range: SeriesRange, name?: string) {
   return values;
 }
 
-test("steps before the start are unknown, idle steps are zero, and the open step is left out", () => {
+test("steps before the start are unknown, idle steps are zero, and the open step has its rate so far", () => {
   minutes(5, { vm1: [call("vm1", "shop")] });
   minutes(5, {});
   minutes(2, { vm1: [call("vm1", "shop")] });
   const day = valuesOf("day", "shop");
-  expect(day.requestsPerSecond).toEqual([...Array(286).fill(null), 10, 0]);
-  expect(day.failedRatio.slice(-2)).toEqual([0, null]);
-  expect(day.p95Ms.slice(-2)).toEqual([7.0241, null]);
+  expect(day.requestsPerSecond).toEqual([...Array(285).fill(null), 10, 0, 10]);
+  expect(day.failedRatio.slice(-3)).toEqual([0, null, 0]);
+  expect(day.p95Ms.slice(-3)).toEqual([7.0241, null, 7.0241]);
   expect(valuesOf("hour", "shop").requestsPerSecond.slice(-4)).toEqual([0, 0, 10, 10]);
-  expect(valuesOf("day", "cart").requestsPerSecond.slice(-3)).toEqual([null, 0, 0]);
+  expect(valuesOf("day", "cart").requestsPerSecond.slice(-4)).toEqual([null, 0, 0, 0]);
+});
+
+test.each([5, 6, 7, 8, 9])("every range has the failures of minute %d once it ends", (minute) => {
+  minutes(minute, { vm1: [call("vm1", "shop")] });
+  minutes(1, { vm1: [call("vm1", "shop", { failed: 600 })] });
+  expect(valuesOf("hour", "shop").failedRatio.at(-1)).toBe(1);
+  expect(valuesOf("day", "shop").failedRatio.at(-1)).toBeCloseTo(1 / (minute - 4));
 });
 
 test("a request that both ends report counts once, and the mesh total merges histograms", () => {

@@ -144,7 +144,7 @@ export class TrafficSeries {
   }
 
   /**
-   * The state to persist, with every step that has ended. The result shares this object's arrays.
+   * The state to persist, with every minute that has ended. The result shares this object's arrays.
    */
   saved(): SavedSeries {
     for (const range of RANGES) this.#draft(range);
@@ -154,18 +154,19 @@ export class TrafficSeries {
   }
 
   /**
-   * Writes the steps that have ended but are not final, and returns the open step. Even under a
-   * flood of reads, it sums them only once per report interval.
+   * Writes the steps that are not final, up to the last complete minute, and returns the step after
+   * them. Even under a flood of reads, it sums them only once per report interval.
    */
   #draft(range: SeriesRange): number {
     const nowMs = this.#catchUp();
     const lagMs = this.#deps.hasOtherServers?.() ? SHARED_AFTER_MS : EDGE_REPORT_INTERVAL_MS;
-    const end = Math.floor((nowMs - lagMs) / RINGS[range].stepMs);
+    const untilMs = Math.floor((nowMs - lagMs) / MINUTE_MS) * MINUTE_MS;
+    const end = Math.ceil(untilMs / RINGS[range].stepMs);
     const [tick, facts] = [Math.floor(nowMs / EDGE_REPORT_INTERVAL_MS), this.#deps.facts()];
     const last = this.#drafted.get(range);
     if (last?.tick === tick && last.facts.deref() === facts) return end;
     this.#drafted.set(range, { tick, facts: new WeakRef(facts) });
-    for (let step = this.#next[range]; step < end; step++) this.#write(range, step);
+    for (let step = this.#next[range]; step < end; step++) this.#write(range, step, untilMs);
     return end;
   }
 
@@ -196,10 +197,10 @@ export class TrafficSeries {
       this.#partial = [...this.#partial, minute].slice(-PARTIAL_MAX);
   }
 
-  #write(range: SeriesRange, step: number): void {
-    const { stepMs } = RINGS[range];
-    const atMs = step * stepMs;
-    const sums = this.#sums(atMs / MINUTE_MS, (atMs + stepMs) / MINUTE_MS);
+  #write(range: SeriesRange, step: number, untilMs = Number.POSITIVE_INFINITY): void {
+    const atMs = step * RINGS[range].stepMs;
+    const overMs = Math.min(RINGS[range].stepMs, untilMs - atMs);
+    const sums = this.#sums(atMs / MINUTE_MS, (atMs + overMs) / MINUTE_MS);
     const slot = slotOf(range, step);
     const at = slot * MEASURES.length;
     this.#stamps[slot] = step;
@@ -216,9 +217,9 @@ export class TrafficSeries {
       const series = this.#services.get(host) ?? this.#admit(host, facts);
       if (series === undefined) continue;
       series.busyAtMs = Math.max(series.busyAtMs, atMs);
-      series.numbers.set(measuresOf(sum, stepMs), at);
+      series.numbers.set(measuresOf(sum, overMs), at);
     }
-    this.#mesh.numbers.set(measuresOf(total, stepMs), at);
+    this.#mesh.numbers.set(measuresOf(total, overMs), at);
   }
 
   /** The sums of the minutes [first, end), by service. */
@@ -270,8 +271,8 @@ function newSeries(): Series {
   return { numbers, busyAtMs: 0 };
 }
 
-function measuresOf(sum: Float64Array, stepMs: number): number[] {
-  const figures = figuresOf(sum, stepMs / 1_000);
+function measuresOf(sum: Float64Array, overMs: number): number[] {
+  const figures = figuresOf(sum, overMs / 1_000);
   const all = { ...figures, failedRatio: 1 - (figures.successRatio ?? Number.NaN) };
   return MEASURES.map((name) => all[name] ?? Number.NaN);
 }

@@ -23,7 +23,7 @@ export interface SeriesPage extends SeriesView {
 }
 
 export interface SeriesView {
-  /** The start of the first step. The unfinished step is left out. */
+  /** The start of the first step. The last step ends with the last complete minute. */
   readonly fromMs: number;
   readonly stepMs: number;
   /** When this server began to count. Earlier steps are null. */
