@@ -15,10 +15,12 @@ import { tryParseJson } from "#agent/base/format/json.ts";
 import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { keepAlive } from "#registry/hosts/sessions.ts";
+import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import { windowQuery } from "#registry/traffic/routes.ts";
 import { areEqualTexts, COOKIE_NAME, isSameOrigin } from "./csrf.ts";
 import type { OperatorSessions } from "./sessions.ts";
+import { liveGraph } from "./views/live-graph.ts";
 
 const LIVE_PATH = "/dashboard/live";
 export const LIVE_INTERVAL_MS = 2_000;
@@ -175,7 +177,7 @@ export class LiveFeed {
   }
 
   async #textOf(windowSeconds: number): Promise<string> {
-    const [{ graph, connected }, problems] = await Promise.all([
+    const [{ graph: whole, connected }, problems] = await Promise.all([
       this.#deps.graph(windowSeconds),
       this.#deps.problems(),
     ]);
@@ -183,6 +185,7 @@ export class LiveFeed {
     const hosts = latest?.facts.hostCount ?? 0;
     const mesh = { version: latest?.position.version ?? 0, hosts, connected };
     const rollouts = this.#deps.rollouts().slice(0, ROLLOUTS_LISTED_MAX);
+    const graph = liveGraph(whole, (latest?.facts ?? EMPTY_MESH_INDEX).services);
     return JSON.stringify({ graph, mesh, rollouts, problems } satisfies LiveView);
   }
 }

@@ -44,7 +44,7 @@ import {
 import { send } from "./view-routes.ts";
 import type { ChangeIndex } from "./views/change-index.ts";
 import { chartChanges } from "./views/changes-view.ts";
-import { serviceView } from "./views/service-view.ts";
+import { relatedLines, serviceView } from "./views/service-view.ts";
 
 const LOGIN_BYTES_MAX = 4_096;
 
@@ -162,7 +162,7 @@ async function serviceResponse(
     changes: (await changes.read()).changes,
   });
   if (view === undefined) return refuse(c, 404, "not_found", "there is no such service any more");
-  return c.json(view satisfies ServiceView);
+  return send(c, view satisfies ServiceView);
 }
 
 async function seriesResponse(
@@ -172,12 +172,14 @@ async function seriesResponse(
   const [range, service] = [c.req.query("range"), c.req.query("service") || undefined];
   if (range !== "hour" && range !== "day")
     return refuse(c, 400, "invalid_range", "range must be hour or day");
-  if (service !== undefined && !hub.latest?.facts.services.has(service))
+  const facts = hub.latest?.facts ?? EMPTY_MESH_INDEX;
+  const declared = service === undefined ? undefined : facts.services.get(service);
+  if (service !== undefined && declared === undefined)
     return refuse(c, 404, "not_found", "there is no such service any more");
   const view = series.view(range, service);
   return send(c, {
     ...view,
-    changes: await chartChanges(changes, view.fromMs),
+    changes: await chartChanges(changes, view.fromMs, declared && relatedLines(declared, facts)),
   } satisfies SeriesPage);
 }
 

@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { Page } from "playwright-core";
 import { ReportingMesh, sample } from "#test/support/server/reporting-mesh.ts";
-import { type Browser, openBrowser } from "#test/support/telemetry/browser.ts";
+import { type Browser, openBrowser, smallTexts } from "#test/support/telemetry/browser.ts";
 
 const TIMEOUT_MS = 60_000;
 
@@ -84,12 +84,12 @@ describe("dashboard with six services", () => {
     TIMEOUT_MS,
   );
 
-  test("a failing edge is red and is named in the status bar, its label, the warning list and the title", async () => {
+  test("a failing edge is red and is named in the status bar, its label, its tooltip and the title", async () => {
     const { page } = browser;
     expect(await textOf(page, ".sentence")).toBe("cart → orders is failing");
     expect(await page.title()).toBe("✕ cart → orders is failing");
-    expect(await textOf(page, ".problems li")).toContain(
-      "40 % failed, most by 503 UF (the endpoint could not be reached)",
+    expect(await page.textContent(".label[data-health=failing] title")).toContain(
+      "failed, most by 503 UF (the endpoint could not be reached)",
     );
     expect(await page.locator(".label[data-health=failing] text").textContent()).toBe(
       "✕ 40 % failed",
@@ -109,43 +109,48 @@ describe("dashboard with six services", () => {
     expect(
       await locks.evaluateAll((all) => all.map((one) => one.getAttribute("data-mtls")).sort()),
     ).toEqual(["all", "all", "all", "none"]);
+    await page.selectOption("[aria-label=Form]", "table");
     expect(await page.locator(".edges tbody tr").count()).toBe(4);
     expect(await page.locator('.edges [aria-label="plaintext"]').count()).toBe(1);
+    await page.selectOption("[aria-label=Form]", "drawing");
   });
 
   test("a service without traffic is listed instead of drawn", async () => {
     expect(await textOf(browser.page, ".quiet .chip")).toBe("idle");
   });
 
-  test("a click on a service shows its endpoints, policies and last changes; Escape goes back", async () => {
-    const { page } = browser;
-    await page.click('.cards g[aria-label^="orders"]');
-    await page.waitForSelector(".endpoints tbody tr");
-    const side = await textOf(page, ".side");
-    for (const part of [
-      "10.0.0.2:",
-      "connected",
-      "default/orders",
-      "apply Workload default/orders",
-      "CALLED BY",
-      "cart",
-      "plaintext",
-    ])
-      expect(side).toContain(part);
-    expect(await page.locator(".cards g.selected").count()).toBe(1);
-    expect(await page.locator(".cards g.dim").count()).toBe(2);
-    await page.keyboard.press("Escape");
-    await page.waitForSelector(".overview");
-    expect(await page.locator(".cards g.dim").count()).toBe(0);
-  });
+  test(
+    "pointing at a service dims all but its neighbours, and a click opens its page",
+    async () => {
+      const { page } = browser;
+      await page.hover('.cards g[aria-label^="orders"]');
+      expect(await page.locator(".cards g.dim").count()).toBe(2);
+      await page.click('.cards g[aria-label^="orders"]');
+      for (const [caption, ...parts] of [
+        ["Callers", "cart", "failed, most by 503 UF", "60.0 %"],
+        ["Upstreams", "ledger", "healthy"],
+        ["Endpoints", "10.0.0.2:", "connected"],
+        ["Policies and routes", "default/orders", "Workload"],
+        ["Last changes", "apply Workload default/orders"],
+      ]) {
+        const row = await textOf(page, `table:has(caption:text-is("${caption}")) tbody tr`);
+        for (const part of parts) expect(row).toContain(part);
+      }
+      expect(await textOf(page, ".summary .state")).toBe("failing");
+      await page.mouse.move(0, 0);
+      await page.goBack();
+      await page.waitForSelector(".cards g");
+      expect(await page.locator(".cards g.dim").count()).toBe(0);
+    },
+    TIMEOUT_MS,
+  );
 
   test("a service can be focused and opened with the keyboard", async () => {
     const { page } = browser;
     await page.focus('.cards g[aria-label^="page"]');
     await page.keyboard.press("Enter");
-    await page.waitForSelector(".detail");
-    expect(await textOf(page, ".detail h2")).toBe("page");
-    await page.keyboard.press("Escape");
+    expect(await textOf(page, "h1:focus")).toBe("page.default.mesh");
+    await page.goBack();
   });
 
   test("the graph pans by drag and keys, zooms by wheel and buttons, and fits again", async () => {
@@ -161,6 +166,9 @@ describe("dashboard with six services", () => {
     // A problem that begins or ends would change the banner's height, and so the graph's.
     const banner = page.locator(".problem-banner");
     await banner.evaluate(({ style }) => style.setProperty("display", "none"));
+    await page.evaluate(
+      "new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))",
+    );
     await page.click("[aria-label='Fit all']");
     const fitted = await view();
     const { x, y } = (await page.locator("svg.graph").boundingBox()) ?? { x: 0, y: 0 };
@@ -212,8 +220,8 @@ describe("dashboard with six services", () => {
     async () => {
       const { page } = browser;
       await mesh.steady({ web: [sample("page", "idle")] });
-      await page.waitForSelector('.cards g[aria-label^="idle: well"]');
-      expect(await page.locator(".quiet").isVisible()).toBe(false);
+      await page.waitForSelector('.cards g[aria-label^="idle: healthy"]');
+      expect(await page.locator(".quiet .chip").allInnerTexts()).not.toContain("idle");
     },
     TIMEOUT_MS,
   );
@@ -222,6 +230,8 @@ describe("dashboard with six services", () => {
     "a rollout's progress and rollback reason appear without a reload",
     async () => {
       const { page } = browser;
+      await page.click('.cards g[aria-label^="page"]');
+      await page.waitForSelector(".figures dd");
       expect(await page.locator(".rollouts").isVisible()).toBe(false);
       const spec = { from: { host: "page" }, to: { host: "idle" }, steps: [10] };
       const rollout = {
@@ -239,6 +249,8 @@ describe("dashboard with six services", () => {
       await page.waitForSelector(".rollouts li[data-health=failing]");
       const after = await textOf(page, ".rollouts li");
       for (const part of ["rolled_back, 0 %", "aborted by"]) expect(after).toContain(part);
+      await page.click("header nav a:text-is('Services')");
+      await page.waitForSelector(".services .rollouts li[data-health=failing]");
     },
     TIMEOUT_MS,
   );
@@ -314,7 +326,7 @@ test(
     await logIn(browser, mesh);
     expect(await browser.page.title()).toBe("✕ Error at TaskWorkload default/api");
     expect(await textOf(browser.page, ".problem-banner")).toContain("task <b>1 has no identity");
-    await browser.page.click("nav a:text('Hosts')");
+    await browser.page.click("header nav a:text('Hosts')");
     expect(await textOf(browser.page, ".remarks[data-health=failing]")).toBe(
       "TaskWorkload default/api: task <b>1 has no identity: no joined host has the address 10.0.0.9",
     );
@@ -332,6 +344,31 @@ test(
     await logIn(browser, mesh);
     expect(await textOf(browser.page, ".empty")).toContain("No service is declared yet");
     expect(await textOf(browser.page, ".sentence")).toBe("No traffic");
+    await browser.close();
+    await mesh.close();
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "an edge leaves the graph when its traffic ends, and when its service is deleted",
+  async () => {
+    const mesh = await ReportingMesh.start();
+    await mesh.declare("vm1", "web", "cart", "nightly", "old");
+    await mesh.join("vm1", "10.0.0.1", "web", "cart", "nightly", "old");
+    await mesh.report("vm1", [sample("web", "nightly", { requests: 3 })], 5_000);
+    await mesh.steady({ vm1: [sample("web", "cart"), sample("web", "old")] });
+    const browser = await openBrowser(mesh.registry);
+    const { page } = browser;
+    const cards = () => page.locator(".cards .name").allTextContents();
+    await logIn(browser, mesh);
+    expect(await cards()).toEqual(["cart", "old", "web"]);
+    await page.selectOption("[aria-label='Time window']", "900");
+    await page.waitForSelector(".cards .name:text-is('nightly')");
+    const path = "/v1/resources/ironmesh.dev%2Fv1/Workload/default/old?force=1";
+    expect((await mesh.request("DELETE", path)).status).toBe(200);
+    await page.waitForSelector(".cards .name:text('old')", { state: "detached" });
+    expect(await cards()).toEqual(["cart", "nightly", "web"]);
     await browser.close();
     await mesh.close();
   },
@@ -361,7 +398,7 @@ test(
 );
 
 test(
-  "the graph fits 100 services without overlap, and a selected one is readable",
+  "100 ungrouped services start readable, fit without overlap on request, and never have small text",
   async () => {
     const mesh = await ReportingMesh.start();
     const names = Array.from({ length: 100 }, (_, i) => `service-${i}`);
@@ -380,6 +417,17 @@ test(
     const browser = await openBrowser(mesh.registry);
     const { page } = browser;
     await logIn(browser, mesh);
+    expect(await page.locator(".cards g").count()).toBe(30);
+    await page.selectOption("[aria-label=Grouping]", "none");
+    await page.waitForSelector("text=Drag to see the rest");
+    expect(await smallTexts(page)).toEqual([]);
+    expect(await page.locator(".cards .name:visible").count()).toBe(100);
+    // A problem that begins would change the banner's height, and so the graph's.
+    await page
+      .locator(".problem-banner")
+      .evaluate(({ style }) => style.setProperty("display", "none"));
+    await page.click("[aria-label='Fit all']");
+    expect(await smallTexts(page)).toEqual([]);
     const boxes = await page.locator(".cards g .card").evaluateAll((all) =>
       all.map((one) => {
         const { left, top, right, bottom } = one.getBoundingClientRect();
@@ -399,11 +447,8 @@ test(
       expect(top).toBeGreaterThanOrEqual((stage?.y ?? 0) - 1);
       expect(bottom).toBeLessThanOrEqual((stage?.y ?? 0) + (stage?.height ?? 0) + 1);
     }
-    await page.click('.cards g[aria-label^="service-42:"]');
-    await page.waitForSelector(".detail");
-    const chosen = await page.locator(".cards g.selected .card").boundingBox();
-    expect(chosen?.width ?? 0).toBeGreaterThan(60);
-    expect(await page.locator(".label.near").count()).toBeGreaterThan(1);
+    await page.hover('.cards g[aria-label^="service-42:"]');
+    expect(await page.locator(".cards .name:visible").allTextContents()).toContain("service-42");
     expect(browser.errors.filter((text) => !text.includes("401"))).toEqual([]);
     await browser.close();
     await mesh.close();

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import type { ProposalView } from "#agent/api/operator/proposal.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
-import { crowdedCells, openBrowser } from "#test/support/telemetry/browser.ts";
+import { crowdedCells, openBrowser, openView } from "#test/support/telemetry/browser.ts";
 
 const DAY = { from: "2026-12-23T14:00:00.000Z", until: "2026-12-24T14:00:00.000Z" };
 const listener = (user: string, program: string, port: number, more: object = {}) => ({
@@ -61,7 +61,7 @@ test("the dashboard shows the CLI's proposal with its evidence, to operators onl
   await page.goto(`${mesh.registry.url}/`);
   await page.fill("#token", mesh.operatorToken);
   await page.click("button[type=submit]");
-  await page.click("nav a:text-is('Proposal')");
+  await openView(page, "Policies", "Proposal");
   const card = page.locator(".proposal article", { hasText: "postgresql:5432" });
   await card.waitFor();
   expect(await card.locator("td").allInnerTexts()).toEqual([

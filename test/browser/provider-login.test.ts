@@ -69,12 +69,12 @@ test(
 test(
   "a link to a view survives the redirect to the provider",
   async () => {
-    const link = `${mesh.registry.url}/dashboard/#/traffic?range=hour`;
+    const link = `${mesh.registry.url}/dashboard/#/services?range=day`;
     await page.context().clearCookies();
     await page.goto(link);
     await page.click("#provider");
     await fillForms("ann");
-    await page.waitForSelector("h1:text-is('Traffic')");
+    await page.waitForSelector("h1:text-is('Services')");
     expect(page.url()).toBe(link);
     await page.click("text=Log out");
     await page.waitForSelector("#provider");

@@ -14,7 +14,12 @@ import type { TokenRequest, TokenResponse } from "#agent/quota/messages.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { addAbsentHosts, route, viewedMesh } from "#test/support/server/dashboard-mesh.ts";
 import { type ReportingMesh, sample } from "#test/support/server/reporting-mesh.ts";
-import { type Browser, crowdedCells, openBrowser } from "#test/support/telemetry/browser.ts";
+import {
+  type Browser,
+  crowdedCells,
+  openBrowser,
+  openView,
+} from "#test/support/telemetry/browser.ts";
 
 const SCREENSHOTS = process.env["IRONMESH_SCREENSHOTS"];
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-records-"));
@@ -44,7 +49,7 @@ afterAll(async () => {
 });
 
 const main = () => page.locator("main");
-const open = (title: string) => page.click(`nav a:text-is("${title}")`);
+const open = (tab: string, view?: string) => openView(page, tab, view);
 const clickLink = (name: string | RegExp) => main().getByRole("link", { name }).first().click();
 const shows = (text: string) => main().getByText(text).filter({ visible: true }).first().waitFor();
 const column = (n: number) =>
@@ -94,7 +99,7 @@ test("hosts: a host with warnings comes first, and its URL survives a reload and
 });
 
 test("certificates: those that need attention come first", async () => {
-  await open("Certificates");
+  await open("Hosts", "Certificates");
   await shows("renewal overdue");
   expect((await column(5))[0]).not.toBe("valid");
   await checkView("certificates");
@@ -126,7 +131,7 @@ test("the search finds a policy by its name and a host by its address", async ()
 });
 
 test("explain: the URL holds the query without credentials, and the result matches the CLI's", async () => {
-  await open("Explain");
+  await open("Policies", "Explain");
   await page.click("main summary");
   const question = {
     from: "cart",
@@ -204,7 +209,7 @@ test("gateways: a host reports only on its own Workload, and problems come first
   }));
   mesh.agent("vm1").serve("gateways", () => ({ result }));
   await mesh.apply([workload("edge"), workload("ungranted")]);
-  await open("Gateways");
+  await open("Services", "Gateways");
   await shows("the listener has no routes");
   expect((await column(6)).map((text) => text.split("\n")[0])).toEqual([
     "no routes",

@@ -23,18 +23,21 @@ test("an edge with only denied requests shows no success rate and offers an expl
   await page.goto(`${mesh.registry.url}/`);
   await page.fill("#token", mesh.operatorToken);
   await page.click("button[type=submit]");
-  await page.waitForSelector(".problems li");
-  const [from, to, , success, refused] = await page.locator(".edges tbody td").allInnerTexts();
-  expect([from, to, success, refused]).toEqual(["cart", "orders", "–", "100 %"]);
-  await page.click(".problems button");
+  expect(await page.locator(".label[data-health=degraded] text").textContent()).toMatch(
+    /^\d+\.\d\/s · 100 % refused$/,
+  );
+  await page.click(".cards g[aria-label^=orders]");
+  const cell = (title: string) => page.innerText(`.edges tbody [data-title=${title}]`);
+  expect([await cell("Caller"), await cell("Success"), await cell("Refused")]).toEqual([
+    "cart",
+    "–",
+    "100 %",
+  ]);
   await page.click("text=Why refused?");
-  const why = page.locator(".calls .notes");
+  const why = page.locator(".edge-health .notes");
   await why.waitFor();
   expect(await why.innerText()).toContain(
     "meshctl explain --from cart.default.mesh --to orders.default.mesh",
-  );
-  expect(await page.locator(".label[data-health=degraded] text").textContent()).toMatch(
-    /^\d+\.\d\/s · 100 % refused$/,
   );
   await close();
   await mesh.close();

@@ -1,5 +1,5 @@
-// Tests every dashboard view in a real browser: light and dark, wide and on a phone, with 5 and
-// with 300 services. Also tests URLs, search, keyboard, charts and the scope of the graph. Full
+// Tests every dashboard view in a real browser: light and dark, wide and on a phone, with 5, 200
+// and 300 services. Also tests URLs, search, keyboard, charts and the scope of the graph. Full
 // tier, like dashboard.test.ts.
 // IRONMESH_SCREENSHOTS=DIRECTORY saves a picture of each view; `npm run docs:pictures` copies some
 // of them to docs/.
@@ -8,12 +8,24 @@ import axe from "axe-core";
 import type { Page } from "playwright-core";
 import type { ListResponse } from "#agent/api/operator/operator-api.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
-import { type Browser, crowdedCells, openBrowser } from "#test/support/telemetry/browser.ts";
-import { company, type Showcase, shop, slowCanary } from "#test/support/telemetry/showcase.ts";
+import {
+  type Browser,
+  crowdedCells,
+  openBrowser,
+  openView,
+  smallTexts,
+} from "#test/support/telemetry/browser.ts";
+import {
+  company,
+  flatCompany,
+  type Showcase,
+  shop,
+  slowCanary,
+} from "#test/support/telemetry/showcase.ts";
 
 const TIMEOUT_MS = 300_000;
 const DEAD = "https://127.0.0.1:1";
-const SCREENS = { wide: { width: 1360, height: 800 }, phone: { width: 375, height: 740 } };
+const SCREENS = { wide: { width: 1366, height: 768 }, phone: { width: 375, height: 740 } };
 
 let showcase: Showcase;
 let browser: Browser;
@@ -55,7 +67,7 @@ function serve(start: () => Promise<Showcase>): void {
 
 /**
  * Checks the current view in both themes and screen sizes. Returns axe-core violations, displayed
- * errors, crowded table cells and sideways scrolling.
+ * errors, crowded table cells, small text and sideways scrolling.
  */
 async function faultsOf(name: string): Promise<string[]> {
   const faults: string[] = [];
@@ -82,7 +94,7 @@ async function faultsOf(name: string): Promise<string[]> {
         ...[...document.querySelectorAll(".error:not(:empty)")].map((one) => one.textContent),
       ];
     })()`);
-    found.push(...(await crowdedCells(page)));
+    found.push(...(await crowdedCells(page)), ...(await smallTexts(page)));
     faults.push(...found.map((fault) => `${variant}: ${fault}`));
     if (directory !== undefined) await page.screenshot({ path: `${directory}/${variant}.png` });
   }
@@ -91,13 +103,17 @@ async function faultsOf(name: string): Promise<string[]> {
 
 async function visitEveryView(size: number): Promise<void> {
   const faults: string[] = [];
-  const titles = await page.locator("nav a").allInnerTexts();
-  expect(titles).toEqual(expect.arrayContaining(["Graph", "Traffic"]));
-  for (const title of titles.toReversed()) {
-    await page.click(`nav a:text-is("${title}")`);
-    await page.waitForSelector(`nav a[aria-current=page]:text-is("${title}")`);
-    expect(await page.locator("h1:focus").textContent()).toBe(title);
-    faults.push(...(await faultsOf(`${size}-${title.toLowerCase().replaceAll(" ", "-")}`)));
+  const tabs = await page.locator("header nav a").allInnerTexts();
+  expect(tabs).toEqual(["Graph", "Services", "Failures", "Policies", "Hosts", "Changes"]);
+  for (const tab of tabs.toReversed()) {
+    await openView(page, tab);
+    await page.waitForSelector(`header nav a[aria-current]:text-is("${tab}")`);
+    const views = await page.locator("main nav a").allInnerTexts();
+    for (const title of views.length === 0 ? [tab] : views) {
+      if (views.indexOf(title) > 0) await page.click(`main nav a:text-is("${title}")`);
+      await page.waitForSelector(`h1:focus:text-is("${title}")`);
+      faults.push(...(await faultsOf(`${size}-${title.toLowerCase()}`)));
+    }
   }
   expect(faults).toEqual([]);
   expect(browser.errors.filter((text) => !text.includes("401 (Unauthorized)"))).toEqual([]);
@@ -107,22 +123,20 @@ describe("a slow canary", () => {
   serve(slowCanary);
 
   test(
-    "the overview names the deepest slow edge, which leads to the version and the change",
+    "the table of edges starts with the deepest slow edge, which leads to the version and the change",
     async () => {
       expect(await page.innerText(".sentence")).toBe("cart → reviews and 1 more are slow");
-      expect(await page.locator(".problems .problem").allInnerTexts()).toEqual([
+      const faults = await faultsOf("canary-graph");
+      await page.selectOption("[aria-label=Form]", "table");
+      expect(await page.locator(".edges .problem").allInnerTexts()).toEqual([
         "p95 is 885 ms, usually 14 ms; this is the deepest slow edge",
         "p95 is 885 ms, usually 14 ms; the deepest slow edge is cart → reviews",
       ]);
-      const faults = await faultsOf("canary-graph");
-      await page.click(".problems button");
+      await page.click(".edges [data-title=To] a");
       await page.waitForSelector(
-        ".versions tr:has-text('v2'):has-text('10.0 %'):has-text('885 ms')",
+        "table:has(caption:text-is('Versions')) tr:has-text('v2'):has-text('10.0 %'):has-text('885 ms')",
       );
-      faults.push(...(await faultsOf("canary-service")));
-      await page.click("text=Charts, endpoints and routes");
       await page.waitForSelector("tr:has-text('10.0.0.1:8003'):has-text('v2'):has-text('885 ms')");
-      await page.selectOption("[aria-label=Range]", "hour");
       await page.locator(".change-mark[title*='Workload default/reviews-v2']").nth(2).waitFor();
       await page.click(".marked summary");
       faults.push(...(await faultsOf("canary-traffic")));
@@ -141,6 +155,30 @@ describe("5 services", () => {
   test("every view is accessible and fits its screen", () => visitEveryView(5), TIMEOUT_MS);
 
   test(
+    "a service's page shows an outage from two minutes ago, and the change before it",
+    async () => {
+      await page.goto(urlOf("#/"));
+      await page.click(".cards g[aria-label^='payments:']");
+      await page.waitForSelector(".service .problem-banner:has-text('default/payments')");
+      expect(await page.innerText("header")).not.toContain("Next:");
+      const errors = page.locator(".chart", { hasText: "Errors" });
+      await errors.locator("canvas").waitFor();
+      expect(await errors.locator(".notes").innerText()).toMatch(
+        /^Highest: failed \d\d(\.\d)? % at/,
+      );
+      expect(await errors.locator(".change-mark").count()).toBe(2);
+      await page.waitForSelector(
+        "tr:has-text('10.0.0.1:8003'):has-text('connected'):has-text('/s')",
+      );
+      expect(await faultsOf("5-service")).toEqual([]);
+      await errors.locator(".change-mark a").click();
+      await page.waitForSelector("main :text('payments-pool')");
+      expect(await address()).toStartWith("#/changes?version=");
+    },
+    TIMEOUT_MS,
+  );
+
+  test(
     "a view's URL survives a reload, Back and a login",
     async () => {
       await page.goto(urlOf("#/"));
@@ -150,11 +188,11 @@ describe("5 services", () => {
       expect(edge).toBe(
         "#/?window=300&edge=service/orders.default.mesh>service/payments.default.mesh>http",
       );
+      expect(await faultsOf("5-edge")).toEqual([]);
       await page.click(".detail h2 a:text-is('payments')");
-      await page.waitForSelector(".endpoints");
-      expect(await faultsOf("5-service")).toEqual([]);
       await page.reload();
-      await page.waitForSelector(".detail h2:text-is('payments')");
+      await page.waitForSelector("h1:text-is('payments.default.mesh')");
+      expect(await page.inputValue("[aria-label='Time window']")).toBe("300");
       await page.goBack();
       await page.waitForSelector(".detail h2:has-text('orders → payments')");
       await page.click("text=Log out");
@@ -193,11 +231,11 @@ describe("5 services", () => {
     async () => {
       await page.goto(urlOf("#/__proto__?%E0%A4%A"));
       await page.waitForSelector("h1:text-is('No such view')");
-      await page.goto(urlOf("#/?window=NaN&hops=1e9&group=__proto__&node=%3Cb%3Egone"));
+      await page.goto(urlOf("#/?window=NaN&hops=1e9&group=__proto__&edge=%3Cb%3Egone"));
       expect(await page.innerText(".missing .mono")).toBe("<b>gone");
       expect(await cards()).toHaveLength(5);
-      await page.goto(urlOf("#/traffic?service=gone"));
-      await page.waitForSelector(".error:text('no such service')");
+      await page.goto(urlOf("#/services?host=gone"));
+      await page.waitForSelector(".error:text('no such service'):visible");
     },
     TIMEOUT_MS,
   );
@@ -218,7 +256,7 @@ describe("5 services", () => {
       expect(await faultsOf("5-search")).toEqual([]);
       await page.keyboard.press("ArrowDown");
       await page.keyboard.press("Enter");
-      expect(await page.innerText(".detail h2")).toBe("catalog");
+      expect(await page.innerText("h1")).toBe("catalog.default.mesh");
       for (const [text, opened] of [
         ["10.0.0.1", "#/hosts?name=shop-1"],
         ["to-cart", "#/policies?resource=AuthorizationPolicy/default/to-cart"],
@@ -234,7 +272,7 @@ describe("5 services", () => {
   );
 
   test(
-    "the graph is one tab stop, arrows reach every service, and Escape returns the focus",
+    "the graph is one tab stop, arrows reach every service, and Escape closes an edge's panel",
     async () => {
       await page.goto(urlOf("#/"));
       await page.focus("[aria-label='Time window']");
@@ -249,8 +287,8 @@ describe("5 services", () => {
       expect([...reached]).toEqual(expect.arrayContaining(await cards()));
       expect(await page.locator(".cards [tabindex='0']").count()).toBe(1);
       await page.focus(".cards g[aria-label^='cart:']");
-      await page.keyboard.press("Enter");
-      expect(await focused()).toBe("Back to the overview");
+      await page.locator(".label[data-health=failing]").dispatchEvent("click");
+      expect(await focused()).toBe("Close the panel");
       await page.keyboard.press("Escape");
       expect(await focused()).toStartWith("cart:");
     },
@@ -260,7 +298,7 @@ describe("5 services", () => {
   test(
     "the charts show an outage from hours ago, and a zoom is stored in the URL",
     async () => {
-      await page.goto(urlOf("#/traffic?service=orders.default.mesh"));
+      await page.goto(urlOf("#/services?host=orders.default.mesh&range=day"));
       const errors = page.locator(".chart", { hasText: "Errors" });
       await errors.locator("canvas").waitFor();
       expect(await errors.locator(".notes").innerText()).toMatch(/^Highest: failed 20(\.\d)? % at/);
@@ -273,8 +311,8 @@ describe("5 services", () => {
       expect(await address()).toMatch(/&from=\d+&to=\d+$/);
       await page.reload();
       await errors.locator(".notes:text-is('None')").waitFor();
-      await page.click("summary");
-      expect(await page.locator("details tbody tr").count()).toBe(50);
+      await page.click(".values summary");
+      expect(await page.locator(".values tbody tr").count()).toBe(50);
     },
     TIMEOUT_MS,
   );
@@ -287,7 +325,7 @@ describe("5 services", () => {
         topic === "servers" ? [`["${DEAD}"]`] : [],
       );
       try {
-        for (const path of ["", "traffic", "hosts", "recordings", "refused"]) {
+        for (const path of ["", "services", "hosts", "recordings", "refused"]) {
           await page.goto(urlOf(`#/${path}`));
           const notice = page.getByText(`Data of the config server ${DEAD} is missing`);
           await page.getByRole("main").locator(notice).waitFor();
@@ -306,7 +344,7 @@ describe("5 services", () => {
   test(
     "pausing freezes the figures, and a blocked WebSocket is reported",
     async () => {
-      await page.goto(urlOf("#/traffic"));
+      await page.goto(urlOf("#/services"));
       await page.click("[aria-label='Pause updates']");
       await showcase.mesh.declare("shop-1", "late");
       const { version } = (await showcase.mesh.request<ListResponse>("GET", "/v1/resources")).body;
@@ -319,6 +357,29 @@ describe("5 services", () => {
       await page.reload();
       await page.waitForSelector(".sentence:text('a proxy drops WebSockets')");
       await page.waitForSelector(".chart canvas");
+    },
+    TIMEOUT_MS,
+  );
+});
+
+describe("200 services that nothing groups", () => {
+  serve(flatCompany);
+
+  test(
+    "a laptop shows the failing service and its callers readably, and the table has every edge",
+    async () => {
+      expect(await cards()).toEqual(expect.arrayContaining(["cart7", "orders2", "mail0", "web0"]));
+      expect(await page.innerText(".scope")).toStartWith("30 of 200 services.");
+      const faults = await faultsOf("200-graph");
+      const failing = await page.locator(".cards g[data-health=failing]").boundingBox();
+      expect(failing?.x).toBeWithin(0, SCREENS.wide.width - 100);
+      expect(failing?.y).toBeWithin(100, SCREENS.wide.height - 24);
+      await page.selectOption("[aria-label=Form]", "table");
+      expect(await page.innerText(".edges tbody [data-title=To]")).toBe("cart7");
+      faults.push(...(await faultsOf("200-table")));
+      await page.click("text=Show more");
+      expect(await page.locator(".edges tbody tr").count()).toBe(234);
+      expect(faults).toEqual([]);
     },
     TIMEOUT_MS,
   );
@@ -337,9 +398,10 @@ describe("300 services", () => {
       await page.click(".cards g[data-health=failing]");
       expect(await address()).toBe("#/?open=payments");
       await page.click(".cards g[data-health=failing]");
-      expect(await page.innerText(".detail h2")).toBe("payments-ledger");
+      expect(await page.innerText("h1")).toBe("payments-ledger.payments.mesh");
+      await page.mouse.move(0, 0);
       await page.goBack();
-      await page.waitForSelector(".overview");
+      await page.waitForSelector(".cards g");
       expect(await faultsOf("300-group")).toEqual([]);
     },
     TIMEOUT_MS,
@@ -361,11 +423,11 @@ describe("300 services", () => {
       expect(await cards()).toEqual(["payments-config", "payments-ledger"]);
       await page.fill("[role=combobox]", "orders-api.orders.mesh");
       await page.keyboard.press("Enter");
+      await page.click("text=Show in the graph");
       expect(await page.innerText(".scope")).toStartWith("Focus on orders-api. 6 of 300 services.");
-      await page.click(".actions a:text-is('Focus')");
       await page.selectOption("[aria-label='Distance from the focus']", "2");
       await page.reload();
-      await page.waitForSelector(".endpoints");
+      await page.waitForSelector(".cards g");
       expect(await cards()).toContain("search-api");
     },
     TIMEOUT_MS,
@@ -385,12 +447,12 @@ describe("300 services", () => {
   test(
     "a table's sort order and filter survive a reload",
     async () => {
-      await page.goto(urlOf("#/traffic"));
+      await page.goto(urlOf("#/services"));
       await page.click("th button:text-is('Success')");
       await page.click("th button:text-is('Success')");
       await page.fill("[aria-label='Filter services']", "ledger");
       await page.reload();
-      const names = page.locator(".traffic > .table tbody th");
+      const names = page.locator(".services > .table tbody th");
       await names.first().waitFor();
       expect(await names.count()).toBe(12);
       expect(await names.first().innerText()).toBe("payments-ledger");

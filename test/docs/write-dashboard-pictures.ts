@@ -9,7 +9,7 @@ const PICTURES = {
   views: {
     dashboard: "5-graph-wide-light",
     "dashboard-service": "5-service-wide-dark",
-    "dashboard-traffic": "5-traffic-wide-light",
+    "dashboard-services": "5-services-wide-light",
     "dashboard-groups": "300-graph-wide-light",
   },
   records: { "dashboard-change": "change" },
@@ -20,7 +20,10 @@ const directory = mkdtempSync(join(tmpdir(), "ironmesh-pictures-"));
 try {
   const files = Object.keys(PICTURES).map((name) => `./test/browser/${name}.test.ts`);
   const env = { ...process.env, IRONMESH_SCREENSHOTS: directory };
-  const { status } = spawnSync(process.execPath, ["test", ...files], { env, stdio: "inherit" });
+  const { status } = spawnSync(process.execPath, ["test", "--timeout=60000", ...files], {
+    env,
+    stdio: "inherit",
+  });
   if (status !== 0) throw new Error("the browser tests failed, so docs/ keeps its pictures");
   for (const [shown, taken] of Object.values(PICTURES).flatMap((some) => Object.entries(some)))
     copyFileSync(join(directory, `${taken}.png`), `docs/images/${shown}.png`);

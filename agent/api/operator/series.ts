@@ -19,7 +19,12 @@ export type Measure =
 /** GET /dashboard/series?range=hour|day&service=HOST. Without `service`: the whole mesh. */
 export interface SeriesPage extends SeriesView {
   /** The mesh's latest changes of resources since `fromMs`, newest first. */
-  readonly changes: readonly ChangeRow[];
+  readonly changes: readonly ChartChange[];
+}
+
+export interface ChartChange extends ChangeRow {
+  /** False: none of its resources applies to the requested service now. It may still be a cause. */
+  readonly isRelated: boolean;
 }
 
 export interface SeriesView {

@@ -183,8 +183,12 @@ export interface ServiceView {
     readonly protocol: string;
   }[];
   readonly endpoints: readonly EndpointView[];
-  /** Resources that route or protect its traffic, as `KIND NAMESPACE/NAME`. */
-  readonly policies: readonly { readonly kind: string; readonly title: string }[];
+  /** Resources that route or protect its traffic. `title` is `NAMESPACE/NAME`. */
+  readonly policies: readonly {
+    readonly kind: string;
+    readonly title: string;
+    readonly effect: string;
+  }[];
   /** Newest first. */
   readonly changes: readonly {
     readonly version: number;
@@ -195,7 +199,8 @@ export interface ServiceView {
 }
 
 export interface EndpointView {
-  readonly address: string;
+  /** `ADDRESS:PORT` for each port, as the breakdown names them. */
+  readonly addresses: readonly string[];
   readonly host: string;
   readonly workload: string;
   readonly version: string | undefined;

@@ -2,14 +2,15 @@
 // router that opens the view for the URL.
 
 import type { GraphView, LiveView } from "#agent/api/session/edges.ts";
-import { windowOf } from "./graph/graph-tools.ts";
-import { VIEWS } from "./navigation.ts";
+import { TABS, VIEWS } from "./navigation.ts";
 import { ProblemBanner } from "./problem-banner.ts";
 import { Search } from "./search.ts";
-import { addressOf, addressWith, currentAddress, link } from "./ui/address.ts";
+import { addressOf, currentAddress, link } from "./ui/address.ts";
 import { actionButton, h, setAttribute, setText, svg } from "./ui/dom.ts";
 import { hasTraffic, nameOf } from "./ui/format.ts";
+import { nodeAddress } from "./ui/parts.ts";
 import { LiveConnection, logOut, type Session } from "./ui/server.ts";
+import { windowOf } from "./ui/time-window.ts";
 import { emptyState, type Found, type View, type ViewKind } from "./ui/view.ts";
 
 const UNKNOWN_VIEW: ViewKind = {
@@ -32,12 +33,18 @@ export class Frame {
   readonly #pulse = h("span", { class: "pulse" });
   readonly #hosts = h("span", { class: "hosts" });
   readonly #version = h("span", { class: "version" });
-  readonly #links = new Map(VIEWS.map((kind) => [kind, link(addressOf(kind.path), kind.title)]));
+  readonly #links = new Map(
+    TABS.map((tab) => [tab, link(addressOf(tab.views[0].path), tab.title)]),
+  );
   readonly #heading = h("h1", { tabindex: -1 });
   readonly #banner = new ProblemBanner();
   readonly #main = h("main");
-  #open: { kind: ViewKind; view: View; closing: AbortController } | undefined;
+  #open:
+    | { kind: ViewKind; subject: string | undefined; view: View; closing: AbortController }
+    | undefined;
   #last: LiveView | undefined;
+  /** Differs from `#last` while the updates are paused. */
+  #newest: LiveView | undefined;
   #isPaused = false;
   #alarm: string | undefined;
 
@@ -53,7 +60,7 @@ export class Frame {
     });
     const toContent = (): void => this.#heading.focus();
     const skip = actionButton({ class: "skip" }, toContent, "Skip to the content");
-    const navigation = h("nav", { "aria-label": "Views" }, ...this.#links.values());
+    const navigation = h("nav", { "aria-label": "Tabs" }, ...this.#links.values());
     const header = h(
       "header",
       {},
@@ -71,7 +78,8 @@ export class Frame {
   route(): void {
     const { path, params } = currentAddress();
     const kind = VIEWS.find((one) => one.path === path) ?? UNKNOWN_VIEW;
-    if (kind === this.#open?.kind) {
+    const subject = kind.subjectOf?.(params);
+    if (kind === this.#open?.kind && subject === this.#open.subject) {
       this.#open.view.showParams?.(params);
       this.#subscribe();
       return;
@@ -79,19 +87,30 @@ export class Frame {
     const before = this.#open;
     before?.closing.abort();
     const closing = new AbortController();
-    const view = kind.open(closing.signal);
-    this.#open = { kind, view, closing };
-    for (const [one, element] of this.#links) element.ariaCurrent = one === kind ? "page" : null;
-    setText(this.#heading, kind.title);
+    const view = kind.open(closing.signal, subject);
+    this.#open = { kind, subject, view, closing };
+    for (const [{ views }, element] of this.#links)
+      element.ariaCurrent = views.includes(kind) ? "true" : null;
+    setText(this.#heading, subject ?? kind.title);
     this.#main.className = kind.about === undefined ? "full" : "view";
-    const about = kind.about === undefined ? [] : [h("p", { class: "about" }, kind.about)];
-    this.#main.replaceChildren(this.#heading, ...about, view.element);
+    const intro =
+      kind.about === undefined || subject !== undefined
+        ? []
+        : [siblingLinks(kind), h("p", { class: "about" }, kind.about)];
+    this.#main.replaceChildren(h("div", { class: "intro" }, this.#heading, ...intro), view.element);
     this.#main.scrollTop = 0;
     // Screen readers announce the new view when its heading takes the focus.
     if (before !== undefined) this.#heading.focus({ preventScroll: true });
     this.#showTitle();
     view.showParams?.(params);
+    this.#showProblems();
     this.#showLive();
+  }
+
+  #showProblems(): void {
+    if (this.#newest === undefined) return;
+    const shown = this.#open?.view.showProblems?.(this.#newest) ?? [];
+    this.#banner.show(this.#newest.problems.filter((problem) => !shown.includes(problem)));
   }
 
   /** A hidden tab updates only its title. */
@@ -106,12 +125,11 @@ export class Frame {
   }
 
   #known(): Found[] {
-    const isOnGraph = currentAddress().path === "";
     const nodes = (this.#last?.graph.nodes ?? []).map(({ id, name, kind, namespace }) => ({
       name,
       kind: namespace === "" ? `${kind} in the graph` : `${kind} in ${namespace}`,
       also: id.slice(id.indexOf("/") + 1),
-      href: isOnGraph ? addressWith({ node: id, edge: undefined }) : addressOf("", { node: id }),
+      href: nodeAddress(id),
     }));
     const views = VIEWS.map(({ title, path }) => ({
       name: title,
@@ -192,7 +210,8 @@ export class Frame {
     setText(this.#hosts, `${mesh.connected}/${mesh.hosts} hosts`);
     setText(this.#version, `, version ${mesh.version}`);
     setAttribute(this.#pulse, "data-health", mesh.connected < mesh.hosts ? "degraded" : "ok");
-    this.#banner.show(view.problems);
+    this.#newest = view;
+    this.#showProblems();
     const { text, health } = summaryOf(view);
     if (graph.notes.missing === undefined) this.#setSummary(text, health);
     else
@@ -211,7 +230,7 @@ export class Frame {
    */
   #showTitle(): void {
     const { path, title } = this.#open?.kind ?? UNKNOWN_VIEW;
-    const plain = `${this.#alarm === undefined ? "" : "✕ "}${title} · Ironmesh`;
+    const plain = `${this.#alarm === undefined ? "" : "✕ "}${this.#open?.subject ?? title} · Ironmesh`;
     document.title = path === "" ? (this.#alarm ?? plain) : plain;
   }
 
@@ -222,6 +241,16 @@ export class Frame {
     this.#setSummary(isBlocked ? blocked : unreachable, "degraded");
     setAttribute(this.#pulse, "data-health", "failing");
   }
+}
+
+/** Links to the views of the same tab, if it has several. */
+function siblingLinks(kind: ViewKind): HTMLElement | undefined {
+  const tab = TABS.find(({ views }) => views.includes(kind));
+  if (tab === undefined || tab.views.length === 1) return undefined;
+  const links = tab.views.map((view) =>
+    h("a", { href: addressOf(view.path), "aria-current": view === kind && "page" }, view.title),
+  );
+  return h("nav", { "aria-label": `Views of ${tab.title}` }, ...links);
 }
 
 /** An error overrides the graph, from which the affected traffic may be absent. */

@@ -1,4 +1,4 @@
-// The dashboard's views, in navigation order. The browser tests visit every one.
+// The dashboard's tabs and views, in navigation order. The browser tests visit every one.
 
 import { GRAPH } from "./graph/graph-view.ts";
 import type { ViewKind } from "./ui/view.ts";
@@ -12,20 +12,22 @@ import { PROPOSAL } from "./views/proposal.ts";
 import { QUOTAS } from "./views/quotas.ts";
 import { RECORDINGS } from "./views/recordings.ts";
 import { REFUSED } from "./views/refused.ts";
-import { TRAFFIC } from "./views/traffic-view.ts";
+import { SERVICES } from "./views/services.ts";
 
-export const VIEWS: readonly ViewKind[] = [
-  GRAPH,
-  TRAFFIC,
-  RECORDINGS,
-  REFUSED,
-  HOSTS,
-  GATEWAYS,
-  POLICIES,
-  QUOTAS,
-  EXPLAIN,
-  CERTIFICATES,
-  CHANGES,
-  // The proposal stays last: it matters only while a mesh is being adopted.
-  PROPOSAL,
+export interface Tab {
+  readonly title: string;
+  /** The tab opens the first view. Each view links to the others, beside its heading. */
+  readonly views: readonly [ViewKind, ...ViewKind[]];
+}
+
+/** At most six. A new view joins the tab of its subject. */
+export const TABS: readonly Tab[] = [
+  { title: "Graph", views: [GRAPH] },
+  { title: "Services", views: [SERVICES, GATEWAYS] },
+  { title: "Failures", views: [RECORDINGS, REFUSED] },
+  { title: "Policies", views: [POLICIES, EXPLAIN, QUOTAS, PROPOSAL] },
+  { title: "Hosts", views: [HOSTS, CERTIFICATES] },
+  { title: "Changes", views: [CHANGES] },
 ];
+
+export const VIEWS: readonly ViewKind[] = TABS.flatMap(({ views }) => views);

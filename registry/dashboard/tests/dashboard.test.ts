@@ -3,6 +3,7 @@
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from "bun:test";
 import { request } from "node:https";
 import { WebSocket } from "ws";
+import type { SeriesPage } from "#agent/api/operator/series.ts";
 import type { LiveView, ServiceView } from "#agent/api/session/edges.ts";
 import { CONTENT_SECURITY_POLICY } from "#registry/dashboard/csrf.ts";
 import { SESSION_IDLE_MS, SESSION_LIFETIME_MS } from "#registry/dashboard/sessions.ts";
@@ -406,6 +407,26 @@ describe("a service", () => {
     expect(view.changes.map(({ action }) => action)).not.toContain(
       "apply AuthorizationPolicy default/others",
     );
+  });
+
+  test("lists policies of every kind, and its charts tell its changes from the others", async () => {
+    const policy = (app: string) => ({
+      apiVersion: "security.istio.io/v1",
+      kind: "RequestAuthentication",
+      metadata: { name: `jwt-${app}` },
+      spec: { selector: { matchLabels: { app } } },
+    });
+    for (const app of ["shop", "web"]) await mesh.apply([policy(app)]);
+    const { cookie } = await loggedIn();
+    const read = async <T>(path: string): Promise<T> =>
+      JSON.parse((await send("GET", `/dashboard/${path}=shop.default.mesh`, { cookie })).text);
+    const titles = (await read<ServiceView>("service?host")).policies.map(({ title }) => title);
+    expect(titles.filter((title) => title.includes("jwt"))).toEqual(["default/jwt-shop"]);
+    const { changes } = await read<SeriesPage>("series?range=day&service");
+    expect(changes.slice(0, 2)).toMatchObject([
+      { lines: ["apply RequestAuthentication default/jwt-web"], isRelated: false },
+      { lines: ["apply RequestAuthentication default/jwt-shop"], isRelated: true },
+    ]);
   });
 
   test("that denies a client explains why, as `meshctl explain` does", async () => {

@@ -2,12 +2,8 @@
 // diffs and undo command.
 
 import type { LoggedRecord } from "#agent/api/operator/audit.ts";
-import type {
-  ChangePage,
-  ChangeRow,
-  ChangesPage,
-  ResourceDiff,
-} from "#agent/api/operator/page-views.ts";
+import type { ChangePage, ChangesPage, ResourceDiff } from "#agent/api/operator/page-views.ts";
+import type { ChartChange } from "#agent/api/operator/series.ts";
 import { titleOf } from "#agent/api/resource.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { lineDiff } from "#agent/base/format/line-diff.ts";
@@ -80,8 +76,13 @@ export async function changesPage(
 /**
  * The changes that the charts mark, newest first: written resources and the steps of Rollouts since
  * `fromMs`. Workloads that change without an operator are left out, because autoscaling is frequent.
+ * `isRelated` selects the audit lines about the charts' service, which then come first.
  */
-export async function chartChanges(index: ChangeIndex, fromMs: number): Promise<ChangeRow[]> {
+export async function chartChanges(
+  index: ChangeIndex,
+  fromMs: number,
+  isRelated: (line: string) => boolean = () => true,
+): Promise<ChartChange[]> {
   return (await index.read()).changes
     .values()
     .filter(({ atMs }) => atMs >= fromMs)
@@ -89,7 +90,12 @@ export async function chartChanges(index: ChangeIndex, fromMs: number): Promise<
       const isMarked = (line: string): boolean =>
         line.startsWith("Rollout ") ||
         (RESOURCE_LINE.test(line) && !(isRoutine(one.auditClass) && line.includes(" Workload")));
-      return changeRow(one, one.lines.filter(isMarked));
+      const marked = one.lines.filter(isMarked);
+      const related = marked.filter(isRelated);
+      return {
+        ...changeRow(one, related.length > 0 ? related : marked),
+        isRelated: related.length > 0,
+      };
     })
     .filter(({ lines }) => lines.length > 0)
     .take(CHART_CHANGES_MAX)

@@ -1,6 +1,7 @@
 // Builds the dashboard's data for one service: its endpoints, the routes and policies that apply to
 // it, and their recent changes.
 
+import { kindOf } from "#agent/api/kinds.ts";
 import {
   readAuthorizationPolicy,
   readDestinationRule,
@@ -19,6 +20,7 @@ import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import type { IndexedChange } from "./change-index.ts";
 import { matchedOf } from "./policies-view.ts";
+import { effectOf } from "./resource-text.ts";
 
 const CHANGES_MAX = 10;
 
@@ -43,10 +45,11 @@ export function serviceView(facts: MeshIndex, query: ServiceQuery): ServiceView 
     ports,
     endpoints: endpointsOf(service, facts, query.connectedHosts),
     policies: concerned.map((document) => ({
-      kind: document.kind,
+      kind: kindOf(document),
+      effect: effectOf(document),
       title: `${document.metadata.namespace}/${document.metadata.name}`,
     })),
-    changes: changesOf(service, concerned, query.changes),
+    changes: changesOf(relatedLines(service, facts, concerned), query.changes),
   };
 }
 
@@ -59,7 +62,8 @@ function endpointsOf(
     const { address, workload, namespace, labels, hasAgent, ports } = endpoint;
     const at = address.includes(":") ? `[${address}]` : address;
     return {
-      address: ports.map(({ targetPort }) => `${at}:${targetPort}`).join(", ") || address,
+      addresses:
+        ports.length === 0 ? [address] : ports.map(({ targetPort }) => `${at}:${targetPort}`),
       host: endpoint.host,
       workload: `${namespace}/${workload}`,
       version: labels["version"],
@@ -93,8 +97,8 @@ function concerning(
     );
   const workloadNames = new Set(backing.map(({ namespace, name }) => `${namespace}/${name}`));
   const reaches = (document: ResourceDocument): boolean => {
-    const { workloads = [] } = matchedOf(facts).reach.of(document) ?? {};
-    return workloads.some((one) => workloadNames.has(one));
+    const { workloads = [], services = [] } = matchedOf(facts).reach.of(document) ?? {};
+    return services.includes(host) || workloads.some((one) => workloadNames.has(one));
   };
   return (document) => {
     const { namespace } = document.metadata;
@@ -119,28 +123,36 @@ function concerning(
         return selects(namespace, matchLabels ?? {}) && (!matchLabels || reaches(document));
       }
       default:
-        return false;
+        return reaches(document);
     }
   };
 }
 
 /**
- * Recent changes to the resources that apply. A deleted resource cannot be matched, so rules with
- * the service's name are always included.
+ * Returns a predicate for the audit lines about the resources that apply to a service. A deleted
+ * resource cannot be matched, so every resource with the service's name is included.
  */
+export function relatedLines(
+  service: CatalogService,
+  facts: MeshIndex,
+  concerned = facts.resources.filter(concerning(service, facts)),
+): (line: string) => boolean {
+  const titles = new Set(concerned.map(titleOf));
+  return (line) => {
+    const [, kind, name] = /^(?:apply |delete )?([A-Z]\w*) ([^\s:]+)/.exec(line) ?? [];
+    return titles.has(`${kind} ${name}`) || name === `${service.namespace}/${service.name}`;
+  };
+}
+
 function changesOf(
-  { name, namespace }: CatalogService,
-  concerned: readonly ResourceDocument[],
+  isRelated: (line: string) => boolean,
   changes: readonly IndexedChange[],
 ): ServiceView["changes"] {
-  const titles = new Set(concerned.map(titleOf));
-  for (const kind of ["VirtualService", "DestinationRule", "Workload"])
-    titles.add(`${kind} ${namespace}/${name}`);
   return changes
     .values()
     .flatMap(({ version, atMs, user, lines }) =>
       lines
-        .filter((what) => titles.has(what.slice(what.indexOf(" ") + 1)))
+        .filter(isRelated)
         .map((action) => ({ version, atMs, user, action }))
         .reverse(),
     )

@@ -41,6 +41,19 @@ export const crowdedCells = (page: Page): Promise<string[]> =>
     });
   }`);
 
+/** Opens a tab of the dashboard, and then one of its views. */
+export async function openView(page: Page, tab: string, view?: string): Promise<void> {
+  await page.click(`header nav a:text-is("${tab}")`);
+  if (view !== undefined) await page.click(`main nav a:text-is("${view}")`);
+}
+
+/** Returns the graph's visible texts that are smaller than 11 pixels on the screen. */
+export const smallTexts = (page: Page): Promise<string[]> =>
+  page.evaluate(`[...document.querySelectorAll("svg.graph text")]
+    .filter((text) => getComputedStyle(text).visibility === "visible" && text.textContent !== "")
+    .filter((text) => parseFloat(getComputedStyle(text).fontSize) * text.getScreenCTM().a < 11)
+    .map((text) => "small text: " + text.textContent)`);
+
 export async function openBrowser(
   server: ServerAddress,
   appearance: {

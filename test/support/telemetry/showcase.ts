@@ -1,4 +1,4 @@
-// Meshes for the browser tests and the documentation's pictures: a shop of 5 services, a company of 300, and a slow canary.
+// Meshes for the browser tests and the documentation's pictures: a shop of 5 services, companies of 200 and 300, and a slow canary.
 // The server is real; the traffic is made up and reported over real sessions.
 
 import type { DecisionRecord } from "#agent/api/messages/decision.ts";
@@ -25,7 +25,7 @@ interface Call {
   readonly from: string;
   readonly to: string;
   readonly perSecond: number;
-  readonly trouble?: "failing" | "refused" | "plaintext";
+  readonly trouble?: "failing" | "refused" | "plaintext" | "idle";
 }
 
 export interface Showcase {
@@ -33,13 +33,17 @@ export interface Showcase {
   close(): Promise<void>;
 }
 
-/** The shop, with 11 hours of history and one outage 6 hours ago. */
+/** The outage of the `failing` edges began this many minutes ago, after a change. */
+const OUTAGE_MINUTES = 2;
+
+/** The shop, with 11 hours of history and an earlier outage 6 hours ago. */
 export function shop(): Promise<Showcase> {
   const calls: Call[] = [
     { from: "default/web", to: "default/cart", perSecond: 42 },
     { from: "default/web", to: "default/catalog", perSecond: 120 },
     { from: "default/web", to: "default/payments", perSecond: 2, trouble: "refused" },
     { from: "default/cart", to: "default/catalog", perSecond: 18, trouble: "plaintext" },
+    { from: "default/web", to: "default/orders", perSecond: 1, trouble: "idle" },
     { from: "default/cart", to: "default/orders", perSecond: 12 },
     { from: "default/orders", to: "default/payments", perSecond: 9, trouble: "failing" },
   ];
@@ -114,6 +118,20 @@ export function company(): Promise<Showcase> {
   return start(calls, 15);
 }
 
+/** 200 services that share a namespace and no prefix, so that nothing groups them. `cart7` fails. */
+export function flatCompany(): Promise<Showcase> {
+  const teams = TEAMS.split(" ");
+  const at = (i: number): string => `default/${teams[i % 12]}${Math.floor(i / 12)}`;
+  const calls = Array.from({ length: 199 }, (_, i) => i + 1).flatMap((i): Call[] => {
+    const call = { from: at(Math.floor((i - 1) / 3)), to: at(i), perSecond: 2 + ((i * 7) % 30) };
+    return [
+      call.to === "default/cart7" ? { ...call, trouble: "failing" } : call,
+      ...(i % 5 === 0 && i > 20 ? [{ ...call, from: at(Math.floor(i / 3) - 4) }] : []),
+    ];
+  });
+  return start(calls, 15);
+}
+
 async function start(calls: readonly Call[], minutes: number): Promise<Showcase> {
   const mesh = await ReportingMesh.start();
   const names = [...new Set(calls.flatMap(({ from, to }) => [from, to]))];
@@ -128,15 +146,28 @@ async function start(calls: readonly Call[], minutes: number): Promise<Showcase>
       return { result: { lines: found.map((call) => JSON.stringify(call)) } };
     });
   }
+  const addressOf = (name: string): string =>
+    `10.0.0.${[...hosts.keys()].indexOf(hostOf(name)) + 1}`;
   const report = async (minutesAgo: number, overMs: number): Promise<void> => {
-    for (const [host, own] of Map.groupBy(calls, ({ from }) => hostOf(from)))
-      await mesh.report(
-        host,
-        own.map((call) => sampleOf(call, minutesAgo, overMs)),
-        overMs,
+    const active = calls.filter(({ trouble }) => trouble !== "idle" || minutesAgo > 20);
+    for (const [host, own] of Map.groupBy(active, ({ from }) => hostOf(from))) {
+      const edges = own.map((call) => sampleOf(call, minutesAgo, overMs));
+      const rows = edges.map((edge, i) =>
+        rowSample(
+          edge,
+          "endpoint",
+          `${addressOf(own[i]?.to ?? "")}:${8_000 + names.indexOf(own[i]?.to ?? "")}`,
+        ),
       );
+      await mesh.report(host, edges, overMs, rows);
+    }
   };
   for (let ago = minutes; ago > 0; ago--) {
+    if (ago === 12) await mesh.apply([poolLimitOf(calls[0]?.to ?? "")]);
+    if (ago === OUTAGE_MINUTES)
+      await mesh.apply(
+        calls.filter(({ trouble }) => trouble === "failing").map(({ to }) => poolLimitOf(to)),
+      );
     mesh.pass(MINUTE_MS);
     await report(ago, MINUTE_MS);
   }
@@ -166,6 +197,16 @@ function workloadOf(title: string, i: number) {
     kind: "Workload",
     metadata: { name, namespace, labels: { app: name, version: "v1" } },
     spec: { hosts: [hostOf(title)], serviceAccount: name, process: { uid: 30_000 + i }, services },
+  };
+}
+
+function poolLimitOf(title: string) {
+  const [namespace, host] = title.split("/");
+  return {
+    apiVersion: "networking.istio.io/v1",
+    kind: "DestinationRule",
+    metadata: { name: `${host}-pool`, namespace },
+    spec: { host, trafficPolicy: { connectionPool: { tcp: { connectTimeout: "50ms" } } } },
   };
 }
 
@@ -250,7 +291,7 @@ function sampleOf(call: Call, minutesAgo: number, overMs: number): EdgeSample {
     0.65 + 0.35 * Math.cos(minutesAgo / 200) + 0.02 * Math.sin(Math.floor(minutesAgo / 5) ** 2);
   const requests = Math.round((call.perSecond * load * overMs) / 1_000);
   const isOutage = Math.abs(minutesAgo - 360) < 12;
-  const isFailing = isOutage || (call.trouble === "failing" && minutesAgo < 25);
+  const isFailing = isOutage || (call.trouble === "failing" && minutesAgo <= OUTAGE_MINUTES);
   const failed = isFailing ? Math.round(requests * 0.2) : 0;
   const refused = call.trouble === "refused" && minutesAgo < 90 ? requests - failed : 0;
   const slow = Math.round(requests * (isFailing ? 0.12 : 0.06 + 0.05 * load));

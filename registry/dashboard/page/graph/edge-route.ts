@@ -12,6 +12,9 @@ export interface Size {
   readonly height: number;
 }
 
+/** A rectangle, by its centre. */
+export type Box = Point & Size;
+
 /** Cubic Bézier curves: the start, and then two control points and an end for each curve. */
 export type Line = readonly Point[];
 
@@ -114,6 +117,14 @@ function smoothed(points: readonly Point[]): Line {
       to,
     ];
   });
+}
+
+/** The point that has half of the line's curves on each side. */
+export function middleOf(line: Line): Point {
+  const at = (line.length - 1) / 2;
+  if (Number.isInteger(at)) return line[at] as Point;
+  const [a, b, c, d] = line.slice(at - 1.5, at + 2.5) as [Point, Point, Point, Point];
+  return { x: (a.x + 3 * (b.x + c.x) + d.x) / 8, y: (a.y + 3 * (b.y + c.y) + d.y) / 8 };
 }
 
 /** For the attribute `d` of an SVG path. */

@@ -8,6 +8,7 @@ import {
   hasTraffic,
   nameOf,
   rateText,
+  shortened,
   shortenedName,
 } from "#registry/dashboard/page/ui/format.ts";
 import type { Point } from "./edge-route.ts";
@@ -26,32 +27,28 @@ export interface DrawnNode {
   update(node: NodeView, isCalling: boolean, members?: readonly NodeView[]): void;
 }
 
-export function drawNode(
-  node: NodeView,
-  { x, y }: Point,
-  { card, isCompact: isCrowded }: Layout,
-): DrawnNode {
+export function drawNode(node: NodeView, { x, y }: Point, { card, detail }: Layout): DrawnNode {
   const { width, height } = card;
-  const [left, top, baseline] = [x - width / 2, y - height / 2, isCrowded ? 24 : 27];
-  const sub = svg("text", { class: "sub", x: left + 18, y: top + 48, "aria-hidden": "true" });
-  const sign = svg("text", { class: "sign", x: width - 10, y: baseline, "text-anchor": "end" });
+  const [left, top, baseline] = [x - width / 2, y - height / 2, detail === "names" ? 16.5 : 21];
+  const sub = svg("text", { class: "sub", x: left + 14, y: top + 39, "aria-hidden": "true" });
+  const sign = svg("text", { class: "sign", x: width - 8, y: baseline, "text-anchor": "end" });
   const title = svg("title");
-  const box = { width, height, rx: isCrowded ? 9 : 12 };
+  const box = { width, height, rx: detail === "names" ? 6 : 10 };
   const element = svg(
     "g",
     { transform: `translate(${left} ${top})`, tabindex: -1, role: "button" },
     title,
-    node.id.startsWith(GROUP) ? svg("rect", { class: "pile", x: 5, y: 5, ...box }) : undefined,
+    node.id.startsWith(GROUP) ? svg("rect", { class: "pile", x: 3, y: 3, ...box }) : undefined,
     svg("rect", { class: "card", ...box }),
     svg("rect", { class: "stripe", y: height / 5, width: 4, height: 0.6 * height, rx: 2 }),
-    svg("text", { class: "name", x: 18, y: baseline }, shortenedName(nameOf(node), NAME_CHARS_MAX)),
+    svg("text", { class: "name", x: 14, y: baseline }, shortenedName(nameOf(node), NAME_CHARS_MAX)),
     sign,
   );
   const update: DrawnNode["update"] = (now, isCalling, members) => {
     const figures = members ? groupLine(now, members) : figuresLine(now, isCalling);
     setAttribute(element, "data-health", now.health);
     setAttribute(element, "data-kind", now.kind);
-    setText(sub, figures);
+    setText(sub, shortened(figures, FIGURES_CHARS_MAX));
     setText(sign, SIGNS[now.health]);
     setAttribute(element, "aria-label", `${nameOf(now)}: ${HEALTH_LABELS[now.health]}, ${figures}`);
     setText(title, `${now.name}${now.namespace === "" ? "" : `.${now.namespace}`}\n${figures}`);
@@ -59,6 +56,7 @@ export function drawNode(
   return { element, sub, update };
 }
 
+const FIGURES_CHARS_MAX = 24;
 const SIGNS = { ok: "", degraded: "!", failing: "✕", idle: "" } as const;
 
 const groupLine = ({ figures, health }: NodeView, members: readonly NodeView[]): string => {
@@ -67,14 +65,15 @@ const groupLine = ({ figures, health }: NodeView, members: readonly NodeView[]):
 };
 
 const figuresLine = (node: NodeView, isCalling: boolean): string => {
-  const { figures, health, versions } = node;
-  const versionsText = versions.length > 1 ? ` · ${versions.length} versions` : "";
+  const { figures, health } = node;
   if (!hasTraffic(node))
     return node.kind === "host" || node.kind === "external"
       ? KIND_WORDS[node.kind]
-      : `${isCalling ? "only calls others" : "no traffic"}${versionsText}`;
+      : isCalling
+        ? "only calls others"
+        : "no traffic";
   // The card has space for only one of the two ratios.
   const hidden = health === "failing" ? { refusedRatio: 0 } : { successRatio: undefined };
-  return `${figuresText(figures.refusedRatio ? { ...figures, ...hidden } : figures)}${versionsText}`;
+  return figuresText(figures.refusedRatio ? { ...figures, ...hidden } : figures);
 };
-const KIND_WORDS = { host: "processes outside workloads", external: "outside the mesh" } as const;
+const KIND_WORDS = { host: "outside any workload", external: "outside the mesh" } as const;

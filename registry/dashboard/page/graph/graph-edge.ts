@@ -10,15 +10,15 @@ import {
   outcomeText,
   rateText,
   refusedText,
-  shortened,
   successText,
 } from "#registry/dashboard/page/ui/format.ts";
 import { lock } from "#registry/dashboard/page/ui/lock.ts";
-import { type Line, pathOf } from "./edge-route.ts";
+import { type Box, type Line, pathOf } from "./edge-route.ts";
 import { type Layout, PILL } from "./layout.ts";
 
 export interface DrawnEdge {
-  update(edge: EdgeView): void;
+  /** Returns the area of the label. */
+  update(edge: EdgeView): Box;
   readonly element: SVGGElement;
   readonly line: SVGGElement;
 }
@@ -28,41 +28,58 @@ export function drawEdge(edge: EdgeView, layout: Layout): DrawnEdge | undefined 
   if (placed === undefined) return undefined;
   const path = pathOf(placed.line);
   const stroke = svg("path", { class: "stroke", d: path });
-  const title = svg("title");
+  const [title, lineTitle] = [svg("title"), svg("title")];
   const line = svg(
     "g",
     { class: "line" },
+    lineTitle,
     svg("path", { class: "reach", d: path }),
     stroke,
     svg("path", { class: "head", d: headAt(placed.line) }),
   );
-  const labelText = svg("text", { x: 12, y: 4, "text-anchor": "middle" });
-  const { width, height } = PILL;
+  const labelText = svg("text", { y: 4, "text-anchor": "middle" });
+  const { height } = PILL;
+  const pill = svg("rect", { y: -height / 2, height, rx: height / 2 });
   const key = lock();
-  key.element.setAttribute("transform", `translate(${-width / 2 + 8} -7)`);
   const element = svg(
     "g",
     { class: "label", transform: `translate(${placed.label.x} ${placed.label.y})` },
     title,
-    svg("rect", { x: -width / 2, y: -height / 2, width, height, rx: height / 2 }),
+    pill,
     key.element,
     labelText,
   );
-  const update = (now: EdgeView): void => {
+  const update = (now: EdgeView): Box => {
     for (const one of [line, element]) setAttribute(one, "data-health", now.health);
     setAttribute(stroke, "stroke-width", thickness(now).toFixed(1));
-    key.show(now.mtls);
-    setText(labelText, labelOf(now));
-    setText(title, tooltipOf(now));
+    const text = layout.detail === "labels" ? labelOf(now) : shortLabelOf(now);
+    // A short label has a lock only as a warning.
+    const hasLock = layout.detail === "labels" || now.mtls === "none" || now.mtls === "some";
+    const width = Math.min(PILL.width, (hasLock ? 32 : 14) + 7 * text.length);
+    key.show(hasLock ? now.mtls : "unknown");
+    setAttribute(labelText, "x", hasLock ? "8" : "0");
+    setText(labelText, text);
+    setAttribute(pill, "x", `${-width / 2}`);
+    setAttribute(pill, "width", `${width}`);
+    setAttribute(key.element, "transform", `translate(${-width / 2 + 7} -7)`);
+    for (const one of [title, lineTitle]) setText(one, tooltipOf(now));
+    return { ...placed.label, width, height };
   };
   return { element, line, update };
 }
 
 const labelOf = ({ health, figures, problem, slow }: EdgeView): string => {
-  if (!hasTraffic({ health, figures })) return "no traffic";
+  // The graph has such an edge only if its silence is an outage.
+  if (
+    problem !== undefined &&
+    !slow &&
+    !hasTraffic({ health: "idle", figures }) &&
+    isQuiet(figures)
+  )
+    return health === "failing" ? "✕ no responses" : "traffic stopped";
   if (slow?.isStalled) return health === "failing" ? "✕ no responses" : "slow: server stalls";
-  if (problem !== undefined && health === "failing")
-    return `✕ ${shortened(problem.split(",")[0] ?? "", 20)}`;
+  const failed = failedText(figures);
+  if (health === "failing") return failed ? `✕ ${failed} failed` : "✕ failing";
   if (slow && figures.p95Ms) return `slow: p95 ${msText(figures.p95Ms)}`;
   if (health === "degraded" && figures.refusedRatio)
     // The label has space for only one of the two ratios.
@@ -70,6 +87,21 @@ const labelOf = ({ health, figures, problem, slow }: EdgeView): string => {
   const latency = figures.p95Ms === undefined ? "" : ` · ${msText(figures.p95Ms)}`;
   return `${figuresText(figures)}${latency}`;
 };
+
+/** For a layout that reserves no space for labels: the share that fails, or else the rate. */
+function shortLabelOf({ health, figures, slow }: EdgeView): string {
+  if (health === "ok" || health === "idle") return rateText(figures);
+  const sign = health === "failing" ? "✕" : "!";
+  const failed = failedText(figures);
+  if (failed !== undefined) return `${sign} ${failed}`;
+  return slow ? "slow" : figures.refusedRatio ? "refused" : sign;
+}
+
+/** In whole percent. Undefined if that is zero, as in an outage that has just begun. */
+function failedText({ successRatio = 1 }: Figures): string | undefined {
+  const percent = Math.round(100 * (1 - successRatio));
+  return percent === 0 ? undefined : `${percent} %`;
+}
 
 /**
  * Rate and outcome as text. An open connection only moves bytes, so there is no success ratio until

@@ -1,7 +1,7 @@
 // Tests the graph's grouping, filtering and focus without a browser.
 import { expect, test } from "bun:test";
 import type { EdgeView, GraphView, NodeView } from "#agent/api/session/edges.ts";
-import { DRAWN_EDGES_MAX, type Scope, scoped } from "./graph-scope.ts";
+import { DRAWN_EDGES_MAX, type Scope, scoped, UNGROUPED_MAX } from "./graph-scope.ts";
 
 const figures = {
   requests: 600,
@@ -104,12 +104,25 @@ test("many services in one namespace are grouped by name prefix", () => {
   ]);
 });
 
-test("a truncated graph keeps the failing edge, and the same edges when their order changes", () => {
-  const calls = Array.from({ length: 298 }, (_, i) => edge(`s${i}.all`, "hub.all"));
-  const bad = edge("bad.all", "hub.all", FAILING);
-  const first = scoped(graphOf([...calls, bad]), {});
-  expect(first.cut).toBe(299 - DRAWN_EDGES_MAX);
-  expect(first.drawn.edges).toContain(bad);
-  const again = scoped(graphOf([bad, ...calls.toReversed()]), {}, first.drawn);
-  expect(new Set(again.drawn.edges)).toEqual(new Set(first.drawn.edges));
+test.each([
+  [undefined, UNGROUPED_MAX - 1],
+  ["none", DRAWN_EDGES_MAX],
+])(
+  "with grouping %p, a truncated graph keeps the failing edge, and the same edges when their order changes",
+  (group, count) => {
+    const calls = Array.from({ length: 298 }, (_, i) => edge(`s${i}.all`, "hub.all"));
+    const bad = edge("bad.all", "hub.all", FAILING);
+    const first = scoped(graphOf([...calls, bad]), { group });
+    expect(first.cut).toBe(299 - count);
+    expect(first.drawn.edges).toContain(bad);
+    const again = scoped(graphOf([bad, ...calls.toReversed()]), { group }, first.drawn);
+    expect(new Set(again.drawn.edges)).toEqual(new Set(first.drawn.edges));
+  },
+);
+
+test("a graph that no grouping helps shows the callers of a failing edge before busier edges", () => {
+  const busy = Array.from({ length: 100 }, (_, i) => edge(`a${i}.all`, `b${i}.all`));
+  const chain = [edge("web.all", "api.all"), edge("api.all", "cart.all")];
+  const ids = idsIn(graphOf([...busy, ...chain, edge("cart.all", "db.all", FAILING)]), {});
+  expect(ids).toEqual(expect.arrayContaining(chain.map(({ id }) => id)));
 });

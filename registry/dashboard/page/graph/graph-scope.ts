@@ -3,8 +3,11 @@
 import type { EdgeView, Figures, GraphView, Health, NodeView } from "#agent/api/session/edges.ts";
 import { HEALTH_ORDER } from "#registry/dashboard/page/ui/format.ts";
 
-/** More nodes with traffic than this are grouped, unless the user chooses otherwise. */
-const UNGROUPED_MAX = 40;
+/**
+ * About as many nodes as a laptop's screen shows readably. More nodes with traffic are grouped, or
+ * else left out, unless the user chooses otherwise.
+ */
+export const UNGROUPED_MAX = 30;
 /** The layout blocks the browser, and its time grows faster than the number of edges. */
 export const DRAWN_EDGES_MAX = 250;
 export const GROUP = "group/";
@@ -31,7 +34,7 @@ export interface Scoped {
   readonly nodes: readonly NodeView[];
   /** The members of each drawn group, by its id. */
   readonly groups: ReadonlyMap<string, readonly NodeView[]>;
-  /** The number of edges dropped beyond DRAWN_EDGES_MAX. */
+  /** The number of edges that the limits leave out. */
   readonly cut: number;
 }
 
@@ -50,7 +53,10 @@ export function scoped(graph: GraphView, scope: Scope, before?: GraphView): Scop
     const ends = endsOf(edges);
     nodes = nodes.filter(({ id }) => opened.has(id) || ends.has(id));
   }
-  const folded = nodes.filter((one) => keyOf(one) && !opened.has(one.id) && one.id !== scope.focus);
+  const busy = endsOf(edges);
+  const folded = nodes.filter(
+    (one) => busy.has(one.id) && keyOf(one) && !opened.has(one.id) && one.id !== scope.focus,
+  );
   const all = Map.groupBy(folded, (node) => `${GROUP}${keyOf(node)}`);
   const groups = new Map([...all].filter(([, members]) => members.length > 1));
   const groupOf = new Map([...groups].flatMap(([id, members]) => members.map((m) => [m.id, id])));
@@ -58,7 +64,8 @@ export function scoped(graph: GraphView, scope: Scope, before?: GraphView): Scop
   const rank = ({ id, health }: EdgeView): number =>
     2 * HEALTH_ORDER[health] + (was.has(id) ? 0 : 1);
   const between = foldedEdges(edges, groupOf).sort((a, b) => rank(a) - rank(b));
-  const kept = between.slice(0, DRAWN_EDGES_MAX);
+  const isLimited = keyOf === ungrouped && scope.group !== "none";
+  const kept = (isLimited ? connectedPart(between) : between).slice(0, DRAWN_EDGES_MAX);
   const [keptEnds, allEnds] = [endsOf(kept), endsOf(between)];
   const arriving = Map.groupBy(edges, ({ destination }) => groupOf.get(destination));
   const drawnNodes = [
@@ -71,6 +78,28 @@ export function scoped(graph: GraphView, scope: Scope, before?: GraphView): Scop
 
 const endsOf = (edges: readonly EdgeView[]): Set<string> =>
   new Set(edges.flatMap(({ source, destination }) => [source, destination]));
+
+/**
+ * The edges among at most UNGROUPED_MAX nodes: the unhealthy edges, then their neighbours, so that
+ * the drawing shows who is affected. `edges` is in order of preference.
+ */
+function connectedPart(edges: readonly EdgeView[]): EdgeView[] {
+  const ids = new Set<string>();
+  const newEnds = ({ source, destination }: EdgeView): number =>
+    Number(!ids.has(source)) + Number(!ids.has(destination) && source !== destination);
+  for (;;) {
+    const fitting = edges.filter(
+      (edge) => newEnds(edge) > 0 && ids.size + newEnds(edge) <= UNGROUPED_MAX,
+    );
+    const next =
+      fitting.find(({ problem }) => problem !== undefined) ??
+      fitting.find(({ destination }) => ids.has(destination)) ??
+      fitting.find(({ source }) => ids.has(source)) ??
+      fitting[0];
+    if (next === undefined) return edges.filter((edge) => newEnds(edge) === 0);
+    ids.add(next.source).add(next.destination);
+  }
+}
 
 function filtered(graph: GraphView, scope: Scope): Pick<GraphView, "nodes" | "edges"> {
   const { focus, hops = 1, filter = "", show } = scope;
@@ -126,7 +155,8 @@ function groupingOf(nodes: readonly NodeView[], edges: readonly EdgeView[], requ
   if (requested === "namespace") return byNamespace;
   if (requested === "prefix") return byPrefix;
   if (requested === "none" || endsOf(edges).size <= UNGROUPED_MAX) return ungrouped;
-  const services = nodes.filter(({ kind }) => kind === "service");
+  const ends = endsOf(edges);
+  const services = nodes.filter(({ id, kind }) => kind === "service" && ends.has(id));
   // A grouping helps if no group holds most services, and if it leaves far fewer nodes.
   const helps = (keyOf: Grouping): boolean => {
     const sizes = [...Map.groupBy(services, keyOf).values()].map(({ length }) => length);

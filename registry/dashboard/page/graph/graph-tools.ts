@@ -1,17 +1,13 @@
 // The filter and grouping controls above the graph, and the line that reports what they hide.
 import type { GraphView } from "#agent/api/session/edges.ts";
 import { addressOf, addressWith, go } from "#registry/dashboard/page/ui/address.ts";
-import { choice } from "#registry/dashboard/page/ui/choice.ts";
+import { choice, numberIn } from "#registry/dashboard/page/ui/choice.ts";
 import { h, setAttribute, setText } from "#registry/dashboard/page/ui/dom.ts";
 import { counted, nameOf } from "#registry/dashboard/page/ui/format.ts";
+import { windowChoice } from "#registry/dashboard/page/ui/time-window.ts";
 import type { Scope, Scoped } from "./graph-scope.ts";
 
-const WINDOWS = {
-  60: "Last minute",
-  300: "Last 5 minutes",
-  900: "Last 15 minutes",
-  3600: "Last hour",
-};
+const FORMS = { drawing: "As a graph", table: "As a table" };
 const HOPS = { 1: "Direct calls", 2: "2 calls away", 3: "3 calls away" };
 const SHOWS = { all: "All edges", problems: "Only problems", plaintext: "Only plaintext" };
 const GROUPS = {
@@ -20,13 +16,6 @@ const GROUPS = {
   prefix: "Group by name prefix",
   none: "Do not group",
 };
-
-const numberIn = (options: object, text: string | null): number =>
-  Number(Object.keys(options).find((value) => value === text) ?? Object.keys(options)[0]);
-
-/** The window of the live figures, in seconds. */
-export const windowOf = (params: URLSearchParams): number =>
-  numberIn(WINDOWS, params.get("window"));
 
 export function scopeOf(params: URLSearchParams): Scope {
   const [focus, filter, show, group, open] = ["focus", "filter", "show", "group", "open"].map(
@@ -45,19 +34,21 @@ export class GraphTools {
   readonly #choices = [
     choice("show", "Edges", SHOWS),
     choice("group", "Grouping", GROUPS, { open: undefined }),
-    choice("window", "Time window", WINDOWS),
     this.#hops,
+    choice("as", "Form", FORMS),
+    windowChoice(),
   ];
   readonly #summary = h("span");
   readonly #hidden = h("strong", { class: "state", "data-health": "failing" });
   readonly #all = h("a", {}, "Show the whole mesh");
   readonly #line = h("p", { class: "scope", hidden: true }, this.#summary, this.#hidden, this.#all);
+  readonly #losses = h("p", { class: "notes" });
   readonly #missing = h("p", { class: "caution" });
 
   constructor() {
     const controls = [this.#filter, ...this.#choices.map(({ element }) => element)];
-    const tools = h("div", { class: "tools" }, ...controls);
-    this.element = h("div", { class: "graph-tools" }, tools, this.#line, this.#missing);
+    const tools = h("div", { class: "tools" }, ...controls, this.#line);
+    this.element = h("div", { class: "graph-tools" }, tools, this.#missing, this.#losses);
     this.#filter.addEventListener("input", () =>
       go(addressWith({ filter: this.#filter.value }), "replace"),
     );
@@ -71,25 +62,42 @@ export class GraphTools {
     setAttribute(this.#all, "href", addressOf("", { window: params.get("window") ?? undefined }));
   }
 
-  show(graph: GraphView, scope: Scope, { nodes, edges, groups, cut }: Scoped): void {
+  show(graph: GraphView, scope: Scope, { drawn, nodes, edges, groups, cut }: Scoped): void {
     const failing = (all: GraphView["edges"]): number =>
       all.filter(({ health }) => health === "failing").length;
     const services = (all: GraphView["nodes"]): number =>
       all.filter(({ id }) => id.startsWith("service/")).length;
     const hidden = failing(graph.edges) - failing(edges);
     const isPart = edges.length < graph.edges.length || nodes.length < graph.nodes.length;
+    const shown = [...drawn.nodes, ...[...groups.values()].flat()];
     const focus = graph.nodes.find(({ id }) => id === scope.focus);
     const parts = [
       focus && `Focus on ${nameOf(focus)}.`,
       scope.open && `Group ${scope.open}.`,
-      `${isPart ? `${services(nodes)} of ` : ""}${counted(services(graph.nodes), "service")}.`,
+      `${isPart || cut > 0 ? `${services(shown)} of ` : ""}${counted(services(graph.nodes), "service")}.`,
       groups.size > 0 && `Select a group to open it.`,
-      cut > 0 && `${counted(cut, "more edge")} not drawn: filter, group or focus.`,
+      cut > 0 && `${counted(cut, "more edge")} in the table.`,
     ];
     setText(this.#summary, parts.filter(Boolean).join(" "));
     setText(this.#hidden, hidden > 0 ? `${counted(hidden, "failing edge")} hidden.` : "");
     setText(this.#missing, graph.notes.missing?.join(" ") ?? "");
+    setText(this.#losses, lossesOf(graph).join(" "));
     this.#all.hidden = !isPart && focus === undefined && scope.open === undefined;
     this.#line.hidden = this.#all.hidden && groups.size + cut === 0;
   }
+}
+
+/** The traffic that the server has dropped since it started. */
+function lossesOf({ notes }: GraphView): string[] {
+  const { omitted, evicted, refused } = notes;
+  return [
+    ...(omitted > 0
+      ? [`${omitted} requests and connections belong to edges that agents could not itemise.`]
+      : []),
+    ...(evicted > 0 ? [`${evicted} edges were dropped: the history was full.`] : []),
+    ...Object.entries(refused).map(
+      ([reason, count]) =>
+        `${count} samples were refused (${reason.replaceAll("_", " ")}): the server's log names the host.`,
+    ),
+  ];
 }

@@ -3,15 +3,19 @@
 // by colour alone.
 
 import type { EdgeView, GraphView, NodeView } from "#agent/api/session/edges.ts";
+import { addressOf, link } from "#registry/dashboard/page/ui/address.ts";
 import { actionButton, h, setAttribute, svg } from "#registry/dashboard/page/ui/dom.ts";
 import { hasTraffic } from "#registry/dashboard/page/ui/format.ts";
 import { cardTowards } from "./card-keys.ts";
+import type { Box, Size } from "./edge-route.ts";
 import { type DrawnNode, drawNode } from "./graph-card.ts";
 import { type DrawnEdge, drawEdge } from "./graph-edge.ts";
-import { type Layout, layoutOf, NARROW_WIDTH, NODE, shapeOf } from "./layout.ts";
+import { isLarge, type Layout, layoutOf, quietNodes, shapeOf } from "./layout.ts";
 import { Viewport } from "./viewport.ts";
 
-const QUIET_LISTED_MAX = 30;
+const QUIET_LISTED_MAX = 8;
+/** The layout follows the stage's size in steps of this many pixels. */
+const STAGE_STEP = 16;
 
 export interface GraphEvents {
   onSelect(node: NodeView): void;
@@ -21,15 +25,19 @@ export interface GraphEvents {
 export class GraphDrawing {
   readonly element: HTMLElement;
   readonly #viewport = new Viewport(
-    "Graph of services. Arrows move between them. The table beside it has the same edges.",
+    'Graph of services. Arrows move between them. The form "As a table" has the same edges.',
   );
   readonly #quiet = h("div", { class: "quiet" });
   readonly #events: GraphEvents;
+  #quietIds = "";
   #shape = "";
   #graph: GraphView | undefined;
   #nodes = new Map<string, DrawnNode>();
   #edges = new Map<string, DrawnEdge>();
   #selected: string | undefined;
+  /** The card under the pointer, or with the keyboard's focus. */
+  #pointed: string | undefined;
+  #labels = new Map<string, Box>();
   #search = "";
   #layout: Layout | undefined;
   #groups: ReadonlyMap<string, readonly NodeView[]> = new Map();
@@ -46,9 +54,8 @@ export class GraphDrawing {
       this.#quiet,
     );
     this.#viewport.root.addEventListener("keydown", (event) => this.#key(event));
-    // Rotating a phone switches the layout.
     const again = () => this.#graph && this.show(this.#graph, this.#groups, false);
-    new ResizeObserver(again).observe(this.element);
+    new ResizeObserver(again).observe(this.#viewport.root);
   }
 
   /**
@@ -62,20 +69,35 @@ export class GraphDrawing {
   ): void {
     this.#graph = graph;
     this.#groups = groups;
-    const shape = `${this.#viewport.size.width < NARROW_WIDTH} ${shapeOf(graph)}`;
+    if (!this.element.checkVisibility()) return;
+    // The list of quiet nodes takes its space from the stage.
+    this.#showQuiet(quietNodes(graph));
+    const stage = this.#stage(graph);
+    const shape = `${stage.width} ${stage.height} ${shapeOf(graph)}`;
     if (shape !== this.#shape) {
       this.#shape = shape;
       const hadFocus = this.#viewport.root.contains(document.activeElement);
-      this.#draw(graph);
-      if (isNewScope) this.#viewport.fit();
+      this.#draw(graph, stage);
+      if (isNewScope) this.#viewport.reset();
       if (hadFocus) this.focus();
     }
     const busy = graph.edges.filter(hasTraffic);
     const callers = new Set(busy.map(({ source }) => source));
     for (const node of graph.nodes)
       this.#nodes.get(node.id)?.update(node, callers.has(node.id), groups.get(node.id));
-    for (const edge of graph.edges) this.#edges.get(edge.id)?.update(edge);
+    this.#labels = new Map();
+    for (const edge of graph.edges) {
+      const label = this.#edges.get(edge.id)?.update(edge);
+      if (label !== undefined) this.#labels.set(edge.id, label);
+    }
     this.#emphasize();
+  }
+
+  /** A large graph's layout is slow and exceeds any stage, so it does not follow the stage's size. */
+  #stage(graph: GraphView): Size {
+    if (isLarge(graph)) return { width: 1_920, height: 1 };
+    const { width, height } = this.#viewport.size;
+    return { width: width - (width % STAGE_STEP), height: height - (height % STAGE_STEP) };
   }
 
   focus(): void {
@@ -100,11 +122,10 @@ export class GraphDrawing {
     this.#nodes.get(id)?.element.setAttribute("tabindex", "0");
   }
 
-  /** Selects a node or an edge by id. Undefined clears the selection. */
+  /** Selects an edge by id. Undefined clears the selection. */
   select(id: string | undefined): void {
     this.#selected = id;
     this.#emphasize();
-    if (this.#layout?.isCompact) this.#frame(id);
   }
 
   /** Dims everything that does not match. */
@@ -113,23 +134,9 @@ export class GraphDrawing {
     this.#emphasize();
   }
 
-  /** In a large graph, zooms to the selected node and its neighbours so that they are readable. */
-  #frame(id: string | undefined): void {
-    if (id === undefined || this.#layout?.nodes.has(id) !== true) {
-      this.#viewport.fit();
-      return;
-    }
-    const near = (this.#graph?.edges ?? []).filter((e) => e.source === id || e.destination === id);
-    const ids = new Set([id, ...near.flatMap((e) => [e.source, e.destination])]);
-    const at = [...ids].flatMap((one) => this.#layout?.nodes.get(one) ?? []);
-    const [xs, ys] = [at.map(({ x }) => x), at.map(({ y }) => y)];
-    const [left, top] = [Math.min(...xs) - NODE.width, Math.min(...ys) - NODE.height];
-    const [right, bottom] = [Math.max(...xs) + NODE.width, Math.max(...ys) + NODE.height];
-    this.#viewport.frame(left, top, right - left, bottom - top);
-  }
-
-  #draw(graph: GraphView): void {
-    const layout = layoutOf(graph, this.#viewport.size);
+  #draw(graph: GraphView, stage: Size): void {
+    const layout = layoutOf(graph, stage);
+    this.#pointed = undefined;
     this.#layout = layout;
     this.#nodes = new Map();
     this.#edges = new Map();
@@ -157,18 +164,28 @@ export class GraphDrawing {
     );
     const { content, root } = this.#viewport;
     content.replaceChildren(
-      svg("g", { class: "lines" }, ...lines),
+      // The worst edges come first, and must be on top.
+      svg("g", { class: "lines" }, ...lines.reverse()),
       svg("g", { class: "cards" }, ...cards),
       svg("g", { class: "labels" }, ...labels),
     );
-    root.classList.toggle("crowded", layout.isCompact);
-    this.#showQuiet(layout.quiet);
-    this.#viewport.show(layout.width, layout.height);
+    setAttribute(root, "data-detail", layout.detail);
+    root.style.setProperty("--card-width", `${layout.card.width}px`);
+    // The worst edge comes first, but a failure inside a group has no edge.
+    const worst =
+      graph.nodes.find(({ health }) => health === "failing")?.id ?? graph.edges[0]?.destination;
+    this.#viewport.show(
+      layout.width,
+      layout.height,
+      layout.nodes.get(worst ?? "") ?? { x: 0, y: 0 },
+    );
   }
 
   #showQuiet(quiet: readonly NodeView[]): void {
     this.#quiet.hidden = quiet.length === 0;
-    if (quiet.length === 0) return;
+    const ids = quiet.map(({ id }) => id).join(" ");
+    if (ids === this.#quietIds) return;
+    this.#quietIds = ids;
     this.#quiet.replaceChildren(
       h("span", {}, "Without traffic:"),
       ...quiet
@@ -176,16 +193,30 @@ export class GraphDrawing {
         .map((node) =>
           actionButton({ class: "chip" }, () => this.#events.onSelect(node), node.name),
         ),
-      quiet.length > QUIET_LISTED_MAX ? `and ${quiet.length - QUIET_LISTED_MAX} more` : "",
+      quiet.length > QUIET_LISTED_MAX
+        ? link(
+            addressOf("services", { sort: "-Health" }),
+            `and ${quiet.length - QUIET_LISTED_MAX} more`,
+          )
+        : "",
     );
   }
 
   #listen(node: NodeView, { element }: DrawnNode): void {
     const choose = (): void => this.#events.onSelect(node);
     element.addEventListener("click", choose);
+    const point = (id: string | undefined): void => {
+      this.#pointed = id;
+      this.#emphasize();
+    };
+    element.addEventListener("pointerenter", () => point(node.id));
+    for (const left of ["pointerleave", "blur"])
+      element.addEventListener(left, () => point(undefined));
     element.addEventListener("focus", () => {
       this.#setTabStop(node.id);
-      if (element.matches(":focus-visible")) this.#viewport.reveal(element);
+      if (!element.matches(":focus-visible")) return;
+      this.#viewport.reveal(element);
+      point(node.id);
     });
     element.addEventListener("keydown", (event) => {
       if (event.key !== "Enter" && event.key !== " ") return;
@@ -194,7 +225,7 @@ export class GraphDrawing {
     });
   }
 
-  /** Highlights the selected node and its neighbours, or the search matches. */
+  /** Highlights the edges of the pointed card, the selected edge, or the search matches. */
   #emphasize(): void {
     const { nodes = [], edges = [] } = this.#graph ?? {};
     const found = nodes.filter((node) =>
@@ -204,24 +235,41 @@ export class GraphDrawing {
     );
     const ids = new Set(found.map(({ id }) => id));
     const matches = (id: string): boolean => ids.has(id);
+    const subject = this.#pointed ?? this.#selected;
     const isNear = ({ id, source, destination }: EdgeView): boolean =>
-      this.#selected === undefined || [id, source, destination].includes(this.#selected);
-    const bright = new Set<string>();
-    if (this.#selected !== undefined) bright.add(this.#selected);
-    for (const edge of edges) {
-      const isBright = isNear(edge) && (matches(edge.source) || matches(edge.destination));
-      if (isBright) for (const id of [edge.source, edge.destination]) bright.add(id);
-      const drawn = this.#edges.get(edge.id);
-      drawn?.element.classList.toggle("dim", !isBright);
-      drawn?.element.classList.toggle("near", isBright && this.#selected !== undefined);
-      drawn?.line.classList.toggle("dim", !isBright);
+      subject === undefined || [id, source, destination].includes(subject);
+    const bright = edges.filter(
+      (edge) => isNear(edge) && (matches(edge.source) || matches(edge.destination)),
+    );
+    const wanted = subject === undefined ? bright.filter(({ problem }) => problem) : bright;
+    const labelled = this.#layout?.detail === "labels" ? undefined : this.#fitting(wanted);
+    const brightIds = new Set(
+      bright.flatMap(({ id, source, destination }) => [id, source, destination]),
+    );
+    for (const [id, { element, line }] of this.#edges) {
+      for (const part of [element, line]) part.classList.toggle("dim", !brightIds.has(id));
+      element.classList.toggle("omitted", labelled?.has(id) === false);
     }
     for (const [id, { element }] of this.#nodes) {
-      const isBright =
-        this.#selected === undefined ? matches(id) || bright.has(id) : bright.has(id);
+      const isBright = brightIds.has(id) || (subject === undefined ? matches(id) : id === subject);
       element.classList.toggle("dim", !isBright);
-      element.classList.toggle("selected", id === this.#selected);
-      setAttribute(element, "aria-pressed", String(id === this.#selected));
     }
   }
+
+  /** The ids of the edges whose labels cover no card and no earlier label. */
+  #fitting(edges: readonly EdgeView[]): Set<string> {
+    const { nodes, card } = this.#layout ?? {};
+    const taken = card && nodes ? [...nodes.values()].map((at): Box => ({ ...at, ...card })) : [];
+    const ids = new Set<string>();
+    for (const { id } of edges) {
+      const label = this.#labels.get(id);
+      if (label === undefined || taken.some((box) => overlap(box, label))) continue;
+      taken.push(label);
+      ids.add(id);
+    }
+    return ids;
+  }
 }
+
+const overlap = (a: Box, b: Box): boolean =>
+  Math.abs(a.x - b.x) < (a.width + b.width) / 2 && Math.abs(a.y - b.y) < (a.height + b.height) / 2;

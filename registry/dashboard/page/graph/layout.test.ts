@@ -4,7 +4,15 @@ import fc from "fast-check";
 import type { EdgeView, GraphView, NodeView } from "#agent/api/session/edges.ts";
 import type { Line, Point, Size } from "./edge-route.ts";
 import { scoped } from "./graph-scope.ts";
-import { LABELLED_EDGES_MAX, type Layout, layoutOf, NODE, PILL, shapeOf } from "./layout.ts";
+import {
+  DETAILED_EDGES_MAX,
+  type Layout,
+  layoutOf,
+  PILL,
+  quietNodes,
+  READABLE_ZOOM,
+  shapeOf,
+} from "./layout.ts";
 
 const figures = {
   requests: 0,
@@ -86,15 +94,11 @@ const distance = (point: Point, centre: Point, { width, height }: Size): number 
   Math.max(Math.abs(point.x - centre.x) - width / 2, Math.abs(point.y - centre.y) - height / 2);
 
 /** Lines that touch another card or label, or that miss their own. */
-function faultsOf(
-  { nodes, edges, card, isCompact: isCrowded }: Layout,
-  calls: readonly EdgeView[],
-): string[] {
-  // A group's stack of cards extends 5 pixels further. In a crowded graph, no space is reserved for
-  // labels.
+function faultsOf({ nodes, edges, card, detail }: Layout, calls: readonly EdgeView[]): string[] {
+  // A group's stack of cards extends 3 pixels further. Only one style reserves space for labels.
   const boxes = [
-    ...[...nodes].map(([id, at]) => ({ id, at, size: card, gap: 7 })),
-    ...[...(isCrowded ? [] : edges)].map(([id, one]) => ({
+    ...[...nodes].map(([id, at]) => ({ id, at, size: card, gap: 4 })),
+    ...[...(detail === "labels" ? edges : [])].map(([id, one]) => ({
       id,
       at: one.label,
       size: PILL,
@@ -188,6 +192,23 @@ describe("the layout", () => {
     expect(tall.height).toBeGreaterThan(tall.width);
   });
 
+  test.each([
+    ["a shop", SHOP.split(" "), {}, "labels"],
+    ["300 services as groups", COMPANY, {}, "labels"],
+    ["a group of 25 services", COMPANY, { open: "t2" }, "names"],
+    ["a chain of 7 services", [..."abcdef"].map((id, i) => `${id}>${"bcdefg"[i]}`), {}, "figures"],
+  ])(
+    "fits %s on a laptop at a readable size, and uses most of the stage",
+    (_, calls, scope, style) => {
+      const stage = { width: 1_360, height: 560 };
+      const { width, height, detail } = layoutOf(scoped(graphOf(calls), scope).drawn, stage);
+      const zoom = Math.min(stage.width / width, stage.height / height);
+      expect<string>(detail).toBe(style);
+      expect(zoom).toBeGreaterThanOrEqual(READABLE_ZOOM);
+      expect(zoom).toBeLessThan(1.3);
+    },
+  );
+
   test("keeps labels clear of services and of each other", () => {
     const ids = ["a", "b", "c", "d", "e"];
     const edges = [
@@ -197,9 +218,9 @@ describe("the layout", () => {
       edge("b", "e"),
       edge("a", "b", "tcp"),
     ];
-    const { nodes, edges: placed } = layoutOf(graph(ids, edges), STAGE);
+    const { nodes, edges: placed, card } = layoutOf(graph(ids, edges), STAGE);
     const boxes = [
-      ...[...nodes.values()].map((at) => ({ ...at, ...NODE })),
+      ...[...nodes.values()].map((at) => ({ ...at, ...card })),
       ...[...placed.values()].map(({ label }) => ({ ...label, ...PILL })),
     ];
     expect(boxes).toHaveLength(10);
@@ -222,11 +243,9 @@ describe("the layout", () => {
   });
 
   test("lists services without edges separately, and draws cycles and self-loops", () => {
-    const { nodes, edges, quiet } = layoutOf(
-      graph(["a", "b", "alone"], [edge("a", "b"), edge("b", "a"), edge("a", "a")]),
-      STAGE,
-    );
-    expect(quiet.map(({ id }) => id)).toEqual(["alone"]);
+    const view = graph(["a", "b", "alone"], [edge("a", "b"), edge("b", "a"), edge("a", "a")]);
+    const { nodes, edges } = layoutOf(view, STAGE);
+    expect(quietNodes(view).map(({ id }) => id)).toEqual(["alone"]);
     expect([...nodes.keys()]).toEqual(["a", "b"]);
     for (const { line } of edges.values()) expect(line.length).toBeGreaterThan(1);
   });
@@ -236,7 +255,7 @@ describe("the layout", () => {
     const edges = ids.flatMap((id, i) =>
       [13, 29, 41].flatMap((step) => (i + step < 100 ? [edge(id, `s${i + step}`)] : [])),
     );
-    expect(edges.length).toBeGreaterThan(LABELLED_EDGES_MAX);
+    expect(edges.length).toBeGreaterThan(DETAILED_EDGES_MAX);
     const layout = layoutOf(graph(ids, edges), STAGE);
     expect(layout.nodes.size).toBe(100);
     expect(faultsOf(layout, edges)).toEqual([]);

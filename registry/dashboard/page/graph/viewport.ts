@@ -1,23 +1,25 @@
-// Pans and zooms the drawing by drag, wheel, pinch (as wheel events), keys and buttons. Fits the
-// drawing automatically until the user moves it.
+// Pans and zooms the drawing by drag, wheel, pinch (as wheel events), keys and buttons. Until the
+// user moves it, the drawing is as large as fits, but never too small to read.
 import { actionButton, h, setAttribute, svg } from "#registry/dashboard/page/ui/dom.ts";
+import type { Point } from "./edge-route.ts";
+import { FIT_ZOOM_MAX, READABLE_ZOOM } from "./layout.ts";
 
 const ZOOM_MAX = 2.5;
 const ZOOM_MIN = 0.02;
-/** Limits the automatic zoom, so that two services do not fill the screen. */
-const FIT_ZOOM_MAX = 1.15;
 const STEP = 60;
 
 export class Viewport {
   readonly root: SVGSVGElement;
   readonly content = svg("g");
   readonly controls: HTMLElement;
+  readonly #hint = h("span", { class: "notes", hidden: true }, "Drag to see the rest");
   #width = 1;
   #height = 1;
   #x = 0;
   #y = 0;
   #zoom = 1;
   #isMoved = false;
+  #centre: Point = { x: 0, y: 0 };
   #dragged: { x: number; y: number; id: number } | undefined;
 
   constructor(label: string) {
@@ -25,9 +27,10 @@ export class Viewport {
     this.controls = h(
       "div",
       { class: "zoom", role: "group", "aria-label": "Zoom" },
+      this.#hint,
       this.#button("Zoom in", "+", () => this.#zoomBy(1.25)),
       this.#button("Zoom out", "−", () => this.#zoomBy(0.8)),
-      this.#button("Fit all", "⤢", () => this.fit()),
+      this.#button("Fit all", "⤢", () => this.#fit()),
     );
     this.root.addEventListener("wheel", (event) => this.#wheel(event), { passive: false });
     this.root.addEventListener("pointerdown", (event) => this.#grab(event));
@@ -36,7 +39,7 @@ export class Viewport {
       this.root.addEventListener(over, () => {
         this.#dragged = undefined;
       });
-    new ResizeObserver(() => (this.#isMoved ? this.#apply() : this.fit())).observe(this.root);
+    new ResizeObserver(() => (this.#isMoved ? this.#apply() : this.reset())).observe(this.root);
   }
 
   get size(): { width: number; height: number } {
@@ -44,27 +47,37 @@ export class Viewport {
     return { width: clientWidth || innerWidth, height: clientHeight || innerHeight };
   }
 
-  /** Sets the size of the drawing. */
-  show(width: number, height: number): void {
-    this.#width = Math.max(1, width);
-    this.#height = Math.max(1, height);
-    if (!this.#isMoved) this.fit();
+  /** Sets the size of the drawing. `centre` is the point to show if the drawing does not fit. */
+  show(width: number, height: number, centre: Point): void {
+    [this.#width, this.#height, this.#centre] = [width, height, centre];
+    if (!this.#isMoved) this.reset();
   }
 
-  fit(): void {
-    this.frame(0, 0, this.#width, this.#height);
+  /** Discards the user's panning and zoom. */
+  reset(): void {
     this.#isMoved = false;
-    this.#apply();
+    this.#place(Math.max(READABLE_ZOOM, this.#fittingZoom));
   }
 
-  /** Centres this rectangle of the drawing, as large as fits. */
-  frame(x: number, y: number, width: number, height: number): void {
-    const { clientWidth, clientHeight } = this.root;
-    const zoom = Math.min(clientWidth / width, clientHeight / height, FIT_ZOOM_MAX);
+  /** Shows the whole drawing, however small. */
+  #fit(): void {
+    this.#isMoved = this.#fittingZoom < READABLE_ZOOM;
+    this.#place(this.#fittingZoom);
+  }
+
+  get #fittingZoom(): number {
+    const { width, height } = this.size;
+    return Math.min(width / this.#width, height / this.#height, FIT_ZOOM_MAX);
+  }
+
+  #place(zoom: number): void {
+    const offset = (stage: number, length: number, centre: number): number => {
+      const spare = stage - length * zoom;
+      return spare >= 0 ? spare / 2 : Math.min(0, Math.max(spare, stage / 2 - centre * zoom));
+    };
     this.#zoom = zoom;
-    this.#x = clientWidth / 2 - (x + width / 2) * this.#zoom;
-    this.#y = clientHeight / 2 - (y + height / 2) * this.#zoom;
-    this.#isMoved = true;
+    this.#x = offset(this.size.width, this.#width, this.#centre.x);
+    this.#y = offset(this.size.height, this.#height, this.#centre.y);
     this.#apply();
   }
 
@@ -90,7 +103,7 @@ export class Viewport {
     if (step !== undefined) this.#moveBy(...step);
     else if (event.key === "+" || event.key === "=") this.#zoomBy(1.25);
     else if (event.key === "-") this.#zoomBy(0.8);
-    else if (event.key === "0") this.fit();
+    else if (event.key === "0") this.#fit();
     else return;
     event.preventDefault();
   }
@@ -141,7 +154,11 @@ export class Viewport {
   #apply(): void {
     const transform = `translate(${this.#x.toFixed(1)} ${this.#y.toFixed(1)}) scale(${this.#zoom.toFixed(4)})`;
     // While everything is visible, a swipe scrolls the page.
-    this.root.classList.toggle("moved", this.#isMoved);
+    const isCut = this.#zoom > this.#fittingZoom + 0.005;
+    this.root.classList.toggle("moved", this.#isMoved || isCut);
+    this.root.classList.toggle("distant", this.#zoom < READABLE_ZOOM);
+    this.root.style.setProperty("--zoom", `${this.#zoom}`);
+    this.#hint.hidden = this.#isMoved || !isCut;
     setAttribute(this.content, "transform", transform);
   }
 }

@@ -3,8 +3,11 @@
 import type uPlot from "uplot";
 import type { Measure, SeriesPage, SeriesView } from "#agent/api/operator/series.ts";
 import { h, setText } from "./dom.ts";
+import { changeLink } from "./parts.ts";
 
-const HEIGHT = 190;
+const HEIGHT = 160;
+/** The pixels that a mark's label needs. */
+const MARK_LABEL_WIDTH = 88;
 
 export interface ChartShape {
   readonly title: string;
@@ -17,6 +20,13 @@ export interface ChartShape {
 
 /** Seconds since the epoch. */
 export type Span = readonly [from: number, to: number];
+
+/** The changes of one step. Only those that concern the chart's service give it a version. */
+interface Mark {
+  readonly at: number;
+  readonly title: string;
+  readonly version: number | undefined;
+}
 
 export const timesOf = ({ fromMs, stepMs, values }: SeriesView): number[] =>
   values.requestsPerSecond.map((_, i) => (fromMs + i * stepMs) / 1_000);
@@ -34,7 +44,7 @@ export class Chart {
   #plot: uPlot | undefined;
   #data: uPlot.AlignedData = [[]];
   #span: Span = [0, 1];
-  #marks: readonly { readonly at: number; readonly title: string }[] = [];
+  #marks: readonly Mark[] = [];
   readonly #markLayer = h("div");
 
   constructor(shape: ChartShape, onZoom: (span: Span) => void, closed: AbortSignal) {
@@ -66,14 +76,16 @@ export class Chart {
     const times = timesOf(series);
     this.#span = span;
     // A point is drawn at the start of its step, so a change's exact time would follow its effect.
+    const nextMs = series.fromMs + times.length * series.stepMs;
     const steps = Map.groupBy(
       series.changes,
-      ({ atMs }) => (atMs - (atMs % series.stepMs)) / 1_000,
+      ({ atMs }) => Math.min(nextMs, atMs - (atMs % series.stepMs)) / 1_000,
     );
     this.#marks = [...steps]
       .filter(([at]) => at + series.stepMs / 1_000 > span[0] && at <= span[1])
       .map(([at, changes]) => ({
         at,
+        version: changes.find(({ isRelated }) => isRelated)?.version,
         title: changes.map(({ version, lines }) => `version ${version}: ${lines[0]}`).join("\n"),
       }));
     this.#data = [times, ...lines.map(({ measure }) => [...series.values[measure]])];
@@ -86,7 +98,7 @@ export class Chart {
       const at = clockText(times[values.indexOf(top)] ?? 0);
       return top > 0 ? `${label} ${text(top)} at ${at}` : [];
     });
-    setText(this.#summary, peaks.length === 0 ? "None" : `Highest: ${peaks.join(", ")}`);
+    setText(this.#summary, peaks.length === 0 ? "None" : `Highest: ${peaks.slice(-2).join(", ")}`);
     void this.#draw();
   }
 
@@ -102,9 +114,24 @@ export class Chart {
   }
 
   #drawMarks(plot: uPlot): void {
-    const marks = this.#marks.map(({ at, title }) => {
-      const mark = h("span", { class: "change-mark", title });
-      mark.style.left = `${Math.max(0, plot.valToPos(at, "x"))}px`;
+    let labelledLeft = Number.POSITIVE_INFINITY;
+    // Newest first, so the newest label stays if two would overlap.
+    const marks = this.#marks.map(({ at, title, version }) => {
+      const left = Math.max(0, plot.valToPos(at, "x"));
+      // A label ends at its line, unless that is near the left border.
+      const isBefore = left > MARK_LABEL_WIDTH;
+      const start = isBefore ? left - MARK_LABEL_WIDTH : left;
+      const hasSpace = version !== undefined && start + MARK_LABEL_WIDTH <= labelledLeft;
+      const attributes = { class: "change-mark", title, "data-related": version !== undefined };
+      const mark = h("span", attributes);
+      if (hasSpace) {
+        // The table of changes has the same links for the keyboard.
+        const label = Object.assign(changeLink({ version }), { tabIndex: -1 });
+        label.classList.toggle("before", isBefore);
+        labelledLeft = start;
+        mark.append(label);
+      }
+      mark.style.left = `${left}px`;
       return mark;
     });
     this.#markLayer.replaceChildren(...marks);
@@ -117,7 +144,7 @@ export class Chart {
     const colour = (name: string): string => style.getPropertyValue(name);
     const axis = {
       stroke: colour("--muted"),
-      font: `11px ${style.fontFamily}`,
+      font: `12px ${style.fontFamily}`,
       grid: { stroke: colour("--dots"), width: 1 },
       ticks: { show: false },
     };
@@ -135,6 +162,7 @@ export class Chart {
     };
     return {
       ...this.#size,
+      padding: [20, 16, 0, 0],
       cursor: { y: false, sync: { key: "traffic" }, drag: { setScale: false } },
       hooks: { setSelect: [zoom], draw: [(plot) => this.#drawMarks(plot)] },
       scales: {
@@ -143,7 +171,7 @@ export class Chart {
       },
       axes: [
         { ...axis, size: 28, space: 70, values: (_, ticks) => ticks.map(clockText) },
-        { ...axis, size: 64, values: (_, ticks) => ticks.map(text) },
+        { ...axis, size: 62, values: (_, ticks) => ticks.map(text) },
       ],
       series: [
         { label: "At", value: legend(clockText) },
@@ -153,9 +181,17 @@ export class Chart {
           width: 1.5,
           dash: line.dash ?? [],
           value: legend(text),
+          points: { show: false, filter: isolatedPoints },
           ...(i === 0 ? { fill: `${colour(line.colour)}22` } : {}),
         })),
       ],
     };
   }
+}
+
+/** The indices of the values between two gaps, which no line reaches. */
+function isolatedPoints({ data }: uPlot, line: number): number[] {
+  const values = [...(data[line] ?? [])];
+  const isKnown = (i: number): boolean => typeof values[i] === "number";
+  return [...values.keys()].filter((i) => isKnown(i) && !isKnown(i - 1) && !isKnown(i + 1));
 }

@@ -25,3 +25,7 @@ export function choice(
     },
   };
 }
+
+/** The option that `text` names, as a number. Any other text gives the first option. */
+export const numberIn = (options: object, text: string | null): number =>
+  Number(Object.keys(options).find((value) => value === text) ?? Object.keys(options)[0]);

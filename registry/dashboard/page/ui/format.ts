@@ -13,16 +13,19 @@ export function bytesText(bytes: number): string {
   return `${(bytes / 1_000_000).toFixed(1)} MB`;
 }
 
-/** Requests or TCP responses per second. Without either, bytes per second. */
+/** Requests or TCP responses per second. Without either, bytes or else connections per second. */
 export function rateText({
   requestsPerSecond,
   connections,
+  connectionsPerSecond,
   sentBytesPerSecond,
   receivedBytesPerSecond,
 }: Figures): string {
   const perSecond = requestsPerSecond || connections?.responsesPerSecond;
   if (perSecond) return `${decimal(perSecond)}/s`;
-  return `${bytesText(sentBytesPerSecond + receivedBytesPerSecond)}/s`;
+  const bytes = sentBytesPerSecond + receivedBytesPerSecond;
+  if (bytes > 0) return `${bytesText(bytes)}/s`;
+  return connectionsPerSecond > 0 ? `${decimal(connectionsPerSecond)} conn/s` : "0/s";
 }
 
 /** Never rounds up to 100 %, so that a single failure is visible. */
@@ -56,7 +59,7 @@ export const msText = (ms: number | undefined): string =>
   ms === undefined ? "–" : latencyText(ms);
 
 export const HEALTH_LABELS: Readonly<Record<Health, string>> = {
-  ok: "well",
+  ok: "healthy",
   degraded: "degraded",
   failing: "failing",
   idle: "idle",

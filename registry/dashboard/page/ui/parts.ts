@@ -1,6 +1,6 @@
 // UI parts shared by the views of hosts, policies, certificates and changes.
 import type { Author, NamesPage, ResourceName } from "#agent/api/operator/page-views.ts";
-import { addressOf, link } from "./address.ts";
+import { addressOf, currentAddress, link } from "./address.ts";
 import { actionButton, type Child, h, setText } from "./dom.ts";
 import { agoText } from "./format.ts";
 import { get } from "./server.ts";
@@ -131,6 +131,17 @@ export function links<T>(items: readonly T[], linkOf: (item: T) => Child): Child
     ...items.slice(0, LINKS_MAX).map((one) => h("li", {}, linkOf(one))),
     more,
   );
+}
+
+/** Undefined: the graph's node is no service. */
+export const serviceHostOf = (nodeId: string): string | undefined =>
+  /^service\/(.*)/s.exec(nodeId)?.[1];
+
+/** A service's page. For another node, the graph around it. Both keep the time window. */
+export function nodeAddress(nodeId: string): string {
+  const host = serviceHostOf(nodeId);
+  const window = currentAddress().params.get("window") ?? undefined;
+  return host ? addressOf("services", { host, window }) : addressOf("", { focus: nodeId, window });
 }
 
 export const hostLink = (name: string): HTMLAnchorElement =>

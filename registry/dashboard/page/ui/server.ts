@@ -2,7 +2,7 @@
 // automatically.
 
 import type { ExplainResponse } from "#agent/api/messages/decision.ts";
-import type { EdgeView, LiveView, ServiceView } from "#agent/api/session/edges.ts";
+import type { EdgeView, LiveView } from "#agent/api/session/edges.ts";
 
 export interface Session {
   readonly operator: string;
@@ -54,14 +54,6 @@ export const logIn = (token: string): Promise<Session | string> =>
 
 export async function logOut({ csrf }: Session): Promise<void> {
   await fetch("/dashboard/logout", { method: "POST", headers: { "x-ironmesh-csrf": csrf } });
-}
-
-/** Undefined: no such service. Rejects on any other failure. */
-export async function service(host: string): Promise<ServiceView | undefined> {
-  const response = await fetch(`/dashboard/service?host=${encodeURIComponent(host)}`);
-  if (response.status === 404) return undefined;
-  if (!response.ok) throw new Error(`the server answered ${response.status}`);
-  return (await response.json()) as ServiceView;
 }
 
 /** Fetches why an edge's requests are denied. A string is an error message. */

@@ -1,6 +1,7 @@
 // The interface of a view, and the common implementation: a view that loads JSON, with loading and
 // error states. To add a view, export a ViewKind and list it in
 // registry/dashboard/page/navigation.ts. Every *.css file in registry/dashboard/page is bundled.
+import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { LiveView } from "#agent/api/session/edges.ts";
 import { type Child, h, setText } from "./dom.ts";
 import { get } from "./server.ts";
@@ -8,12 +9,14 @@ import { get } from "./server.ts";
 export interface ViewKind {
   /** The address is `#/PATH`. */
   readonly path: string;
-  /** The text of the link, the heading and the tab. */
+  /** The text of the link, the heading and the browser's tab. */
   readonly title: string;
   /** One sentence under the heading. A view without it fills the window and has no visible heading. */
   readonly about?: string;
+  /** The one item that the address names, if any. It becomes the heading, and gets a view of its own. */
+  subjectOf?(params: URLSearchParams): string | undefined;
   /** `closed` aborts when the user leaves the view or logs out. */
-  open(closed: AbortSignal): View;
+  open(closed: AbortSignal, subject?: string): View;
   /**
    * The items that this view contributes to the search. Called when the search gains focus; never
    * rejects.
@@ -37,6 +40,8 @@ export interface View {
   showParams?(params: URLSearchParams): void;
   /** Called with each push of the server, every two seconds. */
   showLive?(live: LiveView): void;
+  /** Called with each push, also while paused. The frame's banner omits the returned problems. */
+  showProblems?(live: LiveView): readonly MeshProblem[];
   /** Called while the user types in the search. */
   showSearch?(text: string): void;
 }

@@ -1,107 +1,115 @@
-// One service's figures by version, endpoint and route: in full for the traffic view, and the
-// versions alone for the graph's side panel.
+// One service's figures by endpoint, version and route.
 import type { BreakdownRow, BreakdownView } from "#agent/api/session/breakdown.ts";
-import type { Dimension } from "#agent/api/session/edges.ts";
-import { h } from "#registry/dashboard/page/ui/dom.ts";
-import {
-  decimal,
-  msText,
-  rateText,
-  refusedText,
-  successText,
-} from "#registry/dashboard/page/ui/format.ts";
+import type { Dimension, EndpointView } from "#agent/api/session/edges.ts";
+import { type Child, h } from "#registry/dashboard/page/ui/dom.ts";
+import { figureColumns } from "#registry/dashboard/page/ui/figures.ts";
+import { decimal } from "#registry/dashboard/page/ui/format.ts";
+import { hostLink, stateLabel } from "#registry/dashboard/page/ui/parts.ts";
 import { type Column, Table } from "#registry/dashboard/page/ui/table.ts";
-import { loadedView } from "#registry/dashboard/page/ui/view.ts";
 
-const REFRESH_MS = 5_000;
+interface Row {
+  readonly name: string;
+  /** Undefined: it had no traffic in the window. */
+  readonly traffic?: BreakdownRow | undefined;
+  /** Undefined: a version, a route, or an address that is no endpoint of the service now. */
+  readonly endpoint?: EndpointView | undefined;
+}
 
-export const breakdownUrl = (service: string, windowSeconds: number): string =>
-  `/dashboard/views/breakdown?${new URLSearchParams({ service, window: `${windowSeconds}` })}`;
+export class BreakdownTables {
+  readonly #endpointTable = tableOf("endpoint", "Endpoint", ENDPOINT_COLUMNS);
+  readonly #sections = [section("version", "Version"), section("route", "Route")];
+  /** Every endpoint of the service, also one without traffic. */
+  readonly endpoints = this.#endpointTable.element;
+  #declared: readonly EndpointView[] = [];
+  #rows: readonly BreakdownRow[] = [];
 
-const figure = (
-  title: string,
-  name: Exclude<keyof BreakdownRow["figures"], "connections">,
-  text = (figures: BreakdownRow["figures"]): string => msText(figures[name]),
-): Column<BreakdownRow> => ({
-  title,
-  cell: ({ figures }) => text(figures),
-  sortBy: ({ figures }) => figures[name] ?? -1,
-  isNumeric: true,
-});
+  showEndpoints(declared: readonly EndpointView[]): void {
+    this.#declared = declared;
+    const traffic = new Map(
+      this.#rows.filter(({ by }) => by === "endpoint").map((row) => [row.name, row]),
+    );
+    const rows = declared.flatMap((endpoint) =>
+      endpoint.addresses.map((name): Row => ({ name, endpoint, traffic: traffic.get(name) })),
+    );
+    for (const { name } of rows) traffic.delete(name);
+    this.#endpointTable.show([...rows, ...Array.from(traffic.values(), rowOf)].sort(byProblem));
+  }
 
-const label = (title: string, name: "name" | "host" | "version"): Column<BreakdownRow> => ({
-  title,
-  cell: (row) => row[name] || "–",
-  sortBy: (row) => row[name] ?? "",
-});
+  /** Returns the sections of the versions and routes that have traffic. */
+  showTraffic({ rows, missing }: BreakdownView): Child[] {
+    this.#rows = rows;
+    this.showEndpoints(this.#declared);
+    return [
+      ...missing.map((text) => h("p", { class: "caution" }, text)),
+      ...this.#sections.map((show) => show(rows)),
+    ];
+  }
+}
 
-const FIGURES: readonly Column<BreakdownRow>[] = [
+const rowOf = (traffic: BreakdownRow): Row => ({ name: traffic.name, traffic });
+
+const healthOf = ({ endpoint, traffic }: Row) =>
+  endpoint?.isConnected === false ? "failing" : (traffic?.health ?? "idle");
+
+const byProblem = (a: Row, b: Row): number =>
+  Number(healthOf(b) === "failing") - Number(healthOf(a) === "failing");
+
+function agentCell({ endpoint }: Row): Child {
+  if (endpoint === undefined) return "–";
+  if (endpoint.isConnected === undefined) return "no agent";
+  return endpoint.isConnected ? "connected" : stateLabel("not connected", "failing");
+}
+
+const ENDPOINT_COLUMNS: readonly Column<Row>[] = [
   {
-    title: "Share",
-    cell: ({ share }) => `${decimal(100 * share)} %`,
-    sortBy: ({ share }) => share,
-    isNumeric: true,
+    title: "Host",
+    cell: ({ endpoint, traffic }) =>
+      endpoint?.isConnected === undefined
+        ? (endpoint ?? traffic)?.host || "–"
+        : hostLink(endpoint.host),
+    sortBy: ({ endpoint, traffic }) => (endpoint ?? traffic)?.host ?? "",
   },
-  figure("Rate", "requestsPerSecond", (figures) =>
-    figures.requestsPerSecond > 0 || figures.connections?.responsesPerSecond
-      ? rateText(figures)
-      : `${decimal(figures.connectionsPerSecond)} conn/s`,
-  ),
-  figure("Success", "successRatio", successText),
-  figure("Refused", "refusedRatio", refusedText),
-  figure("p50", "p50Ms"),
-  figure("p95", "p95Ms"),
-  figure("p99", "p99Ms"),
+  {
+    title: "Workload",
+    cell: ({ endpoint }) => h("span", { title: endpoint?.identity }, endpoint?.workload ?? "–"),
+  },
+  {
+    title: "Version",
+    cell: ({ endpoint, traffic }) => (endpoint ?? traffic)?.version ?? "–",
+    sortBy: ({ endpoint, traffic }) => (endpoint ?? traffic)?.version ?? "",
+  },
+  { title: "Agent", cell: agentCell },
 ];
 
-/** Shows the service of the URL parameter `service`, and nothing without one. */
-export function breakdownTables(closed: AbortSignal): ReturnType<typeof loadedView> {
-  const sections = [
-    section("version", "Version"),
-    section("endpoint", "Endpoint", label("Host", "host"), label("Version", "version")),
-    section("route", "Route"),
-  ];
-  const url = (params: URLSearchParams): string | undefined => {
-    const service = params.get("service");
-    return service ? breakdownUrl(service, 60) : undefined;
-  };
-  const show = ({ rows, missing }: BreakdownView) => [
-    ...sections.flatMap((showRows) => showRows(rows)),
-    ...missing.map((text) => h("p", { class: "caution" }, text)),
-  ];
-  return loadedView({ url, show, everyMs: REFRESH_MS }, closed);
-}
-
-function section(by: Dimension, title: string, ...details: Column<BreakdownRow>[]) {
-  const heading = h("h2", {}, `${title}s in the last minute`);
-  const table = new Table<BreakdownRow>({
+const tableOf = (by: Dimension, title: string, details: readonly Column<Row>[] = []): Table<Row> =>
+  new Table<Row>({
     caption: `${title}s`,
-    columns: [label(title, "name"), ...details, ...FIGURES],
-    keyOf: ({ name }) => name,
-    healthOf: ({ health }) => health,
-    empty: `No client's agent has reported traffic by ${by}.`,
+    columns: [
+      { title, cell: ({ name }) => name || "–", sortBy: ({ name }) => name },
+      ...details,
+      {
+        title: "Share",
+        cell: ({ traffic }) => (traffic ? `${decimal(100 * traffic.share)} %` : "–"),
+        sortBy: ({ traffic }) => traffic?.share ?? -1,
+        isNumeric: true,
+      },
+      ...figureColumns<Row>(
+        ["Rate", "Success", "Refused", "p50", "p95", "p99"],
+        ({ traffic }) => traffic?.figures,
+      ),
+    ],
+    keyOf: ({ name, endpoint }) => `${name} ${endpoint?.host}`,
+    healthOf,
+    empty: `The service has no ${by}.`,
     prefix: `${by}-`,
   });
-  return (rows: readonly BreakdownRow[]) => [
-    heading,
-    table.show(rows.filter((row) => row.by === by)),
-  ];
-}
 
-/** Empty unless several versions have traffic. */
-export function versionSummary({ rows }: BreakdownView): HTMLElement[] {
-  const versions = rows.filter(({ by }) => by === "version");
-  if (versions.length < 2) return [];
-  const columns = [
-    label("Version", "name"),
-    ...FIGURES.filter(({ title }) => ["Share", "Rate", "Success", "p95"].includes(title)),
-  ];
-  const head = h("tr", {}, ...columns.map(({ title }) => h("th", { scope: "col" }, title)));
-  const body = versions.map((row) =>
-    h("tr", {}, ...columns.map(({ cell }) => h("td", {}, cell(row)))),
-  );
-  return [
-    h("h3", {}, "Versions"),
-    h("table", { class: "versions" }, h("thead", {}, head), h("tbody", {}, ...body)),
-  ];
+function section(by: Dimension, title: string): (all: readonly BreakdownRow[]) => Child {
+  const table = tableOf(by, title);
+  const element = h("section", {}, h("h2", {}, `${title}s`), table.element);
+  return (all) => {
+    const rows = all.filter((row) => row.by === by);
+    table.show(rows.map(rowOf));
+    return rows.length === 0 ? undefined : element;
+  };
 }

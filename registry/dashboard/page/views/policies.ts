@@ -134,7 +134,7 @@ function resourceDetail(): Source<ResourcePage> {
 
 function storedParts(stored: NonNullable<ResourcePage["stored"]>, nowMs: number): Child[] {
   const { reach, author, effect, warnings, yaml, hasHiddenValues } = stored;
-  const serviceLink = (host: string) => link(addressOf("", { node: `service/${host}` }), host);
+  const serviceLink = (host: string) => link(addressOf("services", { host }), host);
   return [
     remarks(warnings, "degraded"),
     facts({

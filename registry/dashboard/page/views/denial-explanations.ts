@@ -1,5 +1,5 @@
 // Explains why an edge's requests are denied. The explanation is fetched on demand and cached while
-// the panel is open.
+// the view is open.
 
 import type { ExplainResponse } from "#agent/api/messages/decision.ts";
 import type { EdgeView } from "#agent/api/session/edges.ts";

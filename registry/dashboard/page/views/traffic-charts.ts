@@ -1,10 +1,10 @@
-// Charts of requests, errors and latency over time, and a table of all services. URL parameters:
-// `service` (its host), `range` (hour or day), `from` and `to` (Unix seconds).
+// Charts of requests, errors and latency over time, with the changes marked. URL parameters: `range`
+// (hour or day), `from` and `to` (Unix seconds).
 
 import type { ChangeRow } from "#agent/api/operator/page-views.ts";
 import type { SeriesPage, SeriesView } from "#agent/api/operator/series.ts";
-import type { LiveView, NodeView } from "#agent/api/session/edges.ts";
-import { addressOf, addressWith, go, link } from "#registry/dashboard/page/ui/address.ts";
+import type { LiveView } from "#agent/api/session/edges.ts";
+import { addressWith, go, link } from "#registry/dashboard/page/ui/address.ts";
 import {
   Chart,
   type ChartShape,
@@ -14,28 +14,12 @@ import {
 } from "#registry/dashboard/page/ui/chart.ts";
 import { choice } from "#registry/dashboard/page/ui/choice.ts";
 import { h, setText } from "#registry/dashboard/page/ui/dom.ts";
-import {
-  HEALTH_LABELS,
-  HEALTH_ORDER,
-  hasTraffic,
-  msText,
-  rateText,
-  refusedText,
-  successText,
-} from "#registry/dashboard/page/ui/format.ts";
-import { changeLink, stateLabel } from "#registry/dashboard/page/ui/parts.ts";
+import { msText } from "#registry/dashboard/page/ui/format.ts";
+import { changeLink } from "#registry/dashboard/page/ui/parts.ts";
 import { type Column, Table } from "#registry/dashboard/page/ui/table.ts";
-import { loadedView, type View, type ViewKind } from "#registry/dashboard/page/ui/view.ts";
-import { breakdownTables } from "./breakdown.ts";
+import { loadedView } from "#registry/dashboard/page/ui/view.ts";
 
-export const TRAFFIC: ViewKind = {
-  path: "traffic",
-  title: "Traffic",
-  about: "Requests, errors and latency of the last day. Drag across a chart to zoom in.",
-  open: (closed) => new Traffic(closed),
-};
-
-const REFRESH_MS = 30_000;
+const REFRESH_MS = 10_000;
 const WHOLE = { from: undefined, to: undefined };
 const rounded = (value: number): string => `${Number(value.toPrecision(3))}`;
 const DASH = [5, 3];
@@ -57,7 +41,7 @@ const CHARTS: readonly ChartShape[] = [
       { measure: "refusedRatio", label: "refused", colour: "--warn", dash: DASH },
     ],
     text: (value) => `${Number((value * 100).toPrecision(2))} %`,
-    topMin: 0.01,
+    topMin: 0.001,
   },
   {
     title: "Latency",
@@ -71,78 +55,64 @@ const CHARTS: readonly ChartShape[] = [
   },
 ];
 
-class Traffic implements View {
+export class TrafficCharts {
   readonly element: HTMLElement;
   readonly #loaded: ReturnType<typeof loadedView>;
   readonly #charts: readonly Chart[];
   readonly #grid: HTMLElement;
-  readonly #range = choice("range", "Range", { day: "Last day", hour: "Last hour" }, WHOLE);
-  readonly #subject = h("strong", { class: "subject" });
-  readonly #links = h("span", { class: "tools" });
-  readonly #retention = h("p", { class: "notes kept" });
+  readonly #range = choice("range", "Range", { hour: "Last hour", day: "Last day" }, WHOLE);
+  readonly #zoomOut = link("", "Zoom out");
+  readonly #retention = h("span", { class: "notes kept" });
   readonly #partial = h("p", { class: "caution" });
   readonly #values = valueTable();
-  readonly #details = h("details", {}, h("summary", {}, "The charts as a table"));
-  readonly #services = serviceTable();
-  readonly #breakdown: ReturnType<typeof loadedView>;
   readonly #changes = changeTable();
   readonly #changeCount = h("summary");
-  readonly #changeList = h(
-    "details",
-    { class: "marked" },
-    this.#changeCount,
-    this.#changes.element,
+  readonly #tables = h(
+    "div",
+    { class: "chart-tables" },
+    h("details", { class: "marked" }, this.#changeCount, this.#changes.element),
+    h(
+      "details",
+      { class: "values" },
+      h("summary", {}, "The charts as a table"),
+      this.#values.element,
+    ),
   );
-  #service: string | undefined;
 
-  constructor(closed: AbortSignal) {
+  /** `service`: its host, or undefined for the whole mesh. */
+  constructor(service: string | undefined, closed: AbortSignal) {
     const zoom = ([from, to]: Span): void =>
       go(addressWith({ from: `${Math.floor(from)}`, to: `${Math.ceil(to)}` }), "replace");
     this.#charts = CHARTS.map((shape) => new Chart(shape, zoom, closed));
     this.#grid = h("div", { class: "charts" }, ...this.#charts.map(({ element }) => element));
-    this.#details.append(this.#values.element);
     const url = (params: URLSearchParams): string => {
-      const range = params.get("range") === "hour" ? "hour" : "day";
-      return `/dashboard/series?${new URLSearchParams({ range, service: params.get("service") ?? "" })}`;
+      const range = params.get("range") === "day" ? "day" : "hour";
+      return `/dashboard/series?${new URLSearchParams({ range, service: service ?? "" })}`;
     };
-    const controls = h("div", { class: "tools" }, this.#subject, this.#links, this.#range.element);
+    const title = h("h2", {}, service === undefined ? "All traffic" : "Traffic");
+    const controls = h(
+      "div",
+      { class: "heading" },
+      title,
+      this.#retention,
+      this.#zoomOut,
+      this.#range.element,
+    );
     this.#loaded = loadedView<SeriesPage>(
       { url, controls, everyMs: REFRESH_MS, show: (data, params) => this.#show(data, params) },
       closed,
     );
-    this.#breakdown = breakdownTables(closed);
-    const services = [h("h2", {}, "Services now"), this.#services.element];
-    this.element = h(
-      "div",
-      { class: "traffic" },
-      this.#loaded.element,
-      this.#breakdown.element,
-      ...services,
-    );
+    this.element = h("section", { class: "traffic" }, this.#partial, this.#loaded.element);
   }
 
   showParams(params: URLSearchParams): void {
-    const service = params.get("service") ?? "";
-    if (service !== (this.#service ?? service)) this.#subject.scrollIntoView({ block: "center" });
-    this.#service = service;
-    setText(this.#subject, service || "All services");
     this.#range.show(params);
-    this.#links.replaceChildren(
-      ...(params.has("from") ? [link(addressWith(WHOLE), "Zoom out")] : []),
-      ...(service === ""
-        ? []
-        : [
-            link(addressOf("", { node: `service/${service}` }), "In the graph"),
-            link(addressWith({ service: undefined }), "All services"),
-          ]),
-    );
+    this.#zoomOut.href = addressWith(WHOLE);
+    this.#zoomOut.hidden = !params.has("from");
     this.#loaded.showParams(params);
-    this.#breakdown.showParams(params);
   }
 
   showLive({ graph, mesh }: LiveView): void {
-    const services = graph.nodes.filter(({ id }) => id.startsWith("service/"));
-    this.#services.show(services.sort((a, b) => HEALTH_ORDER[a.health] - HEALTH_ORDER[b.health]));
     const missing = [
       mesh.connected < mesh.hosts &&
         `${mesh.connected} of ${mesh.hosts} hosts report now. Only their reports count.`,
@@ -155,11 +125,15 @@ class Traffic implements View {
 
   #show(series: SeriesPage, params: URLSearchParams): HTMLElement[] {
     const times = timesOf(series);
-    const [first = 0, last = 1] = [times[0], times.at(-1)];
+    // The axis includes the next step, so that a change is marked before its point exists.
+    const [first, last] = [series.fromMs / 1_000, (times.at(-1) ?? 0) + series.stepMs / 1_000];
     const [from, to] = [Number(params.get("from")), Number(params.get("to"))];
     const isZoomed = from < to && from < last && to > first;
     // If the server started recently, its few points use the whole width.
-    const known = Math.min(Math.max(first, series.sinceMs / 1_000), last - series.stepMs / 100);
+    const known = Math.min(
+      Math.max(first, (series.sinceMs - series.stepMs) / 1_000),
+      last - series.stepMs / 100,
+    );
     const span: Span = isZoomed ? [Math.max(from, first), Math.min(to, last)] : [known, last];
     for (const chart of this.#charts) chart.show(series, span);
     const steps = times.map((at, i) => ({ at, i, series }));
@@ -175,7 +149,7 @@ class Traffic implements View {
       this.#changeCount,
       `Configuration changes (${changes.length}), marked by vertical lines`,
     );
-    return [this.#partial, this.#grid, this.#retention, this.#details, this.#changeList];
+    return [this.#grid, this.#tables];
   }
 }
 
@@ -188,7 +162,7 @@ function retentionText(series: SeriesView, isOutOfRange: boolean): string {
     isOutOfRange && "The times of this link are outside the range that the server keeps.",
     values.requestsPerSecond.every((value) => value === null) &&
       `The first point appears within ${(2 * stepMs) / 60_000} min.`,
-    `One point is ${stepMs / 60_000} min. Times are in ${zone}.`,
+    `One point is ${stepMs / 60_000} min. Times are in ${zone}. Drag to zoom.`,
     partial &&
       `Another config server's traffic is missing from ${partial.minutes} min, last at ${clockText(partial.lastAtMs / 1_000)}.`,
     sinceMs > fromMs && `This server has data only since ${clockText(sinceMs / 1_000)}.`,
@@ -237,40 +211,3 @@ const changeTable = (): Table<ChangeRow> =>
     empty: "No resource has changed in this period.",
     prefix: "changes-",
   });
-
-function serviceTable(): Table<NodeView> {
-  const figure = (
-    title: string,
-    text: (figures: NodeView["figures"]) => string,
-    name: Exclude<keyof NodeView["figures"], "connections">,
-  ): Column<NodeView> => ({
-    title,
-    cell: (row) => (hasTraffic(row) ? text(row.figures) : "–"),
-    sortBy: ({ figures }) => figures[name] ?? -1,
-    isNumeric: true,
-  });
-  return new Table<NodeView>({
-    caption: "Services",
-    columns: [
-      {
-        title: "Service",
-        cell: ({ id, name }) => link(addressWith({ service: id.slice("service/".length) }), name),
-        sortBy: ({ name }) => name,
-      },
-      { title: "Namespace", cell: (row) => row.namespace, sortBy: (row) => row.namespace },
-      {
-        title: "Health",
-        cell: ({ health }) => stateLabel(HEALTH_LABELS[health], health),
-        sortBy: ({ health }) => HEALTH_ORDER[health],
-      },
-      figure("Rate", rateText, "requestsPerSecond"),
-      figure("Success", successText, "successRatio"),
-      figure("Refused", refusedText, "refusedRatio"),
-      figure("p95", ({ p95Ms }) => msText(p95Ms), "p95Ms"),
-    ],
-    keyOf: ({ id }) => id,
-    textOf: ({ id }) => id.slice("service/".length),
-    healthOf: ({ health }) => health,
-    empty: "No service is declared yet.",
-  });
-}

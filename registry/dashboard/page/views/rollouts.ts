@@ -1,4 +1,4 @@
-// Shows Rollouts above the traffic table: progress, the figures of both versions, and the reason
+// Shows Rollouts: progress, the figures of both versions, and the reason
 // for the current state.
 
 import type { RolloutView, VersionFigures } from "#agent/api/ironmesh/rollout-status.ts";
