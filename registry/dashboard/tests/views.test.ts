@@ -119,7 +119,7 @@ test("policies and routes show their effect, their author and their matches", as
       parentRefs: [{ group: "", kind: "Service", name: "cart" }],
     }),
   ];
-  expect((await mesh.request("POST", "/v1/apply?force=1", { documents })).status).toBe(200);
+  expect((await mesh.request("POST", "/v1/apply?force=1&now=1", { documents })).status).toBe(200);
   const { policies } = (await view<PoliciesPage>("policies")).body;
   expect(
     Object.fromEntries(policies.map((one) => [one.name, one.isEmpty ? "nothing" : one.matches])),
