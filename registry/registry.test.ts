@@ -215,7 +215,9 @@ test("each change is pushed to a connected agent as the next version", async () 
   const { manifest } = await agent.manifest();
   agent.send({ type: "ack", epoch: manifest.epoch, version: manifest.version });
   for (let i = 0; i < 10; i++) {
-    const applied = operate("POST", "/v1/apply?now=1", { documents: [workload(`fast-${i}`, "vm-fast")] });
+    const applied = operate("POST", "/v1/apply?now=1", {
+      documents: [workload(`fast-${i}`, "vm-fast")],
+    });
     const { manifest: next } = await agent.manifest();
     expect(next.version).toBe(manifest.version + i + 1);
     agent.send({ type: "ack", epoch: next.epoch, version: next.version });
@@ -397,7 +399,9 @@ test("a kind that a connected agent cannot run is rejected with the host's name,
   });
   const { manifest } = await agent.manifest();
   agent.send({ type: "ack", epoch: manifest.epoch, version: manifest.version });
-  const refused = await operate("POST", "/v1/apply?now=1", { documents: [workload("new", "vm-1")] });
+  const refused = await operate("POST", "/v1/apply?now=1", {
+    documents: [workload("new", "vm-1")],
+  });
   expect([refused.status, refused.body.error.code]).toEqual([409, "agents_cannot_run"]);
   expect(refused.body.error.problems?.[0]?.reason).toContain("vm-old");
   const forced = await operate<ApplyResponse>("POST", "/v1/apply?now=1&force=1", {

@@ -487,7 +487,9 @@ test("with Consul stopped, changes fail and name it, certificates renew, and cha
     await connected(second, "vm-1", otherCredentials),
   ];
   await consul.kill();
-  const refused = await operate(first, "POST", "/v1/apply?now=1", { documents: [workload("late")] });
+  const refused = await operate(first, "POST", "/v1/apply?now=1", {
+    documents: [workload("late")],
+  });
   expect([refused.status, refused.body.error.code]).toEqual([503, "store_unavailable"]);
   expect(refused.body.error.message).toContain(`Consul at ${consul.access.url}`);
   expect(refused.body.error.message).toContain("nothing was stored");
@@ -555,10 +557,14 @@ test("a server learns which hosts have sessions with other servers, excluding it
 
 test("with a hung Consul, changes fail and do not hang", async () => {
   consul.pause();
-  const refused = await operate(first, "POST", "/v1/apply?now=1", { documents: [workload("frozen")] });
+  const refused = await operate(first, "POST", "/v1/apply?now=1", {
+    documents: [workload("frozen")],
+  });
   consul.unpause();
   expect([refused.status, refused.body.error.code]).toEqual([503, "store_unavailable"]);
-  const after = await operate(first, "POST", "/v1/apply?now=1", { documents: [workload("thawed")] });
+  const after = await operate(first, "POST", "/v1/apply?now=1", {
+    documents: [workload("thawed")],
+  });
   expect(after.status).toBe(200);
 });
 

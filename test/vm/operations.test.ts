@@ -154,7 +154,7 @@ describe.skipIf(!isHere)("docs/operations", () => {
     await c.sh("meshctl delete --now --yes -f /root/strict.yaml");
     await until(c, PLAINTEXT, /200/);
     const version = /(\d+) +admin +delete/.exec(await c.sh("meshctl auth audit"))?.[1];
-    await runScript(c, codeOf("operators", "undo 42").replaceAll("42", `${version} --yes`));
+    await runScript(c, codeOf("operators", "undo 42").replaceAll("42", `${version} --now --yes`));
     await until(c, PLAINTEXT, /000/);
   });
 

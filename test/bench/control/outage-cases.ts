@@ -169,7 +169,8 @@ class Outage {
     const documents = [route(0, revisions++)];
     while (performance.now() - startMs < RECOVERY_MAX_MS) {
       try {
-        return (await server.operate<ApplyResponse>("POST", "/v1/apply?now=1", { documents })).version;
+        return (await server.operate<ApplyResponse>("POST", "/v1/apply?now=1", { documents }))
+          .version;
       } catch {
         this.#failed++;
         await setTimeout(REQUEST_GAP_MS);

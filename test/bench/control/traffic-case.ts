@@ -172,7 +172,9 @@ class Churn {
       if (changes.length === 0) continue;
       const documents = changes.map(poolEntry);
       try {
-        const { version } = await server.operate<ApplyResponse>("POST", "/v1/apply?now=1", { documents });
+        const { version } = await server.operate<ApplyResponse>("POST", "/v1/apply?now=1", {
+          documents,
+        });
         this.#version = Math.max(this.#version, version);
         this.#count += changes.length;
         for (const n of changes) this.#addresses.set(n % POOL_SIZE, poolEntry(n).spec.address);

@@ -239,7 +239,7 @@ test("a step is rolled back on the host and its clients when the agent and the s
   await untilPending();
   // An unrelated change made during the step survives the undo.
   writeFileSync(file("other.yaml"), OTHER_YAML);
-  await mesh.meshctl("apply", "-f", file("other.yaml"), "--wait");
+  await mesh.meshctl("apply", "-f", file("other.yaml"), "--now", "--wait");
   expect(await takesShop()).toBe(true);
   await Promise.all([mesh.kill("server"), mesh.kill("b")]);
   const isServed = async () => (await status("a", UID.client, SHOP)) === "200";

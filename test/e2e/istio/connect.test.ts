@@ -155,7 +155,7 @@ suite("meshctl cluster", () => {
   });
 
   test("disconnect removes the services and the token", async () => {
-    await mesh.meshctl("cluster", "disconnect", "prod", "--yes");
+    await mesh.meshctl("cluster", "disconnect", "prod", "--now", "--yes");
     await untilCart(false);
     expect(await mesh.meshctl("get", "services")).not.toContain("cart");
     expect(JSON.parse(await mesh.meshctl("cluster", "list", "-o", "json"))).toEqual([]);

@@ -139,7 +139,7 @@ export class IstioLab {
     const tokenFile = `${this.mesh.hosts.directory}/cluster-token`;
     writeFileSync(tokenFile, await api.createToken(namespace, name), { mode: 0o600 });
     const access = ["--api-server", api.url, "--token-file", tokenFile, "--ca-file", api.caFile];
-    return this.mesh.meshctl(...command, ...access, "--yes");
+    return this.mesh.meshctl(...command, ...access, "--now", "--yes");
   }
 
   /** Offers a VM's service to the pods, as `APP.vms.mesh`. */

@@ -186,7 +186,7 @@ suite("with a connected cluster", () => {
   test("no request crossed the network in plaintext", () => expectNoPlaintext());
 
   test("a restore lists a later disconnect, and neither trusts nor exports before its repetition", async () => {
-    const disconnect = () => lab.mesh.meshctl("cluster", "disconnect", "lab", "--yes");
+    const disconnect = () => lab.mesh.meshctl("cluster", "disconnect", "lab", "--now", "--yes");
     const isWithdrawn = async () => (await exportedAddresses(lab, LEDGER)).length === 0;
     await disconnect();
     await eventually("the export is deleted", isWithdrawn, 60_000);

@@ -140,7 +140,7 @@ suite("Kubernetes services", () => {
       `{ apiVersion: ironmesh.dev/v1, kind: KubernetesCluster, metadata: { name: k8s, namespace: istio-system },
         spec: { discovery: { namespaces: [orders], cidrs: [10.244.0.0/16] } } }`,
     );
-    await mesh.meshctl("apply", "-f", file, "--confirm", "broken-calls");
+    await mesh.meshctl("apply", "-f", file, "--now", "--confirm", "broken-calls");
     await untilText("503", () => asClient(mesh, API));
     expect(await sourceOf(mesh)).toMatchObject({ services: 1, endpoints: 0 });
   });

@@ -81,9 +81,9 @@ test("a pipeline refuses changes of clients that really break their calls", asyn
   const status = () => get("/orders/1").catch(() => "reset");
   const hidesWeb = "egress: [{ hosts: [./raw.default.mesh] }]";
   writeFileSync(file, networking("Sidecar", hidesWeb));
-  await mesh.meshctl("apply", "-f", file, "--wait");
+  await mesh.meshctl("apply", "-f", file, "--wait", "--now");
   expect(await status()).toBe("200"); // ALLOW_ANY passes the calls through
-  await mesh.meshctl("delete", "-f", file, "--wait");
+  await mesh.meshctl("delete", "-f", file, "--wait", "--now");
   for (const [command, text] of [
     [
       "apply",
