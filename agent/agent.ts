@@ -73,6 +73,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     unwind.defer(() => upgrade.generations.older.detach("replaced"));
     unwind.defer(() => subsystems.stop());
     await startThreads(options, agent);
+    agent.callStore.start();
     void agent.pool.list.load(); // so that the hello can include its tags
     await unlessFatal(Promise.all([agent.revocations.load(), agent.pool.readiness.load()]));
     const { host } = (await unlessFatal(control.load())).host;

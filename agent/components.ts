@@ -33,6 +33,7 @@ import { warningReporter } from "./control/session/warning-reporter.ts";
 import { HostRevocations } from "./control/state/host-revocations.ts";
 import { LazySubsystem, Subsystems } from "./control/state/subsystem.ts";
 import type { Components } from "./control/subsystems.ts";
+import { CallStore } from "./control/supervisor/call-store.ts";
 import { DataThreads } from "./control/supervisor/data-threads.ts";
 import { ThreadCount } from "./control/supervisor/thread-count.ts";
 import type { FromThread, ToThread } from "./control/supervisor/thread-messages.ts";
@@ -187,6 +188,7 @@ function addTraffic(core: Core, agent: Later) {
     onLoadEnded: () => core.memoryTrimmer.soon(), // frees the thread's leftovers on this heap
     readinessOverrides: () => agent().pool.readiness.all,
     onHostLost: (lost) => agent().pool.markUnreachable(lost),
+    onNewCall: () => callStore.storeSoon(),
     onHeartbeatEvent: (event) => agent().pool.onHeartbeatEvent(event),
     onHostChanged: () => {
       agent().host.onChanged();
@@ -200,10 +202,12 @@ function addTraffic(core: Core, agent: Later) {
     watchFiles: (searches): void => void credentials.watch(searches),
     onFatal: core.fatalError.reject,
   });
+  const callStore = new CallStore({ ...core, records: threads.records });
   const relyingParty = lazyRelyingParty(core, threads);
   const credentials = watchCredentials(core, threads);
   return {
     ...core,
+    callStore,
     credentials,
     gateways: lazyGatewayHealth(core, threads),
     names,

@@ -44,6 +44,7 @@ export async function shutDown(options: AgentOptions, deps: ShutdownDeps): Promi
   if (deps.upgrade.isReplaced) await Promise.race([moves.untilPassedOn(), stalled]);
   systemd.end();
   deps.adminListeners.close();
+  await deps.callStore.store();
   await generations.own.close();
   await threads.stop();
   deps.pool.close();

@@ -14,6 +14,7 @@ import type { Control } from "./control.ts";
 import type { GossipPool } from "./gossip/gossip-pool.ts";
 import type { HostComponents } from "./host/host-components.ts";
 import type { Subsystem } from "./state/subsystem.ts";
+import type { CallStore } from "./supervisor/call-store.ts";
 import type { DataThreads } from "./supervisor/data-threads.ts";
 import type { UpgradeCoordinator } from "./upgrade/coordinator.ts";
 
@@ -27,6 +28,7 @@ export interface Components {
   readonly notifier: Notifier | undefined;
   readonly host: HostComponents;
   readonly threads: DataThreads;
+  readonly callStore: CallStore;
   /** Undefined while the agent starts. */
   control(): Control | undefined;
   readonly plugins: Lazy<Subsystem>;
@@ -68,6 +70,7 @@ export function listSubsystems(
     host.redirect,
     agent.threads.blackHoles,
     agent.threads.blockedUdp,
+    agent.callStore,
     {
       pause: () => host.portConflicts.stop(),
       resume: () => void host.portConflicts.apply(),

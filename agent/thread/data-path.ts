@@ -98,6 +98,7 @@ export function makeDataPath(context: ThreadContext) {
       bug,
     },
   );
+  plane.calls.onNewCall = () => send({ type: "new_call" });
   const receivers = { plane, mover: handover.begin(plane, streams) };
   const telemetry = new ThreadTelemetry(loop, plane);
   return { ...core, ...transports, ...receivers, decisions, telemetry };

@@ -57,7 +57,7 @@ export class Drain {
     if (loop.lingeringStreams > 0 || !mover.isDrained || !streams.pollDrained()) return;
     if (meshTls.handshakes > 0 && !streams.hasWaited) return;
     this.#state = "drained";
-    send({ type: "drained", resources: threadResources(), calls: plane.calls.read() });
+    send({ type: "drained", resources: threadResources(), calls: plane.calls.take() });
   }
 
   #enterDraining(): void {

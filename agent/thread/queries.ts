@@ -25,7 +25,7 @@ export function queryHandler(deps: QueryDeps): (query: Query<ThreadQueryName>) =
     decision: (reply, id) => reply(decisions.find(id)),
     tap: (reply, tap) => logs.withOutputs((outputs) => reply(outputs.read(tap))),
     recall: (reply, query) => reply(logs.recorder.recall(query, decisions)),
-    calls: (reply) => reply(readCalls()),
+    calls: (reply, { withOpen }) => reply(readCalls(withOpen)),
     probe: (reply, services) =>
       void deps.loop
         .waitFor(import("#agent/proxy/connect-check/probe-services.ts"))
@@ -66,11 +66,11 @@ const OPEN_SCAN_INTERVAL_MS = 60_000;
 /** An open connection counts as seen now, however long ago it began. */
 function callReader({ loop, plane }: QueryDeps) {
   let scannedMs = loop.nowMs();
-  return () => {
-    if (loop.nowMs() - scannedMs >= OPEN_SCAN_INTERVAL_MS) {
+  return (withOpen: boolean) => {
+    if (withOpen && loop.nowMs() - scannedMs >= OPEN_SCAN_INTERVAL_MS) {
       scannedMs = loop.nowMs();
       for (const connection of plane.context.open.all()) connection.recordOpen?.();
     }
-    return plane.calls.read();
+    return plane.calls.take();
   };
 }

@@ -7,7 +7,7 @@ let repo: Awaited<ReturnType<typeof openRepository>>;
 beforeAll(async () => {
   repo = await openRepository();
   await repo.mesh.joinAs("hello", "10.0.0.2", RECORDING_HELLO, "hello");
-  await repo.mesh.apply([app("hello")]);
+  await repo.mesh.apply([app("hello"), app("shop")]);
   repo.mesh.callRecords.set("hello", recordOf(getting(from("shop"), "/")));
 });
 afterAll(() => repo.close());
@@ -48,8 +48,8 @@ test("a change of calls that do not occur now needs a confirmation, and then no 
 });
 
 test.each([
-  ["abort", 3, "aborted by", 1],
-  ["promote", 0, "promoted by", 2],
+  ["abort", 3, "aborted by", 2],
+  ["promote", 0, "promoted by", 3],
 ])("`stage %s` makes apply and status exit with %d", async (verb, exitCode, note, count) => {
   const result = { exitCode, err: expect.stringContaining(note) };
   expect(await stageAnd(verb)).toMatchObject(result);

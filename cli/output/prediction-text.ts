@@ -80,9 +80,11 @@ const percent = (share: number): string => `${rounded(100 * share)} %`;
 const rateText = ({ perSecond, count, idleMs }: PredictedEffect): string =>
   perSecond >= 1 && count >= 10
     ? `${rounded(perSecond)} a second`
-    : `${Math.ceil(count)} in all, the last within ${period(idleMs)}`;
+    : `${Math.ceil(count)} in all, the last ${period(idleMs)} ago`;
 
 export function period(ms: number): string {
   const minutes = Math.max(1, Math.ceil(ms / 60_000));
-  return minutes < 120 ? `${minutes} min` : `${Math.ceil(minutes / 60)} h`;
+  const hours = Math.ceil(minutes / 60);
+  if (hours > 48) return `${Math.round(hours / 24)} days`;
+  return minutes < 120 ? `${minutes} min` : `${hours} h`;
 }

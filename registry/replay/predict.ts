@@ -16,6 +16,7 @@ import { ChangedClients } from "./changed-clients.ts";
 import { ChangedExports } from "./changed-exports.ts";
 import { newSettings, SettingSums, undecidedSettings } from "./changed-settings.ts";
 import { EffectSums } from "./effect-sums.ts";
+import { isCallerGone } from "./gone-callers.ts";
 import type { HostReplay } from "./host-replay.ts";
 import { listenerFailure } from "./listener-changes.ts";
 import { lostPodOutcome } from "./lost-pods.ts";
@@ -104,7 +105,8 @@ export async function predict(
     const before = await run.compile(change.before, host, groups);
     const after = await run.compile(change.after, host, groups);
     for (const group of groups)
-      if (before.has(group.connection)) await replayGroup(host, group, { before, after });
+      if (before.has(group.connection) && !isCallerGone(group, change.before))
+        await replayGroup(host, group, { before, after });
   });
   const { effects } = sums;
   const needsTap = run.isRedacted && effects.some(({ kind }) => kind === "unknown");

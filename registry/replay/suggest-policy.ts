@@ -17,6 +17,7 @@ import type { Truth } from "#agent/policy/authz/truth.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import type { WorkloadFacts } from "#registry/model/mesh-index.ts";
+import { isCallerGone } from "./gone-callers.ts";
 import { allowedByRuleFor, LeastRules } from "./least-rules.ts";
 import { alwaysFails } from "./outcome.ts";
 import { afterExtAuthz, type CalledPort, inputOf } from "./replay-access.ts";
@@ -60,7 +61,7 @@ export async function suggestPolicies(
       for (const group of groups) {
         const { connection } = group;
         const [called, rules] = [host.calledPort(connection), least.get(connection.workload)];
-        if (called === undefined || rules === undefined) continue;
+        if (called === undefined || rules === undefined || isCallerGone(group, mesh)) continue;
         const { authorization } = called.workload;
         await run.eachCall(group, ({ request = {} }) => {
           const input = inputOf(

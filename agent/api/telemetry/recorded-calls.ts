@@ -4,8 +4,10 @@
 /** Limits of one data thread, and of an agent's reply. */
 export const CALL_GROUPS_MAX = 1_024;
 export const RECORDED_REQUESTS_MAX = 4_096;
-/** A call leaves the record this long after it was last seen. */
-export const CALL_RETENTION_MS = 86_400_000;
+/** A call leaves the record this long after it was last seen. That covers a monthly job. */
+export const CALL_RETENTION_MS = 35 * 86_400_000;
+/** The main thread collects the data threads' calls, and stores the record, at least this often. */
+export const CALL_STORE_INTERVAL_MS = 3_600_000;
 
 /** Other values are not recorded. None has a character that a policy or a terminal interprets. */
 export const RECORDED_METHOD = /^[A-Z-]{1,20}$/;

@@ -11,6 +11,7 @@ import {
 import type { Timers } from "#agent/base/clock.ts";
 import { Lazy } from "#agent/base/lazy.ts";
 import { err, ok } from "#agent/base/result.ts";
+import type { CallStore } from "#agent/control/supervisor/call-store.ts";
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import type { BuildSwitch } from "#agent/control/upgrade/build-switch.ts";
 import { tryRenewCachedReads } from "#agent/os/files/cached-reads.ts";
@@ -22,13 +23,14 @@ import type { TapHandlerDeps } from "./tap.ts";
 interface ServerQueriesDeps extends TapHandlerDeps, DrainReportDeps {
   readonly timers: Timers;
   readonly threads: DataThreads;
+  readonly callStore: Pick<CallStore, "read">;
   readonly explainHandler: ExplainHandler;
   readonly builds: Pick<BuildSwitch, "order">;
   readonly source: Pick<AdminSource, "status" | "certificates" | "notReadyReason">;
 }
 
 export function serverQueries(deps: ServerQueriesDeps): QueryHandlers {
-  const { threads, explainHandler, builds, source } = deps;
+  const { explainHandler, builds, source } = deps;
   const taps = new Lazy(async () => new (await import("./tap.ts")).TapHandler(deps));
   return {
     decision: (id) => explainHandler.explain(id),
@@ -44,7 +46,7 @@ export function serverQueries(deps: ServerQueriesDeps): QueryHandlers {
     tap: async (body) => (await taps.load()).read(body),
     recall: async (body) => (await taps.load()).recall(body),
     gateways: async () => deps.gateways.value?.boundedReports() ?? ok([]),
-    calls: () => threads.records.read(),
+    calls: () => deps.callStore.read(),
     drain: async () => (await import("./drain-reports.ts")).reportDrain(deps),
     apps: async () => (await import("./drain-reports.ts")).reportApps(deps),
     route: async (body) => (await import("./route-probe.ts")).probeRoute(body),

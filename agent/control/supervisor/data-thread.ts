@@ -33,6 +33,8 @@ export interface DataThreadsDeps {
   writeAudit(owner: string, lines: string): void;
   /** See FromThread. */
   onHostLost(host: string): void;
+  /** See agent/control/supervisor/call-store.ts. */
+  onNewCall?(): void;
   readinessOverrides(): ReadinessByKey;
   readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;

@@ -325,6 +325,7 @@ export class DataThreads {
       case "drained":
         thread.isDrained = true;
         this.records.onDrained(thread, message.calls);
+        this.#deps.onNewCall?.();
         this.#notifyRevoked();
         thread.resources = message.resources;
         if (this.#whenDrained === undefined) {
@@ -633,6 +634,7 @@ const EVENTS = {
       ),
   name_used: (deps, message) => deps.names.used(message.name),
   plugin_unavailable: (deps, message) => deps.plugins?.value?.onUnavailable(message),
+  new_call: (deps) => deps.onNewCall?.(),
   host_lost: (deps, message) => deps.onHostLost(message.host),
   request_keys: (deps, message) => deps.issuerKeys.wanted(message.url),
   lookup_event: (deps, message) => deps.names.onLookupEvent(message.event),

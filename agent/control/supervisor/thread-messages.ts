@@ -328,6 +328,8 @@ export type FromThread =
    * the operator.
    */
   | { readonly type: "cannot_listen"; readonly reason: string }
+  /** See CallRecorder.onNewCall. */
+  | { readonly type: "new_call" }
   /** After `drain` or `hand_over`: all connections are closed, and the last log lines are sent. */
   | { readonly type: "drained"; readonly resources: ThreadResources; readonly calls: CallRecord }
   /** The snapshot is in use and all its listeners are open. */

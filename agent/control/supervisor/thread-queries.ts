@@ -25,7 +25,8 @@ export interface ThreadQueries {
   tap(tap: Tap): ThreadCalls;
   /** Each line is JSON. */
   recall(query: RecordingQuery): readonly string[];
-  calls(): CallRecord;
+  /** See CallRecorder.take(). `withOpen` renews the entries of all open connections first. */
+  calls(options: { readonly withOpen: boolean }): CallRecord;
   remaining(): readonly RemainingTraffic[];
   /** The TCP ports on which the workloads' apps accept connections. */
   listening(): readonly { readonly workload: string; readonly port: number }[];

@@ -7,18 +7,16 @@ import { ThreadRecords } from "./thread-records.ts";
 
 const dropping = (dropped: number) => ({ groups: [], dropped, overMs: 1 });
 
-test("a silent thread fails a read, and threads that drain during a read count once", async () => {
+test("a silent thread fails a read, and threads that drain during a read do not", async () => {
   const clock = new VirtualClock();
-  const draining = [queriedThread(clock), queriedThread(clock, () => dropping(10))];
-  const threads = [queriedThread(clock, () => dropping(1)), ...draining];
+  const silent = queriedThread(clock);
+  const threads = [queriedThread(clock, () => dropping(1)), silent];
   const records = new ThreadRecords({ clock, threads: () => threads });
-  const failed = records.read();
+  const failed = records.collect({ withOpen: true });
   clock.pass(2_000);
-  expect((await failed).ok).toBe(false);
-  const read = records.read();
-  for (const thread of draining) {
-    thread.isDrained = true;
-    records.onDrained(thread, dropping(100));
-  }
-  expect(await read).toMatchObject({ value: { dropped: 201 } });
+  expect((await failed).isComplete).toBe(false);
+  const read = records.collect({ withOpen: true });
+  silent.isDrained = true;
+  records.onDrained(silent, dropping(100));
+  expect(await read).toMatchObject({ isComplete: true, record: { dropped: 102 } });
 });

@@ -6,6 +6,7 @@ import { err, ok } from "#agent/base/result.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { reasonsOf } from "#agent/control/config/applier.ts";
 import type { Control } from "#agent/control/control.ts";
+import type { CallStore } from "#agent/control/supervisor/call-store.ts";
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import { namesIn } from "#agent/io/host-files.ts";
 import { connectForLines, listenForLines } from "#agent/os/files/line-socket.ts";
@@ -19,6 +20,7 @@ export interface GenerationsDeps
   extends Pick<LimitCountersDeps, "slots" | "callerSlots">,
     RuntimeDeps {
   readonly threads: DataThreads;
+  readonly callStore: Pick<CallStore, "add">;
   /** Undefined while the agent starts. */
   control(): Control | undefined;
   build(): string;
@@ -46,6 +48,7 @@ export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): G
       pids: () => namesIn(socketDirectory(adminSocket)).flatMap((name) => pidOfSocket(name) ?? []),
       connect: (pid, events) => connectForLines(socketPath(adminSocket, pid), events),
       kill: (pid) => void signalProcess(pid, "SIGKILL"),
+      onCalls: (calls) => deps.callStore.add(calls),
       state: () => ({
         keys: threads.keys,
         revoked: threads.revoked,
@@ -73,6 +76,7 @@ export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): G
       cut: () => threads.cut(),
       redirectedCalls: () => threads.redirectedCalls(),
       series: () => threads.growingSeries,
+      takeCalls: () => threads.records.take(),
       facts: () => ({ build: deps.build(), residentBytes: process.memoryUsage.rss() }),
     },
   );

@@ -1,6 +1,7 @@
 // Messages between the serving agent and an old process (ADR 80). The two are different builds,
 // perhaps years apart. Readers therefore ignore unknown messages and fields, and any other change
 // needs a new FORMAT.
+import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { ConfigUnit, SignedManifest } from "#agent/api/session/session.ts";
 import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
 import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";
@@ -50,6 +51,8 @@ export interface OldProcessReport {
   readonly limitUsage?: LimitUsage | undefined;
   /** Metric deltas since the previous report. */
   readonly series: readonly GrownSeries[];
+  /** The calls that it has collected since the previous report. */
+  readonly calls?: CallRecord | undefined;
 }
 
 export type FromOldProcess =

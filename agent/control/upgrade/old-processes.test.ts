@@ -83,6 +83,7 @@ class World {
         cut: () => void this.events.push("cut"),
         redirectedCalls: async () => ({ calls: [callFrom(2)], isWhole: true }),
         series: () => [{ memory: this.table.memory, series: this.#series }],
+        takeCalls: () => undefined,
         facts: () => ({ build: "1.0", residentBytes: 1 }),
       },
     );
@@ -103,6 +104,7 @@ class World {
         pids: () => [42],
         connect: (_, events) => this.#connect(events),
         kill: (pid) => void this.events.push(`kill ${pid}`),
+        onCalls() {},
         state: () => this.state,
       },
     );
@@ -198,6 +200,7 @@ test("beyond the limit the oldest process is stopped, not counting recent or emp
       log: SILENT_LOG,
       usage: usageAt(90).usage,
       kill() {},
+      onCalls() {},
       pids: () => [1, 2, 3, 4],
       connect: (pid, events) => {
         channels.set(pid, events);

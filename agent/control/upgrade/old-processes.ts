@@ -2,6 +2,7 @@
 // agent sends them its keys and configuration, and counts their connections and metrics as its own.
 // It kills one that stops responding, and stops the oldest if there are too many. The other side is
 // replaced-process.ts.
+import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { OldProcessStatus } from "#agent/api/session/admin.ts";
 import { SLACK_MS, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
@@ -35,6 +36,7 @@ export interface OldProcessesDeps {
   connect(pid: number, events: LineEvents<FromOldProcess>): LineChannel<ToOldProcess>;
   kill(pid: number): void;
   state(): SharedState;
+  onCalls(calls: CallRecord): void;
   readonly usage: Pick<LimitCounters, "count">;
   readonly timers: Timers;
   readonly log: Log;
@@ -192,6 +194,7 @@ export class OldProcesses {
     // Release first: a brief undercount rejects no client, but an overcount could.
     old.release?.();
     old.release = message.limitUsage && this.#deps.usage.count(message.limitUsage);
+    if (message.calls !== undefined) this.#deps.onCalls(message.calls);
     for (const grown of message.series) {
       this.#table ??= new GrownTable();
       this.#table.add(grown);

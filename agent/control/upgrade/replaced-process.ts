@@ -5,6 +5,7 @@
 //   unattended --an agent connects--> following --that agent is replaced--> unattended --15 minutes--> cuts its connections
 //                                         |--a version does not compile--> cuts its connections
 //                                         \--that agent dies under systemd--> exits
+import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { ConfigUnit } from "#agent/api/session/session.ts";
 import { type Clock, SLACK_MS, sleep, type Timer, type Timers, within } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
@@ -39,6 +40,8 @@ export interface ReplacedProcessDeps {
   cut(): void;
   redirectedCalls(): Promise<ReportedCalls>;
   series(): readonly TableView[];
+  /** See ThreadRecords.take(). */
+  takeCalls(): CallRecord | undefined;
   facts(): { readonly build: string; readonly residentBytes: number };
   readonly usage: Pick<LimitCounters, "connections" | "read">;
   readonly clock: Pick<Clock, "nowMs">;
@@ -219,6 +222,7 @@ export class ReplacedProcess {
       connections: isLast ? 0 : usage.connections,
       limitUsage: this.#connections === "settled" ? usage.read() : undefined,
       series: this.#growth.take(series()),
+      calls: this.#deps.takeCalls(),
     });
   }
 }

@@ -2,13 +2,11 @@
 
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { CALL_RETENTION_MS, RECORDED_REQUESTS_MAX } from "#agent/api/telemetry/recorded-calls.ts";
-import { ThreadRecords } from "#agent/control/supervisor/thread-records.ts";
+import { RECORDED_REQUESTS_MAX } from "#agent/api/telemetry/recorded-calls.ts";
 import { pathTemplate } from "#agent/policy/match/path-template.ts";
-import { queriedThread } from "#test/support/base/queried-thread.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { from, headOf } from "#test/support/replay/records.ts";
-import { CallRecorder } from "./call-recorder.ts";
+import { CallRecorder, THREAD_RETENTION_MS } from "./call-recorder.ts";
 import { mergeRecords } from "./merge-records.ts";
 import { requestHash } from "./request-attributes.ts";
 
@@ -33,17 +31,17 @@ test("the record holds no query, header value, id or token", () => {
   ];
   for (const id of ids)
     send("shop", `/v2/grpc.health.v1.Health/${id}/BSD?key=secret`, "cookie: secret\r\n");
-  expect(recorder.read().groups).toMatchObject([
+  expect(recorder.take().groups).toMatchObject([
     { calls: [{ request: { path: "/v2/grpc.health.v1.Health/{id}/BSD" }, count: ids.length }] },
   ]);
-  expect(JSON.stringify(recorder.read())).not.toContain("secret");
+  expect(JSON.stringify(recorder.take())).not.toContain("secret");
 });
 
 test("a path whose segments an app may read differently is not recorded", () => {
   const { recorder, send } = thread();
   const paths = ["/a;jsessionid=b", "/a%2Fb", "/%61dmin", "/a/./b"];
   for (const path of paths) send("shop", path);
-  expect(recorder.read().groups).toMatchObject([
+  expect(recorder.take().groups).toMatchObject([
     { calls: [{ request: { path: undefined }, count: paths.length }] },
   ]);
 });
@@ -71,7 +69,7 @@ test("a client that floods every thread leaves the others' entries, and the repl
       recorder.addConnection(from("evil", { protocol: "tcp", serverName: `${name}${i}` }));
     }
     send("late", "/after");
-    return recorder.read();
+    return recorder.take();
   });
   const merged = mergeRecords(records);
   const calls = merged.groups.flatMap((one) => one.calls);
@@ -91,21 +89,8 @@ test("the rate follows recent calls, and only an open connection outlasts the re
       send("shop", "/");
       clock.pass(gapMs);
     }
-  expect(recorder.read().groups[0]?.calls[0]?.perSecond).toBeCloseTo(10);
-  clock.pass(CALL_RETENTION_MS);
+  expect(recorder.take().groups[0]?.calls[0]?.perSecond).toBeCloseTo(10);
+  clock.pass(THREAD_RETENTION_MS);
   recorder.addConnection(from("shop", { protocol: "tcp" }), false);
-  expect(recorder.read().groups).toMatchObject([{ connection: { protocol: "tcp" } }]);
-});
-
-test("the calls of an ended thread stay, and a silent thread voids the record", async () => {
-  const { clock, recorder, send } = thread();
-  const threads = [queriedThread(clock, () => recorder.read())];
-  const records = new ThreadRecords({ clock, threads: () => threads });
-  send("shop", "/");
-  records.onDrained(queriedThread(clock), recorder.read());
-  expect(await records.read()).toMatchObject({ value: { groups: [{ calls: [{ count: 2 }] }] } });
-  threads.push(queriedThread(clock));
-  const partial = records.read();
-  clock.pass(3_000);
-  expect((await partial).ok).toBe(false);
+  expect(recorder.take().groups).toMatchObject([{ connection: { protocol: "tcp" } }]);
 });

@@ -1,6 +1,6 @@
-// Counts the distinct calls of one data thread (ADR 129). Entries leave only by age, and each client
-// may use as many as are still free, so no client can evict another's. A repeated request allocates
-// nothing.
+// Counts the recent distinct calls of one data thread, until the main thread collects them (ADR 129).
+// Entries leave only by age, and each client may use as many as are still free, so no client can
+// evict another's. A repeated request allocates nothing.
 
 import type {
   CallRecord,
@@ -10,7 +10,7 @@ import type {
 } from "#agent/api/messages/call-record.ts";
 import {
   CALL_GROUPS_MAX,
-  CALL_RETENTION_MS,
+  CALL_STORE_INTERVAL_MS,
   RECORDED_IDENTITY,
   RECORDED_NAME,
   RECORDED_REQUESTS_MAX,
@@ -24,6 +24,8 @@ import { type RecordedHead, requestAttributes, requestHash } from "./request-att
 const ADDRESSES_MAX = 4;
 /** The address is all that a policy knows about a plaintext client of a workload. */
 const PLAINTEXT_ADDRESSES_MAX = 32;
+/** Outlasts one failed collection. */
+export const THREAD_RETENTION_MS = 2 * CALL_STORE_INTERVAL_MS;
 const RATE_WINDOW_MS = 10_000;
 const EXPIRY_INTERVAL_MS = 60_000;
 
@@ -42,6 +44,8 @@ export interface GroupCounters {
 }
 
 export class CallRecorder {
+  /** Called for the first new entry after each take(). */
+  onNewCall = (): void => {};
   readonly #clock: Clock;
   /** By client and port, then by addresses. */
   readonly #groups = new Map<string, Map<string, GroupCounters>>();
@@ -51,6 +55,7 @@ export class CallRecorder {
   readonly #startMs: number;
   #expiredMs: number;
   #dropped: CallCounter | undefined;
+  #hasNewCalls = false;
 
   constructor(clock: Clock) {
     this.#clock = clock;
@@ -62,12 +67,12 @@ export class CallRecorder {
   /** Finds or creates a group. Undefined: the client is at its limit. */
   group(given: ConnectionAttributes): GroupCounters | undefined {
     this.#expire();
-    const { side, protocol, workload, caller, port, service, isServiceNamed, isTls } = given;
-    const key = `${side} ${protocol} ${workload} ${caller} ${port} ${service} ${isServiceNamed} ${isTls} ${given.direct} ${given.serverName}`;
+    const { side, workload, caller } = given;
+    const key = keyWithoutAddresses(given);
     const byAddresses = this.#groups.get(key) ?? new Map<string, GroupCounters>();
     const addresses = `${given.source} ${given.destination}`;
     const isPlaintext = caller === undefined && side === "inbound";
-    const isFull = byAddresses.size >= (isPlaintext ? PLAINTEXT_ADDRESSES_MAX : ADDRESSES_MAX);
+    const isFull = byAddresses.size >= addressesMax(given);
     const known = byAddresses.get(addresses) ?? (isFull ? byAddresses.get("") : undefined);
     if (known !== undefined) return known;
     const source = isFull ? undefined : recorded(given.source);
@@ -94,7 +99,7 @@ export class CallRecorder {
   /** Records a connection or a UDP flow. Unless `isNew`, it only notes that one is still open. */
   addConnection(connection: ConnectionAttributes, isNew = true): void {
     const counter = this.#restOf(this.group(connection));
-    if (isNew || counter.count === 0) counter.add(this.#clock.nowMs());
+    if (isNew) counter.add(this.#clock.nowMs());
     else counter.lastMs = this.#clock.nowMs();
   }
 
@@ -105,17 +110,19 @@ export class CallRecorder {
     if (known === undefined) this.#expire();
   }
 
-  read(): CallRecord {
+  /** Returns all entries. Each count covers only the calls since the previous take(). */
+  take(): CallRecord {
     this.#expire();
+    this.#hasNewCalls = false;
     const nowMs = this.#clock.nowMs();
     const groups = [...this.#groups.values()].flatMap((byAddresses) => [...byAddresses.values()]);
     return {
       groups: groups.map(({ connection, requests, rest }) => ({
         connection,
-        calls: [...requests.values(), ...(rest ? [rest] : [])].map((one) => one.read(nowMs)),
+        calls: [...requests.values(), ...(rest ? [rest] : [])].map((one) => one.take(nowMs)),
       })),
-      dropped: this.#dropped?.count ?? 0,
-      overMs: Math.min(nowMs - this.#startMs, CALL_RETENTION_MS),
+      dropped: this.#dropped?.take(nowMs).count ?? 0,
+      overMs: nowMs - this.#startMs,
     };
   }
 
@@ -124,7 +131,7 @@ export class CallRecorder {
     if (group === undefined || !this.#requestQuota.hasCapacityFor(group.owner, group.tenant))
       return this.#restOf(head.targetForm === "asterisk" ? undefined : group);
     this.#requestQuota.take(group.owner, 1, group.tenant);
-    const counter = new CallCounter(requestAttributes(head));
+    const counter = this.#createCounter(requestAttributes(head));
     group.requests.set(hash, counter);
     return counter;
   }
@@ -134,15 +141,21 @@ export class CallRecorder {
       this.#dropped ??= new CallCounter(undefined);
       return this.#dropped;
     }
-    group.rest ??= new CallCounter(undefined);
+    group.rest ??= this.#createCounter(undefined);
     return group.rest;
+  }
+
+  #createCounter(request: RequestAttributes | undefined): CallCounter {
+    if (!this.#hasNewCalls) this.onNewCall();
+    this.#hasNewCalls = true;
+    return new CallCounter(request);
   }
 
   #expire(): void {
     const nowMs = this.#clock.nowMs();
     if (nowMs - this.#expiredMs < EXPIRY_INTERVAL_MS) return;
     this.#expiredMs = nowMs;
-    const oldestMs = nowMs - CALL_RETENTION_MS;
+    const oldestMs = nowMs - THREAD_RETENTION_MS;
     if (this.#dropped !== undefined && this.#dropped.lastMs < oldestMs) this.#dropped = undefined;
     for (const [key, byAddresses] of this.#groups) {
       for (const [addresses, group] of byAddresses) {
@@ -165,6 +178,15 @@ export class CallRecorder {
   }
 }
 
+export function keyWithoutAddresses(connection: ConnectionAttributes): string {
+  const { side, protocol, workload, caller, port, service, isServiceNamed, isTls } = connection;
+  return `${side} ${protocol} ${workload} ${caller} ${port} ${service} ${isServiceNamed} ${isTls} ${connection.direct} ${connection.serverName}`;
+}
+
+/** The limit of groups with addresses that share one keyWithoutAddresses(). */
+export const addressesMax = ({ side, caller }: ConnectionAttributes): number =>
+  caller === undefined && side === "inbound" ? PLAINTEXT_ADDRESSES_MAX : ADDRESSES_MAX;
+
 const recorded = (name: string | undefined): string | undefined =>
   name !== undefined && RECORDED_NAME.test(name) ? name : undefined;
 
@@ -177,6 +199,7 @@ class CallCounter {
   #windowCount = 0;
   #previousMs = 0;
   #previousCount = 0;
+  #takenCount = 0;
 
   constructor(request: RequestAttributes | undefined) {
     this.#request = request;
@@ -196,11 +219,13 @@ class CallCounter {
     this.#windowCount = this.count;
   }
 
-  read(nowMs: number): RecordedCall {
+  take(nowMs: number): RecordedCall {
+    const count = this.count - this.#takenCount;
+    this.#takenCount = this.count;
     const seconds = Math.max(1, (nowMs - this.#previousMs) / 1_000);
     return {
       request: this.#request,
-      count: this.count,
+      count,
       perSecond: (this.count - this.#previousCount) / seconds,
       idleMs: Math.round(nowMs - this.lastMs),
     };

@@ -59,6 +59,21 @@ test("a mistyped account is named, with the calls that it refuses", async () => 
   );
 });
 
+test("a rare client is refused with the time of its last call, until its Workload is deleted", async () => {
+  const { connection, calls } = getting(from("job"), "/report");
+  const rare = calls.map((call) => ({ ...call, count: 2, perSecond: 0, idleMs: 30 * 86_400_000 }));
+  atHello({ connection, calls: rare });
+  await repo.mesh.apply([app("job")]);
+  const onlyShop = policy(admitting("shop"));
+  expect(await dryRun(onlyShop)).toContain(
+    "refuses job -> hello, GET /report, 2 in all, the last 30 days ago",
+  );
+  await repo.admin("delete workload job --yes");
+  expect(await dryRun(onlyShop)).not.toContain("refuses");
+  atHello({ connection: { ...connection, caller: "spiffe://other.test/ns/a/sa/b" }, calls: rare });
+  expect(await dryRun(onlyShop)).toContain("refuses");
+});
+
 test.each([
   [
     "moves 10 % of hello to v2, from shop, GET /BSD, 1.2 a second",

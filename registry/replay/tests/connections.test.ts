@@ -98,7 +98,7 @@ test("an open outbound connection renews its entry in the client's record", () =
   mesh.clock.pass(5_000);
   const { calls, context } = mesh.client.plane;
   for (const connection of context.open.all()) connection.recordOpen?.();
-  expect(calls.read().groups).toMatchObject([
+  expect(calls.take().groups).toMatchObject([
     { connection: { service: "server.default.mesh" }, calls: [{ count: 1, idleMs: 0 }] },
   ]);
 });

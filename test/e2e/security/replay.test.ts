@@ -1,6 +1,6 @@
 // Tests predictions and `policy suggest` with real agents of four threads, and two servers on Consul.
 import { afterAll, beforeAll, expect } from "bun:test";
-import { readFileSync, writeFileSync } from "node:fs";
+import { existsSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import {
   ON_CONSUL,
@@ -62,6 +62,39 @@ test("each server predicts the refusals of HTTP/1.1, HTTP/2 and TCP calls", asyn
     expect(text).toContain("POST /shop.Cart/Add");
     expect(text).toContain("refuses client -> raw, 1 in all");
   }
+});
+
+test("a client that has stopped calling is still refused after a kill, a restart and an upgrade", async () => {
+  const calls = `${mesh.stateOf("agent-b")}/calls`;
+  await get("/nightly");
+  await eventually(
+    "the call is stored",
+    () => existsSync(calls) && readFileSync(calls, "utf8").includes("/nightly"),
+  );
+  expect(statSync(calls).mode & 0o777).toBe(0o600);
+  const restart = async (signal: "SIGKILL" | "SIGTERM") => {
+    await mesh.kill("b", signal);
+    mesh.startAgent("b");
+    await mesh.untilServing("b");
+  };
+  const expectRefusal = async (count: number) => {
+    const text = await eventually("both agents send their records", async () => {
+      const { stderr } = await mesh.operate("apply", "-f", `${mesh.hosts.directory}/typo.yaml`);
+      return !stderr.includes("not replayed") && stderr;
+    });
+    expect(text).toMatch(
+      new RegExp(`refuses client -> web, .*, ${count} in all, the last . min ago`),
+    );
+    expect(text).toContain("add --confirm broken-calls");
+  };
+  await restart("SIGKILL");
+  await expectRefusal(7);
+  await get("/nightly");
+  await restart("SIGTERM");
+  await expectRefusal(8);
+  await get("/nightly");
+  expect((await mesh.upgrade("b")).code).toBe(0);
+  await expectRefusal(9);
 });
 
 test("the suggested policy allows the recorded calls, and denies others", async () => {

@@ -6,7 +6,7 @@ import { alwaysFails } from "#registry/replay/outcome.ts";
 
 export class LastCall {
   readonly #plane: DataPlane;
-  readonly #counts = new Map<string, number>();
+  #isFirst = true;
 
   constructor(plane: DataPlane) {
     this.#plane = plane;
@@ -15,16 +15,12 @@ export class LastCall {
   /** Returns a group with only that entry, and the plane's snapshot. Undefined: no call since the last take(). */
   take(): { readonly group: CallGroup; readonly host: HostReplay } | undefined {
     const { calls: recorder, view } = this.#plane;
-    const whole = recorder.read();
+    const whole = recorder.take();
     const groups = whole.groups.flatMap((group) => {
-      const prefix = JSON.stringify(group.connection);
-      const calls = group.calls.filter(({ count }, i) => {
-        const isChanged = this.#counts.get(prefix + i) !== count;
-        this.#counts.set(prefix + i, count);
-        return isChanged;
-      });
+      const calls = group.calls.filter(({ count }) => count > 0 || this.#isFirst);
       return calls.length === 0 ? [] : [{ ...group, calls }];
     });
+    this.#isFirst = false;
     // An earlier take() has validated the other entries.
     const record = parseCallRecord(JSON.parse(JSON.stringify({ ...whole, groups })));
     if (record === undefined) throw new Error("the server would reject this record");
