@@ -181,6 +181,32 @@ test("status warns of a certificate in the last quarter of its lifetime, unless 
   );
 });
 
+test("a certificate for another name replaces one in use only with a confirmation", async () => {
+  await meshctl("resource", "secret", "create", "shop", ...files);
+  const other = await testLeaf(ca, ["blog.example.com"], 60 * DAY);
+  const body = { certificate: other.certificates.join(""), key: other.keyPem };
+  const create = ["resource", "secret", "create", "shop"];
+  const wrong = [
+    ...create,
+    "--cert",
+    file("b.pem", body.certificate),
+    "--key",
+    file("b.key", body.key),
+  ];
+  const order = "resource secret order shop --host blog.example.com --agree-to-terms".split(" ");
+  for (const command of [wrong, [...wrong, "--confirm", "prune"], order]) {
+    const { exitCode, err } = await meshctl(...command);
+    expect(exitCode).toBe(1);
+    expect(err).toMatch(
+      /^fails the TLS handshakes of Gateway default\/public \(secret shop: the certificate is not valid for shop.example.com\)\n.*nothing was changed: this change breaks live calls\n.*add --confirm broken-calls$/,
+    );
+  }
+  expect((await mesh.request("PUT", "/v1/secrets/shop", body)).status).toBe(409);
+  expect((await meshctl("resource", "secret", "list")).out).toMatch(/^shop +shop\.example/m);
+  expect((await meshctl(...wrong, "--confirm", "broken-calls")).exitCode).toBe(0);
+  expect((await meshctl(...create, ...files)).exitCode).toBe(0);
+});
+
 test("hosts drop a secret that is deleted or that no Gateway names any more", async () => {
   await meshctl("resource", "secret", "create", "shop", ...files);
   // The server sends credentials after the version that needs them.
@@ -195,7 +221,7 @@ test("hosts drop a secret that is deleted or that no Gateway names any more", as
   await untilIt(true);
   expect(await meshctl("resource", "secret", "delete", "shop")).toMatchObject({
     exitCode: 1,
-    err: expect.stringContaining("Gateway default/public: spec.servers[0].tls.credentialName"),
+    err: expect.stringContaining("fails the TLS handshakes of Gateway default/public"),
   });
   expect((await meshctl("resource", "secret", "delete", "shop", "--yes")).exitCode).toBe(0);
   await untilIt(false);

@@ -180,7 +180,7 @@ function warningsOf(
 const dateOf = (ms: number): string => new Date(ms).toISOString().slice(0, 10);
 
 /** The CN or O of a subject or issuer. */
-const nameIn = (text: string | undefined): string | undefined =>
+export const nameIn = (text: string | undefined): string | undefined =>
   /^(?:CN|O)=(.+)$/m.exec((text ?? "").split("\n").reverse().join("\n"))?.[1];
 
 export function viewOf(leaf: X509Certificate): CertificateView {

@@ -17,6 +17,7 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import { isLoginSecret } from "#registry/auth/session-store.ts";
 import { checkCredential } from "#registry/ca/check-credential.ts";
 import type { ServerCore } from "#registry/core/core.ts";
+import { confirmQuery, isConfirmed, refuseUnconfirmed } from "#registry/http/broken-calls.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
@@ -25,6 +26,7 @@ import { challengeOf, gatewayHostsOf, orderOf, secretOf } from "#registry/model/
 import { normalizedGateways } from "#registry/model/gateways.ts";
 import type { MeshState, SealedSecret } from "#registry/store/store.ts";
 import { termsOf } from "./acme-order.ts";
+import { findBrokenUses, type SecretChange } from "./broken-uses.ts";
 import type { CertificateOrders } from "./certificate-orders.ts";
 import type { SecretCodec, StoredCredential } from "./stored-secrets.ts";
 
@@ -70,7 +72,7 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
       const credentials = secretCodec.views(await store.state(), clock.wallMs());
       return reply<CredentialsResponse>(c, { credentials });
     })
-    .put("/v1/secrets/:name", jsonBody(credentialBody), async (c) => {
+    .put("/v1/secrets/:name", confirmQuery, jsonBody(credentialBody), async (c) => {
       const name = c.req.param("name");
       if (!CREDENTIAL_NAME.test(name)) return refuse(c, 400, ...BAD_NAME);
       const by = { user: c.get("operator"), atMs: clock.wallMs() };
@@ -82,6 +84,8 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
         secretOf(name),
       );
       const { cookieSecret, isUnchanged } = chooseCookieSecret(checkedParts, stored);
+      const unconfirmed = await checkUses(c, { name, after: checkedParts }, deps);
+      if (unconfirmed !== undefined) return unconfirmed;
       const put = isUnchanged
         ? ok(false)
         : await replace(
@@ -102,11 +106,13 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
         ...(isUnchanged && { isUnchanged }),
       });
     })
-    .post("/v1/secrets/:name/order", jsonBody(orderBody), (c) =>
+    .post("/v1/secrets/:name/order", confirmQuery, jsonBody(orderBody), (c) =>
       order(c, c.req.valid("json"), deps),
     )
-    .delete("/v1/secrets/:name", async (c) => {
+    .delete("/v1/secrets/:name", confirmQuery, async (c) => {
       const name = c.req.param("name");
+      const unconfirmed = await checkUses(c, { name, after: undefined }, deps);
+      if (unconfirmed !== undefined) return unconfirmed;
       const by = { user: c.get("operator"), atMs: clock.wallMs() };
       const deleted = await mesh.changeAccess<"not_found">(({ secrets }) => {
         const removeSecrets = allOf(name, secrets);
@@ -118,6 +124,19 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
         hint: "`meshctl resource secret list` shows them",
       });
     });
+}
+
+/** Returns the rejection of a change that would break handshakes or logins, unless it is confirmed. */
+async function checkUses(
+  c: Context,
+  change: Omit<SecretChange, "stored">,
+  { store, secrets: secretCodec, clock }: CredentialRoutesDeps,
+) {
+  if (isConfirmed(c)) return undefined;
+  const { secrets, resources } = await store.state();
+  const stored = (name: string) => secretCodec.read<StoredCredential>(secrets, secretOf(name));
+  const effects = findBrokenUses({ ...change, stored }, resources, clock.wallMs());
+  return effects.length === 0 ? undefined : refuseUnconfirmed(c, effects);
 }
 
 /** Sessions survive an upload of the same client secret. */
@@ -199,6 +218,9 @@ async function order(
     });
   }
   const { authorities } = secretCodec.read<StoredCredential>(state.secrets, secretOf(name)) ?? {};
+  const after = { ...(authorities && { authorities }), orderedNames: named };
+  const unconfirmed = await checkUses(c, { name, after }, deps);
+  if (unconfirmed !== undefined) return unconfirmed;
   const by = { user: c.get("operator"), atMs: clock.wallMs() };
   const sealed = secretCodec.seal(orderOf(name), {
     ...wanted,

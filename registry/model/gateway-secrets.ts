@@ -112,19 +112,11 @@ interface Calling {
  */
 function callingCredentials(document: ResourceDocument): readonly Calling[] {
   if (document.kind !== "DestinationRule") return [];
-  const {
-    trafficPolicy,
-    subsets = [],
-    exportTo,
-    workloadSelector,
-  } = document.spec as DestinationRuleSpec;
-  const policies = [trafficPolicy, ...subsets.map((subset) => subset.trafficPolicy)];
-  const credentials = policies
-    .flatMap((policy) => [policy?.tls, ...(policy?.portLevelSettings ?? []).map(({ tls }) => tls)])
-    .flatMap((tls) => {
-      const own = tls?.credentialName === undefined ? [] : [tls.credentialName];
-      return [...asTrustedCas(own), ...(tls?.mode === "MUTUAL" ? asCertificates(own) : [])];
-    });
+  const { exportTo, workloadSelector } = document.spec as DestinationRuleSpec;
+  const credentials = clientTlsSettings(document).flatMap(({ mode, credentialName }) => {
+    const own = credentialName === undefined ? [] : [credentialName];
+    return [...asTrustedCas(own), ...(mode === "MUTUAL" ? asCertificates(own) : [])];
+  });
   if (credentials.length === 0) return [];
   const { namespace: own } = document.metadata;
   const isFor: Calling["isFor"] = ({ labels, namespace, isGateway }) =>
@@ -132,6 +124,14 @@ function callingCredentials(document: ResourceDocument): readonly Calling[] {
       ? isGateway && isExportedTo(namespace, own, exportTo)
       : namespace === own && labelsMatch(workloadSelector.matchLabels ?? {}, labels);
   return [{ credentials, isFor }];
+}
+
+/** The `tls` of each traffic policy in a DestinationRule. */
+export function clientTlsSettings(document: ResourceDocument) {
+  const { trafficPolicy, subsets = [] } = document.spec as DestinationRuleSpec;
+  return [trafficPolicy, ...subsets.map((subset) => subset.trafficPolicy)]
+    .flatMap((policy) => [policy, ...(policy?.portLevelSettings ?? [])])
+    .flatMap((settings) => settings?.tls ?? []);
 }
 
 /** SPIFFE IDs of Workloads whose agents serve gateways. */

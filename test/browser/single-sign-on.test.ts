@@ -73,6 +73,7 @@ const storeSecret = (secret: string): Promise<string> =>
     "wiki-login",
     `--client-secret=${writeFile("secret", `${secret}\n`)}`,
     `--ca=${mesh.hosts.directory}/ca.pem`,
+    "--confirm=broken-calls",
   );
 
 if (can)

@@ -2,6 +2,7 @@
 // it.
 import { type CredentialView, LETS_ENCRYPT } from "#agent/api/session/credentials.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
+import { sendConfirmed, withConfirmOptions } from "#cli/change/broken-calls.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -19,8 +20,7 @@ const POLL_INTERVAL_MS = 500;
 const WAIT_MAX_MS = 120_000;
 
 export const addOrder: AddCommand = (secret, cli) => {
-  const command = secret
-    .command("order")
+  const command = withConfirmOptions(secret.command("order"))
     .summary("order a certificate by ACME, with automatic renewal")
     .description(
       "Makes the config server order a certificate by ACME, and renew it after two thirds of its lifetime. The CA validates each name over HTTP on port 80. Each name must therefore resolve to hosts that serve a Gateway on that port.",
@@ -52,10 +52,9 @@ export const addOrder: AddCommand = (secret, cli) => {
         agreesToTerms: agreeToTerms === true,
       };
       const client = clientOf(cli, options);
-      const { credential: before, warnings } = await client.v1.secrets[":name"].order.$post({
-        param: { name },
-        json: request,
-      });
+      const { credential: before, warnings } = await sendConfirmed(terminal, options, (query) =>
+        client.v1.secrets[":name"].order.$post({ param: { name }, query, json: request }),
+      );
       for (const warning of warnings) terminal.err(`warning: ${warning}`);
       const got = await awaitCertificate(cli, client, before);
       await print(

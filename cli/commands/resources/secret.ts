@@ -1,11 +1,9 @@
 // Implements `meshctl resource secret`: creates, lists and deletes the gateway certificates that the config
 // server distributes.
 import type { Command } from "commander";
-import { usersOfSecret } from "#agent/api/references.ts";
 import { CREDENTIAL_NAME, type CredentialView } from "#agent/api/session/credentials.ts";
 import { usage } from "#cli/base/failure.ts";
-import { yesOption } from "#cli/change/change-options.ts";
-import { requireConfirmation } from "#cli/change/risks.ts";
+import { sendConfirmed, withConfirmOptions } from "#cli/change/broken-calls.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -16,7 +14,7 @@ import {
 } from "#cli/client/command-context.ts";
 import { type NamedCredential, readPart, readSecrets } from "#cli/commands/secret-files.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean, print, shortDuration } from "#cli/output/output.ts";
+import { print, shortDuration } from "#cli/output/output.ts";
 import { addOrder } from "./secret-order.ts";
 
 export const addSecret: AddCommand = (program, cli) => {
@@ -55,39 +53,25 @@ export const addSecret: AddCommand = (program, cli) => {
           );
     });
   examples(list, "meshctl resource secret list");
-  const remove = secret
-    .command("delete")
+  const remove = withConfirmOptions(secret.command("delete"))
     .summary("delete a secret from the server and from all hosts")
     .argument("<name>", "name of the secret")
-    .addOption(yesOption())
     .addOption(contextOption())
     .action(async (name, options) => {
       const client = clientOf(cli, options);
-      const { resources } = await client.v1.resources.$get({ query: {} });
-      const { credentials } = await client.v1.secrets.$get();
-      const users = credentials.some((stored) => stored.name === name)
-        ? usersOfSecret(name, resources)
-        : [];
-      for (const user of users)
-        cli.terminal.err(clean(`warning: ${user} names the secret ${name}`));
-      if (users.length > 0 && !options.yes)
-        await requireConfirmation(
-          cli.terminal,
-          `secret is in use, so ${credentials.some((stored) => stored.name === name && stored.hasClientSecret) ? "logins" : "TLS handshakes"} would fail`,
-          "--yes",
-        );
-      await client.v1.secrets[":name"].$delete({ param: { name } });
+      await sendConfirmed(cli.terminal, options, (query) =>
+        client.v1.secrets[":name"].$delete({ param: { name }, query }),
+      );
       cli.terminal.out(`secret ${name} is deleted; hosts remove it within a minute or two`);
     });
   examples(remove, "meshctl resource secret delete shop");
 };
 
 const defineCreate = (secret: Command) =>
-  secret
-    .command("create")
+  withConfirmOptions(secret.command("create"))
     .summary("upload or replace a certificate or a client secret")
     .description(
-      "Uploads a certificate and its key. The server sends them to the hosts that serve a Gateway with `credentialName: NAME`. If the secret exists, new connections use the new certificate, and open connections stay open.",
+      "Uploads a certificate and its key. The server sends them to the hosts that serve a Gateway with `credentialName: NAME`. If the secret exists, new connections use the new certificate, and open connections stay open. A replacement that would fail handshakes or logins needs a confirmation.",
     )
     .argument(
       "[name]",
@@ -134,10 +118,11 @@ async function create(
         `${JSON.stringify(called)} is not a valid name for a secret`,
         "use a-z, 0-9, - and .",
       );
-    const { credential, isNew, isUnchanged, warnings } = await client.v1.secrets[":name"].$put({
-      param: { name: called },
-      json: parts,
-    });
+    const { credential, isNew, isUnchanged, warnings } = await sendConfirmed(
+      terminal,
+      options,
+      (query) => client.v1.secrets[":name"].$put({ param: { name: called }, query, json: parts }),
+    );
     for (const warning of warnings) terminal.err(`warning: ${called}: ${warning}`);
     await print(
       terminal,

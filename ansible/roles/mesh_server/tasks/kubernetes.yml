@@ -23,7 +23,7 @@
     argv: >-
       {{ [mesh_server_executable, 'cluster', 'connect', item.name, '--api-server', item.api_server, '--token-file', '-']
       + (['--ca-file', mesh_server_kubernetes_dir ~ '/' ~ item.name ~ '.pem'] if item.ca is defined else [])
-      + (['--confirm', mesh_server_resources_confirm | join(',')] if mesh_server_resources_confirm else [])
+      + (['--confirm', [mesh_server_resources_confirm] | flatten | join(',')] if mesh_server_resources_confirm else [])
       + (['--now'] if mesh_server_resources_now | bool else [])
       + ['--output', 'json'] + item.options }}
     stdin: "{{ mesh_server_kubernetes_tokens[item.name] | default('') }}"

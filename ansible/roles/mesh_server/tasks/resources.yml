@@ -1,15 +1,30 @@
 ---
 - name: Store the client secrets of OIDCAuthentications
   ansible.builtin.command:
-    argv: ["{{ mesh_server_executable }}", resource, secret, create, "{{ item }}", --client-secret, "-"]
+    argv: >-
+      {{ [mesh_server_executable, 'resource', 'secret', 'create', item, '--client-secret', '-']
+      + (['--confirm', [mesh_server_resources_confirm] | flatten | join(',')] if mesh_server_resources_confirm else []) }}
     stdin: "{{ mesh_server_client_secrets[item] }}"
   environment:
     IRONMESH_CONFIG: "{{ mesh_server_contexts }}"
   loop: "{{ mesh_server_client_secrets | list }}"
   register: mesh_server_stored_secret
-  changed_when: "' is unchanged' not in mesh_server_stored_secret.stdout"
+  changed_when: mesh_server_stored_secret.rc == 0 and ' is unchanged' not in mesh_server_stored_secret.stdout
+  failed_when: false
   when: not ansible_check_mode
   no_log: true
+
+# no_log hides the error of the previous task, which has no secret in it.
+- name: Report the client secrets that were not stored
+  ansible.builtin.fail:
+    msg: >-
+      {{ mesh_server_secret_errors | join(' ') | trim or 'meshctl could not be run.' }}
+      To confirm a new client secret, add -e mesh_server_resources_confirm=broken-calls for one run.
+  vars:
+    mesh_server_secret_errors: >-
+      {{ mesh_server_stored_secret.results | default([]) | selectattr('rc', 'defined') | rejectattr('rc', 'eq', 0)
+      | map(attribute='stderr', default='') | list }}
+  when: mesh_server_secret_errors | length > 0
 
 # Before the resources, because their policies and tests may name pods.
 - name: Connect the Kubernetes clusters

@@ -1,0 +1,29 @@
+// The confirmation that every write except `apply` needs if it breaks live calls
+// (docs/design/safe-changes.md). cli/change/broken-calls.ts is the other side.
+
+import type { Context } from "hono";
+import * as z from "zod";
+import { refuse } from "./errors.ts";
+import { queryParams } from "./validation.ts";
+
+const LINES_MAX = 20;
+
+export const confirmQuery = queryParams(
+  z.strictObject({
+    confirm: z
+      .literal("broken-calls")
+      .optional()
+      .describe("Stores the change without a check, even if it breaks live calls."),
+  }),
+);
+
+/** confirmQuery must come first. */
+export const isConfirmed = (c: Context): boolean => c.req.query("confirm") !== undefined;
+
+/** Responds with 409. Each effect is one line of the message. */
+export function refuseUnconfirmed(c: Context, effects: readonly string[]) {
+  const more = effects.length > LINES_MAX ? [`and ${effects.length - LINES_MAX} more effects`] : [];
+  return refuse(c, 409, "unconfirmed", [...effects.slice(0, LINES_MAX), ...more].join("\n"), {
+    hint: "nothing was changed; if that is intended, add ?confirm=broken-calls",
+  });
+}
