@@ -18,6 +18,7 @@ test("the help of leave lists only the agent options that apply to it", async ()
   const { out } = await meshctl(["host", "leave", "--help"]);
   expect(out.match(/^ {2}--\S+/gm)).toEqual([
     "  --purge",
+    "  --confirm",
     "  --config",
     "  --state-dir",
     "  --admin-socket",

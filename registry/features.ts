@@ -16,6 +16,7 @@ import { dashboardFeature } from "./dashboard/feature.ts";
 import { explainRoutes } from "./diagnose/explain-routes.ts";
 import { statusFeature } from "./diagnose/status-routes.ts";
 import { tapRoutes } from "./diagnose/tap-routes.ts";
+import { findBrokenCalls } from "./drain/lost-workloads.ts";
 import { drainRoutes } from "./drain/routes.ts";
 import { hostsFeature } from "./hosts/feature.ts";
 import { createApp } from "./http/app.ts";
@@ -73,7 +74,12 @@ export async function createFeatures(core: ServerCore) {
     adoption: adoptionFeature(core),
   };
   const { traffic, quota, credentials, rotation, auth, rollout, adoption } = first;
-  const hosts = hostsFeature(core, { ...traffic, ...quota, ...rotation });
+  const hosts = hostsFeature(core, {
+    ...traffic,
+    ...quota,
+    ...rotation,
+    findBrokenCalls: (...change) => findBrokenCalls(...change, { ...core, edges: traffic.edges }),
+  });
   const clusters = clustersFeature(core, first.sources.runningSources);
   const status = statusFeature({
     ...core,

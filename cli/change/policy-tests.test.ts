@@ -147,8 +147,12 @@ test("an admin can force a change, and the failing case then only warns", async 
 test("a stored test blocks neither a revocation nor a host's removal", async () => {
   await repo.mesh.join("hello", "10.0.0.1", "hello");
   const revoke = { change: "remove", serviceAccounts: ["default/hello"] };
-  expect((await repo.mesh.request("POST", "/v1/hosts/hello/grants", revoke)).status).toBe(200);
-  expect((await repo.mesh.request("DELETE", "/v1/hosts/hello")).status).toBe(200);
+  expect(
+    (await repo.mesh.request("POST", "/v1/hosts/hello/grants?confirm=broken-calls", revoke)).status,
+  ).toBe(200);
+  expect((await repo.mesh.request("DELETE", "/v1/hosts/hello?confirm=broken-calls")).status).toBe(
+    200,
+  );
   expect(await repo.admin("apply -f -", input(typo))).toMatchObject(BLOCKED);
 });
 

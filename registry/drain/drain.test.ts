@@ -3,7 +3,7 @@ import { afterAll, beforeAll, beforeEach, expect, spyOn, test } from "bun:test";
 import type { AppHealth, RemainingTraffic } from "#agent/api/messages/drain-reports.ts";
 import { OtherServers } from "#registry/peers/other-servers.ts";
 import { RECONNECT_MAX_MS } from "#registry/push/clone-detector.ts";
-import { istio } from "#test/support/replay/records.ts";
+import { from, getting, istio, RECORDING_HELLO, recordOf } from "#test/support/replay/records.ts";
 import { sample } from "#test/support/server/reporting-mesh.ts";
 import { app, openRepository } from "#test/support/server/resource-repository.ts";
 
@@ -91,6 +91,69 @@ test.each([
   expect([refused.status, await drainsOf("b")]).toEqual([409, ["*"]]);
   faults = {};
   expect((await undrain("b")).out).toContain("ended the drain of b");
+});
+
+test.each([
+  ["host remove a", ""],
+  ["host grant remove a a", "host grant add a a"],
+  ["host grant set a other", "host grant set a a"],
+  ["host set a --unlabel role", ""],
+])("`%s` takes the last endpoint only with a confirmation", async (command, undo) => {
+  const { hosts: _, ...spec } = backend("a").spec;
+  await repo.admin("host set a --label role=a");
+  await repo.mesh.apply([
+    { ...backend("a"), spec: { ...spec, hostSelector: { matchLabels: { role: "a" } } } },
+  ]);
+  const restore = async () => {
+    if (command.startsWith("host remove")) await join("a");
+    await repo.admin(undo || "host set a --label role=a");
+  };
+  expect((await repo.admin(command)).exitCode).toBe(0);
+  await restore();
+  faults = { b: CLOSED };
+  const { exitCode, err } = await repo.admin(command);
+  expect([exitCode, ...err.split("\n")]).toEqual([
+    1,
+    "fails the calls to hello.default.mesh:80 (a has its last healthy endpoint)",
+    expect.stringContaining("nothing was changed: this change breaks live calls"),
+    expect.stringContaining("add --confirm broken-calls"),
+  ]);
+  expect((await drain("a")).err).toContain("last healthy endpoint");
+  stalls = 1;
+  expect((await repo.admin(`${command} --confirm broken-calls`)).exitCode).toBe(0);
+  expect(stalls).toBe(1); // it queried no agent
+  await restore();
+});
+
+test("a revocation, a further grant and the removal of a drained host need no confirmation", async () => {
+  faults = { b: CLOSED };
+  for (const command of [
+    "host grant add a other",
+    "host grant remove a other",
+    "ca revoke a a",
+    "host grant add a a",
+  ])
+    expect(await repo.admin(command)).toMatchObject({ exitCode: 0 });
+  for (const commands of [
+    ["ca revoke a"],
+    ["host drain a --no-wait --skip-check", "host remove a"],
+  ]) {
+    for (const command of commands)
+      expect(await repo.admin(command)).toMatchObject({ exitCode: 0 });
+    await join("a");
+  }
+});
+
+test("the last host of a known client needs a confirmation", async () => {
+  await repo.mesh.joinAs("cron", "10.0.0.7", RECORDING_HELLO, "cron");
+  await repo.mesh.apply([{ ...app("cron"), spec: { ...app("cron").spec, services: undefined } }]);
+  const outbound = from("cron", { side: "outbound", workload: "default/cron", port: 80 });
+  repo.mesh.callRecords.set("cron", recordOf(getting(outbound, "/")));
+  expect((await repo.admin("host grant remove cron cron")).err).toContain(
+    "fails the calls of default/cron to hello.default.mesh (cron is its last host)",
+  );
+  repo.mesh.callRecords.delete("cron");
+  expect((await repo.admin("host remove cron")).exitCode).toBe(0);
 });
 
 test("a short stall of the other agent neither refuses a drain nor rolls it back", async () => {

@@ -45,7 +45,7 @@ type Member = EndpointOwner & {
   readonly isUdp?: boolean | undefined;
 };
 
-type CheckDeps = HostQueryDeps &
+export type CheckDeps = HostQueryDeps &
   HostTrafficDeps & { readonly timers: Timers; members(): readonly MemberReport[] };
 
 /** Ready endpoints that can replace each other. */

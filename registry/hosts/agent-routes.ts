@@ -43,12 +43,14 @@ import { checkJoin, type JoinCheckDeps, NEW_TOKEN, refuseJoin } from "./check-jo
 import { type Returning, returningHost } from "./expired-renewal.ts";
 import { HostReturns } from "./host-returns.ts";
 import type { JoinBatches } from "./join-batches.ts";
-import { leave } from "./leave.ts";
+import { checkLeave, leave } from "./leave.ts";
+import type { LossCheckDeps } from "./lost-workloads.ts";
 import { findOtherMachine } from "./other-machine.ts";
 import { senderOfReport } from "./report-sender.ts";
 
 export type AgentRoutesDeps = ServerCore &
-  JoinCheckDeps & {
+  JoinCheckDeps &
+  LossCheckDeps & {
     readonly rotation: RootRotation;
     readonly joins: JoinBatches;
   };
@@ -82,6 +84,7 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       } satisfies RootsResponse),
     )
     .get("/v1/membership", (c) => membershipResponse(c, deps))
+    .get("/v1/self/leave-check", (c) => checkLeave(c, deps))
     .delete("/v1/self", (c) => leave(c, deps))
     .post("/v1/certificates", bounded(BODY_BYTES_MAX), async (c) => {
       // The body comes first. A host could delay it until another host has its name.

@@ -16,6 +16,7 @@ import { agentRoutes } from "./agent-routes.ts";
 import { DuplicateSessions } from "./duplicate-sessions.ts";
 import { grantRoutes } from "./grant-routes.ts";
 import { JoinBatches } from "./join-batches.ts";
+import type { LossCheckDeps } from "./lost-workloads.ts";
 import { hostRoutes } from "./routes.ts";
 import { ServerUptime } from "./server-uptime.ts";
 import { Sessions } from "./sessions.ts";
@@ -24,7 +25,10 @@ import { upgradeRoutes, upgradeTopics } from "./upgrade-routes.ts";
 
 export function hostsFeature(
   core: ServerCore,
-  uses: { edges: EdgeHistory; rotation: RootRotation; quotas: Quotas },
+  uses: { edges: EdgeHistory; rotation: RootRotation; quotas: Quotas } & Pick<
+    LossCheckDeps,
+    "findBrokenCalls"
+  >,
 ) {
   const { config, hub, mesh, addresses } = core;
   const absent = new AbsentHosts(

@@ -6,10 +6,12 @@ import type { GrantResponse, GrantsResponse } from "#agent/api/operator/operator
 import { problemsOfAccounts } from "#registry/ca/join-tokens.ts";
 import { reissueCertificates, setServiceAccounts } from "#registry/changes/host-changes.ts";
 import type { ServerCore } from "#registry/core/core.ts";
+import { confirmQuery } from "#registry/http/broken-calls.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { type JsonInput, jsonBody } from "#registry/http/validation.ts";
+import { checkLostWorkloads, type LossCheckDeps } from "./lost-workloads.ts";
 
 const grantBody = z.strictObject({
   change: z
@@ -19,7 +21,8 @@ const grantBody = z.strictObject({
 });
 export type GrantRequest = JsonInput<typeof grantBody>;
 
-export function grantRoutes({ store, mesh }: ServerCore) {
+export function grantRoutes(deps: ServerCore & LossCheckDeps) {
+  const { store, mesh } = deps;
   return new Hono<OperatorEnv>()
     .get("/v1/grants", async (c) => {
       const { hosts } = await store.state();
@@ -30,7 +33,7 @@ export function grantRoutes({ store, mesh }: ServerCore) {
         })),
       });
     })
-    .post("/v1/hosts/:name/grants", jsonBody(grantBody), async (c) => {
+    .post("/v1/hosts/:name/grants", confirmQuery, jsonBody(grantBody), async (c) => {
       const body = c.req.valid("json");
       const { change, serviceAccounts: requested } = body;
       const host = c.req.param("name");
@@ -49,6 +52,8 @@ export function grantRoutes({ store, mesh }: ServerCore) {
               accounts = CHANGES[change](requested)(now);
               return accounts;
             });
+      const unconfirmed = await checkLostWorkloads(c, host, compute, deps);
+      if (unconfirmed !== undefined) return unconfirmed;
       const changed = await mesh.changeHosts(c.get("operator"), compute);
       if (changed.ok) {
         const isChanged = accounts.join() !== before.join();

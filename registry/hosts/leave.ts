@@ -3,13 +3,16 @@
 import type { Context } from "hono";
 import type { LeaveResponse } from "#agent/api/session/session.ts";
 import type { Issuer } from "#registry/ca/issuer.ts";
+import { removeHost } from "#registry/changes/host-changes.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
-import { refuse } from "#registry/http/errors.ts";
+import { refuse, tooSoon } from "#registry/http/errors.ts";
 import { hostOf, NOT_A_MEMBER } from "#registry/http/host-of.ts";
+import type { Limits } from "#registry/http/limits.ts";
 import type { Bindings } from "#registry/http/peer.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { LiveSession, MeshSessions } from "#registry/push/mesh-sessions.ts";
 import type { Store } from "#registry/store/store.ts";
+import { checkLostWorkloads, type LossCheckDeps } from "./lost-workloads.ts";
 
 interface LeaveDeps {
   readonly store: Store;
@@ -19,6 +22,22 @@ interface LeaveDeps {
   readonly meshSessions: Pick<MeshSessions, "liveHere" | "liveElsewhere">;
   /** Whether another server has a session with the host. Rejects if the store is unavailable. */
   isElsewhere(host: string): Promise<boolean>;
+}
+
+/** Responds as an unconfirmed removal of the sender's host would, but changes nothing. */
+export async function checkLeave(
+  c: Context<{ Bindings: Bindings }>,
+  deps: LeaveDeps & LossCheckDeps & { readonly limits: Limits },
+): Promise<Response> {
+  const { peer, remoteAddress } = c.env;
+  const host = await hostOf(peer, deps.issuer.trustDomain, deps.store);
+  if (!host.ok) return refuse(c, 401, "not_a_host", host.error);
+  const { name } = host.value;
+  if (deps.hub.cloneDetector.servesElsewhere({ host: name, remoteAddress }) !== undefined)
+    return c.json({});
+  const waitMs = deps.limits.leaveCheck(name, remoteAddress);
+  if (waitMs > 0) return tooSoon(c, waitMs, `${name} has requested too many checks`);
+  return (await checkLostWorkloads(c, name, removeHost(name), deps)) ?? c.json({});
 }
 
 /**

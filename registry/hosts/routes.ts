@@ -9,26 +9,23 @@ import type {
   PruneResponse,
   RemoveHostResponse,
 } from "#agent/api/operator/operator-api.ts";
-import { readWorkload } from "#agent/api/resource.ts";
 import { labels as anyLabels } from "#agent/api/schema/schema-parts.ts";
 import { isUsable } from "#registry/auth/operator-access.ts";
 import { advertisableAddress } from "#registry/catalog/addresses.ts";
 import { forgetAddress } from "#registry/changes/address-claims.ts";
-import { configureHost } from "#registry/changes/host-changes.ts";
+import { configureHost, removeHost } from "#registry/changes/host-changes.ts";
 import type { ServerCore } from "#registry/core/core.ts";
+import { confirmQuery } from "#registry/http/broken-calls.ts";
 import { errorResponseOf } from "#registry/http/change-errors.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { type JsonInput, jsonBody } from "#registry/http/validation.ts";
-import { withGroupMembers } from "#registry/model/group-members.ts";
-import { withSelectedHosts } from "#registry/model/selected-hosts.ts";
-import type { HostRecord, HostSettings, MeshState } from "#registry/store/store.ts";
+import type { HostRecord, HostSettings } from "#registry/store/store.ts";
 import type { AbsentHosts } from "./absent-hosts.ts";
+import { checkLostWorkloads, type LossCheckDeps, workloadsByHost } from "./lost-workloads.ts";
 
-export interface HostRoutesDeps extends ServerCore {
-  readonly absent: AbsentHosts;
-}
+export type HostRoutesDeps = ServerCore & LossCheckDeps & { readonly absent: AbsentHosts };
 
 const HOST_LABELS_MAX = 32;
 
@@ -56,8 +53,10 @@ export type HostSettingsRequest = JsonInput<typeof settingsBody>;
 
 export function hostRoutes(deps: HostRoutesDeps) {
   return new Hono<OperatorEnv>()
-    .delete("/v1/hosts/:name", async (c) => {
+    .delete("/v1/hosts/:name", confirmQuery, async (c) => {
       const name = c.req.param("name");
+      const unconfirmed = await checkLostWorkloads(c, name, removeHost(name), deps);
+      if (unconfirmed !== undefined) return unconfirmed;
       const token = await validGroupTokenOf(name, deps);
       const removed = await deps.mesh.removeHost(name, c.get("operator"));
       if (removed.ok) {
@@ -75,7 +74,7 @@ export function hostRoutes(deps: HostRoutesDeps) {
       const hosts = state.hosts.map((host) => viewOf(host, workloads, deps));
       return reply<HostsResponse>(c, { hosts });
     })
-    .post("/v1/hosts/:name/settings", jsonBody(settingsBody), (c) =>
+    .post("/v1/hosts/:name/settings", confirmQuery, jsonBody(settingsBody), (c) =>
       configure(c, c.req.valid("json"), c.req.param("name"), deps),
     )
     .delete("/v1/host-addresses/:address", (c) => forget(c, c.req.param("address"), deps))
@@ -118,6 +117,8 @@ async function configure(
   const [issue] = hostLabels.safeParse(after.labels ?? {}).error?.issues ?? [];
   if (issue !== undefined)
     return refuse(c, 400, "invalid_labels", [...issue.path, issue.message].join(" "));
+  const unconfirmed = body.isDryRun ? undefined : await checkLostWorkloads(c, name, compute, deps);
+  if (unconfirmed !== undefined) return unconfirmed;
   const stored = body.isDryRun || (await deps.mesh.changeHosts(c.get("operator"), compute));
   if (stored !== true && !stored.ok)
     return refuse(c, 409, stored.error.code, "the host was not changed", {
@@ -142,18 +143,6 @@ function changed(before: HostSettings, request: HostSettingsRequest): HostSettin
     ...(pairs.length === 0 ? {} : { labels: Object.fromEntries(pairs) }),
     ...(afterMs ? { removeAfterMs: afterMs } : {}),
   };
-}
-
-/** Host name to `NAMESPACE/NAME` of its Workloads. */
-export function workloadsByHost(state: MeshState): ReadonlyMap<string, readonly string[]> {
-  const found = new Map<string, string[]>();
-  for (const { document } of withGroupMembers(withSelectedHosts(state)).resources) {
-    if (document.kind !== "Workload") continue;
-    const { namespace, name } = document.metadata;
-    for (const host of readWorkload(document).hosts)
-      found.set(host, [...(found.get(host) ?? []), `${namespace}/${name}`]);
-  }
-  return found;
 }
 
 function viewOf(

@@ -84,6 +84,8 @@ export const ADDRESSES: Budget = { burst: 30, refillMs: 10_000 };
  * this limit refills.
  */
 export const READINESS: Budget = { burst: 30, refillMs: 10_000 };
+/** Checks before a host leaves, each of which compiles routes and queries other agents. */
+const LEAVE_CHECKS: Budget = { burst: 5, refillMs: 60_000 };
 /** Observations, each of which is parsed and written to disk. A host sends one a minute. */
 const OBSERVATIONS: Budget = { burst: 10, refillMs: 20_000 };
 /**
@@ -114,6 +116,7 @@ export class Limits {
   readonly #sessions: KeyedRateLimiter;
   readonly #addresses: KeyedRateLimiter;
   readonly #readiness: KeyedRateLimiter;
+  readonly #leaveChecks: KeyedRateLimiter;
   readonly #observations: KeyedRateLimiter;
   readonly #sessionKib: KeyedRateLimiter;
   readonly #serverIdentity: string | undefined;
@@ -137,6 +140,7 @@ export class Limits {
     this.#sessions = new KeyedRateLimiter(SESSIONS, clock);
     this.#addresses = new KeyedRateLimiter(ADDRESSES, clock);
     this.#readiness = new KeyedRateLimiter(READINESS, clock);
+    this.#leaveChecks = new KeyedRateLimiter(LEAVE_CHECKS, clock);
     this.#observations = new KeyedRateLimiter(OBSERVATIONS, clock);
     this.#sessionKib = new KeyedRateLimiter(SESSION_KIB, clock);
   }
@@ -221,6 +225,9 @@ export class Limits {
   }
   readiness(host: string, remoteAddress: string | undefined): number {
     return this.#chargeRejection(this.#readiness.take(host), remoteAddress);
+  }
+  leaveCheck(host: string, remoteAddress: string | undefined): number {
+    return this.#chargeRejection(this.#leaveChecks.take(host), remoteAddress);
   }
   observation(host: string, remoteAddress: string | undefined): number {
     return this.#chargeRejection(this.#observations.take(host), remoteAddress);

@@ -29,7 +29,10 @@ test("the document gives a route's role, parameters, body and response", () => {
     post: {
       operationId: "postHostsByNameGrants",
       security: [{ token: ["admin"] }],
-      parameters: [{ in: "path", name: "name" }],
+      parameters: [
+        { in: "path", name: "name" },
+        { in: "query", name: "confirm" },
+      ],
       requestBody: json({ required: ["change", "serviceAccounts"] }),
       responses: { 200: json({ $ref: "#/components/schemas/GrantResponse" }) },
     },

@@ -84,7 +84,7 @@ test("a host stays a target without a session, and leaves the list when it is re
     "path=/a%3Fb",
   ])
     expect((await get(`/v1/prometheus/targets?${query}`)).status).toBe(400);
-  await mesh.request("DELETE", "/v1/hosts/north");
+  await mesh.request("DELETE", "/v1/hosts/north?confirm=broken-calls");
   expect(await targets()).toEqual([]);
 });
 

@@ -95,6 +95,7 @@ const ROUTES: { readonly [route: string]: "read" | "write" | "tap" | "admin" | "
   "POST /v1/join": "host",
   "GET /v1/self": "host",
   "GET /v1/membership": "host",
+  "GET /v1/self/leave-check": "host",
   "DELETE /v1/self": "host",
   "POST /v1/certificates": "host",
   "POST /v1/addresses": "host",

@@ -109,7 +109,7 @@ describe.skipIf(!canBoot("backup, restore and move", ["age"]))("a config server"
 
   test("returns on a fresh machine, and recovers a newer host and policy", async () => {
     await join(b, "productpage");
-    await c.sh("meshctl host remove stolen");
+    await c.sh("meshctl host remove stolen --yes");
     c.write("root/mesh.yaml", `${REVIEWS_AND_CALLER}---${DENY}`);
     await c.sh("meshctl apply -f /root/mesh.yaml --wait --now --yes");
     await eventually("the app responds", async () => (await statusOf("")) === "200");

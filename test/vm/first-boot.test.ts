@@ -197,7 +197,7 @@ test.skipIf(!isHere)(
 test.skipIf(!isHere)(
   "a host that an operator removed does not rejoin when the timer fires, and leave removes the unit and token",
   async () => {
-    await server.sh("meshctl host remove web-b");
+    await server.sh("meshctl host remove web-b --yes");
     await untilJournalHas(b, "an operator removed web-b", 90_000);
     expect(await members()).not.toContain("web-b");
     await b.sh("meshctl host leave --purge");

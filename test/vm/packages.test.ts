@@ -219,7 +219,7 @@ test.skipIf(!isHere)(
 );
 
 test.skipIf(!isHere)("after leave and purge nothing is left", async () => {
-  await b.sh("meshctl host leave --purge");
+  await b.sh("meshctl host leave --purge --yes");
   expect(await statusOf(b)).toBe("installed");
   for (const machine of [a, b]) {
     await machine.sh("apt-get purge -y ironmesh 2>&1");
@@ -235,7 +235,7 @@ test.skipIf(!isHere)("after leave and purge nothing is left", async () => {
 test.skipIf(!isHere)(
   "the .rpm upgrades an agent under load, and removes its redirect",
   async () => {
-    await operator(c, "meshctl host remove a");
+    await operator(c, "meshctl host remove a --yes");
     const tokens = new Map([
       [a, await joinToken(c, "a", ["reviews"])],
       [b, await joinToken(c, "b", ["productpage"])],

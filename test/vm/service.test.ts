@@ -468,7 +468,7 @@ test.skipIf(!isHere)(
   async () => {
     for (const machine of [a, b]) {
       await machine.sh(
-        "rm -f /tmp/stop; cp /usr/local/bin/meshctl /root/.meshctl; meshctl host leave --purge",
+        "rm -f /tmp/stop; cp /usr/local/bin/meshctl /root/.meshctl; meshctl host leave --purge --yes",
       );
       expect(
         (await filesOf(machine)).filter((path) => before.get(machine)?.includes(path) !== true),

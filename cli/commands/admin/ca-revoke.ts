@@ -23,7 +23,7 @@ export const addRevoke: AddCommand = (ca, cli) => {
     .command("revoke")
     .summary("revoke a host's certificates, and reset their connections")
     .description(
-      "Revokes the named service accounts on one host, and withdraws their grants. Without accounts, it revokes all certificates and removes the host. It needs an admin's login, and reports which hosts have confirmed.",
+      "Revokes the named service accounts on one host, and withdraws their grants. Without accounts, it revokes all certificates and removes the host. It needs an admin's login but no confirmation, and reports which hosts have confirmed.",
     )
     .argument("<host>", "name of the host")
     .argument("[accounts...]", "service accounts, as NAMESPACE/ACCOUNT")
@@ -73,7 +73,7 @@ async function revoke(
       "--reissue needs service accounts",
       "if the host's own key has leaked, revoke the host and join it again",
     );
-  if (serviceAccounts.length === 0) return removeHost(cli, host, options);
+  if (serviceAccounts.length === 0) return removeHost(cli, host, { ...options, yes: true });
   const client = clientOf(cli, options);
   const granted = (await client.v1.grants.$get()).hosts.find(
     (one) => one.host === host,
@@ -86,6 +86,7 @@ async function revoke(
     );
   await client.v1.hosts[":name"].grants.$post({
     param: { name: host },
+    query: { confirm: "broken-calls" },
     json: {
       change: options.reissue ? "reissue" : "remove",
       serviceAccounts,

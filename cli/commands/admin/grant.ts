@@ -3,6 +3,11 @@
 import { isHostName } from "#agent/api/session/join-token.ts";
 import { usage } from "#cli/base/failure.ts";
 import {
+  type ConfirmOptions,
+  sendConfirmed,
+  withConfirmOptions,
+} from "#cli/change/broken-calls.ts";
+import {
   type AddCommand,
   type CommandContext,
   clientOf,
@@ -17,7 +22,7 @@ import { print } from "#cli/output/output.ts";
 import type { GrantRequest } from "#registry/hosts/grant-routes.ts";
 import { parseAccount } from "./token-create.ts";
 
-type GrantOptions = OutputOptions & ServerOptions;
+type GrantOptions = OutputOptions & ServerOptions & ConfirmOptions;
 
 const VERBS: Readonly<Record<"add" | "remove" | "set", string>> = {
   add: "grant service accounts to a host",
@@ -52,8 +57,9 @@ export const addGrant: AddCommand = (program, cli) => {
     });
   examples(list, "meshctl host grant list", "meshctl host grant list db-1 -o json");
   for (const change of ["add", "remove", "set"] as const) {
-    const command = grant
-      .command(change)
+    const command = grant.command(change);
+    if (change !== "add") withConfirmOptions(command);
+    command
       .summary(VERBS[change])
       .argument("<host>", "name of the host")
       .argument(
@@ -77,10 +83,9 @@ async function changeGrant(
 ): Promise<void> {
   if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is not a valid host name`);
   const client = clientOf(cli, options);
-  const response = await client.v1.hosts[":name"].grants.$post({
-    param: { name: host },
-    json: request,
-  });
+  const response = await sendConfirmed(cli.terminal, options, (query) =>
+    client.v1.hosts[":name"].grants.$post({ param: { name: host }, query, json: request }),
+  );
   const { serviceAccounts, isChanged } = response;
   const mayRevoke = isChanged && request.change !== "add";
   if (mayRevoke) cli.terminal.err(withdrawnGrantWarning(host));

@@ -6,6 +6,11 @@ import { isHostName } from "#agent/api/session/join-token.ts";
 import { labelsText } from "#agent/api/summary.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import {
+  type ConfirmOptions,
+  sendConfirmed,
+  withConfirmOptions,
+} from "#cli/change/broken-calls.ts";
+import {
   type AddCommand,
   type CommandContext,
   clientOf,
@@ -30,8 +35,7 @@ type Options = OutputOptions & ServerOptions;
 const WAIT_POLL_MS = 250;
 
 const defineSet = (host: Command) =>
-  host
-    .command("set")
+  withConfirmOptions(host.command("set"))
     .summary("change a host's labels or removal time")
     .argument("<host>", "name of the host")
     .option("--label <name=value>", "add or change a label; repeatable", addLabel)
@@ -107,11 +111,10 @@ export const addHostCommands: AddCommand = (host, cli) => {
 };
 
 const addRemove: AddCommand = (host, cli) => {
-  const command = host
-    .command("remove")
+  const command = withConfirmOptions(host.command("remove"))
     .summary("remove an unreachable or compromised host from the mesh")
     .description(
-      "Ends the host's session, removes its endpoints and frees its name. Its certificates are revoked, and other hosts reset their connections with it. Its agent keeps running. On a host that you can reach, run `meshctl host leave` instead.",
+      "Ends the host's session, removes its endpoints and frees its name. Its certificates are revoked, and other hosts reset their connections with it. Its agent keeps running. It needs a confirmation if live calls would fail, unlike `meshctl ca revoke`. On a host that you can reach, run `meshctl host leave` instead.",
     )
     .argument("<host>", "name of the host")
     .addOption(outputOption())
@@ -180,15 +183,16 @@ async function setHost(cli: CommandContext, name: string, options: SetOptions): 
     throw usage("there is nothing to change", "give --label, --unlabel or --remove-after");
   const seconds =
     after === undefined || after === "never" ? null : parseSeconds("--remove-after", after, "10s");
-  const response = await clientOf(cli, options).v1.hosts[":name"].settings.$post({
-    param: { name },
-    json: {
-      labels,
-      removeAfterSeconds: after === undefined ? undefined : seconds,
-      isDryRun: dryRun === true,
-    },
-  });
   const { terminal } = cli;
+  const { settings } = clientOf(cli, options).v1.hosts[":name"];
+  const json = {
+    labels,
+    removeAfterSeconds: after === undefined ? undefined : seconds,
+    isDryRun: dryRun === true,
+  };
+  const response = await sendConfirmed(terminal, options, (query) =>
+    settings.$post({ param: { name }, query, json }),
+  );
   await print(terminal, options.output, response, () => tableOf([response.host]));
   const [gains, loses] = dryRun ? ["would gain", "would lose"] : ["gains", "loses"];
   for (const one of response.gained) terminal.err(`${name} ${gains} Workload ${clean(one)}`);
@@ -201,13 +205,13 @@ async function setHost(cli: CommandContext, name: string, options: SetOptions): 
 export async function removeHost(
   cli: CommandContext,
   host: string,
-  options: Options,
+  options: Options & ConfirmOptions,
 ): Promise<void> {
   if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is not a valid host name`);
   const client = clientOf(cli, options);
-  const { epoch, version, validGroupToken } = await client.v1.hosts[":name"].$delete({
-    param: { name: host },
-  });
+  const { epoch, version, validGroupToken } = await sendConfirmed(cli.terminal, options, (query) =>
+    client.v1.hosts[":name"].$delete({ param: { name: host }, query }),
+  );
   const hosts = await reportConfirmations(client, cli.terminal);
   await print(
     cli.terminal,

@@ -1,12 +1,22 @@
 // Implements `meshctl host leave`: stops the agent, removes the redirect, deregisters the host and
 // uninstalls the service.
 import { existsSync } from "node:fs";
+import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
+import {
+  CONFIRM_HELP,
+  type ConfirmOptions,
+  confirmEffects,
+  isConfirmed,
+} from "#cli/change/broken-calls.ts";
+import { collectRisks, confirmRisks } from "#cli/change/risks.ts";
+import { AdminClient, StaleAdminSocket } from "#cli/client/admin-client.ts";
 import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
 import { examples, withRawOptions } from "#cli/help/help.ts";
 import { agentOptionHelp, parseAgentOptions } from "#cli/options/agent-options.ts";
-import { deregisterHost } from "#cli/service/deregister.ts";
+import { clean } from "#cli/output/output.ts";
+import { checkLeave, deregisterHost } from "#cli/service/deregister.ts";
 import { removeFiles, stopAgent } from "#cli/service/remove.ts";
 import { isSystemdHost } from "#cli/service/system.ts";
 import { AGENT_CONFIG } from "#cli/service/unit-files.ts";
@@ -16,10 +26,12 @@ export const addLeave: AddCommand = (program, cli) => {
     .command("leave")
     .summary("remove this host from the mesh")
     .description(
-      "Stops the agent, removes the redirect rules, and deregisters the host from the config server. On a systemd host, it also removes the units. The agent's configuration file stays, for a later join. All options of `meshctl agent` are accepted.",
+      "Stops the agent, removes the redirect rules, and deregisters the host from the config server. On a systemd host, it also removes the units. The agent's configuration file stays, for a later join. It needs a confirmation if live calls would fail, or if no server can check that. All options of `meshctl agent` are accepted.",
     );
   withRawOptions(command, [
     ["--purge", "also remove keys, configuration, logs, the agent's user and the executable"],
+    ["-y, --yes", "confirm the change without a prompt"],
+    ["--confirm <risks>", CONFIRM_HELP],
     ...agentOptionHelp(["config", "state-dir", "admin-socket"]),
   ]).action((args) => leave(cli, args));
   examples(
@@ -34,9 +46,9 @@ async function leave(
   { terminal, programs }: CommandContext,
   args: readonly string[],
 ): Promise<void> {
-  const isPurged = args.includes("--purge");
-  const typed = args.filter((arg) => arg !== "--purge");
+  const { isPurged, typed, ...confirmed } = splitArguments(args);
   const options = parseAgentOptions([...installedConfig(typed), ...typed]);
+  await confirmLeave(terminal, options, confirmed);
   const wasRunning = await stopAgent(options, terminal);
   terminal.out(wasRunning ? "the agent is stopped" : "no agent runs here");
   const outcome = await programs.redirect("remove", options);
@@ -51,6 +63,39 @@ async function leave(
   for (const item of removed) terminal.out(`removed ${item}`);
   if (!isPurged && existsSync(options.stateDir))
     terminal.err(`${options.stateDir} stays: it holds the host's old keys; --purge removes it`);
+}
+
+/** `typed` has the agent's options. */
+function splitArguments(args: readonly string[]) {
+  const words = args.flatMap((arg) =>
+    arg.startsWith("--confirm=") ? ["--confirm", arg.slice("--confirm=".length)] : arg,
+  );
+  const isOwn = (word: string, i: number): boolean =>
+    ["--purge", "--yes", "-y", "--confirm"].includes(word) || words[i - 1] === "--confirm";
+  return {
+    isPurged: words.includes("--purge"),
+    ...((words.includes("--yes") || words.includes("-y")) && { yes: true as const }),
+    confirm: words.flatMap((word, i) =>
+      word === "--confirm" ? collectRisks(words[i + 1] ?? "") : [],
+    ),
+    typed: words.filter((word, i) => !isOwn(word, i)),
+  };
+}
+
+/** Call before the agent stops. Without a running agent, the host has no live calls. */
+async function confirmLeave(
+  terminal: Terminal,
+  { adminSocket, stateDir }: AgentOptions,
+  confirmed: ConfirmOptions,
+): Promise<void> {
+  if (isConfirmed(confirmed) || !existsSync(adminSocket)) return;
+  const status = await new AdminClient(adminSocket).status().catch((cause: unknown) => cause);
+  if (status instanceof StaleAdminSocket) return;
+  const effects = await checkLeave(stateDir);
+  if (effects.ok)
+    return effects.value.length > 0 ? confirmEffects(terminal, effects.value) : undefined;
+  terminal.err(clean(`not checked: the effect on traffic, because ${effects.error}`));
+  await confirmRisks(terminal, ["unpredicted"], confirmed);
 }
 
 /**

@@ -12,7 +12,7 @@ import type {
 import { isNotice } from "#agent/api/session/admin.ts";
 import { drainedText, WHOLE_HOST } from "#agent/api/session/drain.ts";
 import { type StatusDeps, taskReportOf } from "#registry/diagnose/status-routes.ts";
-import { workloadsByHost } from "#registry/hosts/routes.ts";
+import { workloadsByHost } from "#registry/hosts/lost-workloads.ts";
 import { withoutUrlSecrets } from "#registry/model/redact.ts";
 import { hostStatuses, withSession } from "#registry/push/host-statuses.ts";
 import type { HostRecord, MeshState } from "#registry/store/store.ts";

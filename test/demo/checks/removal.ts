@@ -73,7 +73,7 @@ async function leave(context: CheckContext): Promise<string> {
   if (isPackaged() || AGENT_FILES.some(({ path }) => existsSync(path)))
     return "leave not tried, since this machine has an agent of its own";
   context.log("meshctl host leave --purge");
-  await meshctl(context, "host", "leave", "--purge");
+  await meshctl(context, "host", "leave", "--purge", "--yes");
   const left = await leftOn(context, south);
   assertThat(left.length === 0, () => `leave left behind: ${left.slice(0, 5).join("; ")}`);
   const processes = await agentsOn();

@@ -129,3 +129,17 @@ describe.skipIf(!can)("a host with a second address", () => {
     expect(await moves()).toEqual([`host b is at ${SECOND}`, ...before]);
   });
 });
+
+describe.skipIf(!can)("a host with the last endpoint", () => {
+  test("leaves only with a confirmation", async () => {
+    const refused = await mesh.leave("b");
+    expect([refused.code, refused.stdout]).toEqual([1, ""]);
+    expect(refused.stderr).toContain("web.default.mesh:80 (b has its last healthy endpoint)");
+    expect(refused.stderr).toContain("add --confirm broken-calls");
+    await mesh.kill("server");
+    expect((await mesh.leave("b")).stderr).toContain("add --confirm unpredicted");
+    expect(new Set(await pages(5))).toEqual(new Set(["200"]));
+    const left = await mesh.leave("b", "--confirm=broken-calls");
+    expect([left.code, left.stdout]).toEqual([0, expect.stringContaining("the agent is stopped")]);
+  });
+});

@@ -283,7 +283,7 @@ describe.skipIf(!can)("a stream", () => {
     await expectWatched("PermissionDenied", grant("remove"));
     expect(await call("jwt", "vault")).toContain("PermissionDenied");
     await expectWatched("serial", grant("add"));
-    await expectWatched("PermissionDenied", () => mesh.meshctl("host", "remove", "a"));
+    await expectWatched("PermissionDenied", () => mesh.meshctl("host", "remove", "a", "--yes"));
     await mesh.kill("a", "SIGTERM");
     mesh.startAgent("a");
     await mesh.untilServing("a");

@@ -193,6 +193,12 @@ export class Mesh {
     return this.hosts.run("c", command, { uid: 0, capabilities: CAPABILITIES });
   }
 
+  /** Runs `meshctl host leave` on a host. */
+  leave(host: Member, ...args: readonly string[]) {
+    const command = [...this.#meshctl, "host", "leave", ...this.#filesOf(host), ...args];
+    return this.hosts.run(host, command, { uid: 0, capabilities: CAPABILITIES }, 60_000);
+  }
+
   /** Runs `meshctl join` on another machine, c, with a token for that host. */
   async joinAs(of: Member) {
     const output = await this.meshctl("host", "token", "create", "--host", of);

@@ -350,7 +350,7 @@ export const ACTIONS = {
       .find((one) => !model.removed.has(one));
     if (host === undefined) return;
     model.removed.set(host, Number.POSITIVE_INFINITY);
-    await insist(world, `host remove ${host.name}`, undefined, /no host/);
+    await insist(world, `host remove ${host.name} --yes`, undefined, /no host/);
     model.removed.set(host, world.nowMs);
   }),
 

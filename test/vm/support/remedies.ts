@@ -25,7 +25,7 @@ export const FAULTS: { readonly [check: string]: readonly Fault[] } = {
   "kernel/ports": [{ here: "sysctl -qw net.ipv4.ip_local_port_range='40000 40900'" }],
   "kernel/syn-cookies": [{ here: "sysctl -qw net.ipv4.tcp_syncookies=2" }],
   "redirect/rules": [{ here: "meshctl host redirect remove" }],
-  "server/accepted": [{ operator: "meshctl host remove a" }],
+  "server/accepted": [{ operator: "meshctl host remove a --yes" }],
   "trust/damaged": ["host.json", "trust.json", "identities/default@extra.json"].map((name) => ({
     here: `echo x > ${STATE}/${name}; chown ironmesh: ${STATE}/${name}; chmod 600 ${STATE}/${name}`,
   })),

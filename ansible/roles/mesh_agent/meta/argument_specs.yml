@@ -34,6 +34,10 @@ argument_specs:
         type: bool
         default: false
         description: Revokes every service account of the host that mesh_agent_service_accounts does not list.
+      mesh_agent_confirm_broken_calls:
+        type: bool
+        default: false
+        description: Revokes a service account, or removes some of the agents, even if live calls would fail. Set it for one run.
       mesh_agent_address:
         type: str
         default: ""

@@ -273,13 +273,14 @@
       {{
         ['meshctl', 'host', 'grant', 'set' if mesh_agent_exclusive_service_accounts | bool else 'add', '-o', 'json', mesh_agent_host]
         + mesh_agent_service_accounts
+        + (['--yes'] if mesh_agent_exclusive_service_accounts | bool and mesh_agent_confirm_broken_calls | bool else [])
       }}
   environment:
     PATH: "{{ mesh_agent_path }}"
     IRONMESH_CONFIG: "{{ mesh_agent_contexts }}"
   delegate_to: "{{ mesh_agent_server }}"
   register: mesh_agent_grant
-  changed_when: (mesh_agent_grant.stdout | from_json).isChanged
+  changed_when: mesh_agent_grant.rc == 0 and (mesh_agent_grant.stdout | from_json).isChanged
   when:
     - not ansible_check_mode
     - mesh_agent_service_accounts | length > 0 or mesh_agent_exclusive_service_accounts | bool
