@@ -1,6 +1,6 @@
 // Limits the changes that a namespace writer may make to a Workload. A Workload redirects processes
 // and ports on hosts, and its service names resolve everywhere. So only an admin creates or deletes
-// one, and a writer may change only the fields listed here.
+// one, and a writer may change only the fields listed here, and `hosts` (placement-rules.ts).
 
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
 import { NETWORK } from "#agent/api/networks.ts";
@@ -9,6 +9,7 @@ import { canonicalJson, readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import { LOCATIONS_ANNOTATION, TASK_LABEL } from "#agent/base/task-mark.ts";
+import type { Placements } from "./placement-rules.ts";
 import type { Violation } from "./route-rules.ts";
 
 /** An allowlist, so that a field added in a later version requires an admin by default. */
@@ -30,6 +31,7 @@ const PORTS_MAX = 32;
 export function* workloadViolations(
   before: ResourceDocument | undefined,
   after: ResourceDocument | undefined,
+  placements: Placements | undefined,
 ): Iterable<Violation> {
   if (before === undefined || after === undefined) {
     yield [
@@ -46,10 +48,7 @@ export function* workloadViolations(
     ];
     return;
   }
-  const [oldFields, fields] = [new Map(Object.entries(old)), new Map(Object.entries(now))];
-  for (const name of new Set([...oldFields.keys(), ...fields.keys()]))
-    if (!WRITABLE.includes(name) && !isSame(oldFields.get(name), fields.get(name)))
-      yield [`spec.${name}`, "decides where and with which identity the workload runs"];
+  yield* fieldViolations(before, after, placements);
   yield* metadataViolations(before, after);
   if (!isSame(namesOf(old), namesOf(now)))
     yield ["spec.services", "add or remove a service name, which resolves on every host"];
@@ -67,6 +66,20 @@ export function* workloadViolations(
     yield ["spec.services", `have more than ${PORTS_MAX} ports`];
   if (labelCharsOf(after) > Math.max(LABEL_CHARS_MAX, labelCharsOf(before)))
     yield ["metadata.labels", `have more than ${LABEL_CHARS_MAX} characters`];
+}
+
+function* fieldViolations(
+  before: ResourceDocument,
+  after: ResourceDocument,
+  placements: Placements | undefined,
+): Iterable<Violation> {
+  const [old, now] = [readWorkload(before), readWorkload(after)];
+  const [oldFields, fields] = [new Map(Object.entries(old)), new Map(Object.entries(now))];
+  const writable = placements === undefined ? WRITABLE : [...WRITABLE, "hosts"];
+  yield* placements?.violations(before, after) ?? [];
+  for (const name of new Set([...oldFields.keys(), ...fields.keys()]))
+    if (!writable.includes(name) && !isSame(oldFields.get(name), fields.get(name)))
+      yield [`spec.${name}`, "decides where and with which identity the workload runs"];
 }
 
 const metadataViolations = (before: ResourceDocument, after: ResourceDocument): Violation[] =>

@@ -19,6 +19,7 @@ import type { Problem } from "#agent/base/result.ts";
 import { keyUrlsOf } from "#agent/policy/compile/workloads/request-authentication.ts";
 import type { Edit, EditCheck } from "#registry/model/edits.ts";
 import { NamespaceView } from "./namespace-view.ts";
+import { Placements } from "./placement-rules.ts";
 import {
   attachedRouteViolations,
   KEEP_PRIVATE,
@@ -98,20 +99,22 @@ export const WRITABLE_KINDS: readonly Kind[] = KIND_NAMES.filter(isWritable);
 export function writerCheck(roles: readonly Role[]): EditCheck | undefined {
   if (isAdmin(roles)) return undefined;
   const written = writableNamespaces(roles);
-  return (edits, documents) =>
-    [...Map.groupBy(edits, (edit) => edit.subject.metadata.namespace)]
+  return (edits, documents, state) => {
+    const placements = state && new Placements(state);
+    return [...Map.groupBy(edits, (edit) => edit.subject.metadata.namespace)]
       .flatMap(([namespace, some]) => {
         if (!written.includes(namespace)) return some.map(foreignNamespaceProblem);
         const full = quotaProblems(namespace, some, documents);
         if (full.length > 0) return full;
         const own = NamespaceView.forWriting(namespace, documents);
         return some.flatMap((edit) =>
-          [...violationsOf(edit, own)].map(([path, reason]) =>
+          [...violationsOf(edit, own, placements)].map(([path, reason]) =>
             problem(edit, path, `${reason}; only an admin may write this`),
           ),
         );
       })
       .slice(0, PROBLEMS_MAX);
+  };
 }
 
 function foreignNamespaceProblem(edit: Edit): Problem {
@@ -132,10 +135,17 @@ const problem = ({ subject }: Edit, path: string, reason: string): Problem => ({
  * Also checks the stored version: a writer cannot replace or delete a resource that only an admin
  * could write.
  */
-function* violationsOf({ before, after, subject }: Edit, own: NamespaceView): Iterable<Violation> {
+function* violationsOf(
+  { before, after, subject }: Edit,
+  own: NamespaceView,
+  placements: Placements | undefined,
+): Iterable<Violation> {
   const kind = kindOf(subject);
   if (kind === "Workload")
-    return yield* [...specViolations(subject, own), ...workloadViolations(before, after)];
+    return yield* [
+      ...specViolations(subject, own),
+      ...workloadViolations(before, after, placements),
+    ];
   if (!isWritable(kind))
     return yield ["kind", `is ${subject.kind}, which affects hosts or other namespaces`];
   const fresh = after === undefined ? [] : specViolations(after, own);

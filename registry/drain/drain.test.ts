@@ -156,6 +156,43 @@ test("the last host of a known client needs a confirmation", async () => {
   expect((await repo.admin("host remove cron")).exitCode).toBe(0);
 });
 
+test("a writer drains and undrains its own instance, and nothing else", async () => {
+  const own = (name: string, spec: object) => ({
+    ...app(name, "team"),
+    spec: { ...app(name).spec, serviceAccount: "api", ...spec },
+  });
+  const services = [{ name: "api", ports: [{ port: 9090 }] }];
+  await repo.admin("host grant add a team/api");
+  await repo.mesh.apply([
+    own("api", { hosts: ["a"], services }),
+    own("edge", { hosts: ["a"], process: { agent: true }, services: undefined }),
+  ]);
+  const team = (words: string) => repo.writer(`host ${words} --delay 0s --timeout 1s`);
+  for (const verb of ["drain", "undrain"])
+    for (const what of [
+      "a",
+      "a --workload default/a",
+      "a --workload team/edge",
+      "a --workload team/none",
+    ])
+      expect((await team(`${verb} ${what} --skip-check`)).err).toContain("a writer may drain only");
+  expect((await team("drain b --workload team/api --skip-check")).err).toContain(
+    "runs no Workload",
+  );
+  expect((await team("drain a --workload team/api")).err).toContain("last healthy endpoint");
+  expect(await drainsOf("a")).toBeUndefined();
+  remaining = [{ workload: "default/a", requests: 1, connections: 1, hasNewTraffic: true }];
+  expect((await team("drain a --workload team/api --skip-check")).exitCode).toBe(0);
+  expect(await drainsOf("a")).toEqual(["team/api"]);
+  await drain("a");
+  faults = { a: { workload: "team/api" } };
+  expect((await team("undrain a --workload team/api")).err).toContain(
+    "still drained on a: whole host",
+  );
+  expect(await drainsOf("a")).toEqual(["*"]);
+  await repo.admin("host grant remove a team/api --yes");
+});
+
 test("a short stall of the other agent neither refuses a drain nor rolls it back", async () => {
   stalls = 1;
   onPoll = () => (stalls = 1);

@@ -5,6 +5,7 @@ import { type Context, Hono } from "hono";
 import * as z from "zod";
 import type { DrainReport } from "#agent/api/messages/drain-reports.ts";
 import type { DrainResponse, LastEndpointsResponse } from "#agent/api/operator/operator-api.ts";
+import { isAdmin, writerOf } from "#agent/api/operator/roles.ts";
 import { isDrainedBy, WHOLE_HOST } from "#agent/api/session/drain.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import { err } from "#agent/base/result.ts";
@@ -61,6 +62,8 @@ export function drainRoutes(core: ServerCore & HostTrafficDeps & ClusterDeps) {
     .get("/v1/hosts/:name/drain", async (c) => {
       const host = c.req.param("name");
       if ((await core.store.host(host)) === undefined) return noSuchHost(c, host);
+      const granted = grantedWorkloads(host, core).filter((one) => mayDrain(c, one, core));
+      if (granted.length === 0 && !isAdmin(c.get("roles"))) return denyDrain(c);
       const delay = await core.findDrainDelay(host);
       if (delay !== undefined) return refuse(c, 409, "not_ready", delay);
       const { replies } = await queryHosts(core, "drain", [{ host }]);
@@ -72,7 +75,6 @@ export function drainRoutes(core: ServerCore & HostTrafficDeps & ClusterDeps) {
           "not_ready",
           `cannot count the connections of ${host}: ${report.error}`,
         );
-      const granted = grantedWorkloads(host, core);
       const workloads = report.value.workloads.filter(({ workload }) => granted.includes(workload));
       return reply<DrainReport>(c, { ...report.value, workloads });
     });
@@ -88,6 +90,7 @@ async function drain(
   if (!current.ok) return noVersion(c);
   const { hosts } = current.value.state;
   if (!hosts.some((host) => host.name === name)) return noSuchHost(c, name);
+  if (!mayDrain(c, entry, core)) return denyDrain(c);
   if (entry !== WHOLE_HOST && !grantedWorkloads(name, core).includes(entry))
     return noSuchWorkload(c, request);
   const isStored = hosts.some((host) => host.name === name && isDrainedBy(host.drained, entry));
@@ -113,6 +116,7 @@ async function listLastEndpoints(
   const { state, catalog, publication } = current.value;
   const request = { name, entry, isForced: false, isDrained: true };
   if (!state.hosts.some((host) => host.name === name)) return noSuchHost(c, name);
+  if (!mayDrain(c, entry, core)) return denyDrain(c);
   if (entry !== WHOLE_HOST && !grantedWorkloads(name, core).includes(entry))
     return noSuchWorkload(c, request);
   const hosts = hostsAfter({ ...request, isDrained: false }, state.hosts);
@@ -139,6 +143,7 @@ async function undrain(c: Context<OperatorEnv>, request: DrainRequest, core: Ser
   const { name, entry, isForced } = request;
   const host = await core.store.host(name);
   if (host === undefined) return noSuchHost(c, name);
+  if (!mayDrain(c, entry, core)) return denyDrain(c);
   const { drained = [] } = host;
   const granted = grantedWorkloads(name, core);
   if (!drained.includes(entry) && entry !== WHOLE_HOST) {
@@ -216,6 +221,21 @@ async function commit(
   const drained = (await store.host(name))?.drained ?? [];
   return reply<DrainResponse>(c, { epoch, version, isChanged, drained, uncheckedClients });
 }
+
+/** A host has one readiness endpoint, so the drain of a gateway affects the host's other gateways. */
+function mayDrain(c: Context<OperatorEnv>, entry: string, { hub }: ServerCore): boolean {
+  const roles = c.get("roles");
+  const workload = hub.latest?.facts.workloadNamed(entry);
+  return (
+    isAdmin(roles) ||
+    (workload?.isGateway === false && roles.includes(writerOf(workload.namespace)))
+  );
+}
+
+const denyDrain = (c: Context) =>
+  refuse(c, 403, "forbidden", "a writer may drain only its namespaces' Workloads, and no gateway", {
+    hint: "add --workload NAMESPACE/NAME, or use the role admin",
+  });
 
 const grantedWorkloads = (host: string, { hub }: ServerCore): string[] =>
   [...(hub.latest?.facts.workloads ?? [])]

@@ -53,6 +53,11 @@ const NEEDS: { readonly [route: string]: Need } = {
   "POST /v1/apply": "write",
   "POST /v1/changes/:id/undo": "write",
   "DELETE /v1/resources/:apiVersion/:kind/:namespace/:name": "write",
+  // The routes then require a Workload of the writer's namespace.
+  "POST /v1/hosts/:name/drain": "write",
+  "POST /v1/hosts/:name/undrain": "write",
+  "GET /v1/hosts/:name/drain": "write",
+  "GET /v1/hosts/:name/last-endpoints": "write",
   // The route then requires the change's author or an admin.
   "POST /v1/stages/:id": "write",
   "POST /v1/rollouts/:namespace/:name": "write",

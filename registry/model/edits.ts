@@ -14,11 +14,12 @@ export interface Edit {
 
 /**
  * Returns the reasons why the operator may not make the edits; empty if allowed. `documents` holds
- * all resources before the change.
+ * all resources before the change, and `state` the hosts too. Without it, no placement is allowed.
  */
 export type EditCheck = (
   edits: readonly Edit[],
   documents: readonly ResourceDocument[],
+  state?: MeshState,
 ) => readonly Problem[];
 
 /**
@@ -52,9 +53,10 @@ export function editsOf(
 export const refusedEdits = (
   check: EditCheck | undefined,
   edits: readonly Edit[],
-  { resources }: MeshState,
+  state: MeshState,
 ): readonly Problem[] =>
   check?.(
     edits,
-    resources.map(({ document }) => document),
+    state.resources.map(({ document }) => document),
+    state,
   ) ?? [];

@@ -22,6 +22,7 @@ import { parseSeconds } from "#cli/commands/host-settings.ts";
 import { examples } from "#cli/help/help.ts";
 import { clean, print } from "#cli/output/output.ts";
 
+/** Polls slow down to a tenth of the time so far, because they count against a writer's rate limit. */
 const POLL_MS = 500;
 const CHECK_INTERVAL_MS = 5_000;
 const NAMES_MAX = 10;
@@ -170,10 +171,17 @@ async function poll<T>(
   attempt: () => Promise<Result<T, string>>,
   exitCode = EXIT_FAILED,
 ): Promise<T> {
-  const untilMs = terminal.nowMs() + timeoutMs;
-  for (let shown = ""; ; await terminal.sleep(POLL_MS)) {
+  const startMs = terminal.nowMs();
+  const untilMs = startMs + timeoutMs;
+  const pauseMs = () =>
+    Math.max(
+      POLL_MS,
+      Math.min((terminal.nowMs() - startMs) / 10, CHECK_INTERVAL_MS, untilMs - terminal.nowMs()),
+    );
+  for (let shown = ""; ; await terminal.sleep(pauseMs())) {
     const result = await attempt().catch((cause: unknown) => {
-      if (cause instanceof Refusal && cause.code === "not_ready") return err(cause);
+      if (cause instanceof Refusal && ["not_ready", "too_many_requests"].includes(cause.code))
+        return err(cause);
       throw cause;
     });
     if (result.ok) return result.value;
