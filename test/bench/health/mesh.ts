@@ -1,9 +1,10 @@
 // One working mesh: a config server, five hosts with agents, and one without. Only its clients
 // decide whether it is healthy.
 import assert from "node:assert/strict";
-import { mkdirSync, readFileSync } from "node:fs";
+import { mkdirSync, readFileSync, rmSync } from "node:fs";
 import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
 import { ADMIN_PATHS, type AgentStatus } from "#agent/api/session/admin.ts";
+import { CALLS_FILE } from "#agent/control/supervisor/call-store.ts";
 import { run, runOrThrow } from "#cli/demo/lab/shell.ts";
 import { addMachine, type Machine } from "#test/bench/control/network.ts";
 import { Server } from "#test/bench/control/server.ts";
@@ -190,6 +191,7 @@ export class Mesh {
   async restartAgents(): Promise<void> {
     const agents = HOSTS.map((host) => this.daemon(host, "agent"));
     await Promise.all(agents.map((agent) => agent.stop("SIGTERM")));
+    for (const host of HOSTS) rmSync(`${this.directory}/${host}/${CALLS_FILE}`, { force: true });
     for (const agent of agents) agent.start();
     await this.#untilAgentsReady();
     await this.#requireHealth();
