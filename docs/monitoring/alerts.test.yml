@@ -125,14 +125,10 @@ tests:
     input_series:
       - { series: 'ironmesh_agent_ready{instance="a"}', values: "0x10" }
       - { series: 'ironmesh_agent_ready{instance="b"}', values: "1x10" }
-      - { series: 'ironmesh_config_rejected{instance="a"}', values: "1x10" }
-      - { series: 'ironmesh_config_rejected{instance="b"}', values: "0x10" }
       - { series: 'ironmesh_state_write_failed{instance="a"}', values: "1x10" }
       - { series: 'ironmesh_state_write_failed{instance="b"}', values: "0x10" }
       - { series: 'ironmesh_series_overflow{instance="a"}', values: "1x10" }
       - { series: 'ironmesh_series_overflow{instance="b"}', values: "0x10" }
-      - { series: 'ironmesh_server_ready{instance="a"}', values: "0x10" }
-      - { series: 'ironmesh_server_ready{instance="b"}', values: "1x10" }
       - { series: 'ironmesh_open_connections{instance="a"}', values: "95x10" }
       - { series: 'ironmesh_open_connections{instance="b"}', values: "50x10" }
       - { series: 'ironmesh_open_connections_limit{instance="a"}', values: "100x10" }
@@ -149,20 +145,10 @@ tests:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations: { summary: "The agent cannot write its state, so a restart would use older policies. Run `meshctl check` on the host." }
       - eval_time: 10m
-        alertname: IronmeshConfigRejected
-        exp_alerts:
-          - exp_labels: { severity: warning, instance: a }
-            exp_annotations: { summary: "The agent rejected the newest version and runs an older one. Run `meshctl status`." }
-      - eval_time: 10m
         alertname: IronmeshSeriesOverflow
         exp_alerts:
           - exp_labels: { severity: warning, instance: a }
             exp_annotations: { summary: "The agent's table of series is full, so new series lose labels. Run `meshctl upgrade` on the host." }
-      - eval_time: 10m
-        alertname: IronmeshStoreUnreachable
-        exp_alerts:
-          - exp_labels: { severity: critical, instance: a }
-            exp_annotations: { summary: "The config server stores no changes. Consul is unreachable, or the store was rolled back." }
       - eval_time: 10m
         alertname: IronmeshConnectionsNearLimit
         exp_alerts:
@@ -209,12 +195,9 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical }
             exp_annotations: { summary: "The certificate's renewal is overdue. Run `meshctl check` on the host." }
-  - name: authorities, gateway certificates and the token fire before they expire
+  - name: gateway certificates and the token fire before they expire
     interval: 1m
     input_series:
-      - { series: 'ironmesh_server_ca_warnings{instance="a"}', values: "1x20" }
-      - { series: 'ironmesh_server_ca_warnings{instance="b"}', values: "0x10 1x10" }
-      - { series: 'ironmesh_server_ca_warnings{instance="c"}', values: "2x20" }
       - { series: 'ironmesh_server_gateway_certificate_expiry_timestamp_seconds{name="a"}', values: "86400x10" }
       - { series: 'ironmesh_server_gateway_certificate_expiry_timestamp_seconds{name="b"}', values: "864000x10" }
       - { series: 'ironmesh_server_scrape_token_expiry_timestamp_seconds', values: "1209900x10" }
@@ -222,23 +205,11 @@ tests:
       - { series: 'ironmesh_server_scrape_token_expiry_timestamp_seconds{instance="fresh"}', values: "86400x10" }
       - { series: 'ironmesh_server_scrape_token_issued_timestamp_seconds{instance="fresh"}', values: "0x10" }
     alert_rule_test:
-      - eval_time: 16m
-        alertname: IronmeshAuthorityExpiring
-        exp_alerts:
-          - exp_labels: { severity: warning, instance: a }
-            exp_annotations: { summary: "A CA certificate expires soon, or Vault cannot renew it. Run `meshctl status` against this server for the next action." }
-          - exp_labels: { severity: warning, instance: c }
-            exp_annotations: { summary: "A CA certificate expires soon, or Vault cannot renew it. Run `meshctl status` against this server for the next action." }
       - eval_time: 2m
         alertname: IronmeshGatewayCertificateExpiring
         exp_alerts:
           - exp_labels: { severity: critical, name: a }
             exp_annotations: { summary: "The certificate of a gateway expires within two days. Run `meshctl status`." }
-      - eval_time: 2m
-        alertname: IronmeshGatewayCertificateNotRenewed
-        exp_alerts:
-          - exp_labels: { severity: warning, name: b }
-            exp_annotations: { summary: "A gateway's certificate should have been renewed. Run `meshctl status`." }
       - { eval_time: 2m, alertname: IronmeshScrapeTokenExpiring, exp_alerts: [] }
       - eval_time: 9m
         alertname: IronmeshScrapeTokenExpiring
@@ -288,21 +259,17 @@ tests:
             exp_annotations: { summary: "The agent dropped audit records. Check the sink, and run `meshctl status`." }
           - exp_labels: { severity: critical, output: audit/again }
             exp_annotations: { summary: "The agent dropped audit records. Check the sink, and run `meshctl status`." }
-  - name: problems of tasks fire only if they last
+  - name: the agents' metrics alert only while the list of problems is missing or incomplete
     interval: 1m
     input_series:
-      - { series: 'ironmesh_server_unprotected_tasks{instance="a"}', values: "2x20" }
-      - { series: 'ironmesh_server_unprotected_tasks{instance="b"}', values: "0x15 1 0x4" }
-      - { series: 'ironmesh_server_unreachable_sources{instance="a"}', values: "2x20" }
-      - { series: 'ironmesh_server_unreachable_sources{instance="b"}', values: "0x15 1 0x4" }
+      - { series: 'istio_requests_total{reporter="source", destination_service="web", response_code="503"}', values: "0+60x30" }
+      - { series: 'istio_tcp_connections_closed_total{reporter="source", destination_service="db", response_flags="UF"}', values: "0+60x30" }
+      - { series: 'up{job="ironmesh-servers"}', values: "1x30" }
+      - { series: 'ironmesh_server_problems{severity="warning",code="traffic_incomplete"}', values: "_x16 1x14" }
     alert_rule_test:
-      - eval_time: 16m
-        alertname: IronmeshTaskUnprotected
+      - { eval_time: 15m, alertname: IronmeshServiceFailing, exp_alerts: [] }
+      - { eval_time: 15m, alertname: IronmeshConnectionsFailing, exp_alerts: [] }
+      - eval_time: 25m
+        alertname: IronmeshConnectionsFailing
         exp_alerts:
-          - exp_labels: { severity: critical, instance: a }
-            exp_annotations: { summary: "A selected Mesos or Nomad task lacks its identity or its policies. Run `meshctl status`." }
-      - eval_time: 16m
-        alertname: IronmeshSourceUnreachable
-        exp_alerts:
-          - exp_labels: { severity: warning, instance: a }
-            exp_annotations: { summary: "The server cannot read a discovery source, so new tasks get no identity. Run `meshctl status`." }
+          - { exp_labels: { severity: critical, destination_service: db }, exp_annotations: *connections }

@@ -36,8 +36,11 @@ groups:
           summary: The agent dropped audit records. Check the sink, and run `meshctl status`.
 
   - name: ironmesh-traffic
-    # These read the clients' agents, which also count the requests that never arrive.
+    # These replace the list of problems while no server has a complete one. They read the clients'
+    # agents, which also count the requests that never arrive.
     rules:
+      - record: mesh:ironmesh_server_problems:complete
+        expr: max(up{job="ironmesh-servers"}) == 1 unless on () ironmesh_server_problems{code="traffic_incomplete"}
       - record: destination_service:istio_requests:rate5m
         expr: sum by (destination_service) (rate(istio_requests_total{reporter="source"}[5m]))
       - alert: IronmeshServiceFailing
@@ -47,13 +50,14 @@ groups:
             or rate(istio_requests_total{reporter="source", grpc_response_status=~"2|4|13|14|15"}[5m])
           ) / destination_service:istio_requests:rate5m > 0.05
           and destination_service:istio_requests:rate5m > 0.1
+          unless on () mesh:ironmesh_server_problems:complete
         for: 5m
         labels: { severity: critical }
         annotations:
           summary: More than 5 % of the requests fail. Run `meshctl edges`.
       - record: destination_service:istio_tcp_connections_closed:inbound_rate5m
         expr: sum by (destination_service) (rate(istio_tcp_connections_closed_total{reporter="destination", connection_security_policy!="none"}[5m]))
-      - alert: IronmeshConnectionsFailing
+      - record: destination_service:istio_tcp_connections_closed:failing_ratio5m
         # The second half reads the destination agents. When they deny a connection or cannot reach the app, the client counts a normal close.
         # It omits plaintext clients, so that a port scanner cannot raise the alert.
         expr: |
@@ -69,6 +73,8 @@ groups:
             or rate(ironmesh_tcp_connections_denied_total{connection_security_policy!="none"}[5m])
           ) / destination_service:istio_tcp_connections_closed:inbound_rate5m > 0.05
           and destination_service:istio_tcp_connections_closed:inbound_rate5m > 0.1
+      - alert: IronmeshConnectionsFailing
+        expr: destination_service:istio_tcp_connections_closed:failing_ratio5m unless on () mesh:ironmesh_server_problems:complete
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -108,12 +114,6 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The agent reaches no config server, so it gets no changes or certificates. Run `meshctl check` on the host.
-      - alert: IronmeshConfigRejected
-        expr: ironmesh_config_rejected == 1
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: The agent rejected the newest version and runs an older one. Run `meshctl status`.
       - alert: IronmeshStateNotStored
         expr: ironmesh_state_write_failed == 1
         for: 5m
@@ -154,36 +154,6 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The config server is down, or it refuses the token. Certificates expire without a server.
-      - alert: IronmeshStoreUnreachable
-        expr: ironmesh_server_ready == 0
-        for: 5m
-        labels: { severity: critical }
-        annotations:
-          summary: The config server stores no changes. Consul is unreachable, or the store was rolled back.
-      - alert: IronmeshTaskUnprotected
-        expr: ironmesh_server_unprotected_tasks > 0
-        for: 2m
-        labels: { severity: critical }
-        annotations:
-          summary: A selected Mesos or Nomad task lacks its identity or its policies. Run `meshctl status`.
-      - alert: IronmeshSourceUnreachable
-        expr: ironmesh_server_unreachable_sources > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: The server cannot read a discovery source, so new tasks get no identity. Run `meshctl status`.
-      - alert: IronmeshAuthorityExpiring
-        expr: ironmesh_server_ca_warnings > 0
-        for: 15m
-        labels: { severity: warning }
-        annotations:
-          summary: A CA certificate expires soon, or Vault cannot renew it. Run `meshctl status` against this server for the next action.
-      - alert: IronmeshGatewayCertificateNotRenewed
-        # A certificate has this series only in the last quarter of its lifetime.
-        expr: min by (name) (ironmesh_server_gateway_certificate_expiry_timestamp_seconds) - time() >= 2 * 86400
-        labels: { severity: warning }
-        annotations:
-          summary: A gateway's certificate should have been renewed. Run `meshctl status`.
       - alert: IronmeshGatewayCertificateExpiring
         expr: min by (name) (ironmesh_server_gateway_certificate_expiry_timestamp_seconds) - time() < 2 * 86400
         labels: { severity: critical }

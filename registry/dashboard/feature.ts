@@ -3,11 +3,10 @@
 import type { ServerCore } from "#registry/core/core.ts";
 import type { SecretCodec } from "#registry/credentials/stored-secrets.ts";
 import { DenialCollector } from "#registry/diagnose/denials.ts";
-import { Recordings } from "#registry/diagnose/recordings.ts";
+import type { Recordings } from "#registry/diagnose/recordings.ts";
 import { topic } from "#registry/http/peers.ts";
 import type { Quotas } from "#registry/quota/quotas.ts";
 import type { RolloutRoutesDeps } from "#registry/rollout/routes.ts";
-import type { EdgeHistory } from "#registry/traffic/edge-history.ts";
 import { graphNow, type MonitoredGraphDeps } from "#registry/traffic/routes.ts";
 import { LiveFeed, type LiveFeedDeps } from "./live.ts";
 import { recorderRoutes, recorderTopics } from "./recorder-routes.ts";
@@ -22,7 +21,7 @@ type Uses = Pick<DashboardDeps, "series" | "traffic" | "steps" | "observations" 
   Pick<RolloutRoutesDeps, "rollouts"> &
   Pick<LiveFeedDeps, "problems"> &
   Pick<MonitoredGraphDeps, "monitor"> & {
-    edges: EdgeHistory;
+    recordings: Recordings;
     quotas: Quotas;
     secrets: SecretCodec;
   };
@@ -30,16 +29,12 @@ type Uses = Pick<DashboardDeps, "series" | "traffic" | "steps" | "observations" 
 export function dashboardFeature(core: ServerCore, uses: Uses) {
   const { hub, store, clock, events, stack } = core;
   const sessions = new OperatorSessions(core);
-  const recordings = new Recordings({ ...core, edges: uses.edges });
-  stack.defer(() => recordings.stop());
-  events.on("edgeReport", (_host, report) => recordings.onReport(report));
   const reports = new AgentReports(core);
   stack.defer(() => reports.close());
   const deps = {
     ...core,
     ...uses,
     sessions,
-    recordings,
     reports,
     changes: new ChangeIndex(store),
     refusals: new DenialCollector(hub, clock),

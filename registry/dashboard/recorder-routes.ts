@@ -46,7 +46,7 @@ export interface RecorderDeps
 }
 
 const NO_SUCH_RECORDING =
-  "there is no such recording: a server records an edge from 5 % of failed or refused calls, and keeps that for a day or until it restarts";
+  "there is no such recording: a server records an edge from 5 % of failed or refused calls, or with a failing path, and keeps that for a day or until it restarts";
 
 export function recorderRoutes(deps: RecorderDeps) {
   const { hub, mesh, refusals, others, clock } = deps;

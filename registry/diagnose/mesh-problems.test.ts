@@ -3,6 +3,7 @@ import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts
 import type { MemberReport } from "#agent/api/session/gossip.ts";
 import type { WorkloadFacts } from "#registry/model/mesh-index.ts";
 import type { HostRecord } from "#registry/store/store.ts";
+import type { Incident } from "#registry/traffic/incidents.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 import { listProblems, PROBLEMS_MAX } from "./mesh-problems.ts";
 
@@ -39,14 +40,17 @@ const list = (
   record: Partial<HostRecord> = {},
   facts: Partial<MeshStatus> = {},
   gateways: WorkloadFacts[] = [],
+  incidents: Incident[] = [],
 ) =>
   listProblems(
     { epoch: 0, version: 1, hosts: [ABSENT], ...facts },
     {
       nowMs: 60_000,
-      traffic: [],
+      incidents,
+      silences: [],
       monitor: {
         hasCarriedTraffic: () => true,
+        hostsOf: (node) => node.split(" "),
         isAbsent: () => true,
         isIncomplete: false,
         gateways,
@@ -74,6 +78,17 @@ test("a gateway without a running host is an error, also in a scaling group", ()
   expect(listFor("dead")).toEqual(["error gateway_down"]);
   expect(listFor("dead", "vm1", "vm2")).toEqual([]);
   expect(listFor("alive", "vm1")).toEqual([]);
+});
+
+test("a lost host explains a service without other hosts, or one that fails at the same time", () => {
+  const listFor = (node: string, sinceMs: number) => {
+    const problem = { ...OUTAGE, severity: "error", place: node, sinceMs } as const;
+    return list("dead", {}, {}, [], [{ node, problem, findings: [] }]);
+  };
+  expect(listFor("vm1", 900_000)).toEqual(["error host_down"]);
+  expect(listFor("vm1 vm2", 9_000)).toEqual(["error host_down"]);
+  expect(listFor("vm1 vm2", 900_000)).toEqual(["error host_down", "error new_code"]);
+  expect(listFor("vm2", 9_000)).toEqual(["error host_down", "error new_code"]);
 });
 
 test("the errors of a few hosts do not displace those of another", () => {

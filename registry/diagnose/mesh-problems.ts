@@ -2,7 +2,7 @@
 // read (docs/design/telemetry.md). Pure. Every entry is an alarm, so a mere observation does not
 // belong here.
 
-import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
+import type { MeshProblem, Silence } from "#agent/api/operator/mesh-problem.ts";
 import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts";
 import { isNotice } from "#agent/api/session/admin.ts";
 import { WHOLE_HOST } from "#agent/api/session/drain.ts";
@@ -10,12 +10,16 @@ import type { MemberReport } from "#agent/api/session/gossip.ts";
 import { interleave } from "#agent/base/interleave.ts";
 import type { HostRefusal } from "#registry/push/host-refusals.ts";
 import type { HostRecord } from "#registry/store/store.ts";
+import { affectedBy, type Incident } from "#registry/traffic/incidents.ts";
 import type { TrafficMonitor } from "#registry/traffic/traffic-monitor.ts";
+import { silencer } from "./silences.ts";
 
 /** It also bounds the series of the metric. */
 export const PROBLEMS_MAX = 200;
 /** An agent's restart is shorter. */
 const DEAD_MS_MIN = 10_000;
+/** Gossip detects the loss of a host this soon after its traffic fails. */
+const HOST_LOSS_WITHIN_MS = 60_000;
 const SERVER = "config server";
 const CHECK_HOST = "run `meshctl check` on the host";
 
@@ -25,49 +29,90 @@ export interface ProblemInputs {
   readonly nowMs: number;
   readonly clusters?: readonly MeshProblem[];
   readonly refusals?: readonly HostRefusal[];
-  readonly traffic: readonly MeshProblem[];
+  readonly incidents: readonly Incident[];
+  readonly silences: readonly Silence[];
   readonly monitor: Pick<
     TrafficMonitor,
-    "hasCarriedTraffic" | "isAbsent" | "gateways" | "isIncomplete"
+    "hasCarriedTraffic" | "hostsOf" | "isAbsent" | "gateways" | "isIncomplete"
   >;
   readonly members: readonly MemberReport[];
   recordOf(host: string): HostRecord | undefined;
 }
 
-/** Errors come first, and causes before the traffic that they affect. */
+/** Errors come first, and silenced problems last. */
 export function listProblems(status: Facts, inputs: ProblemInputs): MeshProblem[] {
   const connected = status.hosts.filter(({ isConnected }) => isConnected);
+  const [ofHosts, ofTraffic] = joinIncidents(
+    [...refusedHosts(connected, inputs), ...absentHosts(status, inputs)],
+    inputs,
+  );
   const groups = [
     [
       ...(inputs.monitor.isIncomplete ? [INCOMPLETE] : []),
       ...serverProblems(status, inputs.nowMs),
       ...(inputs.clusters ?? []),
     ],
-    [...refusedHosts(connected, inputs), ...absentHosts(status, inputs)],
+    ofHosts,
     connected.flatMap(sessionProblems),
     interleave(connected.map(agentWarnings)),
-    inputs.traffic,
+    ofTraffic,
   ];
+  const withSilence = silencer(inputs.silences);
   // Each group has its own limit, so that the reports of hosts cannot displace other problems.
-  return groups.flatMap((group) => bounded(group, PROBLEMS_MAX / groups.length)).sort(bySeverity);
+  return groups
+    .flatMap((group) => bounded(group.map(withSilence), PROBLEMS_MAX / groups.length))
+    .sort(byRank);
 }
 
-const bySeverity = (a: MeshProblem, b: MeshProblem): number =>
-  Number(b.severity === "error") - Number(a.severity === "error");
+/**
+ * An error of a host or server can cause that of traffic, so it keeps its place before it. Their
+ * warnings harm no traffic yet.
+ */
+function rankOf({ severity, silence, edge }: MeshProblem): number {
+  if (silence !== undefined) return 3;
+  return severity === "error" ? 0 : edge === undefined ? 2 : 1;
+}
+const byRank = (a: MeshProblem, b: MeshProblem): number => rankOf(a) - rankOf(b);
+
+/** Moves each incident that a lost host explains beneath that host's problem. */
+function joinIncidents(
+  ofHosts: readonly MeshProblem[],
+  { incidents, monitor }: ProblemInputs,
+): [ofHosts: MeshProblem[], ofTraffic: MeshProblem[]] {
+  const lost = new Map(ofHosts.filter(isLost).map((problem) => [problem.place, problem]));
+  const byCause = Map.groupBy(incidents, ({ node, problem: { sinceMs } }) => {
+    const causes = (node ? monitor.hostsOf(node) : []).map((host) => lost.get(`host ${host}`));
+    // A service with other hosts survives the loss of one, so only the time relates the two.
+    return causes.includes(undefined)
+      ? causes.find((one) => Math.abs(sinceMs - (one?.sinceMs ?? 0)) <= HOST_LOSS_WITHIN_MS)
+      : causes[0];
+  });
+  const joined = ofHosts.map((problem): MeshProblem => {
+    const caused = byCause.get(problem);
+    if (caused === undefined) return problem;
+    const hasError = [problem, ...caused.map((one) => one.problem)].some(isError);
+    const findings = interleave(caused.map((one) => one.findings));
+    return { ...problem, severity: hasError ? "error" : "warning", ...affectedBy(findings) };
+  });
+  return [joined, (byCause.get(undefined) ?? []).map(({ problem }) => problem)];
+}
+
+const isError = ({ severity }: MeshProblem): boolean => severity === "error";
+const isLost = ({ code }: MeshProblem): boolean => code === "host_down" || code === "host_refused";
 
 function bounded(problems: readonly MeshProblem[], countMax: number): readonly MeshProblem[] {
   if (problems.length <= countMax) return problems;
-  const listed = problems.toSorted(bySeverity);
+  const listed = problems.toSorted(byRank);
   const omitted = listed.splice(countMax - 1);
   const message = `${omitted.length} more problems are not listed`;
+  const hint = "run `meshctl edges`, and read `hosts` in `meshctl status -o yaml`";
+  const { severity = "warning", silence } = omitted[0] ?? {};
   return [
     ...listed,
-    withSeverity(omitted[0]?.severity ?? "warning")(
-      "list_truncated",
-      "mesh",
-      message,
-      "run `meshctl edges`, and read `hosts` in `meshctl status -o yaml`",
-    ),
+    {
+      ...withSeverity(severity)("list_truncated", "mesh", message, hint),
+      ...(silence && { silence }),
+    },
   ];
 }
 
@@ -189,12 +234,13 @@ function absentHosts({ hosts, missing }: Facts, inputs: ProblemInputs): MeshProb
         "its agent runs, but reaches no config server, so its traffic is unknown",
         CHECK_HOST,
       );
-    return (monitor.hasCarriedTraffic(name) ? error : warning)(
+    const problem = (monitor.hasCarriedTraffic(name) ? error : warning)(
       "host_down",
       place,
       "the host or its agent is down",
       `start it and ${CHECK_HOST}, or remove it with \`meshctl host remove ${name}\``,
     );
+    return { ...problem, sinceMs: members.get(name)?.sinceMs };
   });
   return [...ofGateways, ...ofHosts];
 }

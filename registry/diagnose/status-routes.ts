@@ -1,6 +1,6 @@
 // API routes for the status of the mesh and of its gossip members.
 
-import { Hono } from "hono";
+import { type Context, Hono } from "hono";
 import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { LoginResponse, MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
 import type { CredentialView } from "#agent/api/session/credentials.ts";
@@ -10,15 +10,21 @@ import type { ServerCore } from "#registry/core/core.ts";
 import type { SecretCodec } from "#registry/credentials/stored-secrets.ts";
 import type { AbsentHosts } from "#registry/hosts/absent-hosts.ts";
 import { groupWarnings } from "#registry/hosts/group-warnings.ts";
+import { recordReading } from "#registry/http/call-audit.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { type TaskReport, withHostProblems } from "#registry/model/task-report.ts";
 import type { RootRotation } from "#registry/rotation/root-rotation.ts";
-import type { MeshState } from "#registry/store/store.ts";
+import { type MeshState, StoreUnavailable } from "#registry/store/store.ts";
+import type { EdgeHistory } from "#registry/traffic/edge-history.ts";
 import type { TrafficMonitor } from "#registry/traffic/traffic-monitor.ts";
 import { gatewaysView } from "./gateways-view.ts";
 import { listNotices } from "./mesh-notices.ts";
 import { listProblems } from "./mesh-problems.ts";
+import { withPaths } from "./recorded-paths.ts";
+import { Recordings } from "./recordings.ts";
+import { silenceRoutes } from "./silence-routes.ts";
+import { activeSilences } from "./silences.ts";
 
 export interface StatusDeps extends ServerCore {
   /** One text for each sink that fails now. */
@@ -27,18 +33,25 @@ export interface StatusDeps extends ServerCore {
   readonly rotation: RootRotation;
   readonly secrets: SecretCodec;
   readonly monitor: TrafficMonitor;
+  readonly edges: EdgeHistory;
   readonly absent: AbsentHosts;
   sources(state: MeshState): readonly SourceStatus[];
 }
 
 export function statusFeature(deps: StatusDeps) {
+  const recordings = new Recordings(deps);
+  deps.stack.defer(() => recordings.stop());
+  deps.events.on("edgeReport", (_host, report) => recordings.onReport(report));
   return {
-    routes: statusRoutes(deps),
+    recordings,
+    routes: statusRoutes({ ...deps, recordings }).route("/", silenceRoutes(deps)),
     problems: async (): Promise<readonly MeshProblem[]> => (await statusOf(deps)).problems,
   };
 }
 
-function statusRoutes(deps: StatusDeps) {
+type RoutesDeps = StatusDeps & { readonly recordings: Recordings };
+
+function statusRoutes(deps: RoutesDeps) {
   return new Hono<OperatorEnv>()
     .post("/v1/login", (c) => reply<LoginResponse>(c, c.get("self")))
     .get("/v1/status", async (c) => {
@@ -48,6 +61,7 @@ function statusRoutes(deps: StatusDeps) {
       const withoutServer = firstExpiry(status, deps.secrets.views(state, deps.clock.wallMs()));
       return reply<MeshStatus>(c, {
         ...status,
+        problems: await problemsFor(c, status.problems, deps),
         ...(withoutServer && { withoutServer }),
         ...(notices.length > 0 && { notices }),
       });
@@ -56,6 +70,25 @@ function statusRoutes(deps: StatusDeps) {
     .get("/v1/members", (c) =>
       reply<MembersResponse>(c, { observer: SERVER_MEMBER, members: deps.members() }),
     );
+}
+
+/** Adds the paths that the operator may see. Without an audit record of that, it adds none. */
+async function problemsFor(
+  c: Context<OperatorEnv>,
+  problems: readonly MeshProblem[],
+  deps: RoutesDeps,
+): Promise<readonly MeshProblem[]> {
+  const { latest } = deps.hub;
+  if (latest === undefined) return problems;
+  const viewer = { roles: c.get("roles"), latest, mesh: deps.mesh.settings };
+  const named = await withPaths(problems, viewer, deps);
+  if (named.every(({ path }) => path === undefined)) return problems;
+  try {
+    return (await recordReading(c.get("operator"), deps)) === 0 ? named : problems;
+  } catch (error) {
+    if (error instanceof StoreUnavailable) return problems;
+    throw error;
+  }
 }
 
 function firstExpiry(
@@ -112,7 +145,8 @@ async function statusOf(deps: StatusDeps): Promise<MeshStatus> {
     nowMs: deps.clock.wallMs(),
     refusals,
     clusters: deps.clusterProblems(),
-    traffic: deps.monitor.outages.problems,
+    silences: activeSilences(state, deps.clock.wallMs()),
+    incidents: deps.monitor.outages.incidents,
     monitor: deps.monitor,
     members: deps.members(),
     recordOf: (host) => deps.hub.recordOf(host),

@@ -24,12 +24,21 @@ export interface CallAuditDeps {
 export async function auditReading(
   c: Context,
   user: string,
-  { mesh, limits, clock }: CallAuditDeps,
+  deps: CallAuditDeps,
 ): Promise<ErrorResponse | undefined> {
-  if (!limits.readings.isFull(user)) return undefined;
+  const waitMs = await recordReading(user, deps);
+  return waitMs > 0 ? tooSoon(c, waitMs, "too many requests by this operator") : undefined;
+}
+
+/** Like auditReading(), but returns 0, or else the milliseconds until the operator's limit allows it. */
+export async function recordReading(
+  user: string,
+  { mesh, limits, clock }: CallAuditDeps,
+): Promise<number> {
+  if (!limits.readings.isFull(user)) return 0;
   const waitMs = limits.write(user);
-  if (waitMs > 0) return tooSoon(c, waitMs, "too many requests by this operator");
+  if (waitMs > 0) return waitMs;
   await mesh.changeAccess(() => ok({ user, atMs: clock.wallMs(), actions: [AUDIT_LINE] }));
   limits.readings.take(user);
-  return undefined;
+  return 0;
 }

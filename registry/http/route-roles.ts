@@ -22,6 +22,7 @@ const NEEDS: { readonly [route: string]: Need } = {
   // The route then requires the tap role of the decision's namespace.
   "GET /v1/decisions/:id": "read",
   "GET /v1/status": "read",
+  "GET /v1/silences": "read",
   "GET /v1/servers": "read",
   "GET /v1/gateways": "read",
   "GET /v1/members": "read",
@@ -61,6 +62,9 @@ const NEEDS: { readonly [route: string]: Need } = {
   // The route then requires the change's author or an admin.
   "POST /v1/stages/:id": "write",
   "POST /v1/rollouts/:namespace/:name": "write",
+  // The route then requires the role of the place's namespace.
+  "POST /v1/silences": "write",
+  "DELETE /v1/silences": "write",
 };
 
 /** The strictest requirement among the matched routes. Undefined: no route matched. */

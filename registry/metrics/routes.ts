@@ -75,13 +75,14 @@ export function metricsRoutes(deps: MetricsRoutesDeps) {
 }
 
 function problemFamily(problems: readonly MeshProblem[]): Family {
-  const series = Map.groupBy(problems, ({ severity, code, place }) =>
-    JSON.stringify({ severity, code, place }),
+  const series = Map.groupBy(
+    problems.filter(({ silence }) => silence === undefined),
+    ({ severity, code, place }) => JSON.stringify({ severity, code, place }),
   );
   return familyOf(
     "ironmesh_server_problems",
     "gauge",
-    "The problems that `meshctl status` lists.",
+    "The problems that `meshctl status` lists, without the silenced ones.",
     [...series].map(([labels, same]) => [JSON.parse(labels), same.length]),
   );
 }

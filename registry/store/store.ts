@@ -6,6 +6,7 @@
 import { groupOf } from "#agent/api/kinds.ts";
 import type { LoggedRecord } from "#agent/api/operator/audit.ts";
 import { serviceKey, taskKey } from "#agent/api/operator/discovered.ts";
+import type { Silence } from "#agent/api/operator/mesh-problem.ts";
 import type { TokenGroup } from "#agent/api/operator/operator-api.ts";
 import type { ChangedSettings, PredictedEffect } from "#agent/api/operator/prediction.ts";
 import type { Role } from "#agent/api/operator/roles.ts";
@@ -35,6 +36,8 @@ export const TABLES = {
   revocations: revocationKey,
   /** The latest staged changes. */
   staged: ({ id }: StagedRecord) => id,
+  /** May include ended ones. */
+  silences: ({ place, code = "" }: Silence) => `${code} ${place}`,
   operators: ({ name }: OperatorRecord) => name,
   /** Includes used and expired tokens, for DEAD_TOKEN_RETENTION_MS. */
   tokens: ({ secretSha256 }: TokenRecord) => secretSha256,

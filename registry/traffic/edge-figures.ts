@@ -8,7 +8,8 @@ import {
   type Health,
   LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
-import { classifyCall, isDenied } from "#agent/base/statistics/call-outcome.ts";
+import { classifyCall, isDenied, remainder } from "#agent/base/statistics/call-outcome.ts";
+import { DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
 import { DEGRADED_RATIO, healthOf } from "#agent/base/statistics/health.ts";
 import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
 import { hasSuccess } from "./edge-outcomes.ts";
@@ -66,6 +67,21 @@ function connectionFigures(
 
 export const callsOf = (sum: Float64Array): number => at(sum, FIELD.requests) + connectionsOf(sum);
 
+/**
+ * A pool opens no connections, so its responses count as successes. A connection with one response
+ * counts once.
+ */
+function successesOf(sum: Float64Array): number {
+  const others = at(sum, FIELD.failed) + at(sum, FIELD.broken) + countDenials(sum);
+  const calls = remainder(callsOf(sum), others);
+  const requests = remainder(at(sum, FIELD.requests), others - at(sum, FIELD.broken));
+  return Math.max(calls, requests + at(sum, FIELD.responses));
+}
+
+/** True if bytes flow on older connections, whose successes have no count. */
+const hasOnlyStreams = (sum: Float64Array): boolean =>
+  successesOf(sum) < EPSILON && hasSuccess(sum);
+
 /** Excludes denied requests, which are neither successes nor failures. */
 function successRatioOf(sum: Float64Array): number | undefined {
   // The kernel still accepts connections for a server that has stopped.
@@ -74,30 +90,34 @@ function successRatioOf(sum: Float64Array): number | undefined {
     at(sum, FIELD.responses) + at(sum, FIELD.requests) + at(sum, FIELD.broken) < EPSILON
   )
     return undefined;
-  const all = callsOf(sum);
-  const served = all - countDenials(sum);
-  // Sums have 32 bits, so the difference of two equal ones may not be 0.
-  if (served < Math.max(EPSILON, all * 1e-5)) return undefined;
+  const succeeded = successesOf(sum);
   const failed = at(sum, FIELD.failed) + at(sum, FIELD.broken);
-  if (failed === 0 && !hasSuccess(sum)) return undefined;
-  return Math.min(1, Math.max(0, 1 - failed / served));
+  if (succeeded + failed < EPSILON || hasOnlyStreams(sum)) return undefined;
+  return failed === 0 && !hasSuccess(sum) ? undefined : succeeded / (succeeded + failed);
 }
 
-export function refusedRatioOf(sum: Float64Array): number | undefined {
-  const all = callsOf(sum);
-  return all < EPSILON ? undefined : Math.min(1, countDenials(sum) / all);
+function refusedRatioOf(sum: Float64Array): number | undefined {
+  const denied = countDenials(sum);
+  const all = successesOf(sum) + at(sum, FIELD.failed) + at(sum, FIELD.broken) + denied;
+  return all < EPSILON || hasOnlyStreams(sum) ? undefined : denied / all;
 }
+
+/** Of the requests and new connections. */
+export const deniedCallsRatioOf = (sum: Float64Array): number =>
+  Math.min(1, countDenials(sum) / Math.max(EPSILON, callsOf(sum)));
 
 /** A latency quantile in milliseconds. */
 export const quantileOf = (sum: Float64Array, q: number): number | undefined =>
   histogramQuantile(LATENCY_BOUNDS, sum.subarray(FIELD.latencies), q);
 
-/** Replies on open connections prove success, but do not outweigh new connections that fail. */
+/** Replies on open connections outweigh a brief incident, but not new connections that keep failing. */
 export function rateHealth(sum: Float64Array): Health {
   if (isIdle(sum)) return "idle";
   const failed = at(sum, FIELD.failed) + at(sum, FIELD.broken);
   const denied = countDenials(sum);
-  const succeeded = Math.max(EPSILON, callsOf(sum) - failed - denied);
+  const isBrief = Math.round(failed + denied) < DEFAULT_CRITERIA.badMin;
+  if (isBrief && at(sum, FIELD.requests) < EPSILON && hasOnlyStreams(sum)) return "ok";
+  const succeeded = Math.max(EPSILON, isBrief ? successesOf(sum) : callsOf(sum) - failed - denied);
   const health = healthOf({ succeeded, failed, denied });
   return health === "ok" && !hasSuccess(sum) ? "idle" : health;
 }
@@ -112,9 +132,12 @@ export function problemOf(
   const broken = at(sum, FIELD.broken);
   const isTcp = at(sum, FIELD.requests) < EPSILON;
   if (isTcp && countDenials(sum) >= broken)
-    return `${percent(refusedRatioOf(sum) ?? 0)} of connections refused by policy`;
+    return `${percent(deniedCallsRatioOf(sum))} of new connections refused by policy`;
   if (isTcp) {
-    return `${percent(broken / connectionsOf(sum))} of connections failed to open or were reset`;
+    const failed = at(sum, FIELD.failedDials);
+    return failed >= broken / 2
+      ? `${percent(failed / connectionsOf(sum))} of new connections failed`
+      : `${Math.round(broken - failed)} connections timed out or were reset`;
   }
   const failed = 1 - (successRatioOf(sum) ?? 1);
   const isFailing = failed >= DEGRADED_RATIO;
@@ -128,25 +151,31 @@ export function describeMostFrequent(
   responses: readonly FailedResponse[],
   group: "failed" | "denied" | "rejected",
 ): string {
-  const most = mostFrequent(responses, ({ status, flags }) => {
+  const most = byFrequency(responses).find(({ status, flags }) => {
     const outcome = classifyCall(status, flags);
     return group === "denied" ? isDenied(outcome) : outcome === group;
   });
   return most === undefined ? "" : `, most by ${describeResponse(most)}`;
 }
 
-export const percent = (ratio: number): string => `${Math.round(ratio * 1_000) / 10} %`;
+const percent = (ratio: number): string => `${Math.round(ratio * 1_000) / 10} %`;
 
-function mostFrequent(
-  responses: readonly FailedResponse[],
-  isWanted: (response: FailedResponse) => boolean,
-): FailedResponse | undefined {
+/** True if most failed requests reached no app. */
+export function isMostlyUnreachable(responses: readonly FailedResponse[]): boolean {
+  const most = byFrequency(responses).find(
+    (one) => classifyCall(one.status, one.flags) === "failed",
+  );
+  return /^(?:UF|UH|NC|FI)\b/.test(most?.flags ?? "");
+}
+
+/** Sums equal responses. The most frequent comes first. */
+export function byFrequency(responses: readonly FailedResponse[]): FailedResponse[] {
   const counts = new Map<string, FailedResponse>();
-  for (const { status, flags, count } of responses.filter(isWanted)) {
+  for (const { status, flags, count } of responses) {
     const key = `${status} ${flags}`;
     counts.set(key, { status, flags, count: (counts.get(key)?.count ?? 0) + count });
   }
-  return [...counts.values()].sort((a, b) => b.count - a.count)[0];
+  return [...counts.values()].sort((a, b) => b.count - a.count);
 }
 
 /** Envoy's response flags, as docs/operations/troubleshooting.md explains them. */
@@ -165,6 +194,9 @@ const FLAGS: Readonly<Record<string, string>> = {
   FI: "an injected fault",
   TLS: "the gateway cannot complete handshakes: see `meshctl status --gateways`",
   RL: "a rate limit",
+  RLSE: "the rate limit service or the quota is unavailable",
+  UAEX: "the external authorization or the login",
+  UR: "the upstream refused the stream",
 };
 
 /** The meaning of the first flag. */

@@ -20,7 +20,14 @@ import { DENIED_RATIO } from "#agent/base/statistics/health.ts";
 import { taskWorkloadOf } from "#agent/base/task-mark.ts";
 import { PLAINTEXT } from "#agent/policy/explain/directory.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
-import { figuresOf, isIdle, problemOf, rateHealth, refusedRatioOf } from "./edge-figures.ts";
+import {
+  byFrequency,
+  deniedCallsRatioOf,
+  figuresOf,
+  isIdle,
+  problemOf,
+  rateHealth,
+} from "./edge-figures.ts";
 import { hasSuccess } from "./edge-outcomes.ts";
 import {
   countDenials,
@@ -100,7 +107,7 @@ export function graphOf(
   };
 }
 
-/** An edge that is failing, or on which many requests are denied. */
+/** An edge that is failing, that has a failing path, or on which many requests are denied. */
 export interface RedEdge extends Pick<Edge, "source" | "destination" | "protocol"> {
   readonly id: string;
   readonly health: "failing" | "degraded";
@@ -123,7 +130,7 @@ export function redEdges(history: History, facts: MeshIndex, nowMs: number): Red
     windowSeconds: WINDOW_SECONDS_MIN,
     by: "service",
   }).filter(({ record }) => !isIngress(record.facts));
-  const bad = ({ sum }: WindowSum): number =>
+  const bad = ({ sum }: Pick<WindowSum, "sum">): number =>
     (sum[FIELD.failed] ?? 0) + (sum[FIELD.broken] ?? 0) + countDenials(sum);
   const witnesses = Map.groupBy(
     sums.filter((one) => bad(one) > 0).sort((a, b) => bad(b) - bad(a)),
@@ -131,13 +138,21 @@ export function redEdges(history: History, facts: MeshIndex, nowMs: number): Red
       edgeId(naming.caller(one.source), naming.called(one.service, one.destination), one.protocol),
   );
   return merged(preferSourceReports(sums), naming).flatMap((edge) => {
-    const { id, health, figures, problem = "" } = edgeView(edge, WINDOW_SECONDS_MIN);
-    const { successRatio = 1, refusedRatio = 0 } = figures;
-    if (health !== "failing" && (health !== "degraded" || refusedRatio < DENIED_RATIO)) return [];
+    const {
+      id,
+      health,
+      figures,
+      problem = "a path always fails",
+    } = edgeView(edge, WINDOW_SECONDS_MIN);
+    const { successRatio = 1 } = figures;
+    const refusedRatio = deniedCallsRatioOf(edge.sum);
+    const isRed = health === "failing" || (health === "degraded" && refusedRatio >= DENIED_RATIO);
+    if (!isRed && Math.min(bad(edge), edge.sum[FIELD.pathFailures] ?? 0) === 0) return [];
     const { source, destination, protocol } = edge;
     const severity = health === "failing" ? 2 - successRatio : refusedRatio;
     const records = (witnesses.get(id) ?? []).map(({ record }) => record);
-    return [{ id, source, destination, protocol, health, problem, severity, records }];
+    const rating = health === "failing" ? health : "degraded";
+    return [{ id, source, destination, protocol, health: rating, problem, severity, records }];
   });
 }
 
@@ -217,7 +232,9 @@ function preferSourceReports(sums: readonly WindowSum[]): WindowSum[] {
     const isSourceSilent = bySource.every(({ sum }) => isIdle(sum));
     const isDestinationSilent = byDestination.every(({ sum }) => isIdle(sum));
     if (bySource.length > 0 && (!isSourceSilent || isDestinationSilent))
-      return withDenials(withStalls(bySource, byDestination), byDestination).map(withoutRetries);
+      return [withStalls, withDenials, withReasons]
+        .reduce((all, complete) => complete(all, byDestination), bySource as readonly WindowSum[])
+        .map(withoutRetries);
     // No call of the client has ended at this workload, so these attempts were repeated elsewhere.
     return byDestination.filter(
       (failed) => !(hasOnlyFailed(failed.sum) && reported.has(callsKey(failed))),
@@ -286,6 +303,37 @@ function withDenials(
   return [{ ...first, sum, responses }, ...others];
 }
 
+/**
+ * To the client's agent, a reply of the destination's agent looks like the app's, and has no flags.
+ * The destination also recognizes a failing path first, because it sees the requests of all hosts.
+ */
+function withReasons(
+  bySource: readonly WindowSum[],
+  byDestination: readonly WindowSum[],
+): readonly WindowSum[] {
+  const busy = bySource.find(({ sum }) => !isIdle(sum));
+  if (busy?.record.facts.protocol !== "http") return bySource;
+  const reasons = Map.groupBy(
+    byFrequency(byDestination.flatMap(({ responses }) => responses)),
+    ({ status }) => status,
+  );
+  const explained = (response: FailedResponse): FailedResponse => {
+    const reason = response.flags === "-" ? reasons.get(response.status)?.[0] : undefined;
+    return reason === undefined ? response : { ...response, flags: reason.flags };
+  };
+  const [atSource = 0, atDestination = 0] = [bySource, byDestination].map((sums) =>
+    sums.reduce((all, { sum }) => all + (sum[FIELD.pathFailures] ?? 0), 0),
+  );
+  return bySource.map((reported) => ({
+    ...reported,
+    sum: reported.sum.with(
+      FIELD.pathFailures,
+      reported === busy ? Math.max(atSource, atDestination) : 0,
+    ),
+    responses: reported.responses.map(explained),
+  }));
+}
+
 function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
   const edges = new Map<string, Edge>();
   const gateways = new Set(
@@ -333,7 +381,10 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
 }
 
 export const hasAttempts = (sum: Float64Array): boolean =>
-  !isIdle(sum) || sum[FIELD.failedHandshakes] !== 0;
+  !isIdle(sum) || sum[FIELD.failedHandshakes] !== 0 || sum[FIELD.waitSeconds] !== 0;
+
+/** These nodes stand for all unknown clients, and for all undeclared destinations. */
+export const isAnonymous = ({ id }: Node): boolean => id.startsWith("external/");
 
 const edgeId = (from: Node, to: Node, protocol: string): string =>
   `${from.id}>${to.id}>${protocol}`;
@@ -484,7 +535,7 @@ function edgeView(
     health: rateHealth(sum),
     figures: figuresOf(sum, windowSeconds),
     problem: problemOf(sum, responses),
-    ...((refusedRatioOf(sum) ?? 0) > 0 && destination !== ELSEWHERE
+    ...(deniedCallsRatioOf(sum) > 0 && destination !== ELSEWHERE
       ? {
           explain: { from: explainNameOf(source), to: explainNameOf(destination) },
           ...(isToPods && { isToPods }),

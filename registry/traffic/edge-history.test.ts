@@ -318,7 +318,7 @@ describe("the graph", () => {
         {
           health: "degraded",
           figures: { successRatio: undefined, refusedRatio: 1 },
-          problem: "100 % of connections refused by policy",
+          problem: "100 % of new connections refused by policy",
           explain: { from: "web.default.mesh", to: "shop.default.mesh" },
         },
       ]);
@@ -328,11 +328,18 @@ describe("the graph", () => {
 
   test("rates policy denials as degraded, and broken connections as failing", () => {
     const refused = { failedResponses: [{ status: 403, flags: "-", count: 600 }] };
-    const broken = { protocol: "tcp", requests: 0, opened: 10, broken: 4, latencies: [] } as const;
+    const broken = {
+      protocol: "tcp",
+      requests: 0,
+      opened: 10,
+      broken: 4,
+      failedDials: 4,
+      latencies: [],
+    } as const;
     report("vm1", [sample("web", "shop", refused), sample("web", "shop", broken)]);
     clock.pass(10_000);
     expect(graph().edges.map(({ health, problem }) => [health, problem])).toEqual([
-      ["failing", "40 % of connections failed to open or were reset"],
+      ["failing", "40 % of new connections failed"],
       ["degraded", "100 % refused, most by 403 (a policy, or the app)"],
     ]);
   });

@@ -1,28 +1,34 @@
-// Tracks the outages of all edges, slot by slot, and describes them (docs/design/telemetry.md).
+// Tracks the outages of all edges, slot by slot, and lists the incidents (docs/design/telemetry.md).
 // Pure. An edge has one detector for its replies and one for its new connections, so that a busy
 // pool cannot hide that no client can connect.
 
-import { latencyText } from "#agent/api/operator/latency-text.ts";
-import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { GraphView, NodeView } from "#agent/api/session/edges.ts";
-import { interleave } from "#agent/base/interleave.ts";
-import { describeMostFrequent, percent } from "./edge-figures.ts";
-import { byHealthThenRate, type Edge, explainNameOf, hasAttempts, INGRESS } from "./edge-graph.ts";
-import { connectionOutcomes, replyOutcomes, withHandshakes } from "./edge-outcomes.ts";
+import { addTo } from "#agent/base/add-to.ts";
+import {
+  describeOutage,
+  describePath,
+  describeSlowdown,
+  describeWaits,
+  type Finding,
+  MAY_BE_INTENDED,
+} from "./edge-findings.ts";
+import { byHealthThenRate, type Edge, hasAttempts, INGRESS, isAnonymous } from "./edge-graph.ts";
+import { connectionOutcomes, hasSuccess, replyOutcomes, withHandshakes } from "./edge-outcomes.ts";
 import { FIELD, FIELDS, MINUTE_MS, SLOT_MS } from "./edge-record.ts";
+import { type DatedFinding, findIncidents, type Incident } from "./incidents.ts";
 import type { LatencyBaselines } from "./latency-baselines.ts";
 import { DECLINE_SLOTS_MAX, OutageDetector } from "./outage-detector.ts";
-import type { Outage } from "./outage-rules.ts";
+import { PathFailures } from "./path-failures.ts";
 import { PoolChurn } from "./pool-churn.ts";
 import type { RecentChanges } from "./recent-changes.ts";
-import { followSlowdown, type Slowdown } from "./slowdown.ts";
+import { LongWaits, Slowdown } from "./slowdown.ts";
 
-/** At up to 6 KB each. */
+/** At up to 8 KB each. */
 const TRACKED_EDGES_MAX = 10_000;
 /** The last successes before a change can reach the slots that begin this much later. */
 const CHANGE_LAG_MS = 3 * SLOT_MS;
-/** The operator may intend that traffic ends or is denied, so the error then becomes a warning. */
-const ERROR_SLOTS = (15 * MINUTE_MS) / SLOT_MS;
+/** A finding that returns within this time continues. */
+const ONSET_GAP_MS_MAX = 4 * SLOT_MS;
 /** The slots between an edge's first success and the detection that it replaces another edge. */
 const MOVE_SLOTS = 6;
 /** A server freezes repeatedly if this many of the last slots have stalls. One freeze reaches three. */
@@ -32,7 +38,6 @@ const STALL_HISTORY_SLOTS = 6;
 const FROZEN_SLOTS_MIN = 3;
 /** After a longer pause, the clients have given up. */
 const PAUSE_SLOTS_MAX = MINUTE_MS / SLOT_MS;
-const REVERT = "revert that change, which `meshctl auth audit` lists";
 const NO_TRAFFIC = new Float64Array(FIELDS);
 
 interface TrackedEdge {
@@ -46,7 +51,14 @@ interface TrackedEdge {
   /** The slots with stalls since the last response. */
   frozenSlots: number;
   hasReplied: boolean;
-  slowdown?: Slowdown | undefined;
+  hasFinding: boolean;
+  readonly onsets: Map<
+    Finding["cause"],
+    Pick<DatedFinding, "sinceMs" | "change"> & { lastMs: number }
+  >;
+  readonly slowdown: Slowdown;
+  readonly waits: LongWaits;
+  readonly path: PathFailures;
   readonly pool: PoolChurn;
   readonly replies: OutageDetector;
   readonly connections: OutageDetector;
@@ -63,22 +75,12 @@ export interface TrafficSlot {
 }
 
 export class EdgeOutages {
+  incidents: readonly Incident[] = [];
   readonly #changes: RecentChanges;
   readonly #edges = new Map<string, TrackedEdge>();
-  /** Oldest first. */
-  readonly #problems = new Map<string, MeshProblem>();
 
   constructor(changes: RecentChanges) {
     this.#changes = changes;
-  }
-
-  /** Newest first, and interleaved by the client's namespace, because the list may be truncated. */
-  get problems(): MeshProblem[] {
-    const byNamespace = Map.groupBy(
-      [...this.#problems].reverse(),
-      ([id]) => this.#edges.get(id)?.edge.source.namespace,
-    );
-    return interleave(byNamespace.values()).map(([, problem]) => problem);
   }
 
   get isFull(): boolean {
@@ -88,17 +90,23 @@ export class EdgeOutages {
   add(slot: TrafficSlot): void {
     this.#track(slot.edges.filter(({ sum }) => hasAttempts(sum)));
     const succeeding = [...this.#edges.values()].filter(({ successSlots }) => successSlots > 0);
-    const replying = new Set(succeeding.map(({ edge }) => edge.destination.id));
+    const sources = new Set(succeeding.map(({ edge }) => edge.source.id));
+    const destinations = new Set(succeeding.map(({ edge }) => edge.destination.id));
     const started = new Set(
       succeeding
         .filter(({ successSlots }) => successSlots <= MOVE_SLOTS)
         .flatMap(({ edge }) => endsOf(edge)),
     );
-    for (const [id, tracked] of this.#edges) {
-      const problem = this.#evaluate(tracked, slot, replying, started);
-      if (problem === undefined) this.#problems.delete(id);
-      else this.#problems.set(id, problem);
-    }
+    const findings = [...this.#edges.values()].flatMap((tracked) => {
+      const finding = this.#evaluate(tracked, slot, destinations, started);
+      tracked.hasFinding = finding !== undefined;
+      return finding === undefined ? [] : this.#date(tracked, finding, slot.startMs);
+    });
+    this.incidents = findIncidents(findings, { sources, destinations });
+    // The last slow responses arrive when the incident ends.
+    const minute = Math.floor((slot.startMs + 2 * SLOT_MS) / MINUTE_MS);
+    for (const { edge, cause, severity } of this.incidents.flatMap((one) => one.findings))
+      if (severity !== "warning" || cause === "slow") slot.baselines.skip(edge.id, minute);
   }
 
   /** `replying` has the destinations with a success, and `started` the ends of new edges. */
@@ -107,15 +115,13 @@ export class EdgeOutages {
     { startMs, isReporting, isRetired, baselines }: TrafficSlot,
     replying: ReadonlySet<string>,
     started: ReadonlySet<string>,
-  ): MeshProblem | undefined {
+  ): Finding | undefined {
     const { edge, idleSlots, replies, connections } = tracked;
     if (idleSlots > 0 && !edge.hosts.values().some((host) => isReporting(host, edge)))
       return undefined;
     const change = this.#changes.find(edge, startMs - CHANGE_LAG_MS, startMs + SLOT_MS);
-    feedDetectors(tracked, change, replying.has(edge.destination.id));
-    tracked.slowdown =
-      idleSlots > 0 ? undefined : followSlowdown(tracked.slowdown, edge, change, baselines);
-    const found = [connections, replies].flatMap((detector) => {
+    feedDetectors(tracked, change, replying.has(edge.destination.id), baselines);
+    const outages = [connections, replies].flatMap((detector) => {
       const { outage } = detector;
       if (outage === undefined) return [];
       // A change has renamed an end, or routed the traffic to another service.
@@ -125,25 +131,41 @@ export class EdgeOutages {
       detector.forget();
       return [];
     });
-    found.push(...describeStalls(tracked));
-    const problem = found.find(({ code }) => code !== "traffic_stopped") ?? found.at(-1);
-    if (problem?.code === "traffic_stopped" && isRetired(edge))
-      return { ...problem, severity: "warning" };
-    return problem ?? describeSlowdown(tracked);
+    const finding = chooseFinding(tracked, [...outages, ...describeStalls(tracked)]);
+    const isIntended = finding?.cause === "stopped" && isRetired(edge);
+    return isIntended ? { ...finding, severity: "warning" } : finding;
   }
 
-  /** Marks the edges with an outage and their destinations, whose figures may still be good. */
+  /** Adds the start and the change before it. Both stay the same while the finding lasts. */
+  #date({ onsets }: TrackedEdge, finding: Finding, slotMs: number): DatedFinding {
+    const known = onsets.get(finding.cause);
+    const isKnown = known !== undefined && Math.abs(slotMs - known.lastMs) <= ONSET_GAP_MS_MAX;
+    const sinceMs = isKnown ? known.sinceMs : slotMs - (finding.slots - 1) * SLOT_MS;
+    // A report is spread over two slots, so the first may begin before the change.
+    const change = isKnown
+      ? known.change
+      : this.#changes.find(finding.edge, sinceMs - CHANGE_LAG_MS, sinceMs + 2 * SLOT_MS);
+    if (finding.severity !== undefined || finding.slots > 1)
+      onsets.set(finding.cause, { sinceMs, change, lastMs: slotMs });
+    return { ...finding, sinceMs, change: finding.change ?? change };
+  }
+
+  /** Marks the edges of the incidents and their destinations, whose figures may still be good. */
   mark(graph: GraphView): GraphView {
-    const nodes = new Map<string, MeshProblem>();
+    const findings = new Map(
+      this.incidents.flatMap((one) => one.findings).map((finding) => [finding.edge.id, finding]),
+    );
+    const nodes = new Map<string, Finding[]>();
     const edges = graph.edges.map((edge) => {
-      const problem = this.#problems.get(edge.id);
-      if (problem?.severity !== "error") return edge;
-      nodes.set(edge.destination, problem);
-      return { ...withProblem(edge, problem), problem: edge.problem ?? problem.message };
+      const finding = findings.get(edge.id);
+      const isAccepted = finding?.severity === "warning" && MAY_BE_INTENDED.includes(finding.cause);
+      if (finding === undefined || isAccepted) return edge;
+      addTo(nodes, edge.destination, finding);
+      return { ...withFinding(edge, finding), problem: edge.problem ?? finding.message };
     });
     return {
       ...graph,
-      nodes: graph.nodes.map((node) => withProblem(node, nodes.get(node.id))),
+      nodes: graph.nodes.map((node) => nodes.get(node.id)?.reduce(withFinding, node) ?? node),
       edges: edges.sort(byHealthThenRate),
     };
   }
@@ -158,7 +180,7 @@ export class EdgeOutages {
     const idleSlotsMax = this.isFull ? PAUSE_SLOTS_MAX : DECLINE_SLOTS_MAX;
     for (const [id, tracked] of this.#edges) {
       countSlot(tracked);
-      if (tracked.idleSlots > idleSlotsMax && !this.#problems.has(id)) this.#edges.delete(id);
+      if (tracked.idleSlots > idleSlotsMax && !tracked.hasFinding) this.#edges.delete(id);
     }
   }
 }
@@ -177,9 +199,10 @@ function countSlot(tracked: TrackedEdge): void {
 }
 
 function feedDetectors(
-  { edge, idleSlots, hasReplied, pool, replies, connections }: TrackedEdge,
+  { edge, idleSlots, hasReplied, pool, replies, connections, slowdown, waits, path }: TrackedEdge,
   change: string | undefined,
   repliesToOthers: boolean,
+  baselines: LatencyBaselines,
 ): void {
   const { source, destination, protocol } = edge;
   const sum = idleSlots > 0 ? NO_TRAFFIC : edge.sum;
@@ -196,15 +219,17 @@ function feedDetectors(
   outcomes[calls] = withHandshakes(outcomes[calls], sum);
   replies.add(outcomes.replies, { change, mayBlock, isExposed: isUndeclared });
   connections.add(outcomes.connections, { change, mayBlock, isExposed: isUndeclared || mayBeScan });
+  // Undeclared destinations share one edge, so its latency is that of no server.
+  if (isUndeclared) return;
+  slowdown.add(sum, baselines.usualLatency(edge.id));
+  waits.add(sum);
+  path.add(sum, outcomes.replies);
 }
 
 const endsOf = ({ source, destination }: Edge): string[] => [
   `from ${source.id}`,
   `to ${destination.id}`,
 ];
-
-/** These nodes stand for all unknown clients, and for all undeclared destinations. */
-const isAnonymous = ({ id }: Edge["source"]): boolean => id.startsWith("external/");
 
 function startTracking(edge: Edge): TrackedEdge {
   const hasManyRoutes = edge.source === INGRESS;
@@ -215,100 +240,61 @@ function startTracking(edge: Edge): TrackedEdge {
     stalledSlots: [],
     frozenSlots: 0,
     hasReplied: false,
+    hasFinding: false,
+    onsets: new Map(),
+    slowdown: new Slowdown(),
+    waits: new LongWaits(),
+    path: new PathFailures(),
     pool: new PoolChurn(),
     replies: new OutageDetector({ hasManyRoutes, mayPause: isAnonymous(edge.destination) }),
     connections: new OutageDetector({ hasManyRoutes, mayPause: true }),
   };
 }
 
-function withProblem<View extends Pick<NodeView, "health" | "figures">>(
+function withFinding<View extends Pick<NodeView, "health" | "figures">>(
   view: View,
-  problem: MeshProblem | undefined,
+  { cause, severity }: Finding,
 ): View {
-  if (problem === undefined) return view;
   const { health, figures } = view;
-  const isFailing =
-    health === "failing" || ["traffic_failing", "traffic_unanswered"].includes(problem.code);
+  const isError = severity === "error";
+  const isFailing = health === "failing" || (isError && !MAY_BE_INTENDED.includes(cause));
   return {
     ...view,
     health: isFailing ? "failing" : "degraded",
-    figures: figures.successRatio === 1 ? { ...figures, successRatio: undefined } : figures,
+    figures:
+      isError && figures.successRatio === 1 ? { ...figures, successRatio: undefined } : figures,
   };
 }
 
-const titleOf = ({ kind, name, namespace }: Edge["source"]): string =>
-  kind === "host" ? `host ${name}` : [namespace, name].filter(Boolean).join("/");
-
-const placeOf = ({ source, destination, protocol }: Edge): string =>
-  `${titleOf(source)} → ${titleOf(destination)} (${protocol})`;
-
-function describeSlowdown({ edge, slowdown }: TrackedEdge): MeshProblem | undefined {
-  if (slowdown?.usualP95Ms === undefined) return undefined;
-  return {
-    severity: "warning",
-    code: "traffic_slow",
-    place: placeOf(edge),
-    message: `p95 is far above the usual ${latencyText(slowdown.usualP95Ms)}; this began when ${slowdown.change}`,
-    hint: `${REVERT}; or run \`meshctl stat\``,
-  };
+/** Returns the most specific finding. */
+function chooseFinding(
+  { edge, path, slowdown, waits }: TrackedEdge,
+  outages: readonly Finding[],
+): Finding | undefined {
+  const outage = outages.find(({ cause }) => cause !== "stopped");
+  if (path.isProven && (outage?.cause ?? "failing") === "failing")
+    return describePath(edge, path, outage);
+  if (outage !== undefined) return outage;
+  const [stopped, waiting] = [outages.at(-1), describeWaits(edge, waits)];
+  if (stopped !== undefined) return waiting ? { ...waiting, severity: stopped.severity } : stopped;
+  const slow = describeSlowdown(edge, slowdown);
+  return slow?.severity !== undefined || hasSuccess(edge.sum)
+    ? (slow ?? waiting)
+    : (waiting ?? slow);
 }
 
 /** Unlike the detectors, this needs no steady traffic, and finds short freezes between many responses. */
-function describeStalls({ edge, stalledSlots, frozenSlots }: TrackedEdge): MeshProblem[] {
+function describeStalls({ edge, stalledSlots, frozenSlots }: TrackedEdge): Finding[] {
   // Only an agent at the server can recognize a blocking read.
   if (edge.destination.kind === "external") return [];
   const slots = stalledSlots.filter(Boolean).length;
   const isFrozen = frozenSlots >= FROZEN_SLOTS_MIN;
   if (!isFrozen && slots < STALLED_SLOTS_MIN) return [];
-  const problem = describeOutage(edge, { cause: "unanswered", share: 0, slots }, false);
-  if (isFrozen) return [problem];
-  return [{ ...problem, message: "the server repeatedly stops responding for over 1 s" }];
-}
-
-const responseGroup = (cause: Outage["cause"]) =>
-  cause === "denied" || cause === "rejected" ? cause : "failed";
-
-function describeOutage(edge: Edge, outage: Outage, isOfConnections: boolean): MeshProblem {
-  const { source, destination, protocol, responses } = edge;
-  const { cause, slots, change } = outage;
-  const connections = protocol === "udp" ? "flows" : "new connections";
-  const calls = isOfConnections ? connections : "requests";
-  const share = `${percent(outage.share)} of the ${calls}`;
-  const most = protocol === "http" ? describeMostFrequent(responses, responseGroup(cause)) : "";
-  const checkApp = `check the app of ${destination.name} and the network to it, and run \`meshctl check\` on its hosts`;
-  const texts: Record<Outage["cause"], [message: string, hint: string]> = {
-    failing: [`${share} fail${most}`, checkApp],
-    unanswered: [`${protocol === "http" ? share : "the clients"} get no reply`, checkApp],
-    denied: [
-      `${share} are denied${most}, although they succeeded before`,
-      `run \`meshctl explain --from ${explainNameOf(source)} --to ${explainNameOf(destination)}\``,
-    ],
-    rejected:
-      (edge.sum[FIELD.failedHandshakes] ?? 0) > (edge.sum[FIELD.rejected] ?? 0)
-        ? [
-            `${share} fail in the TLS handshake, although they succeeded before`,
-            "check the host names and certificates in `meshctl status --gateways`",
-          ]
-        : [
-            `${share} are rejected${most}, although they succeeded before`,
-            `check the routes and the app of ${destination.name}`,
-          ],
-    churning: [
-      "pooled clients now reconnect after almost every reply, so the server may reject them",
-      "check the server's log, its connection limit and the clients' credentials",
-    ],
-    stopped: [
-      `steady ${isOfConnections ? `${calls} have` : "traffic has"} stopped`,
-      `check that the client runs, and that it can resolve and reach ${destination.name}`,
-    ],
-  };
-  const [message, hint] = texts[cause];
-  const mayBeIntended = cause !== "failing" && cause !== "unanswered";
-  return {
-    severity: mayBeIntended && slots > ERROR_SLOTS ? "warning" : "error",
-    code: `traffic_${cause === "churning" ? "rejected" : cause}`,
-    place: placeOf(edge),
-    message: change === undefined ? message : `${message}; this began when ${change}`,
-    hint: change === undefined ? hint : `${REVERT}; or ${hint}`,
-  };
+  const finding = describeOutage(
+    edge,
+    { cause: "unanswered", bad: 0, calls: 0, slots: isFrozen ? frozenSlots : slots },
+    false,
+  );
+  if (isFrozen) return [finding];
+  return [{ ...finding, message: "the server repeatedly stops responding for over 1 s" }];
 }

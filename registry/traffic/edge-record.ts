@@ -35,6 +35,8 @@ const COUNTS = [
   "blockingReads",
   "stalls",
   "failedHandshakes",
+  "pathFailures",
+  "waitSeconds",
 ] as const;
 /** The index of each number in a slot. */
 export const FIELD = Object.fromEntries(

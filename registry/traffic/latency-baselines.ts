@@ -4,6 +4,7 @@
 // a restart.
 
 import { HISTOGRAM_BOUNDS, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
+import type { CallCounts } from "#agent/base/statistics/compare-samples.ts";
 import { SLOW_RESPONSE_MIN_MS } from "#agent/base/statistics/quantile.ts";
 import { quantileOf } from "./edge-figures.ts";
 import { countDenials, FIELD, FIELDS } from "./edge-record.ts";
@@ -33,6 +34,19 @@ interface Baseline {
   seconds: number;
   slowMinutes: number;
   lastMinute: number;
+  /** See skip(). */
+  reportedMinute: number;
+}
+
+/** `bad` counts the slow responses. */
+export type SlowCounts = CallCounts;
+
+export interface UsualLatency extends SlowCounts {
+  readonly p95Ms: number;
+  /** The first slow latency bucket. */
+  readonly bucket: number;
+  /** The time that the counts cover. */
+  readonly seconds: number;
 }
 
 export class LatencyBaselines {
@@ -53,9 +67,23 @@ export class LatencyBaselines {
       if (errors >= countFrom(sum, 0) / 2) continue;
       const baseline = this.#edges.get(id);
       if (baseline !== undefined) update(baseline, sum, minute);
-      else if (this.#edges.size < BASELINES_MAX)
-        this.#edges.set(id, { sum: sum.slice(), seconds: 60, slowMinutes: 0, lastMinute: minute });
+      else if (this.#edges.size < BASELINES_MAX) {
+        const minutes = { slowMinutes: 0, lastMinute: minute, reportedMinute: -1 };
+        this.#edges.set(id, { sum: sum.slice(), seconds: 60, ...minutes });
+      }
     }
+  }
+
+  /** Undefined: the edge has had too few responses. */
+  usualLatency(id: string): UsualLatency | undefined {
+    const baseline = this.#edges.get(id);
+    return baseline && usualLatencyOf(baseline);
+  }
+
+  /** Makes learn() treat the minutes up to this one as slow, because the edge is in an incident. */
+  skip(id: string, minute: number): void {
+    const baseline = this.#edges.get(id);
+    if (baseline !== undefined) baseline.reportedMinute = minute;
   }
 
   /** Returns the baseline's p95 in milliseconds if the window `reported` is slow, and otherwise undefined. */
@@ -73,7 +101,7 @@ export class LatencyBaselines {
 }
 
 /** Takes the blocking reads to be the slowest responses. */
-function withoutBlockingReads(reported: Float64Array): Float64Array {
+export function withoutBlockingReads(reported: Float64Array): Float64Array {
   let left = reported[FIELD.blockingReads] ?? 0;
   const sum = left > 0 ? reported.slice() : reported;
   for (let field = FIELDS - 1; left > 0 && field >= FIELD.latencies; field--) {
@@ -86,7 +114,8 @@ function withoutBlockingReads(reported: Float64Array): Float64Array {
 
 function update(baseline: Baseline, sum: Float64Array, minute: number): void {
   baseline.lastMinute = minute;
-  const isSlow = slowRequests(baseline, sum, 60, Z_TO_SKIP) > 0;
+  const isSlow =
+    baseline.reportedMinute >= minute || slowRequests(baseline, sum, 60, Z_TO_SKIP) > 0;
   if (isSlow && ++baseline.slowMinutes < SLOW_MINUTES_MAX) return;
   baseline.slowMinutes = 0;
   baseline.seconds = (isSlow ? 0 : DECAY) * baseline.seconds + 60;
@@ -94,26 +123,42 @@ function update(baseline: Baseline, sum: Float64Array, minute: number): void {
     baseline.sum[i] = (isSlow ? 0 : DECAY) * (baseline.sum[i] as number) + (sum[i] as number);
 }
 
-/** The number of slow requests in `now`. 0 if chance explains them, given their share in the baseline. */
-function slowRequests(baseline: Baseline, now: Float64Array, seconds: number, z: number): number {
-  const past = baseline.sum;
-  const p95Ms = quantileOf(past, 0.95) ?? 0;
+function usualLatencyOf({ sum, seconds }: Baseline): UsualLatency | undefined {
+  const p95Ms = quantileOf(sum, 0.95) ?? 0;
   const limitMs = Math.max(SLOW_FACTOR * p95Ms, p95Ms + SLOW_RESPONSE_MIN_MS);
   const bucket =
     LATENCY_BOUNDS.indexOf(HISTOGRAM_BOUNDS.find((bound) => bound >= limitMs) ?? 0) + 1;
-  const [allPast, allNow] = [countFrom(past, 0), countFrom(now, 0)];
-  if (bucket === 0 || allPast < BASELINE_REQUESTS_MIN) return 0;
-  const [slowPast, slowNow] = [countFrom(past, bucket), countFrom(now, bucket)];
-  // On TCP, slow responses must have replaced fast ones. Blocking reads come in addition to them, or
-  // remain when they end.
-  const scale = seconds / baseline.seconds;
-  const hasReplaced =
-    slowNow > 2 * scale * slowPast && allNow - slowNow < (scale * (allPast - slowPast)) / 2;
-  if (now[FIELD.responses] !== 0 && !hasReplaced) return 0;
-  const pooled = (slowPast + slowNow) / (allPast + allNow);
-  const error = Math.sqrt(pooled * (1 - pooled) * (1 / allPast + 1 / allNow));
-  const excess = slowNow / allNow - SLOW_FACTOR * (slowPast / allPast);
-  return excess > z * error ? slowNow : 0;
+  const counts = countSlow({ bucket }, sum);
+  if (bucket === 0 || counts.calls < BASELINE_REQUESTS_MIN) return undefined;
+  return { ...counts, p95Ms, bucket, seconds };
+}
+
+export const countSlow = ({ bucket }: { bucket: number }, sum: Float64Array): SlowCounts => ({
+  calls: countFrom(sum, 0),
+  bad: countFrom(sum, bucket),
+});
+
+/**
+ * On TCP, slow responses must have replaced fast ones. Blocking reads come in addition to them, or
+ * remain when they end.
+ */
+export function hasReplacedFast(usual: UsualLatency, now: SlowCounts, seconds: number): boolean {
+  const scale = seconds / usual.seconds;
+  return (
+    now.bad > 2 * scale * usual.bad && now.calls - now.bad < (scale * (usual.calls - usual.bad)) / 2
+  );
+}
+
+/** The number of slow requests in `sum`. 0 if chance explains them, given their share in the baseline. */
+function slowRequests(baseline: Baseline, sum: Float64Array, seconds: number, z: number): number {
+  const past = usualLatencyOf(baseline);
+  if (past === undefined) return 0;
+  const now = countSlow(past, sum);
+  if (sum[FIELD.responses] !== 0 && !hasReplacedFast(past, now, seconds)) return 0;
+  const pooled = (past.bad + now.bad) / (past.calls + now.calls);
+  const error = Math.sqrt(pooled * (1 - pooled) * (1 / past.calls + 1 / now.calls));
+  const excess = now.bad / now.calls - SLOW_FACTOR * (past.bad / past.calls);
+  return excess > z * error ? now.bad : 0;
 }
 
 /** The requests in this latency bucket and all slower ones. */

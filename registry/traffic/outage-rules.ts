@@ -24,9 +24,10 @@ import {
 
 export interface Outage {
   readonly cause: "failing" | "unanswered" | "denied" | "rejected" | "churning" | "stopped";
-  /** The share of the calls with that outcome. */
-  readonly share: number;
-  /** The length of the decline. 0 for failures. */
+  /** The calls with that outcome, and all calls, in `slots`. */
+  readonly bad: number;
+  readonly calls: number;
+  /** The length of the decline, or the last slots with failures. */
   readonly slots: number;
   /** The change of the configuration at the start of the decline. */
   readonly change?: string | undefined;
@@ -55,9 +56,17 @@ export function failing({
     if (healthOf({ ...sum, succeeded }) !== "failing") return undefined;
     const calls = succeeded + sum.failed;
     if (compareSamples(BACKGROUND, { calls, bad: sum.failed }) === "worse")
-      return { cause: "failing", share: sum.failed / calls, slots: 0 };
+      return failuresIn(attempts, attempts.indexOf(slot) + 1);
   }
   return undefined;
+}
+
+/** Counts the slots that prove the outage, and the failing slots before them. */
+function failuresIn(attempts: readonly Outcomes[], provingSlots: number): Outage {
+  const end = attempts.findIndex((slot, at) => at >= provingSlots && healthOf(slot) !== "failing");
+  const slots = attempts.slice(0, end < 0 ? undefined : end);
+  const sum = slots.reduce(addOutcomes);
+  return { cause: "failing", bad: sum.failed, calls: callsOf(sum), slots: slots.length };
 }
 
 export interface DeclineFacts {
@@ -78,7 +87,7 @@ export function evaluateDecline(facts: DeclineFacts): Outage | undefined {
   const activity = activityOf(facts.history.successes.slice(-BASELINE_SLOTS));
   if (slots < DECLINE_SLOTS_MIN || !isSteady(activity)) return undefined;
   const found = unanswered(facts) ?? replaced(facts) ?? churning(facts) ?? stopped(facts);
-  return found && { cause: found.cause, share: found.calls / callsOf(sum), slots, change };
+  return found && { cause: found.cause, bad: found.calls, calls: callsOf(sum), slots, change };
 }
 
 type Rule = (facts: DeclineFacts) => { cause: Outage["cause"]; calls: number } | undefined;

@@ -75,6 +75,9 @@ export class RecentChanges {
   }
 }
 
+/** The resource or secret in a text of find(). */
+export const changedResourceOf = (change: string): string => change.replace(/ was \w+$/, "");
+
 function differences<Value>(
   before: ReadonlyMap<string, Value>,
   after: ReadonlyMap<string, Value>,

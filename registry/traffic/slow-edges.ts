@@ -4,7 +4,7 @@ import { latencyText } from "#agent/api/operator/latency-text.ts";
 import type { EdgeView, Figures } from "#agent/api/session/edges.ts";
 
 /** A deeper edge must account for this share of an edge's added latency. Quantiles do not add up, so it is low. */
-const EXPLAINED_SHARE = 0.2;
+export const EXPLAINED_SHARE = 0.2;
 const DEPTH_MAX = 32;
 /** A server stalls if its clients waited this many seconds in all, and this share of the window. */
 const STALLS_MIN = 2;

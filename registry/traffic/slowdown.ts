@@ -1,36 +1,117 @@
-// Finds an edge that has been slow since a change. Load also slows an edge, so other slow edges are
-// no problems of the mesh, and appear only in the graph. Pure.
+// Follows the latency of one edge, slot by slot (docs/design/telemetry.md). Pure.
+//
+// A response counts when it arrives, so a server that waits for a lock has none. The time that the
+// clients wait shows such a server.
 
-import type { Edge } from "./edge-graph.ts";
-import { SLOT_MS } from "./edge-record.ts";
-import type { LatencyBaselines } from "./latency-baselines.ts";
+import { compareSamples, DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
+import { quantileOf } from "./edge-figures.ts";
+import { FIELD, MINUTE_MS, SLOT_MS } from "./edge-record.ts";
+import {
+  countSlow,
+  hasReplacedFast,
+  SLOW_MINUTES_MAX,
+  type SlowCounts,
+  type UsualLatency,
+  withoutBlockingReads,
+} from "./latency-baselines.ts";
 
-/** The sum covers about the last four slots. */
-const DECAY = 0.75;
-/** A change may briefly slow an edge whose clients reconnect. */
-const SLOTS_MIN = 3;
+const SLOT_SECONDS = SLOT_MS / 1_000;
+const SLOTS_MAX = (SLOW_MINUTES_MAX * MINUTE_MS) / SLOT_MS;
+/** The least rise of the share of slow responses. One slow replica of three exceeds it. */
+const SLOW_RISE = 0.2;
+const SLOW_CRITERIA = { ...DEFAULT_CRITERIA, tolerance: SLOW_RISE, badMin: 10, isSequential: true };
+/**
+ * A single burst can fill three slots. The first slots of a slowdown also hold fast responses, and
+ * many more of them if the clients wait for each response.
+ */
+const SLOTS_MIN = { withSlowResponses: 4, slow: 2 };
+/** The sum covers about the last half minute. */
+const DECAY = 0.85;
+/** A slowdown continues through this many slots without slow responses, because it may have few. */
+const GAP_SLOTS_MAX = 2;
 
-export interface Slowdown {
-  readonly change: string;
-  readonly sum: Float64Array;
-  readonly seconds: number;
-  readonly slots: number;
-  /** Set while the edge is slow. */
-  readonly usualP95Ms: number | undefined;
+export class Slowdown {
+  /** Since slow responses became more frequent. 0: they are not. */
+  slots = 0;
+  /** False: the slowness is too short, or may be chance. */
+  isProven = false;
+  /** As of the start, because the baseline may learn the first slow seconds. */
+  #usual: UsualLatency | undefined;
+  /** The slow slots. */
+  #recent: { sum: Float64Array; weight: number; slots: number } | undefined;
+  #gapSlots = 0;
+
+  /** Undefined: the edge has hardly any slow responses. */
+  get figures() {
+    if (this.#usual === undefined || this.#recent === undefined) return undefined;
+    const { sum, weight } = this.#recent;
+    const { calls, bad } = countSlow(this.#usual, sum);
+    if (bad < DEFAULT_CRITERIA.badMin) return undefined;
+    const p95Ms = quantileOf(sum, 0.95) ?? 0;
+    return { p95Ms, usualP95Ms: this.#usual.p95Ms, perSlot: calls / weight };
+  }
+
+  add(reported: Float64Array, baseline: UsualLatency | undefined): void {
+    const usual = this.#usual ?? baseline;
+    if (usual === undefined) return;
+    this.#usual = usual;
+    this.slots++;
+    const slot = withoutBlockingReads(reported);
+    const counts = countSlow(usual, slot);
+    if (this.slots > SLOTS_MAX) this.#end();
+    else if (isSlowSlot(usual, counts, slot)) this.#addSlow(usual, slot);
+    else if (this.isProven || (this.#recent !== undefined && counts.calls === 0)) {
+      if (++this.#gapSlots > GAP_SLOTS_MAX) this.#end();
+    } else if (counts.bad / SLOT_SECONDS > (2 * usual.bad) / usual.seconds)
+      this.#recent = undefined;
+    else this.#end();
+  }
+
+  #addSlow(usual: UsualLatency, slot: Float64Array): void {
+    const { sum: before, weight = 0, slots = 0 } = this.#recent ?? {};
+    const sum = slot.map((amount, field) => amount + DECAY * (before?.[field] ?? 0));
+    this.#recent = { sum, weight: 1 + DECAY * weight, slots: slots + 1 };
+    this.#gapSlots = 0;
+    this.isProven ||=
+      this.slots >= SLOTS_MIN.withSlowResponses &&
+      this.#recent.slots >= SLOTS_MIN.slow &&
+      compareSamples(usual, countSlow(usual, sum), SLOW_CRITERIA) === "worse";
+  }
+
+  #end(): void {
+    this.slots = 0;
+    this.isProven = false;
+    this.#usual = undefined;
+    this.#recent = undefined;
+  }
 }
 
-/** Adds a slot with traffic. Undefined: there was no recent change, and the edge is not slow since one. */
-export function followSlowdown(
-  before: Slowdown | undefined,
-  edge: Edge,
-  recentChange: string | undefined,
-  baselines: LatencyBaselines,
-): Slowdown | undefined {
-  const change = before?.usualP95Ms === undefined ? recentChange : before.change;
-  if (change === undefined) return undefined;
-  const sum = edge.sum.map((amount, field) => amount + DECAY * (before?.sum[field] ?? 0));
-  const seconds = SLOT_MS / 1_000 + DECAY * (before?.seconds ?? 0);
-  const slots = 1 + (before?.slots ?? 0);
-  const usualP95Ms = slots < SLOTS_MIN ? undefined : baselines.exceededP95Ms(edge.id, sum, seconds);
-  return { change, sum, seconds, slots, usualP95Ms };
+const isSlowSlot = (usual: UsualLatency, counts: SlowCounts, slot: Float64Array): boolean =>
+  counts.bad / counts.calls >= usual.bad / usual.calls + SLOW_RISE &&
+  (slot[FIELD.responses] === 0 || hasReplacedFast(usual, counts, SLOT_SECONDS));
+
+/** The waiting clients must exceed twice the usual number by this. */
+const WAITING_RISE = 0.5;
+/** The weight of a slot in the usual number. */
+const WEIGHT = 0.02;
+/** After this many slots, the waiting clients are usual. */
+const WAITING_SLOTS_MAX = (60 * MINUTE_MS) / SLOT_MS;
+
+/** Long polls and blocking reads wait too, so this alone is no problem. */
+export class LongWaits {
+  /** Since they began. 0: no more clients wait than usual. */
+  slots = 0;
+  /** The mean number of clients that waited in the last slot. */
+  clients = 0;
+  #usual = 0;
+  #usualSlots = 0;
+
+  add(sum: Float64Array): void {
+    this.clients = (sum[FIELD.waitSeconds] ?? 0) / SLOT_SECONDS;
+    const isUnusual = this.#usualSlots > 0 && this.clients > 2 * this.#usual + WAITING_RISE;
+    this.slots = isUnusual ? this.slots + 1 : 0;
+    if (this.slots > WAITING_SLOTS_MAX) this.#usual = this.clients;
+    else if (!isUnusual)
+      this.#usual += Math.max(WEIGHT, 1 / ++this.#usualSlots) * (this.clients - this.#usual);
+  }
 }

@@ -9,7 +9,7 @@ import { topic } from "#registry/http/peers.ts";
 import { secretOf } from "#registry/model/gateway-secrets.ts";
 import { MeshIndex } from "#registry/model/mesh-index.ts";
 import { LinkedServers } from "#test/support/server/linked-servers.ts";
-import { sample, TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
+import { bucketOf, sample, TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
 import { refusalOf } from "./edge-admission.ts";
 import { graphOf } from "./edge-graph.ts";
 import { EdgeHistory } from "./edge-history.ts";
@@ -17,7 +17,7 @@ import { MeshTraffic } from "./mesh-traffic.ts";
 import { TrafficMonitor } from "./traffic-monitor.ts";
 import { trafficShareOf, windowShape } from "./traffic-share.ts";
 
-const NAMES = ["web", "shop", "other"];
+const NAMES = ["web", "shop", "other", "db"];
 const EXTERNAL = "db.example";
 const workloads = NAMES.map((name) => ({
   apiVersion: "ironmesh.dev/v1",
@@ -108,8 +108,11 @@ async function startMesh({ isAlone = false } = {}) {
   const monitor = new TrafficMonitor({ ...deps, traffic, secrets });
   monitor.resume();
   await link.pass(2); // so that each report spans two slots
+  const problems = () => monitor.outages.incidents.map(({ problem }) => problem);
   return {
     monitor,
+    clock,
+    problems,
     connected,
     state,
     traffic,
@@ -138,7 +141,7 @@ async function startMesh({ isAlone = false } = {}) {
           index,
         );
         await link.pass(5);
-        for (const { code } of monitor.outages.problems) codes.add(code);
+        for (const { code } of problems()) codes.add(code);
       }
       expect(history.refused).toEqual({});
       return [...codes];
@@ -230,10 +233,8 @@ describe("an outage is reported after five reports, lasts, and ends after three 
     if (hasChange) mesh.deleteWorkload("shop");
     for (const seconds of [25, 400]) {
       await mesh.run(seconds, broken);
-      const client = healthy[0]?.source.workload === UNKNOWN ? "plaintext clients" : "default/web";
-      const place = `${client} → default/shop (${healthy[0]?.protocol})`;
-      expect(mesh.monitor.outages.problems).toMatchObject([
-        { severity: "error", code: `traffic_${cause}`, place },
+      expect(mesh.problems()).toMatchObject([
+        { severity: "error", code: `traffic_${cause}`, place: "default/shop" },
       ]);
       const { edges, nodes } = await mesh.graph();
       for (const view of [edges[0], nodes.find(({ name }) => name === "shop")]) {
@@ -242,7 +243,7 @@ describe("an outage is reported after five reports, lasts, and ends after three 
       }
     }
     await mesh.run(15, healthy);
-    expect(mesh.monitor.outages.problems).toEqual([]);
+    expect(mesh.problems()).toEqual([]);
   });
 });
 
@@ -289,9 +290,9 @@ test("long-steady traffic that ends is an error, then a warning, and then forgot
   await mesh.run(620, http(50));
   expect(await mesh.run(25, [])).toEqual(["traffic_stopped"]);
   await mesh.run(900, []);
-  expect(mesh.monitor.outages.problems).toMatchObject([{ severity: "warning" }]);
+  expect(mesh.problems()).toMatchObject([{ severity: "warning" }]);
   await mesh.run(2_700, []);
-  expect(mesh.monitor.outages.problems).toEqual([]);
+  expect(mesh.problems()).toEqual([]);
 });
 
 test("a host without a session is absent, and its missing reports are no outage", async () => {
@@ -375,7 +376,7 @@ test("a deleted client is only a warning, and a drained server no problem", asyn
   const mesh = await meshAfter(620, http(50));
   mesh.deleteWorkload("web");
   await mesh.run(30, []);
-  expect(mesh.monitor.outages.problems).toMatchObject([{ severity: "warning" }]);
+  expect(mesh.problems()).toMatchObject([{ severity: "warning" }]);
   mesh.state.drained = ["default/shop"];
   expect(await mesh.run(30, [])).toEqual([]);
 });
@@ -403,7 +404,9 @@ test("failed handshakes name the secret that was replaced", async () => {
   const mesh = await meshAfter(70, ingress(http(100)));
   mesh.state.sealed = "second";
   await mesh.run(25, ingress(http(0), 20));
-  expect(mesh.monitor.outages.problems[0]?.message).toMatch(/handshake.*secret site was changed/);
+  expect(mesh.problems()).toMatchObject([
+    { message: expect.stringContaining("handshake"), change: "secret site was changed" },
+  ]);
 });
 
 test.each([0, 70])(
@@ -412,7 +415,7 @@ test.each([0, 70])(
     const mesh = await meshAfter(seconds, tcp(POOL));
     expect(await mesh.run(25, tcp({ stalls: 5 }))).toEqual(["traffic_unanswered"]);
     await mesh.run(75, []);
-    expect(mesh.monitor.outages.problems).toEqual([]);
+    expect(mesh.problems()).toEqual([]);
   },
 );
 
@@ -425,7 +428,167 @@ test("an edge that a change slows is a warning until it recovers", async () => {
   for (const seconds of [25, 60, 5])
     expect(await mesh.run(seconds, slow)).toEqual(["traffic_slow"]);
   await mesh.run(60, http(50));
-  expect(mesh.monitor.outages.problems).toEqual([]);
+  expect(mesh.problems()).toEqual([]);
+});
+
+describe("an incident is one entry", () => {
+  const lasting = (ms: number, count: number) => ({ latencies: [[bucketOf(ms), count]] as const });
+  const failing = (count: number, status = 500, flags = "-") => ({
+    failedResponses: [{ status, flags, count }],
+  });
+  const call = (source: string, destination: string, parts: Partial<EdgeSample> = {}) =>
+    sample(source, destination, { requests: 50, ...parts });
+  const query = (count: number, ms: number, parts: Partial<EdgeSample> = {}, source = "shop") =>
+    call(source, "db", {
+      protocol: "tcp",
+      requests: 0,
+      responses: count,
+      sentBytes: 99 * count,
+      ...lasting(ms, count),
+      ...parts,
+    });
+  const [WEB, OTHER, DB] = [call("web", "shop"), call("shop", "other"), query(500, 24)];
+  const HEALTHY = [WEB, OTHER, DB];
+  const LOCKED = query(0, 0, { waitSeconds: 40 });
+  const ERRORS = call("web", "shop", failing(50));
+
+  async function warmMesh(traffic: Traffic = HEALTHY) {
+    const mesh = await startMesh();
+    mesh.traffic.startFeeding();
+    await mesh.run(200, traffic);
+    const entries = () =>
+      mesh
+        .problems()
+        .map(
+          ({ severity, code, place, affected = [] }) =>
+            `${severity} ${code} ${place} +${affected.length}`,
+        );
+    return { ...mesh, entries };
+  }
+
+  // biome-ignore format: one scenario on each line
+  test.each<[string, string, Traffic]>([
+    ["a database goes from 24 to 1,228 ms", "warning traffic_slow default/db +0", [WEB, OTHER, query(8, 1_228)]],
+    ["a slow database slows its caller", "warning traffic_slow default/db +1", [call("web", "shop", lasting(1_300, 50)), OTHER, query(50, 1_228)]],
+    ["a slow database fails its caller", "error traffic_slow default/db +1", [ERRORS, OTHER, query(8, 1_228)]],
+    ["a lock fills a pool", "error traffic_unanswered default/db +1", [ERRORS, OTHER, LOCKED]],
+    ["a lock fills a pool, and nothing times out", "error traffic_unanswered default/db +1", [call("web", "shop", { requests: 0, waitSeconds: 90 }), LOCKED]],
+    ["a dependency hangs, and nothing times out", "warning traffic_unanswered default/other +1", [call("web", "shop", { waitSeconds: 90 }), call("shop", "other", { requests: 0, waitSeconds: 90 }), DB]],
+    ["a database refuses a pool's dials", "error traffic_failing default/db +1", [ERRORS, OTHER, query(0, 0, FAILED_DIALS)]],
+    ["a service fails before it calls its database", "error traffic_failing default/shop +0", [ERRORS]],
+    ["a service fails far more than its dependency", "error traffic_failing default/shop +0,error traffic_failing default/other +0", [call("web", "shop", { requests: 500, ...failing(500) }), call("shop", "other", failing(10)), DB]],
+    ["a service fails for two clients", "error traffic_failing default/shop +1", [ERRORS, call("other", "shop", failing(50)), DB]],
+    ["a client reaches none of two working services", "error traffic_failing default/shop +2", [ERRORS, call("shop", "other", failing(50, 503, "UF")), query(0, 0, FAILED_DIALS), call("web", "other"), query(9, 24, {}, "web")]],
+    ["two services fail each other's calls", "error traffic_failing default/other +2", [ERRORS, call("shop", "other", failing(50)), call("other", "shop", failing(40)), DB]],
+    ["a rare path always fails", "warning traffic_path_failing default/shop +0", [call("web", "shop", { ...failing(1), pathFailures: 1 }), OTHER, DB]],
+    ["only the destination recognizes the path", "warning traffic_path_failing default/shop +0", [call("web", "shop", failing(1)), call("web", "shop", { ...failing(1), pathFailures: 1, reporter: "destination" }), OTHER, DB]],
+    ["a busy path always fails", "error traffic_path_failing default/shop +0", [call("web", "shop", { ...failing(10), pathFailures: 10 }), OTHER, DB]],
+  ])("%s", async (_name, expected, broken) => {
+    const mesh = await warmMesh();
+    for (const seconds of [25, 200]) {
+      await mesh.run(seconds, broken);
+      expect(mesh.entries().sort()).toEqual(expected.split(",").sort());
+    }
+    await mesh.run(45, HEALTHY);
+    expect(mesh.entries()).toEqual([]);
+  });
+
+  // biome-ignore format: one scenario on each line
+  test.each<[string, (second: number) => Traffic]>([
+    ["workers wait for their queue", (second) => [WEB, second % 120 < 60 ? LOCKED : DB]],
+    ["a burst queues for 5 s", (second) => [second % 60 === 0 ? call("web", "shop", { requests: 900, ...lasting(900, 900) }) : WEB]],
+    ["a report runs beside the usual queries", () => [DB, query(5, 2_000, { waitSeconds: 10 })]],
+    ["one long request waits for one long query", () => [call("web", "shop", { requests: 0, waitSeconds: 5 }), query(0, 0, { waitSeconds: 5 })]],
+    ["long polls begin on a chain that responds", () => [call("web", "shop", { waitSeconds: 90 }), call("shop", "other", { waitSeconds: 90 })]],
+    ["a scan meets a failing path once", (second) => [second === 20 ? call("web", "shop", { requests: 900, ...failing(9), pathFailures: 7 }) : WEB]],
+    ["a few of many random failures share a path", () => [call("web", "shop", { requests: 9_000, ...failing(90), pathFailures: 1 })]],
+  ])("there is none if %s", async (_name, traffic) => {
+    expect(await (await warmMesh()).run(300, traffic)).toEqual([]);
+  });
+
+  test("its start and its change stay, and its figures name the calls that they count", async () => {
+    const mesh = await warmMesh();
+    const startMs = mesh.clock.wallMs();
+    mesh.create(ruleFor("shop"));
+    const atServer = call("web", "shop", { ...failing(50, 503, "UF"), reporter: "destination" });
+    await mesh.run(200, [call("web", "shop", failing(50, 503)), atServer]);
+    const message =
+      "300 of the last 300 requests failed, most by 503 UF (the endpoint could not be reached)";
+    const [problem, ...others] = mesh.problems();
+    expect([problem, others]).toMatchObject([
+      {
+        message: `calls from default/web: ${message}`,
+        change: "DestinationRule default/edge was created",
+      },
+      [],
+    ]);
+    expect(Math.abs((problem?.sinceMs ?? 0) - startMs)).toBeLessThanOrEqual(10_000);
+    expect((await mesh.graph()).edges[0]?.problem).toStartWith("100 % failed, most by 503 UF");
+  });
+
+  test("the responses at the end of a lock do not become the usual latency", async () => {
+    const usual = [WEB, query(10, 24)];
+    const mesh = await warmMesh(usual);
+    await mesh.run(15, [ERRORS, LOCKED]);
+    await mesh.run(5, [WEB, query(40, 15_000)]);
+    await mesh.run(120, usual);
+    await mesh.run(25, [WEB, query(10, 300)]);
+    expect(mesh.entries()).toEqual(["warning traffic_slow default/db +0"]);
+  });
+
+  test("the cause that explains callers describes it", async () => {
+    const mesh = await warmMesh();
+    await mesh.run(25, [ERRORS, LOCKED, query(0, 0, FAILED_DIALS, "other")]);
+    expect(mesh.entries()).toEqual(["error traffic_unanswered default/db +2"]);
+  });
+
+  test("a change that breaks several services is its place", async () => {
+    const mesh = await warmMesh([WEB, call("other", "db")]);
+    mesh.create({ ...resource("MeshConfig", {}), apiVersion: "ironmesh.dev/v1" });
+    await mesh.run(25, [
+      call("web", "shop", failing(50, 403)),
+      call("other", "db", failing(50, 403)),
+    ]);
+    expect(mesh.entries()).toEqual(["error traffic_denied MeshConfig default/edge +1"]);
+  });
+
+  test("a client that ends is its place", async () => {
+    const mesh = await warmMesh();
+    await mesh.run(450, HEALTHY);
+    await mesh.run(30, []);
+    expect(mesh.entries()).toEqual(["error traffic_stopped default/web +2"]);
+  });
+
+  test("an old problem of a dependency does not hide a new one of its caller", async () => {
+    const mesh = await warmMesh();
+    const broken = call("shop", "other", failing(50));
+    await mesh.run(400, [WEB, broken, DB]);
+    await mesh.run(25, [ERRORS, broken, DB]);
+    expect(mesh.problems().map(({ place }) => place)).toEqual(["default/shop", "default/other"]);
+  });
+});
+
+test.each<[string, Partial<EdgeSample>, object]>([
+  [
+    "a pool",
+    { ...POOL, opened: 1, broken: 1, failedDials: 1 },
+    { successRatio: expect.closeTo(1, 4) },
+  ],
+  ["a pool, as a timeout", { ...POOL, broken: 1 }, { successRatio: expect.closeTo(1, 4) }],
+  [
+    "a pool, as a denial",
+    { ...POOL, opened: 1, denied: 1 },
+    { refusedRatio: expect.closeTo(0, 4) },
+  ],
+  [
+    "a stream",
+    { sentBytes: 1e6, opened: 1, broken: 1, failedDials: 1 },
+    { successRatio: undefined },
+  ],
+])("one failed connection does not outweigh %s", async (_name, counts, figures) => {
+  const mesh = await meshAfter(5, tcp(counts));
+  await mesh.run(20, []);
+  expect((await mesh.graph()).edges).toMatchObject([{ health: "ok", figures }]);
 });
 
 test("after a server's restart, a host that does not reconnect is absent", async () => {
@@ -469,7 +632,7 @@ describe("each exception of the rules has a purpose", () => {
     for (const phase of phases)
       if ("kind" in phase) mesh.create(phase);
       else codes.push(...(await mesh.run(...phase)));
-    return { codes, problems: mesh.monitor.outages.problems };
+    return { codes, problems: mesh.problems() };
   }
 
   // biome-ignore format: one scenario on each line
@@ -530,6 +693,6 @@ describe("each exception of the rules has a purpose", () => {
   test("an outage does not name a later change", async () => {
     const denied = [30, http(0, 403, 50)] as const;
     const { problems } = await runPhases([[70, http(50)], denied, CHANGE, denied]);
-    expect(problems[0]?.message).toEndWith("although they succeeded before");
+    expect(problems).toMatchObject([{ code: "traffic_denied", change: undefined }]);
   });
 });

@@ -82,6 +82,15 @@ export class TrafficMonitor {
       .flatMap((name) => this.#deps.facts().workloadNamed(name) ?? []);
   }
 
+  /** The hosts of a node's endpoints or Workload. An endpoint without an agent has the name "". */
+  hostsOf(node: string): string[] {
+    const [, kind, name = ""] = /^(\w+)\/(.*)/.exec(node) ?? [];
+    const facts = this.#deps.facts();
+    if (kind === "workload") return [...(facts.workloadNamed(name)?.hosts ?? [])];
+    const endpoints = kind === "service" ? (facts.endpoints.get(name) ?? []) : [];
+    return endpoints.map(({ host, hasAgent }) => (hasAgent ? host : ""));
+  }
+
   hasCarriedTraffic(host: string): boolean {
     return this.#hosts.has(host);
   }

@@ -124,7 +124,7 @@ test.skipIf(!can)(
     expect(await textOf("default/callers")).toMatch(/^TCP connection refused .* called host b/);
     await page.goBack();
     await rowOf("→ web.default").getByRole("link").click();
-    expect(await textOf("POST /status/500")).toMatch(/500 the app's own response.* called host b/);
+    expect(await textOf("POST /status/500")).toMatch(/500 from the app.* called host b/);
     expect(await textOf("504 UT")).toMatch(/^GET \/slow\/5000.* the route's timeout/);
     expect(await textOf("default/callers")).toMatch(/POST \/status\/201.* 403 .* not sampled/);
     await screenshots("recording");

@@ -52,6 +52,10 @@ const trafficCounts = z.strictObject({
       }),
     )
     .max(FAILURES_PER_EDGE_MAX),
+  /** The part of `failed` on paths that always fail while others succeed. Absent: none. */
+  pathFailures: count.optional(),
+  /** Seconds that clients waited for responses that took over 1 s, counted while they wait. Absent: none. */
+  waitSeconds: count.optional(),
   /** [index into LATENCY_BOUNDS, count]; the index after the last bound is +Inf. */
   latencies: z
     .array(z.tuple([z.int().min(0).max(LATENCY_BOUNDS.length), count]))

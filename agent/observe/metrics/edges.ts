@@ -209,6 +209,10 @@ function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
       return (edge, [count = 0]) => edge.addResponses(0, "DC", count);
     case "ironmesh_late_responses_total": // these requests have counted as abandoned
       return (edge, [count = 0]) => edge.addRequests("succeeded", -count);
+    case "ironmesh_response_wait_seconds_total":
+      return countAs("waitSeconds");
+    case "ironmesh_path_failures_total":
+      return countAs("pathFailures");
     case "istio_request_duration_milliseconds":
       return (edge, grown) => edge.addLatencies(grown);
     case "istio_tcp_connections_opened_total":

@@ -68,6 +68,9 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_request_stalls_total:
     "Half seconds that requests waited for a response, from 1 s to 10 s.",
   ironmesh_requests_denied_total: "Requests that an AuthorizationPolicy denied.",
+  ironmesh_response_wait_seconds_total:
+    "Seconds that requests and TCP clients waited for responses that took over 1 s.",
+  ironmesh_path_failures_total: "Failed requests on a path that always fails while others succeed.",
   ironmesh_retries_refused_total: "Retries beyond the retry budget.",
   ironmesh_route_requests_total: "Requests on routes with a statPrefix.",
   ironmesh_tcp_connections_retried_total:

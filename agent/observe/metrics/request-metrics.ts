@@ -5,7 +5,9 @@
 
 import { HISTOGRAM_BOUNDS as BUCKETS, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import type { LoggedCall } from "#agent/base/format/logged-call.ts";
+import { type Outcome, weightOf } from "#agent/base/statistics/call-outcome.ts";
 import { type Breakdown, closeOutcomeOf } from "./breakdown.ts";
+import { FailingPaths } from "./failing-paths.ts";
 import type { SeriesLabels } from "./series.ts";
 
 interface Counter {
@@ -133,6 +135,7 @@ const isOf = (
 
 /** Maximum distinct outcomes tracked for one client and service. */
 const OUTCOMES_MAX = 64;
+const WAITS = "ironmesh_response_wait_seconds_total";
 
 export class RequestFamily {
   readonly traffic: Traffic;
@@ -142,7 +145,10 @@ export class RequestFamily {
   readonly #labels: SeriesLabels;
   readonly #known: RequestSeries[] = [];
   #last: RequestSeries | undefined;
+  readonly #paths = new FailingPaths();
   #stalls: Counter | undefined;
+  #waits: Counter | undefined;
+  #pathFailures: Counter | undefined;
   /** gRPC message counters, created on first use. */
   #requestMessages: Counter | undefined;
   #responseMessages: Counter | undefined;
@@ -191,6 +197,22 @@ export class RequestFamily {
     this.#stalls.add();
   }
 
+  /** Counts the time that a request has waited for its response, since the previous count. */
+  waited(seconds: number): void {
+    this.#waits ??= this.#table.counter(WAITS, this.#labels);
+    this.#waits.add(seconds);
+  }
+
+  /** `pathHash` is that of hashPathPattern(). */
+  countPath(pathHash: number, outcome: Outcome): void {
+    if (outcome !== "failed") {
+      if (weightOf(outcome, "status") === "success") this.#paths.addSuccess(pathHash);
+    } else if (this.#paths.addFailure(pathHash)) {
+      this.#pathFailures ??= this.#table.counter("ironmesh_path_failures_total", this.#labels);
+      this.#pathFailures.add();
+    }
+  }
+
   /** Counts a request that still waits, although its client has closed. */
   abandoned(): void {
     this.#table.counter("ironmesh_requests_abandoned_total", this.#labels).add();
@@ -231,6 +253,7 @@ export class ResponseCounters {
   #durations: Histogram | undefined;
   #blockingReads: Counter | undefined;
   #stalls: Counter | undefined;
+  #waits: Counter | undefined;
   #resets: Counter | undefined;
 
   constructor(table: FamilyTable, labels: SeriesLabels, breakdown: Breakdown | undefined) {
@@ -258,6 +281,12 @@ export class ResponseCounters {
   stalled(): void {
     this.#stalls ??= this.#table.counter("ironmesh_tcp_response_stalls_total", this.#labels);
     this.#stalls.add();
+  }
+
+  /** See RequestFamily. */
+  waited(seconds: number): void {
+    this.#waits ??= this.#table.counter(WAITS, this.#labels);
+    this.#waits.add(seconds);
   }
 
   wasReset(): void {

@@ -56,7 +56,7 @@ export class CounterSet<Facts> {
   }
 }
 
-/** The counts of TCP and UDP traffic. */
+/** The counts besides requests and their outcomes. Most are of TCP and UDP traffic. */
 export type ConnectionCount = Exclude<
   keyof TrafficCounts,
   "requests" | CountedOutcome | "failedResponses" | "latencies"

@@ -317,8 +317,8 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     // A response may be waiting behind the bytes that the client has not read.
     const isClientSlow = this.#down.sendBuffer.unsentBytes > 0;
     if (responses === undefined || !isConnected || hasEnded || isClientSlow)
-      this.#responseTimer.pollDueMs = Number.POSITIVE_INFINITY;
-    else this.#responseTimer.poll(nowMs, this.ageMs, stream?.socket?.unreadByPeer(), responses);
+      this.#responseTimer.stopPolling();
+    else this.#responseTimer.poll(nowMs, this.ageMs, stream?.socket, responses);
   }
 
   flush(side: RelaySide): void {

@@ -5,11 +5,13 @@ import { ResponseTimer } from "./response-timer.ts";
 
 class Connection {
   readonly durations: number[] = [];
-  readonly counts = { stalls: 0, blocking: 0 };
+  readonly counts = { stalls: 0, blocking: 0, wait: 0 };
   readonly counters = new ResponseCounters(
     {
       counter: (name) => ({
-        add: () => this.counts[name.includes("stalls") ? "stalls" : "blocking"]++,
+        add: (amount = 1) => {
+          this.counts[/stalls|blocking|wait/.exec(name)?.[0] as "wait"] += amount;
+        },
       }),
       histogram: () => ({ observe: (ms) => this.durations.push(ms) }),
     },
@@ -32,7 +34,12 @@ class Connection {
     const timer = this.#timer;
     this.#nowMs += ms;
     while (timer.pollDueMs <= this.#nowMs)
-      timer.poll(timer.pollDueMs, timer.pollDueMs, unreadBytes, this.counters);
+      timer.poll(
+        timer.pollDueMs,
+        timer.pollDueMs,
+        { unreadByPeer: () => unreadBytes },
+        this.counters,
+      );
     return this;
   }
   /** Makes ten fast calls a second. */
@@ -53,6 +60,16 @@ test("an unread request stalls each second, and a blocking read or an idle pool 
   expect(open().send().wait(3_500, 10).counts.stalls).toBe(3);
   expect(open().calls(200).send().wait(60_000, 0).counts.stalls).toBe(0);
   expect(open().calls(200).wait(60_000).counts.stalls).toBe(0);
+});
+
+test("a wait for a server that has read the request counts while it lasts, for an hour", () => {
+  expect(open().calls(5).send().wait(900, 0).reply().wait(9_000).counts.wait).toBe(0);
+  expect(open().calls(5).send().wait(3_500, 0).reply().wait(9_000).counts.wait).toBe(3);
+  expect(open().calls(5).send().wait(60_000, 0).counts.wait).toBe(60);
+  expect(open().calls(5).send().wait(9_000_000, 0).counts.wait).toBe(3_600);
+  const [oneWay, subscriber] = [open(), open().calls(1).wait(600).reply()];
+  for (const connection of [oneWay, subscriber])
+    expect(connection.send().wait(9_000, 0).counts.wait).toBe(0);
 });
 
 test("a client that keeps sending stalls, unless its server reads a one-way stream", () => {

@@ -3,7 +3,7 @@
 // own TLS.
 //
 //   idle --client's bytes--> waiting --server's bytes: a response--> idle
-//                            waiting --each second: poll(), which may count a stall--> waiting
+//                            waiting --each second: poll() counts the wait, or also a stall--> waiting
 import { SLOW_RESPONSE_MIN_MS } from "#agent/base/statistics/quantile.ts";
 import type { ResponseCounters } from "#agent/observe/metrics/request-metrics.ts";
 
@@ -24,10 +24,14 @@ const ORDINARY_CALLS_MIN = 20;
 const ORDINARY_AGE_MIN_MS = 10_000;
 /** Without the server's socket, a longer wait counts as a blocking read, which may never end. */
 const INFERRED_STALL_MS_MAX = 30_000;
+/** A wait is counted each second at first, and then less often, because it may be a blocking read. */
+const WAIT = { earlyMs: 10_000, laterEveryMs: 5_000, untilMs: 3_600_000 };
 
 export class ResponseTimer {
-  /** When poll() is due. Infinity if it is not. */
-  pollDueMs = NEVER;
+  #stallDueMs = NEVER;
+  #waitDueMs = NEVER;
+  /** The time up to which the current wait is counted. */
+  #countedMs = 0;
   /** The client's writes since the server's last byte. */
   #writes = 0;
   #requestedMs = 0;
@@ -43,16 +47,30 @@ export class ResponseTimer {
   #wasTimeout = false;
   #blockingUntilMs = 0;
 
+  /** When poll() is due. Infinity if it is not. */
+  get pollDueMs(): number {
+    return Math.min(this.#stallDueMs, this.#waitDueMs);
+  }
+
+  stopPolling(): void {
+    this.#stallDueMs = NEVER;
+    this.#waitDueMs = NEVER;
+  }
+
   get isWaiting(): boolean {
     return this.#writes > 0;
   }
 
   onClientBytes(nowMs: number, bytes: number): void {
+    if (this.#writes === 0 && nowMs >= this.#blockingUntilMs) {
+      this.#countedMs = nowMs;
+      this.#waitDueMs = nowMs + STALL_MS;
+    }
     // TLS records of one write arrive in one iteration of the event loop.
     if (this.#writes === 0 || nowMs !== this.#requestedMs) this.#writes++;
     this.#requestedMs = nowMs;
     this.#pendingBytes += bytes;
-    if (this.pollDueMs === NEVER && !this.#isOneWay) this.pollDueMs = nowMs + STALL_MS;
+    if (this.#stallDueMs === NEVER && !this.#isOneWay) this.#stallDueMs = nowMs + STALL_MS;
   }
 
   onServerBytes(nowMs: number, bytes: number, counters: ResponseCounters | undefined): void {
@@ -72,7 +90,7 @@ export class ResponseTimer {
     this.#writes = 0;
     this.#pendingBytes = 0;
     this.#reads = 0;
-    this.pollDueMs = NEVER;
+    this.stopPolling();
   }
 
   /**
@@ -87,17 +105,35 @@ export class ResponseTimer {
     return isTimeout || this.#writes > 1 || nowMs < this.#blockingUntilMs ? "blocking" : "call";
   }
 
-  /**
-   * Counts a stall if the server should have responded. `unreadBytes` is the receive queue of the
-   * server's socket, or undefined if that is not visible from here.
-   */
+  /** `server` reads the receive queue of the server's socket, or undefined if that is not visible from here. */
   poll(
+    nowMs: number,
+    ageMs: number,
+    server: { unreadByPeer(): number | undefined } | undefined,
+    counters: ResponseCounters,
+  ): void {
+    if (nowMs >= this.#stallDueMs) this.#countStall(nowMs, ageMs, server?.unreadByPeer(), counters);
+    if (nowMs >= this.#waitDueMs) this.#countWait(nowMs, counters);
+  }
+
+  /** A server that waits for a lock has read the request, so only this count shows it. */
+  #countWait(nowMs: number, counters: ResponseCounters): void {
+    const waitedMs = nowMs - this.#requestedMs;
+    this.#waitDueMs = NEVER;
+    if (this.#respondedMs === NEVER || this.#isOneWay || waitedMs > WAIT.untilMs) return;
+    counters.waited((nowMs - this.#countedMs) / 1_000);
+    this.#countedMs = nowMs;
+    this.#waitDueMs = nowMs + (waitedMs < WAIT.earlyMs ? STALL_MS : WAIT.laterEveryMs);
+  }
+
+  /** Counts a stall if the server should have responded. */
+  #countStall(
     nowMs: number,
     ageMs: number,
     unreadBytes: number | undefined,
     counters: ResponseCounters,
   ): void {
-    this.pollDueMs = NEVER;
+    this.#stallDueMs = NEVER;
     // A server that responds on other connections has not stopped.
     const respondsToOthers = nowMs - counters.respondedMs < STALL_MS / 2;
     if (unreadBytes === undefined) {
@@ -110,7 +146,7 @@ export class ResponseTimer {
       this.#pendingBytes = unreadBytes;
       if (unreadBytes === 0 || this.#isOneWay) return;
     }
-    this.pollDueMs = nowMs + STALL_MS;
+    this.#stallDueMs = nowMs + STALL_MS;
   }
 
   #infersStall(nowMs: number, ageMs: number, respondsToOthers: boolean): boolean {

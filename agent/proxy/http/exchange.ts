@@ -7,6 +7,7 @@
 // request-forwarder.ts and response-forwarder.ts each pass on one direction.
 
 import { assert } from "#agent/base/assert.ts";
+import { hashPathPattern } from "#agent/base/format/path-pattern.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
@@ -48,7 +49,7 @@ const NEVER = Number.POSITIVE_INFINITY;
 export interface Downstream extends ClientConnection {
   /** Rejects a malformed request: sends one reply and stops reading. */
   refuse(failure: Failure): void;
-  recordStall(exchange: Exchange, event: StallEvent): void;
+  recordStall(exchange: Exchange, event: StallEvent, seconds: number): void;
   record(exchange: Exchange): void;
   recordMessages(exchange: Exchange): void;
   recordRetry(exchange: Exchange): void;
@@ -197,6 +198,8 @@ export class Exchange
   /** For `takesWeb`, see GrpcCall. */
   begin(head: RequestHead, takesWeb: boolean, defaultBodyTimeoutMs = 0): void {
     this.readHead(head);
+    const methodHash = hashPathPattern(0, head.bytes, head.methodStart, head.methodEnd);
+    this.pathHash = hashPathPattern(methodHash, head.bytes, head.pathStart, head.pathEnd);
     if (this.#context.deps.accessLog.isOn) this.beginEntry(head);
     if (this.entry !== undefined || this.from.agent?.wantsTiming === true)
       this.filterState.timing ??= new RequestTiming(this.#context.deps.clock, this.startMs);
@@ -381,8 +384,8 @@ export class Exchange
     const connection = this.#downstream;
     if (!isWaiting || connection === undefined) return;
     const nowMs = this.#context.nowMs();
-    this.#stall.poll(nowMs, connection.hasHalfClosed, (event) => {
-      connection.recordStall(this, event);
+    this.#stall.poll(nowMs, connection.hasHalfClosed, (event, seconds) => {
+      connection.recordStall(this, event, seconds);
       if (event === "abandoned")
         for (const watcher of this.filterState.watchers) watcher.onAbandoned?.(nowMs);
     });

@@ -525,8 +525,8 @@ export class HttpConnection
     if (this.#state === "body") this.#resume();
   }
 
-  recordStall(exchange: Exchange, event: StallEvent): void {
-    countStall(this.#handler, exchange, event);
+  recordStall(exchange: Exchange, event: StallEvent, seconds: number): void {
+    countStall(this.#handler, exchange, event, seconds);
   }
 
   record(exchange: Exchange): void {

@@ -38,6 +38,7 @@ export function endRequest(
     family.succeededLate();
     outcome = "unanswered";
   }
+  family.countPath(exchange.pathHash, outcome);
   const { breakdown } = family;
   if (breakdown !== undefined) {
     breakdown.countRoute(exchange.plan?.name, outcome, nowMs - exchange.startMs);
@@ -85,6 +86,11 @@ export function countMessages(
   accessLog.tags.messages(family.traffic, call, requests, responses);
 }
 
-export function countStall(handler: RequestHandler, exchange: Exchange, event: StallEvent): void {
-  handler.familyOf(exchange)?.[event]();
+export function countStall(
+  handler: RequestHandler,
+  exchange: Exchange,
+  event: StallEvent,
+  seconds: number,
+): void {
+  handler.familyOf(exchange)?.[event](seconds);
 }

@@ -2,6 +2,7 @@
 // local agent's status.
 import { type Command, Option } from "commander";
 import type { MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
+import { affectedLines, problemText } from "#agent/api/operator/problem-text.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { isSetupWarning } from "#agent/api/session/admin.ts";
 import { drainedText } from "#agent/api/session/drain.ts";
@@ -25,13 +26,15 @@ import {
 } from "#cli/output/host-text.ts";
 import { clean, print, shortDuration, type Table, tableText } from "#cli/output/output.ts";
 import { printGateways } from "./gateway-status.ts";
+import { addSilence } from "./silence.ts";
 
 const defineStatus = (program: Command) =>
   program
     .command("status")
+    .enablePositionalOptions()
     .summary("show the status of the mesh, or of this host's agent")
     .description(
-      "Lists the mesh's problems, each with its place and the next action. Then shows each host's connection, configuration version and certificate, and the state of each service discovery source. It also shows how long the mesh lasts without a server. Notices name policies that select nothing, ports that are open to all, and addresses that get plaintext. FAIL-CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if a problem is an error. Examples are traffic that fails or has stopped, a host that is down, or a rejected configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
+      "Lists the mesh's problems, each with its cause, its start, the affected callers and the next action. Then shows each host's connection, configuration version and certificate, and the state of each service discovery source. It also shows how long the mesh lasts without a server. Notices name policies that select nothing, ports that are open to all, and addresses that get plaintext. FAIL-CLOSED marks resources that an agent cannot fully enforce, so that it denies more traffic. Exits with 1 if a problem is an error, and is not silenced. Examples are traffic that fails or has stopped, a host that is down, or a rejected configuration. With --agent, it shows this host's agent, and exits with 1 if that reports a problem. That is also the default on a meshed host without a context.",
     )
     .addOption(
       new Option(
@@ -58,6 +61,7 @@ export const addStatus: AddCommand = (program, cli) => {
     "meshctl status --agent",
     "meshctl status --gateways",
   );
+  addSilence(command, cli);
 };
 
 async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<void> {
@@ -69,10 +73,7 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
       throw new CommandFailure(cause.message, `${cause.hint}. ${next}`);
     });
   const nowMs = cli.terminal.nowMs();
-  for (const { severity, place, message, hint } of status.problems) {
-    if (severity === "error") cli.setExitCode(EXIT_FAILED);
-    cli.terminal.err(clean(`${severity}: ${place}: ${message.replace(/\.$/, "")}; next: ${hint}`));
-  }
+  printProblems(cli, status, nowMs);
   const absence = status.missing === undefined ? "no" : "unknown";
   const hasDrains = status.hosts.some(({ drained }) => drained !== undefined);
   const hasWarnings = status.hosts.some((host) => hostWarnings(host, nowMs).length > 0);
@@ -104,6 +105,24 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
   }
   await printSources(cli, status, nowMs);
   printNotices(cli, status);
+}
+
+function printProblems(cli: CommandContext, { problems }: MeshStatus, nowMs: number): void {
+  const timeText = (atMs: number): string =>
+    `${new Date(atMs).toISOString().slice(11, 19)} UTC (${shortDuration(Math.max(0, nowMs - atMs))} ago)`;
+  for (const problem of problems) {
+    const { severity, place, hint, silence } = problem;
+    const text = `${place}: ${problemText(problem, timeText)}`;
+    if (silence !== undefined) {
+      const { createdBy, endsAtMs, comment } = silence;
+      const by = `by ${createdBy} for another ${shortDuration(endsAtMs - nowMs)}: ${comment}`;
+      cli.terminal.err(clean(`silenced: ${text}; ${by}`));
+      continue;
+    }
+    if (severity === "error") cli.setExitCode(EXIT_FAILED);
+    cli.terminal.err(clean(`${severity}: ${text}; next: ${hint}`));
+    for (const line of affectedLines(problem)) cli.terminal.err(`  ${clean(line)}`);
+  }
 }
 
 /** Rounds down, unlike shortDuration(), because operators plan by it. */

@@ -2,22 +2,15 @@
 // tap` would.
 
 import type { FailedCallView, RecordingPage } from "#agent/api/operator/page-views.ts";
-import { mayTap, type Role, tapperOf } from "#agent/api/operator/roles.ts";
+import { tapperOf } from "#agent/api/operator/roles.ts";
 import { TRACE_URL, traceUrlOf } from "#agent/api/schema/trace-url.ts";
-import { UNKNOWN } from "#agent/api/session/edges.ts";
 import type { RecordingSummary } from "#agent/api/session/recordings.ts";
-import type { MeshSettings } from "#agent/api/session/session.ts";
 import { reasonOf } from "#registry/diagnose/denial-view.ts";
-import { meshDirectory } from "#registry/diagnose/explain-mesh.ts";
-import { isOngoing, type Recording, type Witness } from "#registry/diagnose/recordings.ts";
-import { planTap } from "#registry/diagnose/tap-plan.ts";
-import type { Publication } from "#registry/model/units.ts";
+import { maySee, ownNamespaceOf, type Viewer } from "#registry/diagnose/recorded-paths.ts";
+import { isOngoing, type Recording } from "#registry/diagnose/recordings.ts";
 import { describeFlags } from "#registry/traffic/edge-figures.ts";
 
-export interface Viewing {
-  readonly roles: readonly Role[];
-  readonly latest: Publication;
-  readonly mesh: MeshSettings;
+export interface Viewing extends Viewer {
   readonly atMs: number;
 }
 
@@ -85,23 +78,10 @@ function responseOrigin(
   reporter: string,
 ): string | undefined {
   if (details !== "via_upstream") return details;
-  return reporter === "source" ? "the destination's response" : "the app's own response";
-}
-
-/** The namespace of the reporting side. `*`: a process of no workload. */
-function ownNamespaceOf({ facts }: Witness): string {
-  const { workload, namespace } = facts.reporter === "source" ? facts.source : facts.destination;
-  return workload === UNKNOWN ? "*" : namespace;
-}
-
-/** The same check as `tap WORKLOAD`, or on a client's host as `tap SERVICE --callers`. */
-function maySee(witness: Witness, { roles, latest, mesh }: Viewing): boolean {
-  const { reporter, service: target } = witness.facts;
-  if (mayTap(roles, ownNamespaceOf(witness))) return true;
-  if (reporter !== "source" || target === UNKNOWN) return false;
-  const request = { kind: "tap", target, side: "callers", nonce: "", rate: 1, tail: 0 } as const;
-  const plan = planTap(request, meshDirectory(latest, mesh), latest.facts);
-  return plan.ok && plan.value.namespaces.every((one) => mayTap(roles, one));
+  // An app often passes on the error that the mesh gave to its own call.
+  return reporter === "source"
+    ? "from the destination's app or agent"
+    : "from the app, or passed on from a service that it calls";
 }
 
 /**

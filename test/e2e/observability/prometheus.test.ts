@@ -371,9 +371,9 @@ spec: { action: DENY, rules: [{ to: [{ operation: { ports: ["${BACKEND.banner}"]
     await untilDrawn(FLEET, "Handshakes and refusals", "TCP connection denied", call);
   });
 
-  test("the TCP connection alert triggers when a policy denies a mesh client", async () => {
+  test("the TCP connection alert's condition holds when a policy denies a mesh client", async () => {
     const alert =
-      'ALERTS{alertname="IronmeshConnectionsFailing", destination_service="raw.default.mesh"}';
+      'destination_service:istio_tcp_connections_closed:failing_ratio5m{destination_service="raw.default.mesh"}';
     expect(await query(alert)).toEqual([]);
     let calls = 0;
     const isPending = async (): Promise<boolean> => {

@@ -143,7 +143,7 @@ async function eventually(
 async function findReportedProblem({ mesh, invariants }: World): Promise<string | undefined> {
   const { out, err } = await mesh.meshctl("status");
   const errors = `${out}${err}`.split("\n").filter((line) => line.startsWith("error:"));
-  return errors.find((line) => invariants.failed.length === 0 || !line.includes(" → "));
+  return errors.find((line) => invariants.failed.length === 0 || !line.includes(": calls "));
 }
 
 async function checkStored(world: World): Promise<void> {

@@ -14,6 +14,8 @@ export class StreamInfo {
   status = 0;
   flags = "-";
   details = "via_upstream";
+  /** Of the method and the path's pattern, as the client sent them. */
+  pathHash = 0;
   /** The decision id, if the request was denied. */
   decision: string | undefined;
   /** Data for the access log, if that is enabled. */
@@ -38,6 +40,7 @@ export class StreamInfo {
     this.requestBytes = 0;
     this.responseBytes = 0;
     this.status = 0;
+    this.pathHash = 0;
     this.flags = "-";
     this.details = "via_upstream";
     this.decision = undefined;
