@@ -1,7 +1,8 @@
 // An HTTP, gRPC or UDP server: `app.js NAME`. Each response names the app and repeats the request.
-// After SIGUSR2, it fails all requests except its readiness probe.
+// After SIGUSR2, it fails all requests except its readiness probe. SIGHUP toggles a delay.
 import { readFileSync } from "node:fs";
 import { createServer, type ServerHttp2Stream } from "node:http2";
+import { type Connection, postgresQuery } from "./connections.ts";
 import { APPS, type App, TASK } from "./topology.ts";
 
 const { name, serves, port } = [...APPS, TASK].find((app) => app.name === process.argv[2]) as App;
@@ -16,14 +17,42 @@ process.on("SIGUSR2", () => {
   isFailing = true;
 });
 
+let delayMs = 0;
+process.on("SIGHUP", () => {
+  delayMs = 700 - delayMs;
+});
+
+const POOL = { size: 8, timeoutMs: 2_000 };
+const idle: (Connection | undefined)[] = new Array(POOL.size).fill(undefined);
+const connect = postgresQuery("select price, pg_sleep(seconds) from prices");
+
+/** False: the pool had no free connection in time, or the query failed. */
+async function readPrice(): Promise<boolean> {
+  const untilMs = Date.now() + POOL.timeoutMs;
+  while (idle.length === 0) {
+    if (Date.now() > untilMs) return false;
+    await Bun.sleep(10);
+  }
+  const connection = idle.pop() ?? connect("postgres.default.mesh");
+  const hasPrice = await connection.call().then(
+    () => true,
+    () => false,
+  );
+  if (!hasPrice) connection.close();
+  idle.push(hasPrice ? connection : undefined);
+  return hasPrice;
+}
+
 async function respond({ url, headers }: Request): Promise<Response> {
   const { pathname } = new URL(url);
   if (pathname === "/healthz") return new Response("ok");
-  if (isFailing) return new Response("internal error", { status: 500 });
+  if (isFailing || pathname === "/export") return new Response("internal error", { status: 500 });
   if (!/^\/items\/\d+$/.test(pathname)) return new Response("no such page", { status: 404 });
   const missing = REQUIRED_HEADERS[name]?.find((header) => !headers.has(header));
   if (missing !== undefined) return new Response(`${missing} is missing`, { status: 400 });
-  await Bun.sleep(2 + 20 * Math.random() ** 2);
+  if (name === "orders" && process.env["READS_PRICES"] && !(await readPrice()))
+    return new Response("no database", { status: 503 });
+  await Bun.sleep(delayMs + 2 + 20 * Math.random() ** 2);
   return new Response(`${name} ${pathname}`);
 }
 

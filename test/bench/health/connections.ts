@@ -139,11 +139,13 @@ export const redis = (port: number): Connect => tcp(port, "INCR visits\r\n", /^:
 
 const withLength = (body: string): string => `\0\0\0${String.fromCharCode(body.length + 4)}${body}`;
 
-/** PostgreSQL's protocol 3.0: StartupMessage and Query, each until ReadyForQuery. */
-export const postgres: Connect = tcp(
-  5432,
-  `Q${withLength("select 111 * 111\0")}`,
-  /12321/,
-  `Z${withLength("I")}`,
-  withLength("\0\x03\0\0user\0postgres\0\0"),
-);
+/** PostgreSQL's protocol 3.0: StartupMessage and Query, each until ReadyForQuery. The result must be 12321. */
+export const postgresQuery = (sql: string): Connect =>
+  tcp(
+    5432,
+    `Q${withLength(`${sql}\0`)}`,
+    /12321/,
+    `Z${withLength("I")}`,
+    withLength("\0\x03\0\0user\0postgres\0\0"),
+  );
+export const postgres = postgresQuery("select 111 * 111");

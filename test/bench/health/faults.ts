@@ -7,14 +7,16 @@ import { APPS, type App, GATEWAY_HOSTS, HOSTS, type HostName, SECRETS } from "./
 
 export interface Fault {
   readonly description: string;
-  /** A problem's place must contain one of these names. */
+  /** The first problem's place must contain one of these names. */
   readonly places: readonly string[];
+  /** It counts as an outage although all calls of the clients succeed. */
+  readonly failsNoCall?: boolean;
   /** Default: the time of the injection. */
   readonly startMs?: number;
   undo(): Promise<unknown>;
 }
 
-type Inject = (mesh: Mesh, random: Random) => Promise<Fault>;
+export type Inject = (mesh: Mesh, random: Random) => Promise<Fault>;
 
 const runOn = (mesh: Mesh, host: HostName, script: string) =>
   runOrThrow(["ip", "netns", "exec", mesh.machines[host].namespace, "sh", "-ec", script]);

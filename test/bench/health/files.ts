@@ -36,6 +36,8 @@ export async function prepareFiles(shared: PublicDir, meshctl: string): Promise<
     chmod a+r *.key
     install -d -o 65534 postgres
     setpriv --reuid 65534 initdb -D postgres -U postgres -A trust --no-sync
+    echo 'create table prices (price int, seconds float default 0.024); insert into prices values (12321)' |
+      setpriv --reuid 65534 postgres --single -D postgres postgres
     printf 'host %s all all trust\n' all replication > postgres/pg_hba.conf`;
   execFileSync("sh", ["-ec", script], { cwd: directory, env, stdio: "pipe" });
   return {

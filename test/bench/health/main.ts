@@ -4,6 +4,7 @@ import { parseArgs } from "node:util";
 import { buildNow } from "#test/bench/control/executables.ts";
 import { enterNamespaces, ownResolver } from "#test/bench/control/network.ts";
 import { PublicDir } from "#test/support/base/public-dir.ts";
+import { withChain } from "./chain.ts";
 import { runChanges } from "./changes.ts";
 import { prepareFiles } from "./files.ts";
 import { Mesh } from "./mesh.ts";
@@ -62,7 +63,8 @@ const shared = new PublicDir("ironmesh-bench-health");
 if (values.keep) console.error(`logs: ${shared.directory}`);
 else process.on("exit", () => shared.remove());
 ownResolver(shared.directory);
-const files = await prepareFiles(shared, values.meshctl ?? buildNow());
+const prepared = await prepareFiles(shared, values.meshctl ?? buildNow());
+const files = ["outages", "quiet"].includes(`${positionals}`) ? withChain(prepared) : prepared;
 const meshes: Mesh[] = [];
 for (let index = 0; index < Number(values.meshes); index++)
   meshes.push(await new Mesh(files, index).start(Number(values.rate)));

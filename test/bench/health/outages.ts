@@ -1,5 +1,7 @@
-// Causes outages, and measures the time until `meshctl status` names their place. An even seed forces
-// a change, and an odd seed injects a fault. A case counts only if the clients fail until its end.
+// Causes outages, and measures the time until the first entry of `meshctl status` names their cause.
+// An even seed forces a change, and an odd seed injects a fault. A case counts only if the clients
+// fail until its end, unless its fault fails none of their calls.
+import { CHAIN_FAULTS } from "./chain.ts";
 import type { Failure } from "./client.ts";
 import { FAULTS, type Fault } from "./faults.ts";
 import { type Mesh, summarize } from "./mesh.ts";
@@ -9,6 +11,8 @@ import { listing, printCase, type Row } from "./report.ts";
 import { GATEWAY_HOSTS } from "./topology.ts";
 
 const WITHIN_MS = 30_000;
+/** A latency baseline needs one whole minute. */
+const WARM_UP_MS = 130_000;
 
 interface Outage {
   readonly seed: number;
@@ -36,11 +40,12 @@ export async function runOutages(
       else outages.push(outage);
     }
   }
+  await Bun.sleep(WARM_UP_MS);
   await Promise.all(meshes.map(work));
   const missed = outages.filter(({ isNamed }) => !isNamed);
   return [
     {
-      title: `of ${outages.length} outages, named within 30 s`,
+      title: `of ${outages.length} outages, named first within 30 s`,
       count: outages.length - missed.length,
     },
     listing("not named", missed),
@@ -65,27 +70,29 @@ async function tryOutage(mesh: Mesh, seed: number): Promise<Outage | undefined> 
   const startMs = Date.now();
   const fault = await (isChange(seed)
     ? forceChange(mesh, seed)
-    : choose(random, FAULTS)(mesh, random));
+    : choose(random, seed % 4 === 1 ? FAULTS : CHAIN_FAULTS)(mesh, random));
   if (fault === undefined) return undefined;
   let failures = await mesh.judge();
   const places = new Set([...fault.places, ...(isChange(seed) ? failingPlaces(failures) : [])]);
-  const namesPlace = ({ place }: Problem) =>
-    !earlier.some((problem) => problem.place === place) &&
-    place.split(/[^\w-]+/).some((word) => places.has(word));
+  const isFirst = (listed: readonly Problem[]): boolean => {
+    const first = listed.find(({ place }) => !earlier.some((problem) => problem.place === place));
+    return first?.place.split(/[^\w-]+/).some((word) => places.has(word)) ?? false;
+  };
+  const isOutage = () => fault.failsNoCall === true || failures.length > 0;
   let problems: readonly Problem[] = [];
   let afterMs = 0;
   // The clients keep opening connections, so that an outage of only new connections continues.
-  while (failures.length > 0 && afterMs < WITHIN_MS && !problems.some(namesPlace)) {
+  while (isOutage() && afterMs < WITHIN_MS && !isFirst(problems)) {
     const judged = mesh.judge();
     do {
       problems = await readProblems(mesh);
       afterMs = Date.now() - (fault.startMs ?? startMs);
-    } while (!problems.some(namesPlace) && !(await Promise.race([judged, Bun.sleep(2_000)])));
+    } while (!isFirst(problems) && !(await Promise.race([judged, Bun.sleep(2_000)])));
     failures = await judged;
   }
-  const isNamed = problems.some(namesPlace) && afterMs <= WITHIN_MS;
+  const isNamed = isFirst(problems) && afterMs <= WITHIN_MS;
   const result = isNamed ? "named" : "not named";
-  const outcome = failures.length === 0 ? "no outage" : result;
+  const outcome = isOutage() ? result : "no outage";
   printCase(
     {
       seed,
@@ -101,5 +108,5 @@ async function tryOutage(mesh: Mesh, seed: number): Promise<Outage | undefined> 
   );
   await fault.undo();
   await mesh.recover();
-  return failures.length === 0 ? undefined : { seed, isNamed };
+  return isOutage() ? { seed, isNamed } : undefined;
 }

@@ -3,6 +3,7 @@ import type { Mesh } from "./mesh.ts";
 
 export interface Problem {
   readonly severity: string;
+  readonly code: string;
   readonly place: string;
   readonly message: string;
 }
@@ -10,7 +11,8 @@ export interface Problem {
 export async function readProblems(mesh: Mesh): Promise<readonly Problem[]> {
   const { stdout, stderr } = await mesh.meshctl("status -o json");
   if (stdout === "") throw new Error(`meshctl status failed: ${stderr}`);
-  return JSON.parse(stdout).problems ?? [];
+  // This warning is true and permanent: Nomad listens on a host of a WorkloadGroup.
+  return JSON.parse(stdout).problems.filter(({ code }: Problem) => code !== "undeclared_listeners");
 }
 
 /** Waits until the problems of the start or of an earlier case end. Returns those that remain. */

@@ -33,3 +33,14 @@ fullTierTest()("drains, rollbacks, undos and harmful stages take effect", async 
   ])
     expect(trace).toMatch(line);
 });
+
+fullTierTest()(
+  "`meshctl status` names a lock, a slow database and a failing path first",
+  async () => {
+    const causes = ["table lock", "slow database", "failing path"].map((one) => `--cause=${one}`);
+    const output =
+      await Bun.$`npm run --silent simulate:incidents -- --seed 1 --count 3 ${causes}`.text();
+    expect(output.match(/^named after [\d.]+ s, 1 entries/gm)).toHaveLength(3);
+  },
+  600_000,
+);

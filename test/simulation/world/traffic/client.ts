@@ -69,7 +69,7 @@ const CHANNELS: Record<Transport, (target: Target) => Channel> = {
 };
 
 /** Asks twice, as glibc does. */
-async function resolve(name: string): Promise<string | undefined> {
+export async function resolve(name: string): Promise<string | undefined> {
   const { promise, resolve } = Promise.withResolvers<string | undefined>();
   const socket = openUdp(ANY, 0, (bytes) =>
     resolve((dns.decode(bytes).answers?.[0] as dns.StringAnswer | undefined)?.data),
