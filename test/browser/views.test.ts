@@ -174,6 +174,8 @@ describe("5 services", () => {
       await errors.locator(".change-mark a").click();
       await page.waitForSelector("main :text('payments-pool')");
       expect(await address()).toStartWith("#/changes?version=");
+      await page.goto(urlOf("#/services?host=orders.default.mesh"));
+      await page.waitForSelector(".service .problem-banner:has-text('default/payments')");
     },
     TIMEOUT_MS,
   );

@@ -255,20 +255,30 @@ function siblingLinks(kind: ViewKind): HTMLElement | undefined {
 
 /** An error overrides the graph, from which the affected traffic may be absent. */
 function summaryOf({ graph, problems }: LiveView): { text: string; health: string } {
-  const traffic = sentenceOf(graph);
-  const [first, ...more] = problems.filter(({ severity }) => severity === "error");
+  const traffic = sentenceOf(
+    graph,
+    problems.find(({ edge, silence }) => edge && !silence)?.edge?.id,
+  );
+  const [first, ...more] = problems.filter(
+    ({ severity, silence }) => severity === "error" && !silence,
+  );
   if (first === undefined || traffic.health === "failing") return traffic;
   const others = more.length === 0 ? "" : ` and ${more.length} more`;
   return { text: `Error at ${first.place}${others}`, health: "failing" };
 }
 
-/** Summarizes the mesh's health in one sentence that names a failing edge. */
-function sentenceOf({ nodes, edges }: GraphView): { text: string; health: string } {
+/** Summarizes the mesh's health in one sentence that names a failing edge, if possible `causeId`. */
+function sentenceOf(
+  { nodes, edges }: GraphView,
+  causeId?: string,
+): { text: string; health: string } {
   const name = (id: string): string => {
     const node = nodes.find((one) => one.id === id);
     return node === undefined ? id : nameOf(node);
   };
-  const busy = edges.filter(({ health }) => health !== "idle");
+  const busy = edges
+    .filter(({ health }) => health !== "idle")
+    .sort((a, b) => Number(b.id === causeId) - Number(a.id === causeId));
   for (const health of ["failing", "degraded"] as const) {
     const [first, ...more] = busy.filter((edge) => edge.health === health);
     if (first === undefined) continue;

@@ -2,9 +2,13 @@
 import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { NodeView } from "#agent/api/session/edges.ts";
 
-/** The problems whose place names the service, as the client or as the server. */
+/** The problems that the service causes, and those that affect an edge from or to it. */
 export const problemsOf = (
-  { namespace, name }: Pick<NodeView, "namespace" | "name">,
+  { id, namespace, name }: Pick<NodeView, "id" | "namespace" | "name">,
   problems: readonly MeshProblem[],
 ): MeshProblem[] =>
-  problems.filter(({ place }) => place.split(" ").includes(`${namespace}/${name}`));
+  problems.filter(
+    ({ place, edge, affected = [] }) =>
+      place.split(" ").includes(`${namespace}/${name}`) ||
+      [edge, ...affected].some((one) => one?.source === id || one?.destination === id),
+  );
