@@ -58,7 +58,7 @@ export async function runChange(
   const accepted = [...risks, ...(options.confirm ?? [])];
   const confirmed = TRAFFIC_RISKS.filter((risk) => options.yes || accepted.includes(risk));
   const how = { ...common, planId: plan.planId, confirm: confirmed.join(",") || undefined };
-  const started = await inTurn(terminal, () => send(terminal, change, how, plan.warnings));
+  const started = await inTurn(terminal, client, () => send(terminal, change, how, plan.warnings));
   const staged =
     started.staged && (await followChange(STAGED_CHANGES, client, terminal, started.staged));
   const applied = staged ? { ...started, staged, version: staged.version } : started;

@@ -70,3 +70,22 @@ test("`stage abort` names a host that has not received the rollback", async () =
   });
   expect(printed).toMatch(/disconnected .*hello/);
 });
+
+test("a second change of the namespace waits until the pending one has ended", async () => {
+  await repo.mesh.connect("hello", {});
+  const { stdin } = limit(20);
+  await repo.mesh.request("POST", "/v1/apply", { documents: [JSON.parse(stdin)] });
+  let polls = 0;
+  const wait = async () => {
+    if (++polls === 3) await repo.admin("rollout stage abort");
+  };
+  const result = await repo.admin("apply -f -", {
+    ...limit(1_000),
+    user: { wait, type: async () => "" },
+  });
+  expect(result).toMatchObject({
+    exitCode: 0,
+    err: expect.stringContaining("waiting for another"),
+  });
+  expect(polls).toBe(3);
+});

@@ -1,30 +1,36 @@
 // Starts a staged change in its turn, and describes its progress and result.
 
-import { EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
+import { EXIT_ROLLED_BACK, hasEnded } from "#agent/api/operator/change-phases.ts";
 import { NOT_VERIFIED, type StagedView } from "#agent/api/staging/staged-change.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
-import { Refusal } from "#cli/client/server-client.ts";
+import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
 import { shortDuration } from "#cli/output/output.ts";
 import type { PendingKind } from "./follow-change.ts";
 
 const TURN_POLL_MS = 1_000;
 const TURN_WAIT_MS = 300_000;
 
-/** Repeats the request while another change is pending. */
-export async function inTurn<T>(terminal: Terminal, request: () => Promise<T>): Promise<T> {
-  for (let waitedMs = 0; ; waitedMs += TURN_POLL_MS) {
+/** Repeats the request while another change is pending. Each one makes the server query all agents. */
+export async function inTurn<T>(
+  terminal: Terminal,
+  client: ServerClient,
+  request: () => Promise<T>,
+): Promise<T> {
+  const untilMs = terminal.nowMs() + TURN_WAIT_MS;
+  for (let isFirst = true; ; isFirst = false) {
     try {
       return await request();
     } catch (error) {
       const isBusy = error instanceof Refusal && error.code === "change_pending";
-      if (!isBusy || waitedMs >= TURN_WAIT_MS) throw error;
-      if (waitedMs === 0)
+      if (!isBusy || terminal.nowMs() >= untilMs) throw error;
+      if (isFirst)
         terminal.err(
           "waiting for another pending change: see `meshctl rollout stage status`, or use --now",
         );
     }
-    await terminal.sleep(TURN_POLL_MS);
+    do await terminal.sleep(TURN_POLL_MS);
+    while (terminal.nowMs() < untilMs && !(await STAGED_CHANGES.list(client)).every(hasEnded));
   }
 }
 
