@@ -303,7 +303,7 @@ test("a service's last instance gets no traffic in maintenance mode, or once it 
 test("a deleted service is removed from Consul, and so are the leftovers of an earlier server", async () => {
   const stray = { Node: "ironmesh-gone", Address: "10.0.0.99", NodeMeta: { ironmesh: "1" } };
   await consul.request("PUT", "/v1/catalog/register", stray);
-  const path = "/v1/resources/ironmesh.dev%2Fv1/Workload/default/pay-v1";
+  const path = "/v1/resources/ironmesh.dev%2Fv1/Workload/default/pay-v1?now=1";
   expect((await operate("DELETE", path)).status).toBe(200);
   await until("pay gone", async () =>
     (await inConsul("pay")).every(({ Node }) => Node.Node !== "ironmesh-vm-1") ? true : undefined,
