@@ -134,10 +134,11 @@ test("an upgrade counts each call once, and the old process writes nothing", asy
   const successor = host.start();
   old.call(from("job"));
   old.call(from("late"));
+  expect(old.store.take()).toBeUndefined(); // the successor has these calls from the file
   old.store.handOver();
   await old.store.store();
   expect(host.writes).toBe(1);
-  successor.store.add(old.records.take() ?? recordOf());
+  successor.store.add(old.store.take() ?? recordOf());
   expect(await successor.callsOf("job")).toMatchObject([{ count: 2 }]);
   expect(await successor.callsOf("late")).toMatchObject([{ count: 1 }]);
 });

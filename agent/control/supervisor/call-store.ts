@@ -110,6 +110,11 @@ export class CallStore implements Subsystem {
     this.resume();
   }
 
+  /** The calls for an old process's next report. None before handOver(), or they would count twice. */
+  take(): CallRecord | undefined {
+    return this.#isOld ? this.#deps.records.take() : undefined;
+  }
+
   /** The shutdown calls store() once the connections have drained. */
   stop(): void {
     this.#task.stop();

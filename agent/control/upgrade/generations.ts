@@ -20,7 +20,7 @@ export interface GenerationsDeps
   extends Pick<LimitCountersDeps, "slots" | "callerSlots">,
     RuntimeDeps {
   readonly threads: DataThreads;
-  readonly callStore: Pick<CallStore, "add">;
+  readonly callStore: Pick<CallStore, "add" | "take">;
   /** Undefined while the agent starts. */
   control(): Control | undefined;
   build(): string;
@@ -76,7 +76,7 @@ export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): G
       cut: () => threads.cut(),
       redirectedCalls: () => threads.redirectedCalls(),
       series: () => threads.growingSeries,
-      takeCalls: () => threads.records.take(),
+      takeCalls: () => deps.callStore.take(),
       facts: () => ({ build: deps.build(), residentBytes: process.memoryUsage.rss() }),
     },
   );
