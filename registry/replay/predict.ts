@@ -71,6 +71,8 @@ export async function predict(
     const lostPod = lostPodOutcome(connection, ...facts);
     const exportOutcome = exports.of(host, connection, { before, after });
     const edge = sums.of(connection);
+    // The workload's other hosts receive the calls if it leaves this one.
+    const counted = connection.side === "inbound" && later.workload === "" ? connection : later;
     const accessOf = (request: RequestAttributes, next: RequestAttributes): Outcome => {
       const decided = lostPod ?? after.access(later, next);
       return alwaysFails(decided) ? decided : (exportOutcome?.(request) ?? decided);
@@ -92,7 +94,7 @@ export async function predict(
       if (!keepsPaths) routeOf(request); // otherwise every route's settings would count as new
       const old = callSettings(before, connection, request);
       const now = callSettings(after, later, request);
-      settings.add(host, later, call, (now.services.length > 0 ? now : old).services, [
+      settings.add(host, counted, call, (now.services.length > 0 ? now : old).services, [
         ...newSettings(old, now),
         ...undecidedSettings(ofPolicies, "access", connection),
         ...undecidedSettings(ofRoutes, "route", connection),

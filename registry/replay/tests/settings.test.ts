@@ -166,6 +166,12 @@ test("another normalization of paths needs calls, but no confirmation", async ()
   expect([isStaged, unverifiable]).toEqual([true, []]);
 });
 
+test("calls to a workload's other hosts are the evidence if it leaves one", async () => {
+  const { prediction } = await plan(edited("Workload web", "hosts: [a]", "hosts: [c]"));
+  const access = prediction?.changed.find(({ title }) => title.startsWith("access"));
+  expect(access?.edges).toMatchObject([{ reporter: "destination", workload: "default/web" }]);
+});
+
 test("a prediction has the share of the changed calls, and none of the new values", async () => {
   const headers = "timeout: 5s, headers: {request: {set: {x-key: hunter2}}}";
   const { prediction } = await plan(edited("VirtualService web", "timeout: 5s", headers));
