@@ -21,7 +21,7 @@ export interface Prediction {
 }
 
 /**
- * What shows that new settings work:
+ * The evidence that a new setting needs:
  * - `none`: the same apps receive the calls in the same form, so the absence of harm is enough.
  * - `calls`: successful requests, new connections or new UDP flows that have the settings.
  * - `handshakes`: successful TLS handshakes at a gateway's port.
