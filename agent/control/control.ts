@@ -292,9 +292,9 @@ export class Control implements Subsystem {
         compile: loadCompiler,
         threadCompiler: new CompilerThreads({ log: deps.log, start: startCompilerThread }),
         steps: {
-          evaluate: async (step) => (await this.#steps.load()).evaluate(step),
-          // A version can become active after stop(). Its step then belongs to the next process.
-          update: (step) => this.#steps.value?.update(this.#isStopped ? undefined : step),
+          evaluate: async (steps) => (await this.#steps.load()).evaluate(steps),
+          // A version can become active after stop(). Its steps then belong to the next process.
+          update: (steps) => this.#steps.value?.update(this.#isStopped ? [] : steps),
         },
         onWritten: () => this.session.reportStorage(),
         onSnapshot: async (snapshot) => {

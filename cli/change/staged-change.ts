@@ -11,7 +11,7 @@ import type { PendingKind } from "./follow-change.ts";
 const TURN_POLL_MS = 1_000;
 const TURN_WAIT_MS = 300_000;
 
-/** Repeats the request while another change is pending. Each one makes the server query all agents. */
+/** Repeats the request when a pending change ends, because each one makes the server query all agents. */
 export async function inTurn<T>(
   terminal: Terminal,
   client: ServerClient,
@@ -29,10 +29,18 @@ export async function inTurn<T>(
           "waiting for another pending change: see `meshctl rollout stage status`, or use --now",
         );
     }
+    const awaited = await runningIds(client);
     do await terminal.sleep(TURN_POLL_MS);
-    while (terminal.nowMs() < untilMs && !(await STAGED_CHANGES.list(client)).every(hasEnded));
+    while (
+      terminal.nowMs() < untilMs &&
+      awaited.size > 0 &&
+      awaited.isSubsetOf(await runningIds(client))
+    );
   }
 }
+
+const runningIds = async (client: ServerClient): Promise<ReadonlySet<string>> =>
+  new Set((await STAGED_CHANGES.list(client)).flatMap((view) => (hasEnded(view) ? [] : view.id)));
 
 export const STAGED_CHANGES: PendingKind<StagedView> = {
   noun: "staged change",

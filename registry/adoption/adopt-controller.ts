@@ -23,6 +23,7 @@ import type { Mesh } from "#registry/changes/mesh.ts";
 import { versionSkewProblems } from "#registry/changes/version-skew.ts";
 import { storedAs } from "#registry/model/edits.ts";
 import { undeclaredServices } from "#registry/model/undeclared-services.ts";
+import { pendingOf } from "#registry/pending/current.ts";
 import { NO_CHANGE, type StepChange } from "#registry/pending/pending-change.ts";
 import type { PendingChanges, StepRefusal } from "#registry/pending/pending-changes.ts";
 import type { Hub } from "#registry/push/hub.ts";
@@ -213,6 +214,7 @@ export class AdoptController {
 
   #refuseStart(state: MeshState, host: string): string | undefined {
     if (!state.hosts.some(({ name }) => name === host)) return `no host ${host} has joined`;
-    return this.#deps.pending.refuseStart(state);
+    const [pending] = pendingOf(state);
+    return pending && this.#deps.pending.busyMessage(pending);
   }
 }

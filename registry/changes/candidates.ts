@@ -20,7 +20,11 @@ import { type Publication, UnitBuilder } from "#registry/model/units.ts";
 import { pendingOf } from "#registry/pending/current.ts";
 import { needsPending } from "#registry/pending/other-changes.ts";
 import { Overlay } from "#registry/pending/overlay.ts";
-import { withOverlay } from "#registry/pending/pending-change.ts";
+import {
+  combinationsOf,
+  type PendingChange,
+  withOverlay,
+} from "#registry/pending/pending-change.ts";
 import { withRows } from "#registry/store/sorted-rows.ts";
 import type { Allocation, MeshState } from "#registry/store/store.ts";
 import type { Candidate } from "./compile-hosts.ts";
@@ -39,7 +43,8 @@ export class Candidates {
   readonly #settings: MeshSettings;
   readonly #deps: CandidatesDeps;
   readonly #units: UnitBuilder;
-  readonly #catalogs = { stored: new CatalogCache(), pending: new CatalogCache() };
+  /** One for each combination of pending changes. */
+  readonly #catalogs: CatalogCache[] = [];
   /**
    * The last candidate's derived documents (those that differ from the stored ones), by refOf().
    */
@@ -82,17 +87,30 @@ export class Candidates {
 
   /** Builds a candidate. An error names the conflicting resources. */
   make(stored: MeshState): Result<Candidate, readonly Problem[]> {
-    const change = pendingOf(stored);
-    if (change === undefined) return this.#build(stored);
-    const { putHosts } = change.end("rolled_back", [], 0);
-    const hosts = withRows(stored.hosts, ({ name }) => name, putHosts, []);
-    const without = this.#build({ ...stored, hosts });
-    if (!without.ok) return err([needsPending(change), ...without.error]);
-    // A service has the same virtual IP with and without the change.
-    const reserved = without.value.catalog.reservationsChanged;
-    const allocations = withAllocations(stored.allocations, reserved);
-    const overlay = new Overlay(change, without.value.publication);
-    const made = this.#build({ ...withOverlay(stored, change), allocations }, overlay);
+    const changes = pendingOf(stored);
+    this.#catalogs.length = 2 ** changes.length;
+    if (changes.length === 0) return this.#build(stored, 0);
+    const combinations: (readonly PendingChange[])[] = combinationsOf(changes);
+    const partial: Publication[] = [];
+    let reserved: readonly Allocation[] = [];
+    // A service has the same virtual IP with and without each change.
+    const buildWith = (applied: readonly PendingChange[], overlay?: Overlay<Publication>) => {
+      const allocations = withAllocations(stored.allocations, reserved);
+      const state = { ...stateWith(stored, changes, applied), allocations };
+      return this.#build(state, combinations.indexOf(applied), overlay);
+    };
+    const all = combinations.at(-1) ?? changes;
+    for (const applied of combinations.slice(0, -1)) {
+      const built = buildWith(applied);
+      if (!built.ok) {
+        const complete = buildWith(all);
+        const missing = changes.filter((change) => !applied.includes(change));
+        return complete.ok ? err([...missing.map(needsPending), ...built.error]) : complete;
+      }
+      partial.push(built.value.publication);
+      reserved = withAllocations(reserved, built.value.catalog.reservationsChanged);
+    }
+    const made = buildWith(all, new Overlay(changes, partial));
     if (!made.ok) return made;
     const { catalog } = made.value;
     const reservationsChanged = withAllocations(reserved, catalog.reservationsChanged);
@@ -110,10 +128,15 @@ export class Candidates {
     return ok({ ...final.value, catalog: { ...final.value.catalog, reservationsChanged } });
   }
 
-  #build(stored: MeshState, overlay?: Overlay<Publication>): Result<Candidate, readonly Problem[]> {
+  #build(
+    stored: MeshState,
+    combination: number,
+    overlay?: Overlay<Publication>,
+  ): Result<Candidate, readonly Problem[]> {
     const { state: fresh, unready, report } = withAllWorkloads(stored);
     const state = this.#withKnownDocuments(fresh, stored);
-    const catalog = this.#catalogs[overlay ? "pending" : "stored"].build({
+    this.#catalogs[combination] ??= new CatalogCache();
+    const catalog = this.#catalogs[combination].build({
       resources: state.resources.map(({ document }) => document),
       hosts: state.hosts,
       reservations: state.allocations,
@@ -155,6 +178,19 @@ export class Candidates {
     this.#derived = derived;
     return { ...state, resources };
   }
+}
+
+/** The state if `applied` are committed, and the other changes are undone. */
+function stateWith(
+  stored: MeshState,
+  changes: readonly PendingChange[],
+  applied: readonly PendingChange[],
+): MeshState {
+  const putHosts = changes.flatMap((change) =>
+    applied.includes(change) ? [] : change.end("rolled_back", [], 0).putHosts,
+  );
+  const hosts = withRows(stored.hosts, ({ name }) => name, putHosts, []);
+  return withOverlay({ ...stored, hosts }, applied);
 }
 
 function withAllocations(

@@ -88,7 +88,7 @@ export class Publication {
   /** All joined hosts. */
   readonly hosts: readonly HostRecord[];
   readonly networks: HostNetworks;
-  /** Present while a change is pending. The units then include that change. */
+  /** Present while changes are pending. The units then include them all. */
   readonly overlay: Overlay<Publication> | undefined;
   readonly #units: readonly ScopedUnit[];
   readonly #namespacesOf: ReadonlyMap<string, ReadonlySet<string>>;
@@ -126,9 +126,9 @@ export class Publication {
     this.#forms = forms;
   }
 
-  /** This version without a pending change that no host runs yet. */
+  /** This version without the pending changes that no host runs yet. */
   get inEffect(): Publication {
-    return this.overlay?.change.record.phase === "preparing" ? this.overlay.stored : this;
+    return this.overlay?.withOnly(({ record }) => record.phase !== "preparing") ?? this;
   }
 
   get facts(): MeshIndex {
@@ -143,7 +143,7 @@ export class Publication {
   /** The secrets that the host's agent needs for the Gateways it serves. */
   secretsFor(host: string): readonly NeededSecret[] {
     this.#secrets ??= this.#secretsOf();
-    const own = this.overlay?.runsOn(host) === false ? [] : (this.#secrets.get(host) ?? []);
+    const own = this.overlay?.runningOn([host])?.secretsFor(host) ?? this.#secrets.get(host) ?? [];
     if (this.overlay === undefined) return own;
     // A host that reverts without a server needs the stored configuration's secrets too.
     const both = [...this.overlay.stored.secretsFor(host), ...own];

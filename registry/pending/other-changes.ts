@@ -1,12 +1,12 @@
-// The rules for a change that arrives while another one is pending. An urgent one never waits: it
-// undoes the pending change if the two conflict. Each must stay valid whether that one is promoted or undone.
+// The rules for a change that arrives while others are pending. An urgent one never waits: it undoes
+// a pending change if the two conflict. Each must stay valid whether the others are promoted or undone.
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { type DeletionRequest, planDeletions } from "#registry/changes/review/deletions.ts";
 import { type EditCheck, editsOf, refusedEdits } from "#registry/model/edits.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import { pendingOf } from "./current.ts";
-import { type PendingChange, type StepChange, withOverlay } from "./pending-change.ts";
+import { NO_CHANGE, type PendingChange, type StepChange, withOverlay } from "./pending-change.ts";
 
 export interface OtherChange {
   readonly change: StepChange;
@@ -19,32 +19,38 @@ export interface OtherChange {
   readonly waitsForPending?: boolean | undefined;
 }
 
-/** The pending change, unless `change` writes its record. */
-export function pendingBeside(state: MeshState, change: StepChange): PendingChange | undefined {
-  const pending = pendingOf(state);
-  return recordIn(change, pending) ? undefined : pending;
-}
+/** The pending changes whose records `change` does not write. */
+export const pendingBeside = (state: MeshState, change: StepChange): PendingChange[] =>
+  pendingOf(state).filter((pending) => recordIn(change, pending) === undefined);
 
-/** The undo of the pending change alone, if `change` contains it. */
+/** The undos of pending changes that `change` contains, without the rest of it. */
 export function undoIn(state: MeshState, change: StepChange): StepChange | undefined {
-  const pending = pendingOf(state);
-  return recordIn(change, pending)?.phase === "rolled_back"
-    ? pending?.end("rolled_back", [], 0)
-    : undefined;
+  const undos = pendingOf(state)
+    .filter((pending) => recordIn(change, pending)?.phase === "rolled_back")
+    .map((pending) => pending.end("rolled_back", [], 0));
+  return undos.length === 0 ? undefined : undos.reduce(withRecords, NO_CHANGE);
 }
 
-const recordIn = ({ putStaged = [], putHosts }: StepChange, pending: PendingChange | undefined) =>
-  [...putStaged, ...putHosts.map(({ step }) => step)].find((one) => one?.id === pending?.record.id);
+const recordIn = ({ putStaged = [], putHosts }: StepChange, { record }: PendingChange) =>
+  [...putStaged, ...putHosts.map(({ step }) => step)].find((one) => one?.id === record.id);
 
-/** The resources that the request would delete after the pending change's commit. */
+const withRecords = <T extends StepChange>(change: T, undo: StepChange): T => ({
+  ...change,
+  putStaged: [...(change.putStaged ?? []), ...(undo.putStaged ?? [])],
+  putHosts: [...change.putHosts, ...undo.putHosts],
+  actions: [...change.actions, ...undo.actions],
+});
+
+/** The resources that the request would delete after the commit of the pending changes. */
 export function deletedWithPending(
   request: DeletionRequest,
   documents: readonly ResourceDocument[],
   state: MeshState,
 ): readonly ResourceDocument[] {
   const pending = pendingOf(state);
-  const planned = pending && planDeletions(request, documents, withOverlay(state, pending));
-  return planned?.ok ? planned.value.deleted : [];
+  if (pending.length === 0) return [];
+  const planned = planDeletions(request, documents, withOverlay(state, pending));
+  return planned.ok ? planned.value.deleted : [];
 }
 
 /** Adds the undo of the pending change to the same transaction. */
@@ -59,12 +65,7 @@ export function withUndo<T extends OtherChange>(
   const reason = `this change ${other.waitsForPending ? "waits for" : "undoes"} ${pending.title}`;
   return {
     ...other,
-    change: {
-      ...undo,
-      ...change,
-      putHosts: [...change.putHosts, ...undo.putHosts],
-      actions: [...change.actions, ...undo.actions],
-    },
+    change: withRecords(change, undo),
     problems: [...problems, { path: "", reason, severity: "warning" }],
   };
 }
@@ -72,10 +73,10 @@ export function withUndo<T extends OtherChange>(
 /** Two changes may each be within a role, and exceed it together. */
 export function refusedWithPending(
   state: MeshState,
-  pending: PendingChange,
   { change, check }: OtherChange,
 ): readonly Problem[] {
-  if (check === undefined) return [];
+  const pending = pendingBeside(state, change);
+  if (check === undefined || pending.length === 0) return [];
   const overlaid = withOverlay(state, pending);
   return refusedEdits(check, editsOf(overlaid, change.put, change.remove), overlaid);
 }

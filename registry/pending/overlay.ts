@@ -1,4 +1,4 @@
-// Builds each host's config units while a change is pending. A host that runs the change also
+// Builds each host's config units while changes are pending. A host that runs some of them also
 // receives the difference to the stored configuration, so that it can revert without a server.
 import { canonicalJson } from "#agent/api/resource.ts";
 import { type ConfigUnit, FALLBACK_PREFIX, type UnitBody } from "#agent/api/session/session.ts";
@@ -8,28 +8,40 @@ import { hashesOf } from "#registry/model/unit-packs.ts";
 import type { PendingChange } from "./pending-change.ts";
 
 export class Overlay<Stored extends { viewFor(host: string): HostView }> {
-  readonly change: PendingChange;
-  /** The same version without the change. */
+  readonly changes: readonly PendingChange[];
+  /** The same version without the changes. */
   readonly stored: Stored;
+  readonly #partial: readonly Stored[];
   /** Hosts with the same difference share a segment, which is then compressed once. */
   readonly #segments = new Map<string, Segment>();
 
-  constructor(change: PendingChange, stored: Stored) {
-    this.change = change;
-    this.stored = stored;
+  /** `partial`: the version with each of combinationsOf(changes), except the last. */
+  constructor(changes: readonly PendingChange[], partial: readonly Stored[]) {
+    this.changes = changes;
+    this.stored = partial[0] as Stored;
+    this.#partial = partial;
   }
 
-  runsOn(host: string): boolean {
-    return this.change.unitFor(host).phase !== "preparing";
+  /** The version with only the selected changes. Undefined if all are selected. */
+  withOnly(isSelected: (change: PendingChange) => boolean): Stored | undefined {
+    const bits = this.changes.map((change, at) => (isSelected(change) ? 1 << at : 0));
+    return this.#partial[bits.reduce((a, b) => a + b, 0)];
   }
 
-  /** `changed` is the host's view with the change. */
-  viewFor(host: string, changed: HostView): HostView {
-    const stored = this.stored.viewFor(host);
-    const view = this.runsOn(host) ? changed : stored;
+  /** The version with only the changes that all these hosts run. Undefined if they run all. */
+  runningOn(hosts: readonly string[]): Stored | undefined {
+    return this.withOnly((change) =>
+      hosts.every((host) => change.unitFor(host).phase !== "preparing"),
+    );
+  }
+
+  /** `complete` is the host's view with all changes. */
+  viewFor(host: string, complete: HostView): HostView {
+    const [stored, running] = [this.stored.viewFor(host), this.runningOn([host])];
+    const view = running === this.stored ? stored : (running?.viewFor(host) ?? complete);
     const [added, replaced] = [onlyIn(view, stored), onlyIn(stored, view)];
-    const step = this.change.unitFor(host);
-    const body = canonicalJson({ is: "step", step, units: hashesOf(added) } satisfies UnitBody);
+    const steps = this.changes.map((change) => change.unitFor(host));
+    const body = canonicalJson({ is: "step", steps, units: hashesOf(added) } satisfies UnitBody);
     const key = `${body}${hashesOf(replaced)}`;
     const fallbacks = () => replaced.map((unit) => `${FALLBACK_PREFIX}${unit.body}}`);
     const segment =

@@ -31,7 +31,7 @@ export interface StepChange extends TableChanges<"staged"> {
 
 export const NO_CHANGE: StepChange = { put: [], remove: [], putHosts: [], actions: [] };
 
-/** The parts that differ between the two kinds. A mesh has at most one pending change. */
+/** The parts that differ between the two kinds. */
 export interface PendingChange {
   readonly record: PendingRecord;
   /** For messages, such as "the pending step of `meshctl adopt --apply`". */
@@ -49,11 +49,22 @@ export interface PendingChange {
   end(phase: FinalPhase, notes: readonly string[], nowMs: number): StepChange;
 }
 
-/** The state as it will be if the change is committed. */
-export function withOverlay(state: MeshState, pending: PendingChange | undefined): MeshState {
-  if (pending === undefined) return state;
-  const { put, remove, version } = pending.record;
-  const rows = put.map((document) => ({ document, revision: version }));
+/**
+ * Each subset of the changes, because any of them may be committed or undone. A subset's index has a
+ * bit for each of its changes, so the first is empty and the last is complete.
+ */
+export const combinationsOf = (changes: readonly PendingChange[]): PendingChange[][] =>
+  Array.from({ length: 2 ** changes.length }, (_, bits) =>
+    changes.filter((_, at) => (bits >> at) & 1),
+  );
+
+/** The state as it will be if the changes are committed. */
+export function withOverlay(state: MeshState, changes: readonly PendingChange[]): MeshState {
+  if (changes.length === 0) return state;
+  const rows = changes.flatMap(({ record: { put, version } }) =>
+    put.map((document) => ({ document, revision: version })),
+  );
+  const remove = changes.flatMap(({ record }) => record.remove);
   const keyOfRow = ({ document }: StoredResource): string => keyText(keyOf(document));
   return { ...state, resources: withRows(state.resources, keyOfRow, rows, remove.map(keyText)) };
 }

@@ -35,7 +35,7 @@ export class PendingChanges {
   /** Construct it after Mesh.open(). */
   constructor(deps: PendingDeps) {
     this.#deps = deps;
-    this.#time = new PendingClock(deps.clock, this.published);
+    this.#time = new PendingClock(deps.clock, this.#published);
     this.#task = new PeriodicTask({ everyMs: CHECK_MS }, deps, () => this.#poll()).start();
   }
 
@@ -43,29 +43,28 @@ export class PendingChanges {
     this.#task.stop();
   }
 
-  get published(): PendingChange | undefined {
-    return this.#deps.hub.latest?.overlay?.change;
+  get #published(): readonly PendingChange[] {
+    return this.#deps.hub.latest?.overlay?.changes ?? [];
   }
 
   /** Time until the undo of that change. 0 if it is overdue or has ended. */
   leftMs(state: MeshState, id: string): number {
-    const pending = pendingOf(state);
-    return pending?.record.id === id ? this.#time.leftMs(pending) : 0;
+    const pending = withId(pendingOf(state), id);
+    return pending ? this.#time.leftMs(pending) : 0;
   }
 
   /** Every agent that runs the change sends this query once, so it is served from memory. */
   timeOf(id: string): StepReportResponse {
-    const pending = this.published;
-    if (pending?.record.id !== id) return { phase: "rolled_back", mayProceed: false };
+    const pending = withId(this.#published, id);
+    if (pending === undefined) return { phase: "rolled_back", mayProceed: false };
     const { phase } = pending.record;
     const leftMs = phase === "preparing" ? undefined : this.#time.leftMs(pending);
     return { phase, mayProceed: false, leftMs };
   }
 
-  /** The reason why no change can start now, if any. */
-  refuseStart(state: MeshState): string | undefined {
-    const pending = pendingOf(state);
-    return pending?.busyMessage(Math.ceil(this.#time.leftMs(pending) / 1_000));
+  /** The reason why a change must wait for `pending`, with the next action. */
+  busyMessage(pending: PendingChange): string {
+    return pending.busyMessage(Math.ceil(this.#time.leftMs(pending) / 1_000));
   }
 
   /**
@@ -81,8 +80,8 @@ export class PendingChanges {
     const { mesh, clock } = this.#deps;
     let refusal: string | undefined;
     const done = await mesh.change({ ...author, isDryRun: false }, async (state) => {
-      const pending = pendingOf(state);
-      const notes = pending?.record.id === id ? await this.#undoNotes(pending) : undefined;
+      const pending = withId(pendingOf(state), id);
+      const notes = pending && (await this.#undoNotes(pending));
       const change =
         pending && notes ? pending.end("rolled_back", notes, clock.wallMs()) : compute(state);
       refusal = typeof change === "string" ? change : undefined;
@@ -103,18 +102,19 @@ export class PendingChanges {
   }
 
   #poll(): void {
-    const pending = this.published;
-    if (pending === undefined) return;
-    if (this.#time.leftMs(pending) > 0) this.onCheck?.();
-    if (!this.#isChecking) void this.#check(pending);
+    const published = this.#published;
+    if (published.some((pending) => this.#time.leftMs(pending) > 0)) this.onCheck?.();
+    if (published.length > 0 && !this.#isChecking) void this.#check(published);
   }
 
-  async #check(pending: PendingChange): Promise<void> {
+  async #check(published: readonly PendingChange[]): Promise<void> {
     this.#isChecking = true;
-    const reason = await this.#undoIfDue(pending).catch(String);
+    for (const pending of published) {
+      const reason = await this.#undoIfDue(pending).catch(String);
+      if (reason !== undefined)
+        this.#deps.log.error("failed to check or roll back a pending change; retrying", { reason });
+    }
     this.#isChecking = false;
-    if (reason !== undefined)
-      this.#deps.log.error("failed to check or roll back a pending change; retrying", { reason });
   }
 
   /** Resolves to the reason for a failure. */
@@ -124,3 +124,6 @@ export class PendingChanges {
     return done.ok ? undefined : done.error.message;
   }
 }
+
+const withId = (changes: readonly PendingChange[], id: string): PendingChange | undefined =>
+  changes.find(({ record }) => record.id === id);

@@ -1,25 +1,26 @@
-// Tracks a pending change's remaining time on the monotonic clock. The stored deadline is
+// Tracks each pending change's remaining time on the monotonic clock. The stored deadline is
 // wall-clock time, which may jump or differ between servers. So it is fully trusted only for a change
 // that was already pending at startup.
+import { PENDING_MAX } from "#agent/api/staging/staged-change.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { PendingChange } from "./pending-change.ts";
 
 /** A running server sees a new deadline within this time. */
 const SEES_WITHIN_MS = 1_000;
 /**
- * Retains the deadlines of both phases of the pending change, so that a reader with older state
- * cannot evict the newer one.
+ * Retains the deadlines of both phases of each pending change, so that a reader with older state
+ * cannot evict a newer one.
  */
-const DEADLINES_MAX = 4;
+const DEADLINES_MAX = 4 * PENDING_MAX;
 
 export class PendingClock {
   readonly #clock: Clock;
   readonly #dueAtMs = new Map<string, number>();
 
-  /** `found`: the change that was pending when the server started. */
-  constructor(clock: Clock, found: PendingChange | undefined) {
+  /** `found`: the changes that were pending when the server started. */
+  constructor(clock: Clock, found: readonly PendingChange[]) {
     this.#clock = clock;
-    if (found !== undefined) this.#startCountdown(found, Number.POSITIVE_INFINITY);
+    for (const change of found) this.#startCountdown(change, Number.POSITIVE_INFINITY);
   }
 
   /**
@@ -27,8 +28,11 @@ export class PendingClock {
    * countdown.
    */
   leftMs(change: PendingChange): number {
-    const dueAtMs =
-      this.#dueAtMs.get(keyOf(change)) ?? this.#startCountdown(change, SEES_WITHIN_MS);
+    const key = keyOf(change);
+    const dueAtMs = this.#dueAtMs.get(key) ?? this.#startCountdown(change, SEES_WITHIN_MS);
+    // A long change outlasts many others, so the least recently read deadline is evicted.
+    this.#dueAtMs.delete(key);
+    this.#dueAtMs.set(key, dueAtMs);
     return Math.max(0, dueAtMs - this.#clock.nowMs());
   }
 

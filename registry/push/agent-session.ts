@@ -352,8 +352,8 @@ export class AgentSession {
     // An agent that has the newest version needs no push, so a server restart causes no push storm.
     const isNewest = epoch === this.#ran.epoch && version === this.#ran.version;
     // But a new process joins a staged change only at a push, because its stored stage may be over.
-    const unit = overlay?.change.unitFor(this.host);
-    return this.#hasInvalidReceipt || !isNewest || (unit !== undefined && "stage" in unit);
+    const isStaging = overlay?.changes.some((change) => "stage" in change.unitFor(this.host));
+    return this.#hasInvalidReceipt || !isNewest || isStaging === true;
   }
 
   offerRevocations(): void {

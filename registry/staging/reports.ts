@@ -1,4 +1,4 @@
-// Holds the latest report of each of this server's agents about the staged change, and gathers those
+// Holds the latest report of each of this server's agents about each staged change, and gathers those
 // of the other servers. Reports are totals, so nothing needs to be stored.
 import * as z from "zod";
 import { type StageReport, stageReport } from "#agent/api/messages/stage-report.ts";
@@ -24,12 +24,17 @@ export interface ReportsDeps {
   readonly others: Pick<OtherServers, "query">;
 }
 
+/** By host. */
+interface Received {
+  readonly reports: Map<string, StageReport>;
+  /** Includes the hosts whose reports were not retained. */
+  readonly senders: Set<string>;
+}
+
 export class StageReports {
   readonly #deps: ReportsDeps;
-  readonly #reports = new Map<string, StageReport>();
-  /** Includes the hosts whose reports were not retained. */
-  readonly #senders = new Set<string>();
-  #id = "";
+  /** By the id of the change. */
+  readonly #received = new Map<string, Received>();
 
   constructor(deps: ReportsDeps) {
     this.#deps = deps;
@@ -39,27 +44,28 @@ export class StageReports {
   add(host: string, report: StageReport): void {
     const unit = this.#unitFor(host, report.id);
     if (unit === undefined) return;
-    if (this.#id !== unit.id) for (const old of [this.#reports, this.#senders]) old.clear();
-    this.#id = unit.id;
-    this.#senders.add(host);
-    if (unit.stage === "baseline" && !this.#reports.has(host)) {
-      const alike = [...this.#reports.values()].filter(
+    for (const id of this.#received.keys()) if (!this.#change(id)) this.#received.delete(id);
+    const { reports, senders } = this.#received.get(unit.id) ?? {
+      reports: new Map(),
+      senders: new Set(),
+    };
+    this.#received.set(unit.id, { reports, senders });
+    senders.add(host);
+    if (unit.stage === "baseline" && !reports.has(host)) {
+      const alike = [...reports.values()].filter(
         ({ edges }) => edges[0]?.reporter === report.edges[0]?.reporter,
       );
       if (alike.length >= BASELINES_MAX) return;
     }
-    this.#reports.set(host, report);
+    reports.set(host, report);
   }
 
   /** The reports of this server's agents. An empty one shows that a connected host's is still due. */
   here(id: string): HostReport[] {
-    const wanted = [...this.#reports].filter(
-      ([host]) => id === this.#id && this.#unitFor(host, id),
-    );
+    const { reports = [], senders } = this.#received.get(id) ?? {};
+    const wanted = [...reports].filter(([host]) => this.#unitFor(host, id));
     const due = this.#deps.hub.connectedHosts.find(
-      (host) =>
-        !(id === this.#id && this.#senders.has(host)) &&
-        this.#unitFor(host, id)?.stage === "baseline",
+      (host) => !senders?.has(host) && this.#unitFor(host, id)?.stage === "baseline",
     );
     if (due !== undefined) wanted.unshift([due, { type: "stage", id, overMs: {}, edges: [] }]);
     return fitting(
@@ -86,7 +92,11 @@ export class StageReports {
 
   /** Undefined: the host need not report on that change. */
   #unitFor(host: string, id: string) {
-    const unit = this.#deps.hub.latest?.overlay?.change.unitFor(host);
-    return unit?.id === id && "stage" in unit && unit.scope !== undefined ? unit : undefined;
+    const unit = this.#change(id)?.unitFor(host);
+    return unit && "stage" in unit && unit.scope !== undefined ? unit : undefined;
+  }
+
+  #change(id: string) {
+    return this.#deps.hub.latest?.overlay?.changes.find(({ record }) => record.id === id);
   }
 }

@@ -33,8 +33,8 @@ type Transition = (state: MeshState) => StepChange;
 export class StageController {
   readonly reports: StageReports;
   readonly #deps: StageControllerDeps;
-  /** When this server first saw the current stage, on the monotonic clock. */
-  #seen = { phaseVersion: -1, atMs: 0 };
+  /** When this server first saw each current stage, on the monotonic clock, by its `phaseVersion`. */
+  #seenAtMs: ReadonlyMap<number, number> = new Map();
   #isChecking = false;
 
   constructor(deps: StageControllerDeps) {
@@ -72,30 +72,39 @@ export class StageController {
   async #check(): Promise<void> {
     if (this.#isChecking) return;
     this.#isChecking = true;
-    const failure = await this.#advance().catch(String);
+    const failures = await this.#advanceAll().catch((cause: unknown) => [String(cause)]);
     this.#isChecking = false;
-    if (failure !== undefined)
-      this.#deps.log.error("failed to advance a staged change; retrying", { reason: failure });
+    for (const reason of failures)
+      if (reason !== undefined)
+        this.#deps.log.error("failed to advance a staged change; retrying", { reason });
+  }
+
+  async #advanceAll(): Promise<(string | undefined)[]> {
+    const { store, clock } = this.#deps;
+    const state = await store.state();
+    const records = stagedIn(state);
+    this.#seenAtMs = new Map(
+      records.map(({ phaseVersion }) => [
+        phaseVersion,
+        this.#seenAtMs.get(phaseVersion) ?? clock.nowMs(),
+      ]),
+    );
+    return Promise.all(records.map((record) => this.#advance(record, state).catch(String)));
   }
 
   /** Resolves to the reason for a failure. */
-  async #advance(): Promise<string | undefined> {
-    const { store, clock, pending } = this.#deps;
-    const state = await store.state();
-    const record = stagedIn(state);
-    if (record === undefined) return undefined;
+  async #advance(record: StagedRecord, state: MeshState): Promise<string | undefined> {
+    const { clock, pending } = this.#deps;
     const { id, phaseVersion, by: user, isByWriter } = record;
-    if (this.#seen.phaseVersion !== phaseVersion)
-      this.#seen = { phaseVersion, atMs: clock.nowMs() };
     const reports = await this.reports.all(id);
-    const elapsedMs = clock.nowMs() - this.#seen.atMs;
+    const elapsedMs = clock.nowMs() - (this.#seenAtMs.get(phaseVersion) ?? clock.nowMs());
     const transition =
       record.phase === "preparing"
         ? this.#afterBaseline(record, reports, elapsedMs, state)
         : this.#afterStage(record, reports, elapsedMs);
     if (transition === undefined) return undefined;
     const done = await pending.commit({ user, isByWriter }, id, (now) =>
-      stagedIn(now)?.phaseVersion === phaseVersion ? transition(now) : NO_CHANGE,
+      stagedIn(now).some((one) => one.phaseVersion === phaseVersion) ? transition(now) : NO_CHANGE,
     );
     return done.ok ? undefined : (done.error.problems?.[0]?.reason ?? done.error.message);
   }

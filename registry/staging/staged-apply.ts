@@ -11,16 +11,16 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import type { ApplyRequest, Refusal, Stage } from "#registry/changes/plan/change.ts";
 import { editsOf } from "#registry/model/edits.ts";
-import { pendingOf } from "#registry/pending/current.ts";
 import type { PendingChanges } from "#registry/pending/pending-changes.ts";
 import type { MeshState, StagedRecord, Store } from "#registry/store/store.ts";
 import { checksOf, planStages } from "./checks.ts";
+import { blockingChange, type NewChange } from "./concurrency.ts";
 import type { StageController } from "./stage-controller.ts";
 import { newestFirst, startStaged } from "./staged-changes.ts";
 
-/** A pending change delays all other staged ones, so a writer's is short. */
+/** A pending change can delay others, so a writer's is short. */
 const WRITER_STAGE_MAX_MS = 15_000;
-/** A writer's next change waits this long, so that waiting operators get their turn. */
+/** A writer stages one change at a time, and then waits this long, so that waiting operators get their turn. */
 const WRITER_PAUSE_MS = 3_000;
 /** Each stage rewrites the record, and one config unit lists the hashes of all changed units. */
 const CHARS_MAX = 2_000_000;
@@ -72,12 +72,17 @@ export async function applyOrStage(
   const { isStaged, checked, unverifiable } = planStages(prediction ?? { changed: [] }, stageMs);
   const plan = { ...planned.value, isStaged, unverifiable };
   if (request.isDryRun) return ok(plan);
-  const busy = deps.pending.refuseStart(stored);
-  if (busy !== undefined && (isStaged || sharesNamespace(plan, stored, mesh.settings)))
-    return refusal("change_pending", busy);
+  const whyWait = (change: NewChange, state: MeshState): string | undefined => {
+    const blocking = blockingChange(change, state, mesh.settings.rootNamespace);
+    return blocking && deps.pending.busyMessage(blocking);
+  };
+  const busy = whyWait(plan, stored);
+  if (busy !== undefined) return refusal("change_pending", busy);
   const unconfirmed = trafficRisks(plan).filter((risk) => !confirmed.includes(risk));
-  if (unconfirmed.length > 0)
-    return refusal("unconfirmed", ...unverifiable, `add --confirm ${unconfirmed.join(",")}`);
+  if (unconfirmed.length > 0) {
+    const reasons = [...(prediction?.hasFailed ? prediction.gaps : []), ...unverifiable];
+    return refusal("unconfirmed", ...reasons, `add --confirm ${unconfirmed.join(",")}`);
+  }
   if (!isStaged) return mesh.apply(request);
 
   const id = crypto.randomUUID().slice(0, 8);
@@ -85,8 +90,6 @@ export async function applyOrStage(
     const [before, after] = [versions.before.publication, versions.after.publication];
     if (JSON.stringify(put).length > CHARS_MAX || after.differenceTo(before).length > UNITS_MAX)
       return refusal("invalid_resource", TOO_LARGE);
-    const reason = deps.pending.refuseStart(state) ?? pauseOf(state, by, clock.wallMs());
-    if (reason !== undefined) return refusal("change_pending", reason);
     const checks = checksOf({
       edits: editsOf(state, put, remove),
       before,
@@ -96,6 +99,9 @@ export async function applyOrStage(
       isConfirmed: confirmed.includes("broken-calls"),
       needsEvidence: !confirmed.includes("unverified"),
     });
+    const reason =
+      whyWait({ ...plan, scope: checks.scope }, state) ?? pauseOf(state, by, clock.wallMs());
+    if (reason !== undefined) return refusal("change_pending", reason);
     const start = { id, by, isByWriter, put, remove, stageMs, checks, sinceMs: clock.wallMs() };
     return ok(startStaged(state, { ...start, credential }));
   };
@@ -106,31 +112,10 @@ export async function applyOrStage(
 
 const TOO_LARGE = "the change is too large to stage: split it, or use --now";
 
-/**
- * A prediction assumes that the pending change will be promoted. Resources of other namespaces
- * rarely depend on that, so only they need not wait. Unchanged resources count, because the request
- * may repeat the stored form of a pending one.
- */
-function sharesNamespace(
-  { results }: ApplyResponse,
-  state: MeshState,
-  { rootNamespace }: Mesh["settings"],
-): boolean {
-  const { put = [], remove = [] } = pendingOf(state)?.record ?? {};
-  const pending = new Set([...put.map(({ metadata }) => metadata), ...remove].map(namespaceOf));
-  return results.some(({ ref, change }) => {
-    const namespace = ref.split("/")[2];
-    const isMeshWide = pending.has(rootNamespace) || namespace === rootNamespace;
-    return pending.has(namespace) || (isMeshWide && change !== "unchanged");
-  });
-}
-
-const namespaceOf = ({ namespace }: { readonly namespace?: string }) => namespace;
-
 function pauseOf(state: MeshState, user: string, nowMs: number): string | undefined {
-  const [last] = newestFirst(state);
-  const isRecent = Math.abs(nowMs - (last?.endedAtMs ?? 0)) < WRITER_PAUSE_MS;
-  return last?.isByWriter === true && last.by === user && isRecent
+  const last = newestFirst(state).find(({ by }) => by === user);
+  const isRecent = Math.abs(nowMs - (last?.endedAtMs ?? nowMs)) < WRITER_PAUSE_MS;
+  return last?.isByWriter === true && isRecent
     ? "a writer's staged changes pause briefly for other operators: try again"
     : undefined;
 }

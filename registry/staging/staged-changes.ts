@@ -23,8 +23,8 @@ const withinMsOf = ({ stageMs }: Timing): number => 4 * stageMs + RESTART_MS;
 export const deadlineMsOf = (timing: Timing): number =>
   undoAfterMs({ withinMs: withinMsOf(timing) });
 
-export const stagedIn = ({ staged = [] }: MeshState): StagedRecord | undefined =>
-  staged.find(({ phase }) => isPendingPhase(phase));
+export const stagedIn = ({ staged = [] }: MeshState): StagedRecord[] =>
+  staged.filter(({ phase }) => isPendingPhase(phase));
 
 export const newestFirst = ({ staged = [] }: MeshState): StagedRecord[] =>
   staged.toSorted((a, b) => b.version - a.version);
@@ -53,6 +53,7 @@ export function startStaged(state: MeshState, start: StagedStart): StepChange {
     putStaged: [record],
     removeStaged: newestFirst(state)
       .slice(RECORDS_MAX - 1)
+      .filter(({ phase }) => !isPendingPhase(phase))
       .map(({ id }) => id),
     // Hosts run these edits before any commit, so the audit log needs them now.
     actions: editLines(edits).map((line) => `stage ${record.id}: ${line}`),
@@ -73,7 +74,7 @@ export function pendingStage(state: MeshState, record: StagedRecord): PendingCha
     title: `the staged change ${id}`,
     deadlineMs: deadlineMsOf(record),
     busyMessage: (seconds) =>
-      `${by} is staging the change ${id}, with up to ${seconds} s left: wait, or run \`meshctl rollout stage abort\``,
+      `${by} is staging the change ${id}, with up to ${seconds} s left: wait, or run \`meshctl rollout stage abort ${id}\``,
     overdueNotes: () => [
       "the deadline passed, because servers or agents were unavailable: check `meshctl status`",
     ],

@@ -87,9 +87,13 @@ export type UnitBody =
   /** The drains of this host; see drain.ts. */
   | { readonly is: "drain"; readonly drained: readonly string[] }
   | { readonly is: "tasks"; readonly taskHost: TaskHost }
-  /** While a change is pending. `units` holds the hashes of the units that it adds on this host. */
-  | { readonly is: "step"; readonly step: PendingUnit; readonly units: readonly string[] }
-  /** A unit that the pending change replaces or removes. It has no effect until an undo. */
+  /** While changes are pending. `units` holds the hashes of the units that they add on this host. */
+  | {
+      readonly is: "step";
+      readonly steps: readonly PendingUnit[];
+      readonly units: readonly string[];
+    }
+  /** A unit that a pending change replaces or removes. It has no effect until an undo. */
   | { readonly is: "fallback"; readonly unit: UnitBody };
 
 /** Bodies are canonical JSON, so these prefixes identify a unit without parsing it. */

@@ -10,6 +10,8 @@ import type { PendingStep } from "#agent/api/session/adoption.ts";
 export const STAGE_DEFAULT_MS = 4_000;
 export const STAGE_MIN_MS = 2_000;
 export const STAGE_MAX_MS = 600_000;
+/** Changes that may be pending at once. Servers build the configuration for each combination of them. */
+export const PENDING_MAX = 3;
 export const STAGE_RANGE = "must be from 2s to 10m";
 export const isStageDuration = (ms: number): boolean => ms >= STAGE_MIN_MS && ms <= STAGE_MAX_MS;
 

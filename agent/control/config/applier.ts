@@ -11,6 +11,7 @@ import {
   type Manifest,
   type SignedManifest,
   STEP_PREFIX,
+  type UnitBody,
 } from "#agent/api/session/session.ts";
 import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
@@ -75,9 +76,11 @@ export interface ConfigApplierDeps extends VersionWriterDeps {
 
 export interface StepGate {
   /** `pending` means that the version runs, but is not written to disk until persist(). */
-  evaluate(step: PendingUnit): Promise<"settled" | "pending" | { readonly refusal: string }>;
+  evaluate(
+    steps: readonly PendingUnit[],
+  ): Promise<"settled" | "pending" | { readonly refusal: string }>;
   /** Called when a version from the server is served. */
-  update(step: PendingUnit | undefined): void;
+  update(steps: readonly PendingUnit[]): void;
 }
 
 /** Compiles with a lazily loaded compiler, which keeps it and its dependencies out of startup. */
@@ -283,15 +286,15 @@ export class ConfigApplier {
     const change = this.#changeTo(manifest, (hash) => arrived.get(hash) ?? this.unit(hash));
     if (!change.ok) return change;
     const { steps } = this.#deps;
-    const step = stepIn(change.value);
-    const verdict = step === undefined ? "settled" : await steps?.evaluate(step);
+    const pending = stepsIn(change.value);
+    const verdict = pending.length === 0 ? "settled" : await steps?.evaluate(pending);
     if (typeof verdict !== "string")
       return err({
         is: "refused",
         reasons: [verdict?.refusal ?? "this process cannot run pending changes"],
       });
     const accepted = await this.#run(change.value, signed, verdict === "pending");
-    if (accepted.ok) steps?.update(step);
+    if (accepted.ok) steps?.update(pending);
     if (accepted.ok && verdict === "pending") await this.#storeWithout(manifest);
     return accepted;
   }
@@ -430,9 +433,9 @@ export const reasonsOf = (rejection: VersionRejection): readonly string[] =>
     ? rejection.reasons
     : [`${rejection.count} units of the version are missing`];
 
-function stepIn({ added, removed, running }: VersionChange): PendingUnit | undefined {
+function stepsIn({ added, removed, running }: VersionChange): readonly PendingUnit[] {
   const unit = [...added, ...(running?.cache.core.values() ?? [])].find(
     ({ hash, body }) => body.startsWith(STEP_PREFIX) && !removed.includes(hash),
   );
-  return unit && (JSON.parse(unit.body) as { readonly step: PendingUnit }).step;
+  return unit ? (JSON.parse(unit.body) as Extract<UnitBody, { is: "step" }>).steps : [];
 }

@@ -6,7 +6,7 @@ import {
   SAMPLE_INTERVAL_MS,
 } from "#agent/api/staging/stage-report.ts";
 import { SeriesGrowth } from "#agent/observe/metrics/series-growth.ts";
-import { loadStage, saveStage } from "./saved-stage.ts";
+import type { SavedStages } from "./saved-stage.ts";
 import { type HostChecks, printable, StageOutages } from "./stage-outages.ts";
 import { StageTraffic } from "./stage-traffic.ts";
 import type { StepDeps, StepRun } from "./step-run.ts";
@@ -17,10 +17,14 @@ const BASELINE_REPEAT_MS = 2_000;
 const RESUME_DELAY_MS = 1_500;
 
 /** Resolves when the servers need no more reports. Rejects with StepOver when the change ends. */
-export async function reportStages(run: StepRun<PendingStage>, deps: StepDeps): Promise<void> {
+export async function reportStages(
+  run: StepRun<PendingStage>,
+  stages: SavedStages,
+  deps: StepDeps,
+): Promise<void> {
   const { id, scope, stageMs } = run.step;
   if (scope === undefined) return;
-  const saved = loadStage(id, deps);
+  const saved = stages.get(id);
   const [growth, traffic] = [new SeriesGrowth(), new StageTraffic(scope, saved?.traffic)];
   const watcher = deps.hostChecks && new StageOutages(deps.hostChecks, saved?.outages);
   const overMs = saved?.overMs ?? {};
@@ -42,7 +46,7 @@ export async function reportStages(run: StepRun<PendingStage>, deps: StepDeps): 
     overMs[stage] = totalMs;
     const [{ edges }, snapshot] = [traffic, deps.snapshot()];
     const outages = snapshot && watcher?.sample(run.step, snapshot, edges);
-    saveStage({ id, overMs, traffic: traffic.totals, outages: watcher?.baseline }, deps);
+    stages.save({ id, overMs, traffic: traffic.totals, outages: watcher?.baseline });
     if (stage === "baseline" && (totalMs < baselineDueMs || probes === undefined)) continue;
     baselineDueMs = totalMs + BASELINE_REPEAT_MS;
     deps.reportStage({ type: "stage", id, overMs, edges, outages, probes });

@@ -42,36 +42,49 @@ function caller(leftMs: number | undefined) {
 
 test("another host's overdue step stays undone although the server sends it again", async () => {
   const { steps, pass, fallBacksAtMs } = caller(55_000);
-  expect(steps.evaluate(STEP)).toBe("pending");
-  steps.update(STEP);
+  expect(steps.evaluate([STEP])).toBe("pending");
+  steps.update([STEP]);
   await pass(120_000);
   expect(fallBacksAtMs).toEqual([55_000]);
-  expect(steps.evaluate(STEP)).toEqual({ refusal: expect.stringContaining("overdue") });
-  expect(steps.evaluate({ ...STEP, id: "2" })).toBe("pending");
+  expect(steps.evaluate([STEP])).toEqual({ refusal: expect.stringContaining("overdue") });
+  expect(steps.evaluate([{ ...STEP, id: "2" }])).toBe("pending");
 });
 
 test("a caller that receives a step late undoes it at the server's deadline", async () => {
   const { steps, pass, fallBacksAtMs } = caller(7_000);
-  steps.update(STEP);
+  steps.update([STEP]);
   await pass(120_000);
   expect(fallBacksAtMs).toEqual([7_000]);
 });
 
 test("a late caller that loses the server before it responds undoes the step after 5 s", async () => {
   const { steps, pass, fallBacksAtMs } = caller(undefined);
-  steps.update(STEP);
+  steps.update([STEP]);
   await pass(120_000);
   expect(fallBacksAtMs).toEqual([5_000]);
-  expect(steps.evaluate(STEP)).toBe("pending");
+  expect(steps.evaluate([STEP])).toBe("pending");
 });
 
 test("without a response, a caller counts the deadline from the step's preparation", async () => {
   const { steps, pass, fallBacksAtMs } = caller(undefined);
-  steps.update({ ...STEP, phase: "preparing" });
+  steps.update([{ ...STEP, phase: "preparing" }]);
   await pass(20_000);
-  steps.update(STEP);
+  steps.update([STEP]);
   await pass(120_000);
   expect(fallBacksAtMs).toEqual([55_000]);
+});
+
+test("a step keeps its own deadline when another one begins and ends", async () => {
+  const { steps, pass, fallBacksAtMs } = caller(30_000);
+  const second = { ...STEP, id: "2" };
+  steps.update([STEP]);
+  await pass(10_000);
+  steps.update([STEP, second]);
+  await pass(10_000);
+  steps.update([second]);
+  await pass(120_000);
+  expect(fallBacksAtMs).toEqual([40_000]);
+  expect(steps.evaluate([{ ...STEP, id: "3" }, second])).toHaveProperty("refusal");
 });
 
 test("a probe targets the step's own app, not another program on the same port number", () => {

@@ -1,9 +1,10 @@
-// Runs this agent's part in a pending change: a step of `meshctl adopt --apply`, or a staged change.
+// Runs this agent's part in pending changes: a step of `meshctl adopt --apply`, or staged changes.
 // Loaded when the first one arrives. No host persists one, so a restart or reboot starts without it.
 import { undoAfterMs } from "#agent/api/session/adoption.ts";
 import type { PendingStage, PendingUnit } from "#agent/api/staging/stage-report.ts";
 import type { Timer } from "#agent/base/clock.ts";
 import { Comparison, callerChecks } from "./comparison.ts";
+import { SavedStages } from "./saved-stage.ts";
 import { reportStages } from "./stage-reporter.ts";
 import { report, type StepDeps, StepOver, StepRun } from "./step-run.ts";
 import { StepVerification } from "./step-verification.ts";
@@ -16,14 +17,21 @@ const NOT_ARMED =
 const OVERDUE =
   "the step is overdue, and the server has not rolled it back: check the server's store";
 
+/** This agent's state for one pending change. */
+interface Running {
+  readonly run: StepRun<PendingUnit>;
+  /** When this agent first saw the step in preparation. The server's timeout starts later. */
+  readonly preparingAtMs: number | undefined;
+  verification?: StepVerification | undefined;
+  /** Undoes another host's step locally if the server stops responding. */
+  deadline?: Timer;
+}
+
 export class Steps {
   readonly #deps: StepDeps;
-  #run: StepRun<PendingUnit> | undefined;
-  #verification: StepVerification | undefined;
-  /** Undoes another host's step locally if the server stops responding. */
-  #deadline: Timer | undefined;
-  /** When this agent first saw the step in preparation. The server's timeout starts later. */
-  #preparingAtMs: number | undefined;
+  readonly #saved: SavedStages;
+  /** By id. */
+  readonly #running = new Map<string, Running>();
   /**
    * The step whose deadline has passed locally. A server that cannot write to its store continues
    * to send it.
@@ -32,35 +40,45 @@ export class Steps {
 
   constructor(deps: StepDeps) {
     this.#deps = deps;
+    this.#saved = new SavedStages(deps);
   }
 
-  /** Call before a version with this step runs. */
-  evaluate(step: PendingUnit): StepVerdict {
+  /** Call before a version with these steps runs. */
+  evaluate(steps: readonly PendingUnit[]): StepVerdict {
+    const verdicts = steps.map((step) => this.#evaluateOne(step));
+    const refusal = verdicts.find((verdict) => typeof verdict !== "string");
+    return refusal ?? (verdicts.includes("pending") ? "pending" : "settled");
+  }
+
+  #evaluateOne(step: PendingUnit): StepVerdict {
     if (step.phase === "preparing") return "settled"; // it changes no resource yet
     if (step.id === this.#overdueId) return { refusal: OVERDUE };
     if (!this.#isOwn(step)) return "pending";
-    const state = this.#run?.step.id === step.id ? this.#verification?.state : undefined;
+    const state = this.#running.get(step.id)?.verification?.state;
     if (state === "armed") return "pending";
     if (state === "confirmed") return "settled";
     void report(this.#deps.client, { id: step.id, event: "failed", notes: [NOT_ARMED] });
     return { refusal: NOT_ARMED };
   }
 
-  /** Call when a version is served, with its step if it has one. */
-  update(step: PendingUnit | undefined): void {
-    if (step?.id !== this.#run?.step.id) this.stop();
-    if (step === undefined) return;
-    const run = this.#run ?? new StepRun(step, this.#deps);
-    run.step = step;
-    if (run !== this.#run) this.#startRun(run);
-    if (this.#isOwn(step) || step.phase === "preparing") return;
-    if (this.#deadline === undefined) this.#spawn(this.#enforceDeadline(run));
+  /** Call when a version is served, with its steps. */
+  update(steps: readonly PendingUnit[]): void {
+    for (const [id, { run, deadline }] of this.#running) {
+      if (steps.some((step) => step.id === id)) continue;
+      run.isOver = true;
+      deadline?.cancel();
+      this.#running.delete(id);
+    }
+    for (const step of steps) {
+      const running = this.#running.get(step.id) ?? this.#start(step);
+      running.run.step = step;
+      if (this.#isOwn(step) || step.phase === "preparing") continue;
+      if (running.deadline === undefined) this.#spawn(this.#enforceDeadline(running));
+    }
   }
 
   stop(): void {
-    if (this.#run !== undefined) this.#run.isOver = true;
-    this.#deadline?.cancel();
-    this.#run = this.#verification = this.#deadline = this.#preparingAtMs = undefined;
+    this.update([]);
   }
 
   /** True if this host's watchdog enforces the deadline. */
@@ -68,21 +86,28 @@ export class Steps {
     return "host" in step && step.host === this.#deps.host;
   }
 
-  #startRun(run: StepRun<PendingUnit>): void {
-    this.#run = run;
-    if (run.step.phase === "preparing") this.#preparingAtMs = this.#deps.clock.nowMs();
-    if ("stage" in run.step) this.#spawn(reportStages(run as StepRun<PendingStage>, this.#deps));
-    else this.#startProbes(run as StepRun);
+  #start(step: PendingUnit): Running {
+    const run = new StepRun(step, this.#deps);
+    const preparingAtMs = step.phase === "preparing" ? this.#deps.clock.nowMs() : undefined;
+    const running: Running = { run, preparingAtMs };
+    this.#running.set(step.id, running);
+    if ("stage" in step)
+      this.#spawn(reportStages(run as StepRun<PendingStage>, this.#saved, this.#deps));
+    else running.verification = this.#startProbes(run as StepRun);
+    return running;
   }
 
-  #startProbes(run: StepRun): void {
+  /** Returns the verification if the step is this host's. */
+  #startProbes(run: StepRun): StepVerification | undefined {
     const { step } = run;
-    if (step.phase !== "preparing") return; // too late to record the baseline
+    if (step.phase !== "preparing") return undefined; // too late to record the baseline
     if (step.host === this.#deps.host) {
-      this.#verification = new StepVerification(run, this.#deps);
-      void this.#verification.serve();
-    } else if (step.probes.some(({ host }) => host === this.#deps.host))
-      this.#spawn(this.#probe(run));
+      const verification = new StepVerification(run, this.#deps);
+      void verification.serve();
+      return verification;
+    }
+    if (step.probes.some(({ host }) => host === this.#deps.host)) this.#spawn(this.#probe(run));
+    return undefined;
   }
 
   #spawn(task: Promise<void>): void {
@@ -99,30 +124,33 @@ export class Steps {
    * an agent that has undone it. Versions can arrive late and clocks can differ, so the agent
    * requests the remaining time and counts from when it sent that request.
    */
-  async #enforceDeadline(run: StepRun<PendingUnit>): Promise<void> {
+  async #enforceDeadline(running: Running): Promise<void> {
+    const { run, preparingAtMs } = running;
     const { clock, client } = this.#deps;
     const { id, withinMs } = run.step;
     const fullMs = undoAfterMs(run.step);
-    const knownMs = (this.#preparingAtMs ?? Number.NEGATIVE_INFINITY) + fullMs - clock.nowMs();
-    this.#undoIn(Math.max(knownMs, withinMs - fullMs), undefined);
+    const knownMs = (preparingAtMs ?? Number.NEGATIVE_INFINITY) + fullMs - clock.nowMs();
+    this.#undoIn(running, Math.max(knownMs, withinMs - fullMs), undefined);
     for (;;) {
       const sentAtMs = clock.nowMs();
       const response = await report(client, { id, event: "running", notes: [] });
       if (run.isOver) return;
-      if (response?.leftMs !== undefined)
-        return this.#undoIn(sentAtMs + Math.min(response.leftMs, fullMs) - clock.nowMs(), id);
+      if (response?.leftMs !== undefined) {
+        const dueAtMs = sentAtMs + Math.min(response.leftMs, fullMs);
+        return this.#undoIn(running, dueAtMs - clock.nowMs(), id);
+      }
       await run.pause();
     }
   }
 
   /**
-   * `overdueId` is undefined while the deadline is only an estimate, so that the server may send
-   * the step again.
+   * Reverts all pending changes, because the agent has no version with only some of them. `overdueId`
+   * is undefined while the deadline is only an estimate, so that the server may send the step again.
    */
-  #undoIn(afterMs: number, overdueId: string | undefined): void {
-    this.#deadline?.cancel();
-    this.#deadline = this.#deps.timers.after(Math.max(0, afterMs), () => {
-      const id = this.#run?.step.id;
+  #undoIn(running: Running, afterMs: number, overdueId: string | undefined): void {
+    running.deadline?.cancel();
+    running.deadline = this.#deps.timers.after(Math.max(0, afterMs), () => {
+      const { id } = running.run.step;
       this.#overdueId = overdueId;
       this.stop();
       this.#deps.log.warn("the server did not end a step in time; running without it", { id });

@@ -17,7 +17,7 @@ import {
 } from "#cli/client/command-context.ts";
 import { waitForDelivery } from "#cli/client/wait-for-agents.ts";
 import { examples } from "#cli/help/help.ts";
-import { print, type Table } from "#cli/output/output.ts";
+import { clean, print, type Table } from "#cli/output/output.ts";
 
 export function addPendingCommands<View extends PendingView>(
   parent: CommandUnknownOpts,
@@ -33,7 +33,13 @@ export function addPendingCommands<View extends PendingView>(
   };
   const select = (views: readonly View[], id: string | undefined): View => {
     const named = views.filter((view) => view.id === (id ?? view.id));
-    const found = named.find((view) => !hasEnded(view)) ?? named[0];
+    const running = named.filter((view) => !hasEnded(view));
+    if (running.length > 1)
+      throw new CommandFailure(
+        `${running.length} ${noun}s are running`,
+        `name one: ${clean(running.map((view) => `${view.id} (by ${view.by})`).join(", "))}`,
+      );
+    const found = running[0] ?? named[0];
     if (found !== undefined) return found;
     throw new CommandFailure(`there is no such ${noun}`, `see \`${kind.command} status\``);
   };

@@ -25,7 +25,11 @@ import {
   undoIn,
   withUndo,
 } from "#registry/pending/other-changes.ts";
-import { conflictWith } from "#registry/pending/pending-change.ts";
+import {
+  combinationsOf,
+  conflictWith,
+  type PendingChange,
+} from "#registry/pending/pending-change.ts";
 import { withRevocations } from "#registry/revocation/revocation-changes.ts";
 import { auditClassOf } from "#registry/store/audit-classes.ts";
 import type { MeshState } from "#registry/store/store.ts";
@@ -56,61 +60,75 @@ export class ChangeValidator {
     this.#candidates = deps.candidates;
   }
 
-  /** The result's change may also undo the pending one: see ../pending/other-changes.ts. */
+  /** The result's change may also undo pending ones: see ../pending/other-changes.ts. */
   async validate(state: MeshState, computed: Computed, by: Author) {
     const { stage, waitsForPending } = computed;
-    if (stage !== undefined) return this.#validateStaged(state, computed, by, stage);
     const valid = await this.#validateBesidePending(state, computed, by);
-    return valid.ok && waitsForPending && !by.isDryRun && undoIn(state, valid.value.change)
-      ? err<Refusal>({ code: "change_pending", problems: [] })
-      : valid;
+    if (!valid.ok || by.isDryRun) return valid;
+    if (waitsForPending && undoIn(state, valid.value.change))
+      return err<Refusal>({ code: "change_pending", problems: [] });
+    return stage === undefined || computed.change.actions.length === 0
+      ? valid
+      : this.#startStages(state, computed, valid.value, stage);
   }
 
-  async #validateBesidePending(state: MeshState, computed: Computed, by: Author) {
-    const { change, applied } = computed;
-    const pending = pendingBeside(state, change);
-    if (pending === undefined) return this.#validateOne(state, computed, by);
-    const withoutPending = (what: string) => {
-      const note = `${by.user} ${what} meanwhile`;
-      return this.#validateOne(
-        state,
-        withUndo(computed, pending, note, this.#deps.clock.wallMs()),
-        by,
-      );
-    };
+  /** Undoes the fewest pending changes, so that the change is valid with each outcome of the others. */
+  async #validateBesidePending(state: MeshState, given: Computed, by: Author) {
+    const undoing = (computed: Computed, pending: PendingChange, what: string) =>
+      withUndo(computed, pending, `${by.user} ${what} meanwhile`, this.#deps.clock.wallMs());
     // A writer may undo another operator's change only by an edit that its role allows.
-    const mayUndo = by.isByWriter !== true || pending.record.by === by.user;
-    const edited = conflictWith(pending, state, change, mayUndo ? applied : []);
-    if (edited !== undefined) return withoutPending(`changed ${edited}`);
-    const refused = refusedWithPending(state, pending, computed);
-    const beside =
-      refused.length > 0
-        ? err<Refusal>({ code: "forbidden", problems: refused })
-        : await this.#validateOne(state, computed, by);
-    if (beside.ok ? change.put.length + change.remove.length === 0 : !mayUndo) return beside;
-    const alone = await withoutPending("made a conflicting change");
-    if (!beside.ok) return alone.ok ? alone : beside;
-    return alone.ok
-      ? beside
-      : err({ ...alone.error, problems: [needsPending(pending), ...alone.error.problems] });
+    const mayUndo = ({ record }: PendingChange) => by.isByWriter !== true || record.by === by.user;
+    let computed = given;
+    for (const pending of pendingBeside(state, given.change)) {
+      const unchanged = mayUndo(pending) ? given.applied : [];
+      const edited = conflictWith(pending, state, given.change, unchanged);
+      if (edited !== undefined) computed = undoing(computed, pending, `changed ${edited}`);
+    }
+    const validateWithout = (undone: readonly PendingChange[]) => {
+      let whole = computed;
+      for (const pending of undone) whole = undoing(whole, pending, "made a conflicting change");
+      const problems = refusedWithPending(state, whole);
+      return problems.length > 0
+        ? err<Refusal>({ code: "forbidden", problems })
+        : this.#validateOne(state, whole, by);
+    };
+    const others = pendingBeside(state, computed.change);
+    const beside = await validateWithout([]);
+    const editsNothing = given.change.put.length + given.change.remove.length === 0;
+    if (beside.ok ? editsNothing : !others.some(mayUndo)) return beside;
+
+    const outcomes = [{ undone: [] as PendingChange[], result: beside }];
+    for (const undone of combinationsOf(others).slice(1))
+      outcomes.push({ undone, result: await validateWithout(undone) });
+    const failureAfter = (first: readonly PendingChange[]) =>
+      outcomes.find(
+        ({ undone, result }) => !result.ok && first.every((one) => undone.includes(one)),
+      );
+    const failure = failureAfter([]);
+    if (beside.ok && failure?.result.ok === false) {
+      const { error } = failure.result;
+      return err({ ...error, problems: [...failure.undone.map(needsPending), ...error.problems] });
+    }
+    const valid = outcomes.filter(({ undone }) => undone.every(mayUndo) && !failureAfter(undone));
+    return valid.toSorted((a, b) => a.undone.length - b.undone.length)[0]?.result ?? beside;
   }
 
-  /** Checks the change as if it were stored now, then replaces it by the start of its stages. */
-  async #validateStaged(state: MeshState, computed: Computed, by: Author, stage: Stage) {
-    const whole = await this.#validateOne(state, computed, by);
-    if (!whole.ok || computed.change.actions.length === 0) return whole;
+  /** Replaces a change, which is valid as if it were stored now, by the start of its stages. */
+  #startStages<Valid extends { readonly candidate: Candidate }>(
+    state: MeshState,
+    computed: Computed,
+    whole: Valid,
+    stage: Stage,
+  ) {
     const current = this.#candidates.ofStored(state);
     if (!current.ok) return err<Refusal>({ code: "invalid_resource", problems: current.error });
-    const versions = {
-      before: current.value,
-      after: whole.value.candidate,
-    };
+    const versions = { before: current.value, after: whole.candidate };
     const start = stage(state, computed.change, versions);
     if (!start.ok) return start;
     const change = this.#withReadiness(state, start.value);
     const candidate = this.#candidates.make(stateAfter(state, change));
     if (!candidate.ok) return err<Refusal>({ code: "invalid_resource", problems: candidate.error });
-    return ok({ ...whole.value, change, candidate: candidate.value });
+    return ok({ ...whole, change, candidate: candidate.value });
   }
 
   /** Runs all checks of a change: its plan and the review. */

@@ -66,7 +66,7 @@ async function threeHosts() {
     end: (phase: "promoted" | "rolled_back") =>
       after(
         mesh.change(BY, (state) => {
-          const pending = pendingOf(state) as PendingChange;
+          const pending = pendingOf(state)[0] as PendingChange;
           return phase === "promoted"
             ? commitPending(state, pending, [], 0)
             : pending.end(phase, [], 0);

@@ -16,7 +16,7 @@ export function hostsAfterProbeChanges(
   after: MeshState,
   catalogs: () => readonly CatalogView[],
 ): HostRecord[] {
-  const isSamePending = pendingOf(before)?.record.id === pendingOf(after)?.record.id;
+  const isSamePending = pendingIds(before) === pendingIds(after);
   if (before.resources === after.resources && isSamePending) return [];
   const [had, has] = [probesOf(before), probesOf(after)];
   const changed = new Set([...has].flatMap(([name, is]) => (had.get(name) === !is ? name : [])));
@@ -50,7 +50,9 @@ function stayingEndpoints(
   return staying;
 }
 
-/** While a change is pending, some hosts run it and others do not. */
+const pendingIds = (state: MeshState) => `${pendingOf(state).map(({ record }) => record.id)}`;
+
+/** Some hosts run a pending change and others do not. Each Workload is in at most one change. */
 const viewsOf = (state: MeshState) => new Set([state, withOverlay(state, pendingOf(state))]);
 
 /** For each Workload and group, by `NAMESPACE/NAME`: true if it has a probe in any view. */

@@ -41,7 +41,7 @@ export async function reviewChange(
   state: MeshState,
   request: ReviewRequest | undefined,
   mesh: MeshSettings,
-  pending?: PendingChange,
+  pending: readonly PendingChange[] = [],
 ): Promise<Result<Review, Rejection>> {
   if (request === undefined) return ok({ warnings: [] });
   const found = new Map<string, Problem>();

@@ -145,5 +145,5 @@ export class Exports {
 /** Includes a staged change once all hosts run it. A Workload's change has no canaries. */
 export function runningVersion(latest: Publication): Publication {
   const { overlay, hosts } = latest;
-  return overlay && hosts.some(({ name }) => !overlay.runsOn(name)) ? overlay.stored : latest;
+  return overlay?.runningOn(hosts.map(({ name }) => name)) ?? latest;
 }

@@ -21,6 +21,16 @@ const WITHIN_MS = 90_000;
 const STAGE = "5s";
 const HANGS = "fault: { delay: { fixedDelay: 60s, percentage: { value: 100 } } }";
 const FAILS = "rewrite: { uri: /status/500 }";
+const CART = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: cart, namespace: shop }
+spec:
+  hosts: [b]
+  serviceAccount: cart
+  process: { uid: 4310 }
+  services: [{ name: cart, ports: [{ port: 80, targetPort: 4310, protocol: HTTP }] }]
+`;
 let mesh: Mesh;
 let url = "";
 
@@ -30,22 +40,26 @@ const untilMark = (text: string) =>
   eventually(`responses have the mark ${text}`, async () => (await markNow()) === text, WITHIN_MS);
 
 /** The load is light, because a server must restart beside it before the deadline of a change. */
+function spawnLoad(to: string) {
+  const load = `setInterval(() => http.get("${to}", (r) => r.resume()).on("error", () => {}), 100)`;
+  return mesh.hosts.spawn("a", ["node", "-e", load], { uid: UID.client, log: "load" });
+}
+
 async function startLoad(): Promise<void> {
   url = `http://${(await mesh.vipOf("web.default.mesh")).vip4}/`;
-  const load = `setInterval(() => http.get("${url}", (r) => r.resume()).on("error", () => {}), 100)`;
-  mesh.hosts.spawn("a", ["node", "-e", load], { uid: UID.client, log: "load" });
+  spawnLoad(url);
   await mesh.curl(url); // a change is staged only if it affects a recorded call
 }
 
+const route = (name: string, namespace: string, field: string) => `
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: ${name}, namespace: ${namespace} }
+spec: { hosts: [${name}], http: [{ route: [{ destination: { host: ${name} } }], ${field} }] }`;
+
 function applyArgs(field: string): string[] {
   const file = `${mesh.hosts.directory}/staged.yaml`;
-  writeFileSync(
-    file,
-    `apiVersion: networking.istio.io/v1
-kind: VirtualService
-metadata: { name: web }
-spec: { hosts: [web], http: [{ route: [{ destination: { host: web } }], ${field} }] }`,
-  );
+  writeFileSync(file, route("web", "default", field));
   return ["apply", "-f", file, "--stage-duration", STAGE, "-o", "json"];
 }
 
@@ -101,6 +115,29 @@ describe.skipIf(!can)("with one server", () => {
     const { staged } = JSON.parse(await mesh.meshctl(...applyArgs(rejects), "--yes"));
     expect(staged.phase).toBe("promoted");
     await mesh.meshctl("resource", "undo", `${staged.version}`, "--wait", "--now");
+  });
+
+  test("two teams' changes run together, and only the harmful one is rolled back", async () => {
+    const app = `http.createServer((q, s) => s.writeHead(q.url === "/" ? 200 : 500).end()).listen(4310)`;
+    mesh.hosts.spawn("b", ["node", "-e", app], { uid: 4310, log: "shop" });
+    await mesh.meshctl("host", "grant", "add", "b", "shop/cart");
+    await mesh.apply(CART);
+    const cart = `http://${(await mesh.vipOf("cart.shop.mesh")).vip4}/`;
+    const isUp = async () => (await mesh.curl(cart).catch(() => undefined))?.code === "200";
+    await eventually("the cart responds", isUp);
+    const load = spawnLoad(cart);
+    const file = `${mesh.hosts.directory}/cart.yaml`;
+    writeFileSync(file, route("cart", "shop", FAILS));
+    const [bad, good] = await Promise.all([
+      mesh.operate("apply", "-f", file, "--stage-duration", STAGE, "-o", "json"),
+      mesh.operate(...applyArgs(`${marks("first")}, timeout: 20s`)),
+    ]);
+    load.kill();
+    expect([bad.code, good.code], bad.stderr + good.stderr).toEqual([3, 0]);
+    const views: StagedView[] = [bad, good].map(({ stdout }) => JSON.parse(stdout).staged);
+    const lastStartMs = Math.max(...views.map(({ startedAtMs }) => startedAtMs));
+    expect(views.map(({ endedAtMs = 0 }) => endedAtMs > lastStartMs)).toEqual([true, true]);
+    await eventually("the cart works", isUp);
   });
 
   test("agents roll back at the deadline without any server", async () => {

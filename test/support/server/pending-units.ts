@@ -12,5 +12,6 @@ export function pendingUnits(
   stored: readonly ConfigUnit[],
 ): ConfigUnit[] {
   const change = { unitFor: () => ({ phase: "watching" }) } as unknown as PendingChange;
-  return new Overlay(change, { viewFor: () => viewOf(stored) }).viewFor("", viewOf(changed)).units;
+  return new Overlay([change], [{ viewFor: () => viewOf(stored) }]).viewFor("", viewOf(changed))
+    .units;
 }
