@@ -83,10 +83,8 @@ export class ReplayRun {
     let batch: HostReplies<"calls"> | undefined;
     for (const [i, host] of hosts.entries()) {
       try {
-        if (i % HOSTS_PER_BATCH === 0) {
-          const requests = hosts.slice(i, i + HOSTS_PER_BATCH).map((host) => ({ host }));
-          batch = await this.#pause(() => queryHosts(this.#deps, "calls", requests));
-        }
+        if (i % HOSTS_PER_BATCH === 0)
+          batch = await this.#pause(() => this.#queryRecords(hosts.slice(i, i + HOSTS_PER_BATCH)));
         const reply = batch?.replies.get(host);
         // The host may be connected to the server that did not respond.
         this.hasFailed ||= reply === undefined && batch?.missing.length !== 0;
@@ -138,6 +136,20 @@ export class ReplayRun {
       problems,
     );
     return new HostReplay({ ...snapshot, peerAuthentications });
+  }
+
+  /** Repeats a failed query once, because a short stall of a busy host must not fail a change. */
+  async #queryRecords(hosts: readonly string[]): Promise<HostReplies<"calls">> {
+    const query = (names: readonly string[]) =>
+      queryHosts(
+        this.#deps,
+        "calls",
+        names.map((host) => ({ host })),
+      );
+    const first = await query(hosts);
+    const failed = hosts.filter((host) => first.replies.get(host)?.ok === false);
+    if (failed.length === 0) return first;
+    return { ...first, replies: new Map([...first.replies, ...(await query(failed)).replies]) };
   }
 
   #groupsOf(
