@@ -5,6 +5,7 @@ import type { ApplyResponse, OpenedWorkload } from "#agent/api/operator/operator
 import { lacksPrediction, TRAFFIC_RISKS } from "#agent/api/operator/prediction.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import type { Problem } from "#agent/base/result.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
 import { flag } from "#cli/client/typed-routes.ts";
@@ -19,6 +20,8 @@ import { confirmRisks, findRisks } from "./risks.ts";
 import { inTurn, STAGED_CHANGES, throwIfFailed } from "./staged-change.ts";
 
 const SUBJECTS_PRINTED_MAX = 20;
+/** The change is stored, but `--wait` failed. So the exit code 1 means that nothing is stored. */
+const EXIT_NOT_DELIVERED = 4;
 
 export interface Change {
   /** The command line does not name the deleted resources, so they need a confirmation. */
@@ -131,7 +134,10 @@ async function awaitAgents(
     version,
     timeoutMs,
     terminal,
-  );
+  ).catch((error: unknown) => {
+    if (!(error instanceof CommandFailure)) throw error;
+    throw new CommandFailure(error.message, error.hint, EXIT_NOT_DELIVERED);
+  });
   terminal.err(
     `${agents} connected ${agents === 1 ? "agent runs" : "agents run"} version ${version} after ${tookMs} ms`,
   );

@@ -308,7 +308,7 @@ test("apply --wait returns when connected agents acknowledge, and fails on a rej
     reasons: ["no such thing"],
   });
   expect(await refused).toMatchObject({
-    exitCode: 1,
+    exitCode: 4,
     err: expect.stringContaining("vm-1: no such thing"),
   });
   expect(await meshctl("status")).toMatchObject({
@@ -320,7 +320,7 @@ test("apply --wait returns when connected agents acknowledge, and fails on a rej
     env,
     stdin: text.replace("PERMISSIVE", "DISABLE"),
   });
-  expect(late).toMatchObject({ exitCode: 1, err: expect.stringContaining("not on version") });
+  expect(late).toMatchObject({ exitCode: 4, err: expect.stringContaining("not on version") });
   agent.socket.close();
 });
 

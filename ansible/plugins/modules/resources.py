@@ -71,7 +71,8 @@ import os
 from ansible.module_utils.basic import AnsibleModule
 
 RISKS = ["prune", "weaker-security", "broken-calls", "unpredicted", "unverified"]
-EXIT_ROLLED_BACK = 3
+# The change is stored, but an agent is slow or rejects it.
+EXIT_NOT_DELIVERED = 4
 
 
 class Resources:
@@ -95,9 +96,7 @@ class Resources:
         for path, name in self.files.items():
             err = err.replace(path, name)
         if code not in exit_codes or not out:
-            # --wait fails after the change is stored, if an agent is slow or rejects it.
-            is_stored = command == "apply" and bool(out) and code != EXIT_ROLLED_BACK
-            self.module.fail_json(msg="meshctl %s failed: %s" % (command, err.strip()), changed=is_stored)
+            self.module.fail_json(msg="meshctl %s failed: %s" % (command, err.strip()), changed=code == EXIT_NOT_DELIVERED)
         return code, json.loads(out), err.splitlines()
 
 

@@ -42,7 +42,7 @@ async function attempt(world: World, line: string, machine?: Machine): Promise<C
   const { mesh, model, nowMs } = world;
   const result = await mesh.meshctl(line, machine);
   if (
-    result.status === 1 &&
+    (result.status === 1 || result.status === 4) &&
     !RIGHT_REFUSAL.test(result.err) &&
     !ONLY_POWERED_OFF.test(result.err) &&
     model.isHealthySince(nowMs) &&
