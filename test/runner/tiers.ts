@@ -99,7 +99,7 @@ const UNIT_TESTS = [
         "cli/**/*",
         "test/architecture",
         "test/ansible/files",
-        "test/{contract,golden,decisions,demo,docs,documents,routes,runner,support}/**/*",
+        "test/{bench,contract,golden,decisions,demo,docs,documents,routes,runner,support}/**/*",
       ),
       [...WITH_CONSUL, ...MANY_HOSTS],
     ),

@@ -14,6 +14,10 @@ export interface Document {
   readonly spec?: object;
 }
 
+/** Identifies a resource. */
+export const keyOf = ({ apiVersion, kind, metadata }: Document): string =>
+  [apiVersion, kind, metadata.namespace, metadata.name].join("/");
+
 export const baseline = (jwks: string, directory: string): readonly Document[] => [
   ...workloads(),
   ...entries(),
@@ -25,16 +29,16 @@ export const baseline = (jwks: string, directory: string): readonly Document[] =
 ];
 
 /** `id` is NAME or NAMESPACE/NAME. `fields` is YAML in flow style, without the outer braces. */
-function resource(kind: Kind, id: string, fields: string, labels?: object): Document {
+export function resource(kind: Kind, id: string, fields: string, labels?: object): Document {
   const [name = "", namespace = "default"] = id.split("/").reverse();
   const metadata = { name, namespace, ...(labels && { labels }) };
   return { ...typeOf(kind), metadata, spec: parse(`{${fields}}`) };
 }
 
-const selector = (app: string): string => `selector: {matchLabels: {app: ${app}}}`;
-const principal = (account: string): string =>
+export const selector = (app: string): string => `selector: {matchLabels: {app: ${app}}}`;
+export const principal = (account: string): string =>
   `mesh.local/ns/${account === "edge" ? "istio-system" : "default"}/sa/${account}`;
-const from = (...accounts: string[]): string =>
+export const from = (...accounts: string[]): string =>
   `from: [{source: {principals: [${accounts.map(principal)}]}}]`;
 
 const SERVICE_PORTS = {
@@ -317,7 +321,7 @@ const policies = (jwks: string): Document[] => [
   ),
 ];
 
-const addsHeader = (name: string): string =>
+export const addsHeader = (name: string): string =>
   `'function envoy_on_request(handle) handle:headers():replace("${name}", "acme") end'`;
 
 const plugins = (directory: string): Document[] => [

@@ -15,7 +15,8 @@ import { printRow, type Row } from "./report.ts";
 const USAGE = `npm run bench:health -- changes|outages|quiet [OPTION]... > cases.jsonl
   --seed N         the first seed; default 0
   --seeds A,B,C    run exactly these seeds
-  --count N        changes: N harmful and N harmless ones, default 100; outages: default 30
+  --count N        changes: N harmful and N harmless ones, half from each source, default 100;
+                   outages: default 30
   --minutes N      the duration of quiet; default 60
   --meshes N       meshes that work in parallel; default 1
   --rate N         calls a second on each of the clients' 49 connections; default 3

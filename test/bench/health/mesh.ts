@@ -2,7 +2,7 @@
 // decide whether it is healthy.
 import assert from "node:assert/strict";
 import { mkdirSync, readFileSync, rmSync } from "node:fs";
-import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
+import type { ApplyRequest, ApplyResponse } from "#agent/api/operator/operator-api.ts";
 import { ADMIN_PATHS, type AgentStatus } from "#agent/api/session/admin.ts";
 import { CALLS_FILE } from "#agent/control/supervisor/call-store.ts";
 import { run, runOrThrow } from "#cli/demo/lab/shell.ts";
@@ -12,7 +12,7 @@ import { UID } from "#test/e2e/support/ports.ts";
 import { enter, eventually } from "#test/support/hosts/hosts.ts";
 import type { Command, Failure } from "./client.ts";
 import { Daemon } from "./daemon.ts";
-import type { Document } from "./documents.ts";
+import { type Document, keyOf } from "./documents.ts";
 import type { Files } from "./files.ts";
 import { startNomad, writeSources } from "./nomad.ts";
 import {
@@ -39,6 +39,8 @@ const MOUNT_CGROUPS = "mount -t cgroup2 none /sys/fs/cgroup";
 const COMMAND_MAX_MS = 180_000;
 const START_MAX_MS = 90_000;
 const RECOVERY_MAX_MS = 20_000;
+
+type Request = Omit<ApplyRequest, "documents"> & { readonly documents: readonly Document[] };
 
 /** Counts equal failures. */
 export function summarize(failures: readonly Failure[]): string[] {
@@ -82,7 +84,7 @@ export class Mesh {
     );
     for (const name of SECRETS) await this.createSecret(name);
     await this.succeed(`resource secret create company-ca --ca ${this.files.directory}/ca.crt`);
-    await this.#store(this.files.documents);
+    await this.#store({ documents: this.files.documents });
     await runOrThrow(["cp", "-a", `${this.files.directory}/postgres`, this.directory]);
     for (const app of APPS)
       for (const host of app.hosts) this.spawn(host, app.name, app, this.#commandOf(app));
@@ -116,10 +118,10 @@ export class Mesh {
   }
 
   /** Runs the CLI without a terminal. */
-  meshctl(args: string, input?: Document) {
+  meshctl(args: string, ...input: Document[]) {
     return run([this.files.meshctl, ...args.split(" ")], {
       env: { IRONMESH_CONFIG: `${this.directory}/contexts`, NO_COLOR: "1" },
-      input: input === undefined ? "" : this.#serialize(input),
+      input: input.map((document) => this.#serialize(document)).join("\n---\n"),
       timeoutMs: COMMAND_MAX_MS,
     });
   }
@@ -135,9 +137,13 @@ export class Mesh {
     return this.succeed(`resource secret create ${name} --cert ${path}.crt --key ${path}.key`);
   }
 
-  /** The request of `apply --now --yes --force --wait`. Returns the error if the resource is invalid. */
-  async force(document: Document): Promise<string | undefined> {
-    const stored = await this.#store([document]).catch((error: Error) => error);
+  /** The request of `apply --now --yes --force --wait`. Returns the error if a resource is invalid. */
+  force(...documents: Document[]): Promise<string | undefined> {
+    return this.#force({ documents });
+  }
+
+  async #force(request: Request): Promise<string | undefined> {
+    const stored = await this.#store(request).catch((error: Error) => error);
     if (stored instanceof Error) {
       if (stored.message.includes('"problems"')) return stored.message;
       throw stored;
@@ -170,8 +176,19 @@ export class Mesh {
     return this.command({ is: "judge", rounds: 5 });
   }
 
-  async restore(original: Document): Promise<void> {
-    assert.equal(await this.force(original), undefined);
+  /** Stores the originals of these resources, and deletes the ones that are new. */
+  async restore(changed: readonly Document[]): Promise<void> {
+    const originals = new Map(this.files.documents.map((document) => [keyOf(document), document]));
+    const documents = changed.flatMap((document) => originals.get(keyOf(document)) ?? []);
+    const added = changed
+      .filter((document) => !originals.has(keyOf(document)))
+      .map(({ apiVersion, kind, metadata: { name, namespace = "" } }) => ({
+        apiVersion,
+        kind,
+        namespace,
+        name,
+      }));
+    assert.equal(await this.#force({ documents, delete: added, ignoresNotFound: true }), undefined);
     await this.recover();
   }
 
@@ -272,11 +289,11 @@ export class Mesh {
     );
   }
 
-  #store(documents: readonly Document[]): Promise<ApplyResponse> {
+  #store(request: Request): Promise<ApplyResponse> {
     return this.#server.operate(
       "POST",
       "/v1/apply?force=1&now=1",
-      JSON.parse(this.#serialize({ documents })),
+      JSON.parse(this.#serialize(request)),
       true,
     );
   }

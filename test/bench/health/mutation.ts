@@ -65,7 +65,7 @@ const fieldsOf = ({ spec, metadata }: Document): Field[] => [
   ...fieldsBelow(metadata.labels, ["metadata", "labels"]),
 ];
 
-function fieldsBelow(parent: unknown, parentPath: readonly string[]): Field[] {
+export function fieldsBelow(parent: unknown, parentPath: readonly string[]): Field[] {
   if (typeof parent !== "object" || parent === null) return [];
   return Object.entries(parent).flatMap(([key, value]) => {
     const path = [...parentPath, key];
@@ -76,7 +76,7 @@ function fieldsBelow(parent: unknown, parentPath: readonly string[]): Field[] {
 const nameOf = ({ path }: Field) => path.findLast((key) => !/^\d+$/.test(key));
 
 /** Returns another value of the enum, a similar value, or that of another field with this name. */
-function alter(
+export function alter(
   random: Random,
   field: Field,
   shape: Shape | undefined,
@@ -109,7 +109,11 @@ function similarValues(random: Random, value: unknown): unknown[] {
 }
 
 /** Returns a copy. The value `undefined` deletes the field. */
-function replace(parent: unknown, [key, ...rest]: readonly string[], value: unknown): unknown {
+export function replace(
+  parent: unknown,
+  [key, ...rest]: readonly string[],
+  value: unknown,
+): unknown {
   if (key === undefined) return value;
   const entries = Object.entries(parent as object)
     .map(([name, child]) => [name, name === key ? replace(child, rest, value) : child])

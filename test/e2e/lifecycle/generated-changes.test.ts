@@ -12,7 +12,7 @@ fullTierTest(await canRun("generated changes"))(
   "a wrong port of PostgreSQL harms real clients, and staging does not store it",
   async () => {
     const documents = baseline("", "");
-    const seed = Array.from({ length: 10_000 }).findIndex((_, candidate) =>
+    const seed = Array.from({ length: 50_000 }, (_, i) => 2 * i).find((candidate) =>
       mutate(documents, candidate).description.includes("targetPort: 5432 -> 543"),
     );
     const args = `test/bench/health/main.ts changes --seeds ${seed} --meshctl dist/meshctl`;
