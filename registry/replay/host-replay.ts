@@ -97,11 +97,8 @@ export class HostReplay {
     this.snapshot.used.length = 0;
     if (connection.side === "inbound") return PASSES;
     const workload = this.workload(connection);
-    const seen = afterPlugins(workload, recorded);
-    const isChecked =
-      connection.side === "gateway" && workload?.authorization.extAuthz !== undefined;
     const Request = connection.side === "gateway" ? ForwardedRequest : KnownRequest;
-    const request = new Request(isChecked ? afterExtAuthz(seen) : seen, [
+    const request = new Request(this.afterFilters(connection, recorded), [
       ...(workload?.tokenRules ?? []),
       ...(workload?.oidc ?? []),
     ]);
@@ -114,6 +111,15 @@ export class HostReplay {
       connection,
       request,
     );
+  }
+
+  /** The attributes that are still known after the filters that may edit a request. */
+  afterFilters(connection: KnownConnection, recorded: RequestAttributes): RequestAttributes {
+    const workload = this.workload(connection);
+    const seen = afterPlugins(workload, recorded);
+    const isChecked =
+      connection.side === "gateway" && workload?.authorization.extAuthz !== undefined;
+    return isChecked ? afterExtAuthz(seen) : seen;
   }
 
   /** The local workload that makes or receives the call. */

@@ -7,6 +7,7 @@ import type {
   RequestAttributes,
 } from "#agent/api/messages/call-record.ts";
 import type { Prediction } from "#agent/api/operator/prediction.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import type { PlannedChange } from "#registry/changes/plan/change.ts";
 import { referencedNames } from "#registry/changes/rule-references.ts";
@@ -81,6 +82,15 @@ export async function predict(
       failure
         ? certain("unroutable", failure)
         : withoutServices(lostServices, after.route(later, next), connection.service);
+    /** Call it after the replay of the call, which routed `request` before and `next` after. */
+    const settingsOf = (request: RequestAttributes, next: RequestAttributes) => {
+      // Both sides get the same attributes. Otherwise each route that becomes possible would be new.
+      const known = after.afterFilters(later, request);
+      const same = isSameJson(known, before.afterFilters(connection, request)) ? request : known;
+      if (same !== request) before.route(connection, same);
+      if (same !== next) routeOf(same);
+      return [callSettings(before, connection, same), callSettings(after, later, same)] as const;
+    };
     return run.eachCall(group, (call) => {
       const { request = {} } = call;
       const next = keepsPaths ? request : { ...request, path: undefined };
@@ -91,9 +101,7 @@ export async function predict(
       edge.add(call, ofPolicies, ofRoutes);
       // The settings of a call that fails with or without them can do no harm.
       if ([oldAccess, oldRoute, access, route].some(alwaysFails)) return;
-      if (!keepsPaths) routeOf(request); // otherwise every route's settings would count as new
-      const old = callSettings(before, connection, request);
-      const now = callSettings(after, later, request);
+      const [old, now] = settingsOf(request, next);
       settings.add(host, counted, call, (now.services.length > 0 ? now : old).services, [
         ...newSettings(old, now),
         ...undecidedSettings(ofPolicies, "access", connection),

@@ -166,6 +166,16 @@ test("another normalization of paths needs calls, but no confirmation", async ()
   expect([isStaged, unverifiable]).toEqual([true, []]);
 });
 
+test("a client's first plug-in needs calls, and makes no other route's settings new", async () => {
+  const lua = `selector: {matchLabels: {app: shop}}, lua: {inlineCode: "function envoy_on_request(h) end"}`;
+  const { prediction, isStaged, unverifiable } = await plan(documentOf("TrafficExtension a", lua));
+  expect([isStaged, unverifiable]).toEqual([true, []]);
+  expect(prediction?.changed.map(({ title }) => title).sort()).toEqual([
+    "plugins of workload default/shop",
+    "route of calls from default/shop to web.default.mesh",
+  ]);
+});
+
 test("calls to a workload's other hosts are the evidence if it leaves one", async () => {
   const { prediction } = await plan(edited("Workload web", "hosts: [a]", "hosts: [c]"));
   const access = prediction?.changed.find(({ title }) => title.startsWith("access"));
