@@ -154,15 +154,19 @@ const busySamples = (name: EdgeName, edges: readonly StageEdge[]): number =>
       service === name.service,
   )?.counts.baseline?.active ?? 0;
 
-/** The onset is infinite if the traffic had stopped before the change. */
+/**
+ * The onset is infinite if the traffic had stopped before the change. It is 0 for a client that still
+ * sends, because that is no job that has ended.
+ */
 function silenceOf(counts: StageEdge["counts"], now: readonly Stage[]) {
-  let silent = 0;
+  let [silent, sending] = [0, 0];
   for (const stage of STAGES.toReversed()) {
-    const { intervals = 0, lastActive = 0 } = counts[stage] ?? {};
+    const { intervals = 0, lastActive = 0, unanswered = 0 } = counts[stage] ?? {};
     const gap = intervals - lastActive;
     silent += gap;
+    sending += unanswered;
     if (lastActive === 0) continue;
-    if (now.includes(stage)) return { silent, onset: lastActive };
+    if (now.includes(stage)) return { silent, onset: 2 * sending > silent ? 0 : lastActive };
     return { silent, onset: gap > MIXED_SAMPLES ? Number.POSITIVE_INFINITY : 0 };
   }
   return { silent, onset: Number.POSITIVE_INFINITY };

@@ -83,11 +83,17 @@ function seriesOf(
 }
 
 /** Runs the stages, and evaluates each sample. Returns the stage of the rollback or `promoted`, and the notes. */
-function run(checks: StageChecks, model: Model, edit = (all: HostReport[]) => all): string {
+function run(
+  checks: StageChecks,
+  model: Model,
+  edit = (all: HostReport[]) => all,
+  ticks = 24,
+): string {
   const agents = HOSTS.map((host) => ({ host, traffic: new StageTraffic(checks.scope) }));
   let chosen = chooseHosts(checks, [], []);
-  for (let tick = 0; tick < 24; tick++) {
-    const [stage, sample] = [Math.floor(tick / 8), tick % 8];
+  for (let tick = 0; tick < ticks; tick++) {
+    const stage = Math.min(2, Math.floor(tick / 8));
+    const sample = tick - 8 * stage;
     const name = STAGES[stage] ?? "all";
     const overMs = { baseline: 4_000, canary: 4_000, [name]: 500 * (sample + 1) };
     const reports = agents.map(({ host, traffic }): HostReport => {
@@ -110,14 +116,14 @@ function run(checks: StageChecks, model: Model, edit = (all: HostReport[]) => al
     }
     const phase = stage === 1 ? "applying" : "watching";
     // All waits end at the last sample, so the last evaluation runs only once, as on a server.
-    const elapsedMs = sample === 7 ? 20_000 : 500 * (sample + 1);
+    const elapsedMs = [15, ticks - 1].includes(tick) ? 20_000 : 500 * (sample + 1);
     const verdict = verdictOf(
       { ...chosen, checks, phase, stageMs: 4_000 },
       edit(reports),
       elapsedMs,
     );
     if (verdict.is === "roll_back") return `${name}: ${verdict.notes}`;
-    if (verdict.is === "proceed" && tick === 23) return `promoted: ${verdict.notes}`;
+    if (verdict.is === "proceed" && tick === ticks - 1) return `promoted: ${verdict.notes}`;
   }
   return "waits";
 }
@@ -339,6 +345,16 @@ test.each<[string, Model, RegExp]>([
   ],
 ])("evidence of success: %s", (_, model, result) => {
   expect(run(ROUTE, model)).toMatch(result);
+});
+
+test.each([
+  ["sends datagrams", "ironmesh_udp_received_bytes_total", /^all: .*no success for 6 s/],
+  ["has stopped", "unrelated_total", /^all: not verified/],
+])("replies end late in a stage, and the client %s", (_, metric, result) => {
+  const replies = { metric: "ironmesh_udp_sent_bytes_total" };
+  const isLate: Model = ({ host, stage, sample }) =>
+    host === "c1" ? (8 * stage + sample < 13 ? replies : { metric }) : IDLE;
+  expect(run(ROUTE, isLate, undefined, 32)).toMatch(result);
 });
 
 test("an outage rolls back a change, unless it was predicted or the change cannot cause it", () => {

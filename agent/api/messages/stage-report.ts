@@ -21,6 +21,8 @@ const counts = z.strictObject({
   intervals: count,
   active: count,
   lastActive: count,
+  /** The intervals since then in which a client sent datagrams. */
+  unanswered: count.optional(),
   /** `samples` is the number of sample intervals in which the outcome occurred. */
   outcomes: z
     .record(outcome, z.tuple([count, count]))

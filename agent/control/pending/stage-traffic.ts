@@ -29,7 +29,8 @@ const BLOCKING_READS = "ironmesh_tcp_blocking_reads_total";
 const DURATIONS = ["istio_request_duration_milliseconds", RESPONSES];
 /** A reply shows that a stream is useful. At the destination, the arrival of one-way data does too. */
 const REPLY_BYTES = ["istio_tcp_sent_bytes_total", "ironmesh_udp_sent_bytes_total"];
-const REQUEST_BYTES = ["istio_tcp_received_bytes_total", "ironmesh_udp_received_bytes_total"];
+const UDP_REQUEST_BYTES = "ironmesh_udp_received_bytes_total";
+const REQUEST_BYTES = ["istio_tcp_received_bytes_total", UDP_REQUEST_BYTES];
 const UDP_REPLIES = "ironmesh_udp_sent_datagrams_total";
 const STALLS = "ironmesh_tcp_response_stalls_total";
 const REPLY_SERIES = [
@@ -49,6 +50,7 @@ interface Sample {
   readonly calls: number;
   readonly outcomes: ReadonlyMap<string, number>;
   readonly hasSuccess: boolean;
+  readonly hasDatagrams?: boolean;
 }
 
 interface Edge {
@@ -170,7 +172,8 @@ function repliesOf(series: readonly GrownSeries[], slow: number, { reporter }: E
   const late = Math.max(0, slow - totalOf(series, BLOCKING_READS)) + stalls;
   // A stream without responses counts as one call in each interval.
   const calls = Math.max(responses + totalOf(series, UDP_REPLIES), Number(hasSuccess)) + stalls;
-  return { calls, outcomes: new Map([[OUTCOME.slow, late]]), hasSuccess };
+  const hasDatagrams = totalOf(series, UDP_REQUEST_BYTES) > 0;
+  return { calls, outcomes: new Map([[OUTCOME.slow, late]]), hasSuccess, hasDatagrams };
 }
 
 function callsOf(series: readonly GrownSeries[], slow: number): Sample {
@@ -190,7 +193,7 @@ function callsOf(series: readonly GrownSeries[], slow: number): Sample {
 
 function withSample(
   before: Counts,
-  { calls, outcomes: found, hasSuccess }: Sample,
+  { calls, outcomes: found, hasSuccess, hasDatagrams }: Sample,
   interval: number,
 ): Counts {
   const outcomes = { ...before.outcomes };
@@ -201,7 +204,9 @@ function withSample(
     const isRare = outcome === OUTCOME.slow && count < SLOW_SHARE_MIN * calls;
     outcomes[outcome] = [total + count, samples + (isRare ? 0 : 1)];
   }
-  const activity = hasSuccess ? { active: before.active + 1, lastActive: interval } : before;
+  const activity = hasSuccess
+    ? { active: before.active + 1, lastActive: interval }
+    : { ...before, ...(hasDatagrams && { unanswered: (before.unanswered ?? 0) + 1 }) };
   return { ...activity, calls: before.calls + calls, outcomes };
 }
 
