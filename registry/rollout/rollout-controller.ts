@@ -162,14 +162,14 @@ export class RolloutController {
 function withForcedWeight(view: RolloutView, weight: number | undefined): RolloutView {
   if (weight === undefined || weight === view.weight) return view;
   const [empty, other] = weight === 0 ? ["new", "old"] : ["old", "new"];
-  const fallback = `the ${empty} version has no ready endpoint, so the ${other} version gets all requests`;
+  const fallback = `the ${empty} version has no ready endpoint or no declared subset, so the ${other} version gets all requests`;
   return {
     ...view,
     weight,
     reason: view.phase === "promoted" ? fallback : `${view.reason}, but ${fallback}`,
     ...(view.waitsFor === undefined
       ? {}
-      : { waitsFor: `a ready endpoint of the ${empty} version` }),
+      : { waitsFor: `a ready endpoint of the ${empty} version, or its subset` }),
   };
 }
 

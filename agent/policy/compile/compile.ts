@@ -82,7 +82,7 @@ export interface Compiled {
   readonly snapshot: Snapshot;
   readonly problems: readonly Problem[];
   /**
-   * By the title of each Rollout that applies to a route: 0 if only its old version has endpoints,
+   * By the title of each Rollout that applies to a route: 0 if only its old version has a subset and endpoints,
    * 100 if only its new one has, and otherwise undefined.
    */
   readonly forcedWeights: ReadonlyMap<string, number | undefined>;

@@ -97,6 +97,14 @@ test("the last promotion fails while the new version is drained", async () => {
   );
 });
 
+test("a Rollout to an undeclared subset shows that the subset gets no request", async () => {
+  const spec = { from: { host: "next.default" }, to: { host: "page.default", subset: "v9" } };
+  await mesh.apply([{ ...rollout("absent"), spec }]);
+  expect((await meshctl("rollout", "status", "absent")).out).toMatch(
+    /running +0 % .*or its subset/s,
+  );
+});
+
 test("an abort names a host that has not received it", async () => {
   mesh.agent("web").socket.terminate();
   expect((await meshctl("rollout", "abort", "page")).err).toMatch(/disconnected .*: web$/);

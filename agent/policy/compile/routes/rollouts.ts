@@ -167,6 +167,7 @@ export class Rollouts {
       const side = old === undefined ? "from" : "to";
       const reason = "is not declared by any DestinationRule: no request is shifted";
       this.#deps.problems.warn(shift.title, `spec.${side}.subset`, reason);
+      if (next === undefined) this.forcedWeights.set(shift.title, 0);
       return destinations;
     }
     // A version without endpoints gets nothing, as long as the other one has some.
