@@ -42,6 +42,6 @@ if (suite !== undefined) {
   });
 
   test("a dry run replays the calls that agents recorded", () => {
-    expect(suite("security/replay")).toBe(3);
+    expect(suite("security/replay")).toBe(4);
   });
 }
