@@ -38,7 +38,7 @@ import {
   windowBefore,
 } from "./edge-record.ts";
 import type { LatencyBaselines } from "./latency-baselines.ts";
-import { hasStalled, type SlowEdge, slowViews } from "./slow-edges.ts";
+import { withSlowness } from "./slow-edges.ts";
 
 export interface GraphQuery {
   readonly nowMs: number;
@@ -90,7 +90,11 @@ export function graphOf(
     nodeSum(source);
     addTo(nodeSum(destination), sum);
   }
-  const views = edgeViews(edges, windowSeconds, by === "service" ? history.baselines : undefined);
+  const baselines = by === "service" ? history.baselines : undefined;
+  const views = edges.map((edge) => {
+    const baselineP95Ms = baselines?.exceededP95Ms(edge.id, edge.sum, windowSeconds);
+    return withSlowness(edgeView(edge, windowSeconds), baselineP95Ms, windowSeconds);
+  });
   const slowNodes = new Set(views.filter(({ slow }) => slow).map(({ destination }) => destination));
   return {
     atMs: nowMs,
@@ -499,29 +503,6 @@ function nodeView(
   };
 }
 
-function edgeViews(
-  edges: readonly Edge[],
-  windowSeconds: number,
-  baselines: LatencyBaselines | undefined,
-): EdgeView[] {
-  const slow: SlowEdge[] = [];
-  const others: EdgeView[] = [];
-  for (const edge of edges) {
-    const view = edgeView(edge, windowSeconds);
-    const baselineP95Ms = baselines?.exceededP95Ms(view.id, edge.sum, windowSeconds);
-    const isStalled = hasStalled(view.figures, windowSeconds);
-    if (baselineP95Ms === undefined && !isStalled) others.push(view);
-    else
-      slow.push({
-        view,
-        baselineP95Ms,
-        isStalled,
-        title: `${edge.source.name} → ${edge.destination.name}`,
-      });
-  }
-  return [...slowViews(slow), ...others];
-}
-
 function edgeView(
   { source, destination, isToPods, protocol, sum, responses, weights }: Edge,
   windowSeconds: number,
@@ -554,9 +535,8 @@ function mtlsOf({ mutual_tls, none }: Edge["weights"]): EdgeView["mtls"] {
 }
 
 const HEALTH_ORDER = { failing: 0, degraded: 1, ok: 2, idle: 3 } as const;
-/** Unhealthy edges first, then the deepest slow ones, then the busiest. */
+/** Unhealthy edges first, then the busiest. */
 export const byHealthThenRate = (a: EdgeView, b: EdgeView): number =>
   HEALTH_ORDER[a.health] - HEALTH_ORDER[b.health] ||
-  Number(b.slow?.deepest === b.id) - Number(a.slow?.deepest === a.id) ||
   b.figures.requestsPerSecond - a.figures.requestsPerSecond ||
   (a.id < b.id ? -1 : 1);

@@ -21,7 +21,7 @@ import { DECLINE_SLOTS_MAX, OutageDetector } from "./outage-detector.ts";
 import { PathFailures } from "./path-failures.ts";
 import { PoolChurn } from "./pool-churn.ts";
 import type { RecentChanges } from "./recent-changes.ts";
-import { LongWaits, Slowdown } from "./slowdown.ts";
+import { LongWaits, SLOWDOWNS, Slowdown } from "./slowdown.ts";
 
 /** At up to 8 KB each. */
 const TRACKED_EDGES_MAX = 10_000;
@@ -56,7 +56,7 @@ interface TrackedEdge {
     Finding["cause"],
     Pick<DatedFinding, "sinceMs" | "change"> & { lastMs: number }
   >;
-  readonly slowdown: Slowdown;
+  readonly slowdowns: readonly Slowdown[];
   readonly waits: LongWaits;
   readonly path: PathFailures;
   readonly pool: PoolChurn;
@@ -199,7 +199,7 @@ function countSlot(tracked: TrackedEdge): void {
 }
 
 function feedDetectors(
-  { edge, idleSlots, hasReplied, pool, replies, connections, slowdown, waits, path }: TrackedEdge,
+  { edge, idleSlots, hasReplied, pool, replies, connections, slowdowns, waits, path }: TrackedEdge,
   change: string | undefined,
   repliesToOthers: boolean,
   baselines: LatencyBaselines,
@@ -217,13 +217,16 @@ function feedDetectors(
     outcomes.replies = { ...outcomes.replies, succeeded: 0, churned: outcomes.replies.succeeded };
   const calls = protocol === "http" ? "replies" : "connections";
   outcomes[calls] = withHandshakes(outcomes[calls], sum);
-  replies.add(outcomes.replies, { change, mayBlock, isExposed: isUndeclared });
-  connections.add(outcomes.connections, { change, mayBlock, isExposed: isUndeclared || mayBeScan });
   // Undeclared destinations share one edge, so its latency is that of no server.
-  if (isUndeclared) return;
-  slowdown.add(sum, baselines.usualLatency(edge.id));
-  waits.add(sum);
-  path.add(sum, outcomes.replies);
+  if (!isUndeclared) {
+    const usual = baselines.usualLatency(edge.id);
+    for (const slowdown of slowdowns) slowdown.add(sum, usual);
+    waits.add(sum);
+    path.add(sum, outcomes.replies);
+  }
+  const context = { change, mayBlock, isWaiting: waits.slots > 0 };
+  replies.add(outcomes.replies, { ...context, isExposed: isUndeclared });
+  connections.add(outcomes.connections, { ...context, isExposed: isUndeclared || mayBeScan });
 }
 
 const endsOf = ({ source, destination }: Edge): string[] => [
@@ -242,7 +245,7 @@ function startTracking(edge: Edge): TrackedEdge {
     hasReplied: false,
     hasFinding: false,
     onsets: new Map(),
-    slowdown: new Slowdown(),
+    slowdowns: SLOWDOWNS.map((config) => new Slowdown(config)),
     waits: new LongWaits(),
     path: new PathFailures(),
     pool: new PoolChurn(),
@@ -268,7 +271,7 @@ function withFinding<View extends Pick<NodeView, "health" | "figures">>(
 
 /** Returns the most specific finding. */
 function chooseFinding(
-  { edge, path, slowdown, waits }: TrackedEdge,
+  { edge, path, slowdowns, waits }: TrackedEdge,
   outages: readonly Finding[],
 ): Finding | undefined {
   const outage = outages.find(({ cause }) => cause !== "stopped");
@@ -277,7 +280,8 @@ function chooseFinding(
   if (outage !== undefined) return outage;
   const [stopped, waiting] = [outages.at(-1), describeWaits(edge, waits)];
   if (stopped !== undefined) return waiting ? { ...waiting, severity: stopped.severity } : stopped;
-  const slow = describeSlowdown(edge, slowdown);
+  const described = slowdowns.flatMap((slowdown) => describeSlowdown(edge, slowdown) ?? []);
+  const slow = described.find(({ severity }) => severity !== undefined) ?? described[0];
   return slow?.severity !== undefined || hasSuccess(edge.sum)
     ? (slow ?? waiting)
     : (waiting ?? slow);

@@ -32,6 +32,7 @@ const COUNTS = [
   "retriedDials",
   "resets",
   "responses",
+  "initialResponses",
   "blockingReads",
   "stalls",
   "failedHandshakes",

@@ -17,11 +17,12 @@ import { type Edge, INGRESS, isAnonymous } from "./edge-graph.ts";
 import { hasSuccess } from "./edge-outcomes.ts";
 import { MINUTE_MS } from "./edge-record.ts";
 import { changedResourceOf } from "./recent-changes.ts";
-import { EXPLAINED_SHARE } from "./slow-edges.ts";
 
 /** A problem that began much later than a dependency's has another cause. A quiet edge shows its problem late. */
 const CAUSE_EARLIER_MS_MAX = 5 * MINUTE_MS;
 const CAUSE_LATER_MS_MAX = 30_000;
+/** A dependency must account for this share of a caller's problem. Quantiles do not add up, so it is low. */
+const EXPLAINED_SHARE = 0.2;
 /** Bounds the work for a node with many findings. */
 const CANDIDATES_MAX = 16;
 const DEPTH_MAX = 32;
@@ -178,16 +179,12 @@ interface Subject {
 function findSubjects(causes: ReadonlySet<DatedFinding>, succeeding: Succeeding) {
   const mayBeClient = ({ edge, cause }: Finding): boolean =>
     !isAnonymous(edge.source) &&
-    (cause === "stopped"
-      ? !succeeding.sources.has(edge.source.id)
-      : succeeding.destinations.has(edge.destination.id) &&
-        !succeeding.sources.has(edge.source.id));
+    !succeeding.sources.has(edge.source.id) &&
+    (cause === "stopped" || succeeding.destinations.has(edge.destination.id));
   const byClient = Map.groupBy([...causes].filter(mayBeClient), ({ edge }) => edge.source.id);
   const nodeOf = (finding: Finding): Edge["source"] => {
     const { source, destination } = finding.edge;
-    const hasEnded = finding.cause === "stopped" && finding.change === undefined;
-    const isClient = mayBeClient(finding) && (hasEnded || byClient.get(source.id)?.length !== 1);
-    return isClient ? source : destination;
+    return mayBeClient(finding) && byClient.get(source.id)?.length !== 1 ? source : destination;
   };
   const changedNodes = new Map<string | undefined, Set<string>>();
   for (const finding of causes) {

@@ -1,11 +1,10 @@
-// Tests when an edge counts as slow, and which slow edge is the deepest.
+// Tests when an edge counts as slow.
 import { expect, test } from "bun:test";
-import { type EdgeView, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
+import { LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { bucketIndex } from "#agent/base/statistics/quantile.ts";
 import { FIELD, FIELDS } from "./edge-record.ts";
 import { LatencyBaselines, SLOW_MINUTES_MAX } from "./latency-baselines.ts";
-import { slowViews } from "./slow-edges.ts";
 
 /** Returns a function that runs some minutes of one edge, and counts the slow ones. */
 function newEdge(protocol = "http") {
@@ -81,27 +80,4 @@ test("a TCP edge is slow if its calls are, and not for blocking reads", () => {
   // The agent has recognised neither the workers that start, nor those that remain at night.
   expect(learned()(3, 900, (i) => (i < 550 ? 2 : 700))).toBe(0);
   expect(learned((i) => (i < 25 ? 2_500 : 2))(3, 25, () => 2_500)).toBe(0);
-});
-
-/** Each key names an edge by its two nodes, and each value is its p95, or 0 for a stall. */
-const deepestOf = (edges: Record<string, number>) =>
-  slowViews(
-    Object.entries(edges).map(([id, p95Ms]) => ({
-      view: {
-        id,
-        source: id[0],
-        destination: id[1],
-        figures: { p95Ms, requestsPerSecond: 100 },
-      } as EdgeView,
-      title: id,
-      baselineP95Ms: 10,
-      isStalled: p95Ms === 0,
-    })),
-  ).map(({ slow }) => slow?.deepest);
-
-test("the deepest slow edge ends a chain, unless it is too small a part or in a cycle", () => {
-  expect(deepestOf({ ab: 900, bc: 900, bx: 200, cd: 900 })).toEqual(["cd", "cd", "bx", "cd"]);
-  expect(deepestOf({ ab: 9_000, bc: 200 })).toEqual(["ab", "bc"]);
-  expect(deepestOf({ ab: 9_000, bc: 0 })).toEqual(["bc", "bc"]);
-  expect(deepestOf({ ab: 900, ba: 900 })).toEqual(["ab", "ba"]);
 });

@@ -14,7 +14,7 @@ export const BASELINES_MAX = 20_000;
 /** A request is slow beyond the first of Istio's bounds that exceeds the baseline's p95 by this and by SLOW_RESPONSE_MIN_MS. */
 const SLOW_FACTOR = 2;
 /** More slow requests than this share move the window's p95 beyond that bound. */
-const SLOW_SHARE = 0.05;
+export const SLOW_SHARE = 0.05;
 /** Standard deviations by which they must exceed that share. */
 const SHARE_MARGIN = 4;
 const WINDOW_REQUESTS_MIN = 20;
@@ -39,7 +39,10 @@ interface Baseline {
 }
 
 /** `bad` counts the slow responses. */
-export type SlowCounts = CallCounts;
+export interface SlowCounts extends CallCounts {
+  /** The total time of the slow responses, by their buckets' lower bounds. */
+  readonly badMs: number;
+}
 
 export interface UsualLatency extends SlowCounts {
   readonly p95Ms: number;
@@ -136,25 +139,36 @@ function usualLatencyOf({ sum, seconds }: Baseline): UsualLatency | undefined {
 export const countSlow = ({ bucket }: { bucket: number }, sum: Float64Array): SlowCounts => ({
   calls: countFrom(sum, 0),
   bad: countFrom(sum, bucket),
+  badMs: LATENCY_BOUNDS.slice(bucket - 1).reduce(
+    (ms, bound, at) => ms + bound * (sum[FIELD.latencies + bucket + at] ?? 0),
+    0,
+  ),
 });
 
 /**
- * On TCP, slow responses must have replaced fast ones. Blocking reads come in addition to them, or
- * remain when they end.
+ * True if slow responses have doubled in rate or in total time. Their share also rises when the fast
+ * clients leave.
  */
-export function hasReplacedFast(usual: UsualLatency, now: SlowCounts, seconds: number): boolean {
+export function hasMoreSlow(usual: UsualLatency, now: SlowCounts, seconds: number): boolean {
   const scale = seconds / usual.seconds;
+  return now.bad > 2 * scale * usual.bad || now.badMs > 2 * scale * usual.badMs;
+}
+
+/** On TCP, they must also have replaced the fast responses. Blocking reads come in addition to those. */
+export function hasSlowed(usual: UsualLatency, sum: Float64Array, seconds: number): boolean {
+  const now = countSlow(usual, sum);
+  const usualFast = (seconds / usual.seconds) * (usual.calls - usual.bad);
   return (
-    now.bad > 2 * scale * usual.bad && now.calls - now.bad < (scale * (usual.calls - usual.bad)) / 2
+    hasMoreSlow(usual, now, seconds) &&
+    (sum[FIELD.responses] === 0 || now.calls - now.bad < usualFast / 2)
   );
 }
 
 /** The number of slow requests in `sum`. 0 if chance explains them, given their share in the baseline. */
 function slowRequests(baseline: Baseline, sum: Float64Array, seconds: number, z: number): number {
   const past = usualLatencyOf(baseline);
-  if (past === undefined) return 0;
+  if (past === undefined || !hasSlowed(past, sum, seconds)) return 0;
   const now = countSlow(past, sum);
-  if (sum[FIELD.responses] !== 0 && !hasReplacedFast(past, now, seconds)) return 0;
   const pooled = (past.bad + now.bad) / (past.calls + now.calls);
   const error = Math.sqrt(pooled * (1 - pooled) * (1 / past.calls + 1 / now.calls));
   const excess = now.bad / now.calls - SLOW_FACTOR * (past.bad / past.calls);

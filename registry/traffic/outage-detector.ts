@@ -32,6 +32,8 @@ export interface SlotContext {
   readonly isExposed: boolean;
   /** True if a waiting client is probably in a blocking read. */
   readonly mayBlock: boolean;
+  /** True if more clients than usual wait for a response. */
+  readonly isWaiting: boolean;
 }
 
 /** After this many slots, a decline is the new baseline. */
@@ -52,7 +54,7 @@ export class OutageDetector {
     return failing(this.#history) ?? this.#outage;
   }
 
-  add(slot: Outcomes, { change, isExposed, mayBlock }: SlotContext): void {
+  add(slot: Outcomes, { change, isExposed, ...signs }: SlotContext): void {
     const history = this.#history;
     const { hasManyRoutes, mayPause } = this.#config;
     if (!isExposed) history.addAttempts(slot);
@@ -68,7 +70,7 @@ export class OutageDetector {
     }
     // A change did not cause an outage that preceded it.
     const decline = history.addDeclining(slot, wasOutage ? undefined : change);
-    this.#outage = evaluateDecline({ history, decline, wasOutage, rise, mayPause, mayBlock });
+    this.#outage = evaluateDecline({ history, decline, wasOutage, rise, mayPause, ...signs });
     decline.hasBeenOutage ||= this.#outage !== undefined;
     this.#endIfDue(decline, slot);
   }

@@ -20,7 +20,7 @@ export const NO_OUTCOMES = mapOutcomes(() => 0);
 export const BASELINE_SLOTS = MINUTE_MS / SLOT_MS;
 export const BASELINE_SLOTS_MIN = 4;
 export const DECLINE_SLOTS_MIN = 2;
-/** Traffic must have been steady for this long before silence alone is an outage. */
+/** Traffic must have been steady for this long before silence without a change is an outage. */
 const HISTORY_SLOTS = (10 * MINUTE_MS) / SLOT_MS;
 const FAILURE_SLOTS = 6;
 

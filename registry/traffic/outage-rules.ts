@@ -79,6 +79,7 @@ export interface DeclineFacts {
   /** See DetectorConfig and SlotContext. */
   readonly mayPause: boolean;
   readonly mayBlock: boolean;
+  readonly isWaiting: boolean;
 }
 
 /** Applies the rules for a decline, the most specific first. */
@@ -96,9 +97,9 @@ const unanswered: Rule = (facts) => {
   const { history, decline, mayBlock } = facts;
   const calls = decline.sum.unanswered;
   // A pool has few connections, and UDP has no count of calls. Waits alone prove those outages.
-  const isWaiting =
+  const hasOnlyWaits =
     isSilent(decline) && calls >= DECLINE_SLOTS_MIN && history.usual.unanswered === 0;
-  const isOutage = !mayBlock && (isWaiting || hasReplacedSuccesses(facts, "unanswered"));
+  const isOutage = !mayBlock && (hasOnlyWaits || hasReplacedSuccesses(facts, "unanswered"));
   return isOutage ? { cause: "unanswered", calls } : undefined;
 };
 
@@ -155,8 +156,9 @@ function hasSecondSign({ history, decline, wasOutage }: DeclineFacts): boolean {
   return change !== undefined || (isSilent(decline) && (wasOutage || keepsCalling));
 }
 
+/** Any client may stop calling. Silence is an outage only after a change, or while the clients wait. */
 function hasStopped(facts: DeclineFacts): boolean {
-  const { history, decline, mayPause } = facts;
+  const { history, decline, mayPause, isWaiting } = facts;
   const { silentSlots, change, slotsBeforeChange } = decline;
   const activity = activityOf(history.successes);
   // A report is spread over two slots, so two single calls can fill the shortest baseline.
@@ -167,6 +169,7 @@ function hasStopped(facts: DeclineFacts): boolean {
   const hadEnded = hasVanished(activity, slotsBeforeChange + 1, CONFIDENCE.possible);
   if (change !== undefined && !hadEnded) return hasVanished(activity, reports, CONFIDENCE.possible);
   return (
+    isWaiting &&
     !mayPause &&
     history.hasNeverPaused &&
     (silentSlots >= BURSTY_SILENCE_SLOTS || !isBursty(history.successes)) &&

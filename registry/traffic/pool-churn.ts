@@ -1,11 +1,10 @@
 // Recognizes a server that rejects a pool's connections inside its own protocol, as at its connection
 // limit or with a wrong password. The clients then reconnect after almost every reply. Pure.
+import { INITIAL_RESPONSES_MAX } from "#agent/api/session/edges.ts";
 import { FIELD } from "./edge-record.ts";
 
 /** A pool has at least this many responses for each connection. */
 const POOLED_RESPONSES_MIN = 20;
-/** A TLS handshake and a rejected login take at most this many. */
-const LOGIN_RESPONSES_MAX = 6;
 /** The new connections must exceed the usual ones by this factor, and by this number in a slot. */
 const OPENED_RISE = 3;
 /** The weight of a slot in the moving averages. */
@@ -23,11 +22,15 @@ export class PoolChurn {
   add(sum: Float64Array): void {
     const [opened = 0, responses = 0] = [sum[FIELD.opened], sum[FIELD.responses]];
     if (opened + responses === 0) return;
+    const initial = sum[FIELD.initialResponses] ?? 0;
+    // Jobs and health checks get their replies, and leave the pool as it is.
+    const hasLostReplies = responses - initial < this.#usualResponses / 2 || initial < opened / 2;
     const isSuspect =
+      hasLostReplies &&
       this.#usualResponses > POOLED_RESPONSES_MIN * this.#usualOpened &&
       opened > OPENED_RISE * (1 + this.#usualOpened) &&
       responses > 0 &&
-      responses <= LOGIN_RESPONSES_MAX * opened;
+      responses <= INITIAL_RESPONSES_MAX * opened;
     this.#slots = isSuspect ? this.#slots + 1 : 0;
     this.isChurning = isSuspect && this.#slots <= CHURN_SLOTS_MAX;
     if (this.isChurning) return;

@@ -8,38 +8,60 @@ import { quantileOf } from "./edge-figures.ts";
 import { FIELD, MINUTE_MS, SLOT_MS } from "./edge-record.ts";
 import {
   countSlow,
-  hasReplacedFast,
+  hasMoreSlow,
+  hasSlowed,
   SLOW_MINUTES_MAX,
-  type SlowCounts,
+  SLOW_SHARE,
   type UsualLatency,
   withoutBlockingReads,
 } from "./latency-baselines.ts";
 
 const SLOT_SECONDS = SLOT_MS / 1_000;
 const SLOTS_MAX = (SLOW_MINUTES_MAX * MINUTE_MS) / SLOT_MS;
-/** The least rise of the share of slow responses. One slow replica of three exceeds it. */
-const SLOW_RISE = 0.2;
-const SLOW_CRITERIA = { ...DEFAULT_CRITERIA, tolerance: SLOW_RISE, badMin: 10, isSequential: true };
-/**
- * A single burst can fill three slots. The first slots of a slowdown also hold fast responses, and
- * many more of them if the clients wait for each response.
- */
-const SLOTS_MIN = { withSlowResponses: 4, slow: 2 };
+const BAD_MIN = 10;
 /** The sum covers about the last half minute. */
 const DECAY = 0.85;
 /** A slowdown continues through this many slots without slow responses, because it may have few. */
 const GAP_SLOTS_MAX = 2;
+/** After that it still explains its callers for this many slots, because they recover later. */
+const RECOVERY_SLOTS = 2;
+
+export interface SlowdownConfig {
+  /** The least rise of the share of slow responses. */
+  readonly rise: number;
+  /** The least slots with more slow responses than usual, and the last of them with that rise. */
+  readonly slotsMin: number;
+  readonly slowSlotsMin: number;
+}
+
+/** The smaller the rise, the longer it must last. */
+export const SLOWDOWNS: readonly SlowdownConfig[] = [
+  // One slow replica of three. A single burst can fill three slots. The first slots also hold fast
+  // responses, and many more of them if the clients wait for each response.
+  { rise: 0.2, slotsMin: 4, slowSlotsMin: 2 },
+  // A slow canary that moves the p95.
+  { rise: SLOW_SHARE, slotsMin: MINUTE_MS / SLOT_MS, slowSlotsMin: MINUTE_MS / SLOT_MS },
+];
 
 export class Slowdown {
   /** Since slow responses became more frequent. 0: they are not. */
   slots = 0;
-  /** False: the slowness is too short, or may be chance. */
-  isProven = false;
-  /** As of the start, because the baseline may learn the first slow seconds. */
+  readonly #config: SlowdownConfig;
+  #wasProven = false;
+  /** As of the first slow slot, because the baseline may learn the first slow seconds. */
   #usual: UsualLatency | undefined;
   /** The slow slots. */
   #recent: { sum: Float64Array; weight: number; slots: number } | undefined;
   #gapSlots = 0;
+
+  constructor(config: SlowdownConfig) {
+    this.#config = config;
+  }
+
+  /** False: the slowness is too short, may be chance, or has just ended. */
+  get isProven(): boolean {
+    return this.#wasProven && this.#gapSlots <= GAP_SLOTS_MAX;
+  }
 
   /** Undefined: the edge has hardly any slow responses. */
   get figures() {
@@ -52,19 +74,27 @@ export class Slowdown {
   }
 
   add(reported: Float64Array, baseline: UsualLatency | undefined): void {
-    const usual = this.#usual ?? baseline;
+    const usual = this.#recent === undefined ? baseline : this.#usual;
     if (usual === undefined) return;
     this.#usual = usual;
     this.slots++;
     const slot = withoutBlockingReads(reported);
     const counts = countSlow(usual, slot);
+    const { rise, slotsMin, slowSlotsMin } = this.#config;
+    const [share, usualShare] = [counts.bad / counts.calls, usual.bad / usual.calls];
     if (this.slots > SLOTS_MAX) this.#end();
-    else if (isSlowSlot(usual, counts, slot)) this.#addSlow(usual, slot);
-    else if (this.isProven || (this.#recent !== undefined && counts.calls === 0)) {
-      if (++this.#gapSlots > GAP_SLOTS_MAX) this.#end();
-    } else if (counts.bad / SLOT_SECONDS > (2 * usual.bad) / usual.seconds)
+    else if (share >= usualShare + rise && hasSlowed(usual, slot, SLOT_SECONDS))
+      this.#addSlow(usual, slot);
+    else if (this.#wasProven) this.#addGap(GAP_SLOTS_MAX + RECOVERY_SLOTS);
+    else if (this.#recent !== undefined && counts.calls === 0) this.#addGap(GAP_SLOTS_MAX);
+    else if (share > 2 * usualShare && hasMoreSlow(usual, counts, SLOT_SECONDS)) {
       this.#recent = undefined;
-    else this.#end();
+      this.slots = Math.min(this.slots, slotsMin - slowSlotsMin);
+    } else this.#end();
+  }
+
+  #addGap(slotsMax: number): void {
+    if (++this.#gapSlots > slotsMax) this.#end();
   }
 
   #addSlow(usual: UsualLatency, slot: Float64Array): void {
@@ -72,23 +102,21 @@ export class Slowdown {
     const sum = slot.map((amount, field) => amount + DECAY * (before?.[field] ?? 0));
     this.#recent = { sum, weight: 1 + DECAY * weight, slots: slots + 1 };
     this.#gapSlots = 0;
-    this.isProven ||=
-      this.slots >= SLOTS_MIN.withSlowResponses &&
-      this.#recent.slots >= SLOTS_MIN.slow &&
-      compareSamples(usual, countSlow(usual, sum), SLOW_CRITERIA) === "worse";
+    const { rise, slotsMin, slowSlotsMin } = this.#config;
+    const criteria = { ...DEFAULT_CRITERIA, tolerance: rise, badMin: BAD_MIN, isSequential: true };
+    this.#wasProven ||=
+      this.slots >= slotsMin &&
+      this.#recent.slots >= slowSlotsMin &&
+      compareSamples(usual, countSlow(usual, sum), criteria) === "worse";
   }
 
   #end(): void {
     this.slots = 0;
-    this.isProven = false;
+    this.#wasProven = false;
     this.#usual = undefined;
     this.#recent = undefined;
   }
 }
-
-const isSlowSlot = (usual: UsualLatency, counts: SlowCounts, slot: Float64Array): boolean =>
-  counts.bad / counts.calls >= usual.bad / usual.calls + SLOW_RISE &&
-  (slot[FIELD.responses] === 0 || hasReplacedFast(usual, counts, SLOT_SECONDS));
 
 /** The waiting clients must exceed twice the usual number by this. */
 const WAITING_RISE = 0.5;

@@ -211,7 +211,7 @@ describe("an outage is reported after five reports, lasts, and ends after three 
       "a database is at its connection limit",
       "rejected",
       tcp({ ...POOL, responses: 30 }),
-      tcp({ ...POOL, opened: 15, responses: 15 }),
+      tcp({ ...POOL, opened: 15, responses: 30, initialResponses: 30 }),
       false,
     ],
     ["a UDP server is dead", "unanswered", udp(500), udp(0), false],
@@ -253,6 +253,12 @@ describe("an hour of healthy traffic raises no alarm", () => {
     Array.from({ length: trials }).filter(() => random.unit() * 100 < percent).length;
   test.each<[string, (second: number) => Traffic]>([
     ["batch jobs", (second) => (second % 700 < 400 ? http(500) : [])],
+    ["long batch jobs", (second) => (second % 1_200 < 900 ? http(500) : [])],
+    ["a pool whose long job ends", (second) => (second < 1_000 ? tcp(POOL) : [])],
+    [
+      "scans after the end of a long job",
+      (second) => (second < 1_000 ? http(500) : http(0, 404, second % 60 === 0 ? 40 : 0)),
+    ],
     ["random bursts", () => http(100 * draw(1, 70))],
     ["1 % of errors on a quiet edge", () => http(draw(10, 30), 500, draw(3, 1))],
     ["a scanner beside a batch job", (second) => http(second % 300 < 100 ? 500 : 0, 404, 20)],
@@ -285,9 +291,10 @@ test("calls to the endpoints that a ServiceEntry selects are admitted from both 
   }
 });
 
-test("long-steady traffic that ends is an error, then a warning, and then forgotten", async () => {
+test("traffic that a change ends is an error, then a warning, and then forgotten", async () => {
   const mesh = await startMesh({ isAlone: true });
   await mesh.run(620, http(50));
+  mesh.deleteWorkload("shop");
   expect(await mesh.run(25, [])).toEqual(["traffic_stopped"]);
   await mesh.run(900, []);
   expect(mesh.problems()).toMatchObject([{ severity: "warning" }]);
@@ -299,6 +306,7 @@ test("a host without a session is absent, and its missing reports are no outage"
   const mesh = await startMesh();
   await mesh.run(620, http(50));
   mesh.connected.pop();
+  mesh.create(ruleFor("shop"));
   expect(await mesh.run(60, [])).toEqual([]);
   expect(mesh.monitor.isAbsent("vm1")).toBe(true);
   mesh.connected.push("vm1");
@@ -536,6 +544,49 @@ describe("an incident is one entry", () => {
     expect(mesh.entries()).toEqual(["warning traffic_slow default/db +0"]);
   });
 
+  const mixed = (fast: number, slow: number, ms = 900) => ({
+    latencies: [
+      [bucketOf(7), fast],
+      [bucketOf(ms), slow],
+    ] as const,
+  });
+
+  test("a canary that slows a tenth of the requests is named after a minute", async () => {
+    const chain = (slow: number) => {
+      const counts = { requests: 500, ...mixed(500 - slow, slow) };
+      return [call("web", "shop", counts), call("shop", "other", counts)];
+    };
+    const mesh = await warmMesh(chain(0));
+    expect(await mesh.run(50, chain(50))).toEqual([]);
+    await mesh.run(25, chain(50));
+    expect(mesh.entries()).toEqual(["warning traffic_slow default/other +1"]);
+  });
+
+  test("slow requests that remain when the fast clients leave are no slowdown", async () => {
+    const mesh = await warmMesh([call("web", "shop", { requests: 500, ...mixed(490, 10) })]);
+    const night = [call("web", "shop", { requests: 10, ...mixed(0, 10) })];
+    expect(await mesh.run(70, night)).toEqual([]);
+    expect((await mesh.graph()).edges[0]?.slow).toBeUndefined();
+  });
+
+  test("a slow database is named although its full pool gets fewer slow responses than usual", async () => {
+    const mesh = await warmMesh([query(5_000, 0, mixed(4_900, 100, 120))]);
+    await mesh.run(25, [query(65, 1_228)]);
+    expect(mesh.entries()).toEqual(["warning traffic_slow default/db +0"]);
+  });
+
+  test("a caller that recovers last does not become the cause", async () => {
+    const mesh = await warmMesh();
+    const slow = call("web", "shop", lasting(1_300, 50));
+    await mesh.run(40, [slow, query(50, 1_228)]);
+    await mesh.run(5, [slow, DB]);
+    for (let slot = 0; slot < 8; slot++) {
+      await mesh.run(5, HEALTHY);
+      expect(mesh.entries().join()).not.toContain("default/shop");
+    }
+    expect(mesh.entries()).toEqual([]);
+  });
+
   test("the cause that explains callers describes it", async () => {
     const mesh = await warmMesh();
     await mesh.run(25, [ERRORS, LOCKED, query(0, 0, FAILED_DIALS, "other")]);
@@ -552,11 +603,10 @@ describe("an incident is one entry", () => {
     expect(mesh.entries()).toEqual(["error traffic_denied MeshConfig default/edge +1"]);
   });
 
-  test("a client that ends is its place", async () => {
+  test("a client that ends is no incident, and neither is the silence behind it", async () => {
     const mesh = await warmMesh();
     await mesh.run(450, HEALTHY);
-    await mesh.run(30, []);
-    expect(mesh.entries()).toEqual(["error traffic_stopped default/web +2"]);
+    expect(await mesh.run(300, [])).toEqual([]);
   });
 
   test("an old problem of a dependency does not hide a new one of its caller", async () => {
@@ -613,7 +663,9 @@ describe("each exception of the rules has a purpose", () => {
     | ResourceDocument;
   const CHANGE = ruleFor("shop");
   const NEW_EDGE = [sample("web", "other")];
-  const CHURN = { ...POOL, opened: 15, responses: 15 };
+  const WAITING = [sample("web", "shop", { requests: 0, waitSeconds: 5 })];
+  const CHURN = { ...POOL, opened: 15, responses: 15, initialResponses: 15 };
+  const QUIET_POOL = tcp({ ...POOL, responses: 30 });
   const DENIED_DIALS = atServer({
     opened: 5,
     failedResponses: [{ status: 403, flags: "-", count: 5 }],
@@ -638,7 +690,6 @@ describe("each exception of the rules has a purpose", () => {
   // biome-ignore format: one scenario on each line
   test.each<[string, ...Phase[]]>([
     ["dials to undeclared addresses fail", [30, to(UNKNOWN, FAILED_DIALS)]],
-    ["traffic to undeclared addresses ends", [620, to(UNKNOWN, POOL)], [60, []]],
     ["one client of an external server blocks", [70, [...to(EXTERNAL, POOL), ...otherClient]], [60, [...to(EXTERNAL, { stalls: 5 }), ...otherClient]]],
     ["a gateway's clients fail to connect", [70, ingress(connecting)], [30, ingress(tcp({ ...POOL, ...FAILED_DIALS, opened: 10 }))]],
     ["health checks follow a pool without an agent", [70, agentless(POOL)], [60, agentless(CHURN)]],
@@ -652,11 +703,12 @@ describe("each exception of the rules has a purpose", () => {
     ["a scan follows a change, beside steady clients", [70, http(50)], CHANGE, [40, http(50, 404, 900)]],
     ["a scan begins when a recurring job ends", [70, http(50)], [30, []], [70, http(50)], [40, http(0, 404, 50)]],
     ["a new pool is full just after a change", [30, connecting], CHANGE, [50, tcp(POOL)]],
-    ["a quiet client misses six calls", [620, http(1)], [30, []]],
-    ["clients without a pool become busy", [70, tcp({ opened: 2, responses: 2 })], [60, tcp({ ...POOL, opened: 900, responses: 900 })]],
-    ["a pool's clients begin to download", [70, tcp(POOL)], [60, tcp({ ...CHURN, responses: 0 })]],
+    ["a quiet client waits, and misses six calls", [620, http(1)], [30, WAITING]],
+    ["clients without a pool become busy", [70, tcp({ opened: 2, responses: 2 })], [60, tcp({ ...POOL, opened: 900, responses: 900, initialResponses: 900 })]],
+    ["a pool's clients begin to download", [70, tcp(POOL)], [60, tcp({ ...POOL, opened: 15, responses: 0 })]],
     ["a change causes 404s for 2 s", [70, http(5_000)], CHANGE, [5, http(5_000)], [5, http(3_250, 404, 1_750)], [20, http(5_000)]],
     ["connections fail over", [30, [...tcp({ ...POOL, ...FAILED_DIALS, opened: 10, retriedDials: 5 }), ...tcp({ ...FAILED_DIALS, failedDials: 7, reporter: "destination" })]]],
+    ["short connections begin beside a quiet pool", [70, QUIET_POOL], CHANGE, [60, tcp({ ...CHURN, responses: 60, initialResponses: 30 })]],
     ["a busy pool grows", [70, tcp(POOL)], [60, tcp({ ...POOL, opened: 50 })]],
   ])("there is no alarm if %s", async (_name, ...phases) => {
     expect((await runPhases(phases)).codes).toEqual([]);
@@ -664,7 +716,7 @@ describe("each exception of the rules has a purpose", () => {
 
   // biome-ignore format: one scenario on each line
   test.each<[string, string, ...Phase[]]>([
-    ["stopped", "a new edge begins without a change", [620, http(50)], [30, NEW_EDGE]],
+    ["unanswered", "an app hangs, and its clients have no timeout", [620, http(50)], [30, WAITING]],
     ["stopped", "a new edge begins long after the change", [70, http(50)], CHANGE, [60, []], [20, NEW_EDGE]],
     ["failing", "failed dials stop the replies", [70, connecting], CHANGE, [30, tcp(FAILED_DIALS)]],
     ["unanswered", "an external server replies to no client", [70, to(EXTERNAL, POOL)], [15, to(EXTERNAL, { stalls: 1 })], [15, []]],
@@ -673,7 +725,8 @@ describe("each exception of the rules has a purpose", () => {
     ["rejected", "the app had failed at its start", [15, http(0, 503, 50)], [70, http(50)], [25, http(0, 404, 50)]],
     ["rejected", "an outage recurs", [70, http(50)], [60, http(0, 404, 50)], [15, http(50)], [25, http(0, 404, 50)]],
     ["denied", "denied clients back off", [70, http(50)], [30, http(0, 403, 50)], [60, every(20, http(0, 403, 5))]],
-    ["stopped", "short connections have become usual", [70, tcp(POOL)], [4_400, tcp(CHURN)], [30, []]],
+    ["stopped", "short connections have become usual", [70, tcp(POOL)], [4_400, tcp(CHURN)], CHANGE, [30, []]],
+    ["rejected", "new connections get no reply beside a quiet pool", [70, QUIET_POOL], [30, tcp({ ...POOL, opened: 15, responses: 30 })]],
     ["rejected", "a busy pool reconnects slowly", [70, tcp(POOL)], [30, tcp({ ...CHURN, opened: 4 })]],
   ])("traffic is %s if %s", async (cause, _name, ...phases) => {
     const { problems } = await runPhases(phases);

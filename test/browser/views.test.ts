@@ -123,14 +123,14 @@ describe("a slow canary", () => {
   serve(slowCanary);
 
   test(
-    "the table of edges starts with the deepest slow edge, which leads to the version and the change",
+    "the table of edges has the slow edges, which lead to the version and the change",
     async () => {
       expect(await page.innerText(".sentence")).toBe("cart → reviews and 1 more are slow");
       const faults = await faultsOf("canary-graph");
       await page.selectOption("[aria-label=Form]", "table");
       expect(await page.locator(".edges .problem").allInnerTexts()).toEqual([
-        "p95 is 885 ms, usually 14 ms; this is the deepest slow edge",
-        "p95 is 885 ms, usually 14 ms; the deepest slow edge is cart → reviews",
+        "p95 is 885 ms, usually 14 ms",
+        "p95 is 885 ms, usually 14 ms",
       ]);
       await page.click(".edges [data-title=To] a");
       await page.waitForSelector(

@@ -73,6 +73,8 @@ const trafficCounts = z.strictObject({
   resets: count.optional(),
   /** Responses on TCP connections. `latencies` has their times. */
   responses: count.optional(),
+  /** The part of `responses` that were among the first INITIAL_RESPONSES_MAX of their connection. */
+  initialResponses: count.optional(),
   /** The slow `responses` that ended a blocking read, or belong to a stream. */
   blockingReads: count.optional(),
   /** Seconds that TCP clients waited for a server that had stopped. */

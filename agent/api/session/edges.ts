@@ -34,6 +34,9 @@ export const LATENCY_BOUNDS: readonly number[] = [LATENCY_MIN_MS, ...HISTOGRAM_B
  * Servers are upgraded before agents.
  */
 export const EDGES_FORMAT = 1;
+
+/** A TLS handshake and a rejected login take at most this many responses of a TCP connection. */
+export const INITIAL_RESPONSES_MAX = 6;
 export const EDGE_REPORT_INTERVAL_MS = 5_000;
 /** Maximum edges per report, busiest first. The traffic of omitted edges is counted. */
 export const EDGES_PER_REPORT_MAX = 1_000;
@@ -154,8 +157,6 @@ export interface EdgeView {
     /** Undefined if the p95 is as usual. */
     readonly baselineP95Ms: number | undefined;
     readonly isStalled: boolean;
-    /** The id of the deepest slow edge that this one leads to. It may be this edge's own. */
-    readonly deepest: string;
   };
   /** If calls are denied, the --from and --to arguments for `meshctl explain`. */
   readonly explain?: { readonly from: string; readonly to: string } | undefined;

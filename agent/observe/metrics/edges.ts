@@ -231,6 +231,8 @@ function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
       return countAs("resets");
     case "ironmesh_tcp_response_duration_milliseconds":
       return addTcpResponses;
+    case "ironmesh_tcp_initial_responses_total":
+      return countAs("initialResponses");
     case "ironmesh_tcp_blocking_reads_total":
       return countAs("blockingReads");
     case "ironmesh_tcp_response_stalls_total":

@@ -80,6 +80,7 @@ const HELP: { readonly [name: string]: string } = {
     "Open TCP connections that the server or the network reset.",
   ironmesh_tcp_blocking_reads_total:
     "Slow TCP responses that ended a blocking read or belong to a stream.",
+  ironmesh_tcp_initial_responses_total: "The first six responses of each TCP connection.",
   ironmesh_tcp_response_duration_milliseconds:
     "Time from a TCP client's last byte to the server's next.",
   ironmesh_tcp_response_stalls_total:

@@ -251,6 +251,7 @@ export class ResponseCounters {
   readonly #labels: SeriesLabels;
   readonly #breakdown: Breakdown | undefined;
   #durations: Histogram | undefined;
+  #initial: Counter | undefined;
   #blockingReads: Counter | undefined;
   #stalls: Counter | undefined;
   #waits: Counter | undefined;
@@ -271,6 +272,11 @@ export class ResponseCounters {
     );
     this.#durations.observe(durationMs);
     this.#breakdown?.countResponse(durationMs);
+  }
+
+  wasInitial(): void {
+    this.#initial ??= this.#table.counter("ironmesh_tcp_initial_responses_total", this.#labels);
+    this.#initial.add();
   }
 
   blocked(): void {

@@ -5,12 +5,12 @@ import { ResponseTimer } from "./response-timer.ts";
 
 class Connection {
   readonly durations: number[] = [];
-  readonly counts = { stalls: 0, blocking: 0, wait: 0 };
+  readonly counts = { stalls: 0, blocking: 0, wait: 0, initial: 0 };
   readonly counters = new ResponseCounters(
     {
       counter: (name) => ({
         add: (amount = 1) => {
-          this.counts[/stalls|blocking|wait/.exec(name)?.[0] as "wait"] += amount;
+          this.counts[/stalls|blocking|wait|initial/.exec(name)?.[0] as "wait"] += amount;
         },
       }),
       histogram: () => ({ observe: (ms) => this.durations.push(ms) }),
@@ -54,6 +54,10 @@ test("a response lasts from the client's last byte to the server's first, and a 
   expect(open().reply().send().wait(5).send().wait(3).reply().wait(2).reply().durations).toEqual([
     3,
   ]);
+});
+
+test("the first six responses of a connection are its initial ones", () => {
+  expect([2, 50].map((calls) => open().reply().calls(calls).counts.initial)).toEqual([2, 6]);
 });
 
 test("an unread request stalls each second, and a blocking read or an idle pool never", () => {

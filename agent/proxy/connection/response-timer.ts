@@ -4,6 +4,7 @@
 //
 //   idle --client's bytes--> waiting --server's bytes: a response--> idle
 //                            waiting --each second: poll() counts the wait, or also a stall--> waiting
+import { INITIAL_RESPONSES_MAX } from "#agent/api/session/edges.ts";
 import { SLOW_RESPONSE_MIN_MS } from "#agent/base/statistics/quantile.ts";
 import type { ResponseCounters } from "#agent/observe/metrics/request-metrics.ts";
 
@@ -36,6 +37,7 @@ export class ResponseTimer {
   #writes = 0;
   #requestedMs = 0;
   #respondedMs = NEVER;
+  #initialResponses = 0;
   /** The client's bytes since the last poll or response, and those that were unread at that poll. */
   #pendingBytes = 0;
   /** The polls of this wait at which the server had read something. */
@@ -81,6 +83,10 @@ export class ResponseTimer {
     }
     const durationMs = nowMs - this.#requestedMs;
     counters?.responded(durationMs, nowMs);
+    if (this.#initialResponses < INITIAL_RESPONSES_MAX) {
+      this.#initialResponses++;
+      counters?.wasInitial();
+    }
     if (durationMs <= SLOW_RESPONSE_MIN_MS) this.#wasTimeout = false;
     else if (this.#classifyWait(nowMs, durationMs, bytes) === "blocking") counters?.blocked();
     if (durationMs >= STALL_MS) this.#ordinaryCalls = 0;

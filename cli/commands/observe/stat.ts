@@ -28,7 +28,7 @@ const defineStat = (program: Command) =>
     .command("stat")
     .summary("show each service's request rate, success rate and latency")
     .description(
-      "Shows the traffic that each service received from all clients within the time window, and the figures of each version if there are several. It names each edge that is much slower than usual, and the deepest slow edge behind it.",
+      "Shows the traffic that each service received from all clients within the time window, and the figures of each version if there are several. It names each edge that is much slower than usual. `meshctl status` names the cause.",
     )
     .argument("[service]", "show only this service, by version, endpoint and route")
     .addOption(windowOption(60))

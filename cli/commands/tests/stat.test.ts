@@ -15,12 +15,12 @@ beforeAll(async () => {
 });
 afterAll(() => showcase.close());
 
-test("stat shows both versions, and names the deepest slow edge first", async () => {
+test("stat shows both versions, and names the slow edges", async () => {
   const { out, err } = await meshctl("stat");
   expect(out).toMatch(/^reviews +v1 +90\.0 % .* 14 ms .*\nreviews +v2 +10\.0 % .* 885 ms /m);
   expect(err.split("\n")).toEqual([
-    "slow: cart → reviews: p95 is 885 ms, usually 14 ms; this is the deepest slow edge",
-    "slow: web → cart: p95 is 885 ms, usually 14 ms; the deepest slow edge is cart → reviews",
+    "slow: cart → reviews: p95 is 885 ms, usually 14 ms",
+    "slow: web → cart: p95 is 885 ms, usually 14 ms",
   ]);
 });
 

@@ -130,7 +130,5 @@ test("a delay makes the edge slow", async () => {
     async () => (await stat("10s")).slowEdges[0],
     60_000,
   );
-  expect(edge.problem).toMatch(
-    /^p95 is [\d.]+ m?s, usually \d+ ms; this is the deepest slow edge$/,
-  );
+  expect(edge.problem).toMatch(/^p95 is [\d.]+ m?s, usually \d+ ms$/);
 });

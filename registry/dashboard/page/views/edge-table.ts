@@ -86,8 +86,6 @@ function protocolCell({ protocol, mtls }: EdgeView): Child {
   );
 }
 
-/** The deepest slow edge leads its class. Rates do not count, so that rows do not swap at every push. */
+/** Rates do not count, so that rows do not swap at every push. */
 const byHealthThenId = (a: EdgeView, b: EdgeView): number =>
-  HEALTH_ORDER[a.health] - HEALTH_ORDER[b.health] ||
-  Number(b.slow?.deepest === b.id) - Number(a.slow?.deepest === a.id) ||
-  (a.id < b.id ? -1 : 1);
+  HEALTH_ORDER[a.health] - HEALTH_ORDER[b.health] || (a.id < b.id ? -1 : 1);
