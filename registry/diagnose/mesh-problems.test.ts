@@ -1,9 +1,9 @@
-import { expect, test } from "bun:test";
+import { describe, expect, test } from "bun:test";
 import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts";
 import type { MemberReport } from "#agent/api/session/gossip.ts";
 import type { WorkloadFacts } from "#registry/model/mesh-index.ts";
 import type { HostRecord } from "#registry/store/store.ts";
-import type { Incident } from "#registry/traffic/incidents.ts";
+import type { DatedFinding, Incident } from "#registry/traffic/incidents.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 import { listProblems, PROBLEMS_MAX } from "./mesh-problems.ts";
 
@@ -35,7 +35,7 @@ test("an agent's warnings are problems of the mesh until the agent withdraws the
 
 const ABSENT: HostStatus = { name: "vm1", address: undefined, isConnected: false };
 
-const list = (
+const problemsFor = (
   status: MemberReport["status"],
   record: Partial<HostRecord> = {},
   facts: Partial<MeshStatus> = {},
@@ -58,7 +58,9 @@ const list = (
       members: [{ name: "vm1", status, sinceMs: 0 } as MemberReport],
       recordOf: () => record as HostRecord,
     },
-  ).map(({ severity, code }) => `${severity} ${code}`);
+  );
+const list = (...inputs: Parameters<typeof problemsFor>) =>
+  problemsFor(...inputs).map(({ severity, code }) => `${severity} ${code}`);
 
 test("an absent host is an error, unless it still runs or its absence is expected", () => {
   expect(list("dead")).toEqual(["error host_down"]);
@@ -83,7 +85,7 @@ test("a gateway without a running host is an error, also in a scaling group", ()
 test("a lost host explains a service without other hosts, or one that fails at the same time", () => {
   const listFor = (node: string, sinceMs: number) => {
     const problem = { ...OUTAGE, severity: "error", place: node, sinceMs } as const;
-    return list("dead", {}, {}, [], [{ node, problem, findings: [] }]);
+    return list("dead", {}, {}, [], [{ node, problem, causes: [], findings: [] }]);
   };
   expect(listFor("vm1", 900_000)).toEqual(["error host_down"]);
   expect(listFor("vm1 vm2", 9_000)).toEqual(["error host_down"]);
@@ -91,14 +93,68 @@ test("a lost host explains a service without other hosts, or one that fails at t
   expect(listFor("vm2", 9_000)).toEqual(["error host_down", "error new_code"]);
 });
 
+const hostWith = (name: string, ...warnings: NonNullable<HostStatus["warnings"]>): HostStatus => ({
+  ...ABSENT,
+  name,
+  isConnected: true,
+  warnings,
+});
+const distinct = (host: number, count: number) =>
+  Array.from({ length: count }, (_, i) => ({ ...OUTAGE, message: `${host} ${i}` }));
+
+describe("an agent's error", () => {
+  const hosts = [
+    hostWith("vm1", { ...OUTAGE, sinceMs: 9_000 }),
+    hostWith("vm2", { ...OUTAGE, sinceMs: 8_000 }),
+  ];
+  /** Each edge is a pair of nodes, which have the names of their hosts. */
+  const listFor = (sinceMs: number, ...edges: [string, string][]) => {
+    const causes = edges.map((ends) => {
+      const [source, destination] = ends.map((id) => ({ id, name: id }));
+      return { edge: { source, destination, protocol: "http" }, message: "fail" } as DatedFinding;
+    });
+    const problem = {
+      ...OUTAGE,
+      severity: "error",
+      place: "traffic",
+      sinceMs,
+      change: "c",
+    } as const;
+    const incident = { node: undefined, problem, causes, findings: causes };
+    return problemsFor("alive", {}, { hosts }, [], [incident]);
+  };
+
+  test("is one entry for all of its hosts, with the traffic that fails at the same time", () => {
+    expect(listFor(5_000, ["clients", "vm1"], ["vm2", "db"])).toMatchObject([
+      {
+        place: "Gateway default/edge on host vm2",
+        message: "m; also on vm1",
+        sinceMs: 8_000,
+        change: "c",
+        affected: [{ place: "clients → vm1 (http)" }, { place: "vm2 → db (http)" }],
+      },
+    ]);
+  });
+
+  test("hides neither a later incident, nor one that other hosts have too", () => {
+    expect(listFor(90_000, ["clients", "vm1"])).toHaveLength(2);
+    expect(listFor(5_000, ["vm1", "db"], ["vm3", "db"])).toHaveLength(2);
+  });
+
+  test("does not begin in the future", () => {
+    const hosts = [hostWith("vm1", { ...OUTAGE, sinceMs: Number.MAX_SAFE_INTEGER })];
+    expect(problemsFor("alive", {}, { hosts })).toMatchObject([{ sinceMs: 60_000 }]);
+  });
+});
+
 test("the errors of a few hosts do not displace those of another", () => {
-  const host = { ...ABSENT, isConnected: true, warnings: Array(16).fill(OUTAGE) };
-  const hosts = [host, host, host, { ...host, warnings: [{ ...OUTAGE, code: "last" }] }];
+  const noisy = [1, 2, 3].map((i) => hostWith(`vm${i}`, ...distinct(i, 16)));
+  const hosts = [...noisy, hostWith("vm4", { ...OUTAGE, code: "last" })];
   expect(list("alive", {}, { hosts })).toContain("error last");
 });
 
 test("the warnings of many hosts do not displace other problems", () => {
-  const noisy = Array(500).fill({ name: "vm2", isConnected: true, warnings: [OUTAGE] });
+  const noisy = Array.from({ length: 500 }, (_, i) => hostWith("vm2", ...distinct(i, 1)));
   const problems = list("dead", {}, { hosts: [...noisy, ABSENT] });
   expect(problems.length).toBeLessThanOrEqual(PROBLEMS_MAX);
   expect([problems[0], problems.at(-1)]).toEqual(["error host_down", "error list_truncated"]);

@@ -18,8 +18,9 @@ import { silencer } from "./silences.ts";
 export const PROBLEMS_MAX = 200;
 /** An agent's restart is shorter. */
 const DEAD_MS_MIN = 10_000;
-/** Gossip detects the loss of a host this soon after its traffic fails. */
-const HOST_LOSS_WITHIN_MS = 60_000;
+/** Gossip detects the loss of a host, and an agent its own error, this soon after traffic fails. */
+const CAUSE_WITHIN_MS = 60_000;
+const OTHER_HOSTS_MAX = 3;
 const SERVER = "config server";
 const CHECK_HOST = "run `meshctl check` on the host";
 
@@ -42,20 +43,20 @@ export interface ProblemInputs {
 /** Errors come first, and silenced problems last. */
 export function listProblems(status: Facts, inputs: ProblemInputs): MeshProblem[] {
   const connected = status.hosts.filter(({ isConnected }) => isConnected);
-  const [ofHosts, ofTraffic] = joinIncidents(
-    [...refusedHosts(connected, inputs), ...absentHosts(status, inputs)],
-    inputs,
-  );
+  const ofHosts = [...refusedHosts(connected, inputs), ...absentHosts(status, inputs)];
+  const ofAgents = agentProblems(connected, inputs.nowMs);
+  const byCause = groupByCause(ofHosts, ofAgents, inputs);
+  const joined = (problem: MeshProblem) => withIncidents(problem, byCause.get(problem));
   const groups = [
     [
       ...(inputs.monitor.isIncomplete ? [INCOMPLETE] : []),
       ...serverProblems(status, inputs.nowMs),
       ...(inputs.clusters ?? []),
     ],
-    ofHosts,
+    ofHosts.map(joined),
     connected.flatMap(sessionProblems),
-    interleave(connected.map(agentWarnings)),
-    ofTraffic,
+    ofAgents.map(({ problem }) => joined(problem)),
+    (byCause.get(undefined) ?? []).map(({ problem }) => problem),
   ];
   const withSilence = silencer(inputs.silences);
   // Each group has its own limit, so that the reports of hosts cannot displace other problems.
@@ -74,27 +75,48 @@ function rankOf({ severity, silence, edge }: MeshProblem): number {
 }
 const byRank = (a: MeshProblem, b: MeshProblem): number => rankOf(a) - rankOf(b);
 
-/** Moves each incident that a lost host explains beneath that host's problem. */
-function joinIncidents(
+/** Groups the incidents by the lost host or the agent's error that explains them. Undefined: none does. */
+function groupByCause(
   ofHosts: readonly MeshProblem[],
+  ofAgents: readonly AgentProblem[],
   { incidents, monitor }: ProblemInputs,
-): [ofHosts: MeshProblem[], ofTraffic: MeshProblem[]] {
+): Map<MeshProblem | undefined, Incident[]> {
   const lost = new Map(ofHosts.filter(isLost).map((problem) => [problem.place, problem]));
-  const byCause = Map.groupBy(incidents, ({ node, problem: { sinceMs } }) => {
-    const causes = (node ? monitor.hostsOf(node) : []).map((host) => lost.get(`host ${host}`));
+  const errors = ofAgents.filter(({ problem }) => isError(problem)).slice(0, PROBLEMS_MAX);
+  const cache = new Map<string, ReadonlySet<string>>();
+  const hostsOf = (node: string): ReadonlySet<string> => {
+    const hosts = cache.get(node) ?? new Set(monitor.hostsOf(node));
+    cache.set(node, hosts);
+    return hosts;
+  };
+  return Map.groupBy(incidents, ({ node, causes, problem: { sinceMs } }) => {
+    const isSimultaneous = (cause: MeshProblem | undefined): boolean =>
+      Math.abs(sinceMs - (cause?.sinceMs ?? 0)) <= CAUSE_WITHIN_MS;
+    const losses = [...(node ? hostsOf(node) : [])].map((host) => lost.get(`host ${host}`));
     // A service with other hosts survives the loss of one, so only the time relates the two.
-    return causes.includes(undefined)
-      ? causes.find((one) => Math.abs(sinceMs - (one?.sinceMs ?? 0)) <= HOST_LOSS_WITHIN_MS)
-      : causes[0];
+    const loss = losses.includes(undefined) ? losses.find(isSimultaneous) : losses[0];
+    // A host could invent its error, so that explains only traffic that passes through the host.
+    const isAtAnEnd = (hosts: ReadonlySet<string>): boolean =>
+      causes.every(({ edge: { source, destination } }) =>
+        [source, destination].some(({ id }) => !hostsOf(id).isDisjointFrom(hosts)),
+      );
+    return (
+      loss ??
+      errors.find(({ problem, hosts }) => isSimultaneous(problem) && isAtAnEnd(hosts))?.problem
+    );
   });
-  const joined = ofHosts.map((problem): MeshProblem => {
-    const caused = byCause.get(problem);
-    if (caused === undefined) return problem;
-    const hasError = [problem, ...caused.map((one) => one.problem)].some(isError);
-    const findings = interleave(caused.map((one) => one.findings));
-    return { ...problem, severity: hasError ? "error" : "warning", ...affectedBy(findings) };
-  });
-  return [joined, (byCause.get(undefined) ?? []).map(({ problem }) => problem)];
+}
+
+/** Lists the incidents' edges beneath the problem that caused them. */
+function withIncidents(problem: MeshProblem, caused: readonly Incident[] | undefined): MeshProblem {
+  if (caused === undefined) return problem;
+  const hasError = [problem, ...caused.map((one) => one.problem)].some(isError);
+  return {
+    ...problem,
+    severity: hasError ? "error" : "warning",
+    change: caused.find((one) => one.problem.change)?.problem.change,
+    ...affectedBy(interleave(caused.map((one) => one.findings))),
+  };
 }
 
 const isError = ({ severity }: MeshProblem): boolean => severity === "error";
@@ -261,17 +283,45 @@ function sessionProblems({ name, nack, failClosed, copies }: HostStatus): MeshPr
   ].filter((problem) => problem !== undefined);
 }
 
-/** The place always names the host, because the server cannot verify these reports. */
-const agentWarnings = ({ name, drained, warnings = [] }: HostStatus): MeshProblem[] =>
-  warnings
-    .filter((reported) => !isNotice(reported))
-    .map(({ code, unavailable, message, hint }) =>
-      unavailable && !drained?.includes(WHOLE_HOST)
-        ? error(
-            code,
-            `${unavailable} on host ${name}`,
-            message.replace(`${unavailable}: `, ""),
-            hint,
-          )
-        : warning(code, `host ${name}`, message, hint),
-    );
+interface AgentProblem {
+  readonly problem: MeshProblem;
+  readonly hosts: ReadonlySet<string>;
+}
+
+/**
+ * The place always names a host, because the server cannot verify these reports. The same error of
+ * several hosts is one problem, at the host that had it first.
+ */
+function agentProblems(connected: readonly HostStatus[], nowMs: number): AgentProblem[] {
+  const reports = connected.map(({ name: host, drained, warnings = [] }) =>
+    warnings
+      .filter((reported) => !isNotice(reported))
+      .map(({ unavailable, sinceMs = nowMs, ...reported }) => ({
+        ...reported,
+        host,
+        unavailable: drained?.includes(WHOLE_HOST) ? undefined : unavailable,
+        sinceMs: Math.min(sinceMs, nowMs),
+      })),
+  );
+  const groups = Map.groupBy(interleave(reports), ({ host, code, unavailable, message, hint }) =>
+    JSON.stringify([unavailable ? [unavailable] : host, code, message, hint]),
+  );
+  return [...groups.values()].flatMap((group) => {
+    const [first] = group.sort((a, b) => a.sinceMs - b.sinceMs || a.host.localeCompare(b.host));
+    if (first === undefined) return [];
+    const { host, code, unavailable, sinceMs, message, hint } = first;
+    const hosts = new Set(group.map((one) => one.host));
+    if (!unavailable) return { problem: warning(code, `host ${host}`, message, hint), hosts };
+    const text = message.replace(`${unavailable}: `, "") + alsoOn([...hosts].slice(1));
+    return {
+      problem: { ...error(code, `${unavailable} on host ${host}`, text, hint), sinceMs },
+      hosts,
+    };
+  });
+}
+
+function alsoOn(hosts: readonly string[]): string {
+  if (hosts.length === 0) return "";
+  const more = hosts.length - OTHER_HOSTS_MAX;
+  return `; also on ${hosts.slice(0, OTHER_HOSTS_MAX).join(", ")}${more > 0 ? ` and ${more} more` : ""}`;
+}

@@ -181,16 +181,17 @@ export function byFrequency(responses: readonly FailedResponse[]): FailedRespons
 /** Envoy's response flags, as docs/operations/troubleshooting.md explains them. */
 const FLAGS: Readonly<Record<string, string>> = {
   NR: "no route matched",
-  NC: "the route names a subset or host that does not exist",
+  NC: "the subset, host or port does not exist",
   UH: "no endpoint left",
   UF: "the endpoint could not be reached",
-  UO: "a connection pool limit",
+  UO: "a limit of a connection pool or of the agent",
   UC: "the upstream closed the connection early",
   UPE: "the app's response is not valid HTTP",
   UT: "the route's timeout, or a gRPC deadline",
   SI: "the stream's idle timeout",
   DPE: "the client's request is not valid",
   DC: "the client disconnected",
+  LR: "a plug-in or a body limit reset the request",
   FI: "an injected fault",
   TLS: "the gateway cannot complete handshakes: see `meshctl status --gateways`",
   RL: "a rate limit",
@@ -203,12 +204,18 @@ const FLAGS: Readonly<Record<string, string>> = {
 export const describeFlags = (flags: string): string | undefined =>
   FLAGS[flags.split(",")[0] ?? ""];
 
+/**
+ * Without such a flag, the response may still be the mesh's own: that of a plug-in, a route, a waypoint
+ * or the next agent. DI marks an injected delay, which causes no error.
+ */
+export const hasCause = (flags: string): boolean => !["", "-", "DI"].includes(flags);
+
 function describeResponse({ status, flags }: FailedResponse): string {
   const code = status === 0 ? "no response" : String(status);
-  if (flags === "-" || flags === "") {
+  if (!hasCause(flags)) {
     if (status === 403) return "403 (a policy, or the app)";
     if (status === 429) return "429 (a rate limit, or the app)";
-    return `${code} (the app, a route or a filter)`;
+    return `${code} (from the app or a proxy)`;
   }
   const meaning = describeFlags(flags);
   return meaning === undefined ? `${code} ${flags}` : `${code} ${flags} (${meaning})`;

@@ -24,6 +24,7 @@ import {
   byFrequency,
   deniedCallsRatioOf,
   figuresOf,
+  hasCause,
   isIdle,
   problemOf,
   rateHealth,
@@ -322,7 +323,7 @@ function withReasons(
     ({ status }) => status,
   );
   const explained = (response: FailedResponse): FailedResponse => {
-    const reason = response.flags === "-" ? reasons.get(response.status)?.[0] : undefined;
+    const reason = hasCause(response.flags) ? undefined : reasons.get(response.status)?.[0];
     return reason === undefined ? response : { ...response, flags: reason.flags };
   };
   const [atSource = 0, atDestination = 0] = [bySource, byDestination].map((sums) =>

@@ -35,6 +35,8 @@ export interface Incident {
   readonly problem: MeshProblem & { readonly sinceMs: number };
   /** The id of the node at fault. Undefined: a change has reached several. */
   readonly node: string | undefined;
+  /** The findings that nothing else explains. */
+  readonly causes: readonly DatedFinding[];
   /** The causes first. */
   readonly findings: readonly DatedFinding[];
 }
@@ -65,7 +67,7 @@ export function findIncidents(all: readonly DatedFinding[], succeeding: Succeedi
     const subject = causes[0] && subjects.get(causes[0]);
     const severity = group.some((one) => one.severity === "error") ? "error" : "warning";
     const ordered = [...new Set([...causes, ...interleave(paths)])];
-    return subject ? { ...incidentAt(subject, severity, ordered), subject } : [];
+    return subject ? { ...incidentAt(subject, severity, ordered), causes, subject } : [];
   });
   incidents.sort((a, b) => b.problem.sinceMs - a.problem.sinceMs);
   return interleave(Map.groupBy(incidents, ({ subject }) => subject.node?.namespace).values());
@@ -205,7 +207,7 @@ function incidentAt(
   { place, node }: Subject,
   severity: MeshProblem["severity"],
   findings: readonly DatedFinding[],
-): Incident {
+): Omit<Incident, "causes"> {
   const [{ edge, code, message, hint, sinceMs, change }, ...others] = findings as Path;
   const { source, destination } = edge;
   const from = source.id === node?.id && source !== destination ? "" : ` from ${titleOf(source)}`;

@@ -5,12 +5,14 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { EDGES_FORMAT, INGRESS_CLIENTS, UNKNOWN } from "#agent/api/session/edges.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { topic } from "#registry/http/peers.ts";
 import { secretOf } from "#registry/model/gateway-secrets.ts";
 import { MeshIndex } from "#registry/model/mesh-index.ts";
 import { LinkedServers } from "#test/support/server/linked-servers.ts";
 import { bucketOf, sample, TRUST_DOMAIN } from "#test/support/server/reporting-mesh.ts";
 import { refusalOf } from "./edge-admission.ts";
+import { describeFlags } from "./edge-figures.ts";
 import { graphOf } from "./edge-graph.ts";
 import { EdgeHistory } from "./edge-history.ts";
 import { MeshTraffic } from "./mesh-traffic.ts";
@@ -639,6 +641,42 @@ test.each<[string, Partial<EdgeSample>, object]>([
   const mesh = await meshAfter(5, tcp(counts));
   await mesh.run(20, []);
   expect((await mesh.graph()).edges).toMatchObject([{ health: "ok", figures }]);
+});
+
+describe("an error that the mesh makes is never called the app's own", () => {
+  const UNKNOWN_ORIGIN = "(from the app or a proxy)";
+  const failing = (status: number, flags: string, reporter: EdgeSample["reporter"] = "source") => [
+    sample("web", "shop", {
+      reporter,
+      requests: 50,
+      failedResponses: [{ status, flags, count: 50 }],
+    }),
+  ];
+  /** Returns the texts of the list and of the graph. */
+  async function textsFor(traffic: Traffic) {
+    const mesh = await startMesh({ isAlone: true });
+    await mesh.run(20, traffic);
+    const texts = [mesh.problems()[0]?.message, (await mesh.graph()).edges[0]?.problem];
+    return texts.map((text) => text?.split("most by ")[1]);
+  }
+  const errors = Object.entries(FAILURES).filter(([, { status }]) => status >= 500);
+
+  test.each(errors)("%s", async (_name, { status, flag }) => {
+    const origin = flag === "-" ? UNKNOWN_ORIGIN : `${flag} (${describeFlags(flag)})`;
+    const atDestination = failing(status, flag, "destination");
+    for (const traffic of [
+      failing(status, flag),
+      ingress(failing(status, flag)),
+      [...failing(status, "-"), ...atDestination],
+      [...failing(status, "DI"), ...atDestination],
+    ])
+      expect(await textsFor(traffic)).toEqual([`${status} ${origin}`, `${status} ${origin}`]);
+  });
+
+  test("nor is one of a waypoint, or one that a gateway passes on", async () => {
+    for (const traffic of [failing(503, "-"), ingress(failing(503, "-"))])
+      expect(await textsFor(traffic)).toEqual([`503 ${UNKNOWN_ORIGIN}`, `503 ${UNKNOWN_ORIGIN}`]);
+  });
 });
 
 test("after a server's restart, a host that does not reconnect is absent", async () => {

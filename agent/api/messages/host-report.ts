@@ -57,7 +57,16 @@ export const warningsReport = z.strictObject({
   type: z.literal("warnings"),
   /** See AgentWarning. A newer agent may have more codes. */
   warnings: z
-    .array(z.strictObject({ code: word, unavailable: text.optional(), message: text, hint: text }))
+    .array(
+      z.strictObject({
+        code: word,
+        unavailable: text.optional(),
+        /** With `unavailable`: when the agent's process first reported it, in Unix milliseconds. */
+        sinceMs: z.int().min(0).optional(),
+        message: text,
+        hint: text,
+      }),
+    )
     .max(WARNINGS_MAX),
 });
 /** The agent's current warnings. It replaces the session's previous report. */

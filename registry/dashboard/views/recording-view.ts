@@ -8,7 +8,7 @@ import type { RecordingSummary } from "#agent/api/session/recordings.ts";
 import { reasonOf } from "#registry/diagnose/denial-view.ts";
 import { maySee, ownNamespaceOf, type Viewer } from "#registry/diagnose/recorded-paths.ts";
 import { isOngoing, type Recording } from "#registry/diagnose/recordings.ts";
-import { describeFlags } from "#registry/traffic/edge-figures.ts";
+import { describeFlags, hasCause } from "#registry/traffic/edge-figures.ts";
 
 export interface Viewing extends Viewer {
   readonly atMs: number;
@@ -51,7 +51,7 @@ export function recordingPage(
       host,
       reporter,
       id: `${host} ${call.id}`,
-      meaning: call.flags === "-" ? responseOrigin(call, reporter) : describeFlags(call.flags),
+      meaning: hasCause(call.flags) ? describeFlags(call.flags) : responseOrigin(call, reporter),
       decision: decision && { id: decision.id, reason: reasonOf(decision) },
     })),
   );
@@ -80,7 +80,7 @@ function responseOrigin(
   if (details !== "via_upstream") return details;
   // An app often passes on the error that the mesh gave to its own call.
   return reporter === "source"
-    ? "from the destination's app or agent"
+    ? "from the destination's app or proxy"
     : "from the app, or passed on from a service that it calls";
 }
 
