@@ -26,7 +26,7 @@ export interface Finding extends Pick<MeshProblem, "code" | "message" | "hint" |
   readonly cause: Outage["cause"] | "slow" | "waiting";
   /** Undefined: it is no problem by itself, but may explain that of a caller. */
   readonly severity: MeshProblem["severity"] | undefined;
-  /** Its duration so far. */
+  /** Its duration so far. 0: it has just ended. */
   readonly slots: number;
   /** The calls did not reach the app, so its dependencies explain nothing. */
   readonly isUnreachable?: boolean;

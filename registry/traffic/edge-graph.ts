@@ -10,6 +10,7 @@ import {
   type EdgeView,
   type GraphNotes,
   type GraphView,
+  INGRESS_NODE_ID,
   isIngress,
   type NodeView,
   UNKNOWN,
@@ -473,7 +474,7 @@ const CLIENTS: Node = {
   kind: "external",
 };
 export const INGRESS: Node = {
-  id: "external/ingress",
+  id: INGRESS_NODE_ID,
   name: "external clients",
   namespace: "",
   kind: "external",

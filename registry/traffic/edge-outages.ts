@@ -29,6 +29,8 @@ const TRACKED_EDGES_MAX = 10_000;
 const CHANGE_LAG_MS = 3 * SLOT_MS;
 /** A finding that returns within this time continues. */
 const ONSET_GAP_MS_MAX = 4 * SLOT_MS;
+/** A cause that has ended still explains its callers for this many slots, because they recover later. */
+const RECOVERY_SLOTS = 3;
 /** The slots between an edge's first success and the detection that it replaces another edge. */
 const MOVE_SLOTS = 6;
 /** A server freezes repeatedly if this many of the last slots have stalls. One freeze reaches three. */
@@ -51,7 +53,8 @@ interface TrackedEdge {
   /** The slots with stalls since the last response. */
   frozenSlots: number;
   hasReplied: boolean;
-  hasFinding: boolean;
+  /** The slots since its last finding. */
+  recoveredSlots: number;
   readonly onsets: Map<
     Finding["cause"],
     Pick<DatedFinding, "sinceMs" | "change"> & { lastMs: number }
@@ -97,10 +100,15 @@ export class EdgeOutages {
         .filter(({ successSlots }) => successSlots <= MOVE_SLOTS)
         .flatMap(({ edge }) => endsOf(edge)),
     );
-    const findings = [...this.#edges.values()].flatMap((tracked) => {
+    const listed = new Map(
+      this.incidents.flatMap((one) => one.findings).map((one) => [one.edge.id, one]),
+    );
+    const findings = [...this.#edges.values()].flatMap((tracked): DatedFinding | [] => {
       const finding = this.#evaluate(tracked, slot, destinations, started);
-      tracked.hasFinding = finding !== undefined;
-      return finding === undefined ? [] : this.#date(tracked, finding, slot.startMs);
+      tracked.recoveredSlots = finding === undefined ? tracked.recoveredSlots + 1 : 0;
+      if (finding !== undefined) return this.#date(tracked, finding, slot.startMs);
+      const ended = tracked.recoveredSlots <= RECOVERY_SLOTS && listed.get(tracked.edge.id);
+      return ended ? { ...ended, severity: undefined, slots: 0 } : [];
     });
     this.incidents = findIncidents(findings, { sources, destinations });
     // The last slow responses arrive when the incident ends.
@@ -152,8 +160,14 @@ export class EdgeOutages {
 
   /** Marks the edges of the incidents and their destinations, whose figures may still be good. */
   mark(graph: GraphView): GraphView {
+    // Waiting clients have no severity of their own, but are as bad as what they cause.
     const findings = new Map(
-      this.incidents.flatMap((one) => one.findings).map((finding) => [finding.edge.id, finding]),
+      this.incidents.flatMap(({ findings, problem }) =>
+        findings.map((one) => [
+          one.edge.id,
+          { ...one, severity: one.severity ?? problem.severity },
+        ]),
+      ),
     );
     const nodes = new Map<string, Finding[]>();
     const edges = graph.edges.map((edge) => {
@@ -180,7 +194,7 @@ export class EdgeOutages {
     const idleSlotsMax = this.isFull ? PAUSE_SLOTS_MAX : DECLINE_SLOTS_MAX;
     for (const [id, tracked] of this.#edges) {
       countSlot(tracked);
-      if (tracked.idleSlots > idleSlotsMax && !tracked.hasFinding) this.#edges.delete(id);
+      if (tracked.idleSlots > idleSlotsMax && tracked.recoveredSlots > 0) this.#edges.delete(id);
     }
   }
 }
@@ -243,7 +257,7 @@ function startTracking(edge: Edge): TrackedEdge {
     stalledSlots: [],
     frozenSlots: 0,
     hasReplied: false,
-    hasFinding: false,
+    recoveredSlots: 0,
     onsets: new Map(),
     slowdowns: SLOWDOWNS.map((config) => new Slowdown(config)),
     waits: new LongWaits(),

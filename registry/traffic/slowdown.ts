@@ -23,8 +23,6 @@ const BAD_MIN = 10;
 const DECAY = 0.85;
 /** A slowdown continues through this many slots without slow responses, because it may have few. */
 const GAP_SLOTS_MAX = 2;
-/** After that it still explains its callers for this many slots, because they recover later. */
-const RECOVERY_SLOTS = 2;
 
 export interface SlowdownConfig {
   /** The least rise of the share of slow responses. */
@@ -46,8 +44,9 @@ export const SLOWDOWNS: readonly SlowdownConfig[] = [
 export class Slowdown {
   /** Since slow responses became more frequent. 0: they are not. */
   slots = 0;
+  /** False: the slowness is too short, or may be chance. */
+  isProven = false;
   readonly #config: SlowdownConfig;
-  #wasProven = false;
   /** As of the first slow slot, because the baseline may learn the first slow seconds. */
   #usual: UsualLatency | undefined;
   /** The slow slots. */
@@ -56,11 +55,6 @@ export class Slowdown {
 
   constructor(config: SlowdownConfig) {
     this.#config = config;
-  }
-
-  /** False: the slowness is too short, may be chance, or has just ended. */
-  get isProven(): boolean {
-    return this.#wasProven && this.#gapSlots <= GAP_SLOTS_MAX;
   }
 
   /** Undefined: the edge has hardly any slow responses. */
@@ -85,16 +79,15 @@ export class Slowdown {
     if (this.slots > SLOTS_MAX) this.#end();
     else if (share >= usualShare + rise && hasSlowed(usual, slot, SLOT_SECONDS))
       this.#addSlow(usual, slot);
-    else if (this.#wasProven) this.#addGap(GAP_SLOTS_MAX + RECOVERY_SLOTS);
-    else if (this.#recent !== undefined && counts.calls === 0) this.#addGap(GAP_SLOTS_MAX);
+    else if (this.isProven || (this.#recent !== undefined && counts.calls === 0)) this.#addGap();
     else if (share > 2 * usualShare && hasMoreSlow(usual, counts, SLOT_SECONDS)) {
       this.#recent = undefined;
       this.slots = Math.min(this.slots, slotsMin - slowSlotsMin);
     } else this.#end();
   }
 
-  #addGap(slotsMax: number): void {
-    if (++this.#gapSlots > slotsMax) this.#end();
+  #addGap(): void {
+    if (++this.#gapSlots > GAP_SLOTS_MAX) this.#end();
   }
 
   #addSlow(usual: UsualLatency, slot: Float64Array): void {
@@ -104,7 +97,7 @@ export class Slowdown {
     this.#gapSlots = 0;
     const { rise, slotsMin, slowSlotsMin } = this.#config;
     const criteria = { ...DEFAULT_CRITERIA, tolerance: rise, badMin: BAD_MIN, isSequential: true };
-    this.#wasProven ||=
+    this.isProven ||=
       this.slots >= slotsMin &&
       this.#recent.slots >= slowSlotsMin &&
       compareSamples(usual, countSlow(usual, sum), criteria) === "worse";
@@ -112,7 +105,7 @@ export class Slowdown {
 
   #end(): void {
     this.slots = 0;
-    this.#wasProven = false;
+    this.isProven = false;
     this.#usual = undefined;
     this.#recent = undefined;
   }

@@ -577,16 +577,28 @@ describe("an incident is one entry", () => {
     expect(mesh.entries()).toEqual(["warning traffic_slow default/db +0"]);
   });
 
-  test("a caller that recovers last does not become the cause", async () => {
+  const SLOW_WEB = call("web", "shop", lasting(1_300, 50));
+  test.each<[string, Traffic]>([
+    ["slowness", [SLOW_WEB, query(50, 1_228)]],
+    ["a lock", [{ ...ERRORS, ...lasting(2_000, 50) }, LOCKED]],
+  ])("a caller that recovers last from %s does not become the cause", async (_name, broken) => {
     const mesh = await warmMesh();
-    const slow = call("web", "shop", lasting(1_300, 50));
-    await mesh.run(40, [slow, query(50, 1_228)]);
-    await mesh.run(5, [slow, DB]);
+    await mesh.run(40, broken);
+    await mesh.run(5, [broken[0] ?? WEB, DB]);
     for (let slot = 0; slot < 8; slot++) {
       await mesh.run(5, HEALTHY);
       expect(mesh.entries().join()).not.toContain("default/shop");
     }
     expect(mesh.entries()).toEqual([]);
+  });
+
+  test("the graph shows a locked database as failing, like its caller", async () => {
+    const mesh = await warmMesh();
+    await mesh.run(25, [ERRORS, OTHER, LOCKED]);
+    expect((await mesh.graph()).nodes.find(({ name }) => name === "db")).toMatchObject({
+      health: "failing",
+      figures: { successRatio: undefined },
+    });
   });
 
   test("the cause that explains callers describes it", async () => {

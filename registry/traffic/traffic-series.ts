@@ -273,6 +273,12 @@ function newSeries(): Series {
 
 function measuresOf(sum: Float64Array, overMs: number): number[] {
   const figures = figuresOf(sum, overMs / 1_000);
-  const all = { ...figures, failedRatio: 1 - (figures.successRatio ?? Number.NaN) };
+  const requestsPerSecond =
+    figures.requestsPerSecond + (figures.connections?.responsesPerSecond ?? 0);
+  const all = {
+    ...figures,
+    requestsPerSecond,
+    failedRatio: 1 - (figures.successRatio ?? Number.NaN),
+  };
   return MEASURES.map((name) => all[name] ?? Number.NaN);
 }

@@ -18,6 +18,7 @@ import {
 import {
   company,
   flatCompany,
+  lockedDatabase,
   type Showcase,
   shop,
   slowCanary,
@@ -144,6 +145,32 @@ describe("a slow canary", () => {
       expect([...faults, ...(await faultsOf("canary-breakdown"))]).toEqual([]);
       await page.click(".marked tr:has-text('reviews-v2') a");
       await page.waitForSelector("text=meshctl resource undo");
+    },
+    TIMEOUT_MS,
+  );
+});
+
+describe.each([5, 200])("a locked database behind a gateway, among %d services", (size) => {
+  serve(() => lockedDatabase(size));
+
+  test(
+    "the header, the banner and the graph name the database, and its chart has its queries",
+    async () => {
+      await page.waitForSelector(".sentence:text-is('orders → postgres and 3 more are failing')", {
+        timeout: TIMEOUT_MS,
+      });
+      expect(await page.locator(".problem-banner strong").allInnerTexts()).toEqual([
+        "✕ default/postgres:",
+      ]);
+      await page.mouse.move(0, 0);
+      const database = page.locator(".cards g[aria-label^='postgres: failing']");
+      expect((await database.boundingBox())?.x).toBeWithin(0, SCREENS.wide.width - 100);
+      const faults = await faultsOf(`${size}-lock`);
+      await database.click();
+      const requests = page.locator(".chart", { hasText: "Requests" });
+      await requests.locator("canvas").waitFor();
+      expect(await requests.locator(".notes").innerText()).toMatch(/^Highest: requests 8\d/);
+      expect([...faults, ...(await faultsOf(`${size}-lock-service`))]).toEqual([]);
     },
     TIMEOUT_MS,
   );

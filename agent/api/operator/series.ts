@@ -8,6 +8,7 @@ export type SeriesRange = "hour" | "day";
  * calls.
  */
 export type Measure =
+  /** Includes the responses on TCP connections. */
   | "requestsPerSecond"
   | "connectionsPerSecond"
   | "failedRatio"

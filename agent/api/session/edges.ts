@@ -49,6 +49,8 @@ export const UNKNOWN = "unknown";
 
 /** The source of an ingress edge: a gateway's clients outside the mesh. No namespace has this name. */
 export const INGRESS_CLIENTS = { workload: UNKNOWN, namespace: "(external)", identity: UNKNOWN };
+/** Their node in the graph. */
+export const INGRESS_NODE_ID = "external/ingress";
 export const isIngress = ({
   source,
 }: {

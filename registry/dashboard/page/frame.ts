@@ -253,16 +253,16 @@ function siblingLinks(kind: ViewKind): HTMLElement | undefined {
   return h("nav", { "aria-label": `Views of ${tab.title}` }, ...links);
 }
 
-/** An error overrides the graph, from which the affected traffic may be absent. */
+/** Names the first error's cause: its edge if that is failing, and otherwise its place. */
 function summaryOf({ graph, problems }: LiveView): { text: string; health: string } {
-  const traffic = sentenceOf(
-    graph,
-    problems.find(({ edge, silence }) => edge && !silence)?.edge?.id,
-  );
-  const [first, ...more] = problems.filter(
-    ({ severity, silence }) => severity === "error" && !silence,
-  );
-  if (first === undefined || traffic.health === "failing") return traffic;
+  const active = problems.filter(({ silence }) => !silence);
+  const causeId = active[0]?.edge?.id;
+  const [first, ...more] = active.filter(({ severity }) => severity === "error");
+  if (
+    first === undefined ||
+    graph.edges.some(({ id, health }) => id === causeId && health === "failing")
+  )
+    return sentenceOf(graph, causeId);
   const others = more.length === 0 ? "" : ` and ${more.length} more`;
   return { text: `Error at ${first.place}${others}`, health: "failing" };
 }

@@ -1,11 +1,11 @@
-// Meshes for the browser tests and the documentation's pictures: a shop of 5 services, companies of 200 and 300, and a slow canary.
+// Meshes for the browser tests and the documentation's pictures: a shop of 5 services, companies of 200 and 300, a slow canary and a locked database.
 // The server is real; the traffic is made up and reported over real sessions.
 
 import type { DecisionRecord } from "#agent/api/messages/decision.ts";
 import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
 import type { FailedCall } from "#agent/api/messages/failed-call.ts";
 import { hostTag } from "#agent/api/session/decisions.ts";
-import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
+import { EDGE_REPORT_INTERVAL_MS, INGRESS_CLIENTS, UNKNOWN } from "#agent/api/session/edges.ts";
 import { edgeKeyOf, type RecordingQuery } from "#agent/api/session/recordings.ts";
 import {
   bucketOf,
@@ -55,7 +55,9 @@ export function shop(): Promise<Showcase> {
  */
 export async function slowCanary(): Promise<Showcase> {
   const mesh = await ReportingMesh.start();
-  await mesh.apply(["default/web", "default/cart", "default/reviews"].map(workloadOf));
+  await mesh.apply(
+    ["default/web", "default/cart", "default/reviews"].map((name, i) => workloadOf(name, i)),
+  );
   await mesh.join("shop-1", "10.0.0.1", "web", "cart", "reviews");
   const report = (slowShare: number, overMs: number): Promise<void> => {
     const edge = (from: string, to: string, fastShare: number, slowShare: number): EdgeSample => {
@@ -92,6 +94,77 @@ export async function slowCanary(): Promise<Showcase> {
     await report(ago > 10 ? 0 : 0.1, MINUTE_MS);
   }
   return keepReporting(mesh, () => report(0.1, EDGE_REPORT_INTERVAL_MS));
+}
+
+/**
+ * gateway -> web -> orders -> postgres, and web -> catalog -> redis. Further services hang below
+ * catalog. After 15 s of real time, a table lock fills the pool of orders.
+ */
+export async function lockedDatabase(services: number): Promise<Showcase> {
+  const mesh = await ReportingMesh.start();
+  const teams = TEAMS.split(" ");
+  const others = Array.from(
+    { length: services - 5 },
+    (_, i) => `${teams[i % 12]}${Math.floor(i / 12)}`,
+  );
+  const names = ["web", "orders", "postgres", "catalog", "redis", ...others];
+  const gateway = {
+    ...workloadOf("default/gateway", 0),
+    spec: { hosts: ["shop-1"], serviceAccount: "gateway", process: { agent: true } },
+  };
+  const protocolOf = (name: string) => (["postgres", "redis"].includes(name) ? "TCP" : "HTTP");
+  await mesh.apply([
+    gateway,
+    ...names.map((name, i) => workloadOf(`default/${name}`, i, protocolOf(name))),
+  ]);
+  await mesh.join("shop-1", "10.0.0.1", "gateway", ...names);
+  const report = (isLocked: boolean, overMs: number): Promise<void> => {
+    const count = (perSecond: number): number => (perSecond * overMs) / 1_000;
+    const http = (from: string, to: string, perSecond: number, failing = 0): EdgeSample => {
+      const [requests, failed] = [count(perSecond), isLocked ? count(failing) : 0];
+      return sample(from, to, {
+        requests,
+        failedResponses: failed === 0 ? [] : [{ status: 503, flags: "-", count: failed }],
+        latencies: [
+          [bucketOf(35), requests - failed],
+          [bucketOf(2_000), failed],
+        ],
+      });
+    };
+    const tcp = (from: string, to: string, perSecond: number, ms: number): EdgeSample =>
+      sample(from, to, {
+        protocol: "tcp",
+        requests: 0,
+        responses: count(perSecond),
+        latencies: [[bucketOf(ms), count(perSecond)]],
+        sentBytes: count(300 * perSecond),
+        receivedBytes: count(90 * perSecond),
+      });
+    const ingress: EdgeSample = {
+      ...http("", "", 160, 40),
+      reporter: "destination",
+      source: INGRESS_CLIENTS,
+      destination: { workload: "gateway", namespace: "default", identity: UNKNOWN },
+      service: UNKNOWN,
+      security: UNKNOWN,
+    };
+    const edges = [
+      ingress,
+      http("gateway", "web", 160, 40),
+      http("web", "orders", 40, 40),
+      http("web", "catalog", 120),
+      { ...tcp("orders", "postgres", isLocked ? 0 : 85, 24), waitSeconds: isLocked ? count(8) : 0 },
+      tcp("catalog", "redis", 340, 1),
+      ...others.map((to, i) => http(others[Math.floor(i / 3) - 1] ?? "catalog", to, 2 + (i % 30))),
+    ];
+    return mesh.report("shop-1", edges, overMs);
+  };
+  for (let ago = 15; ago > 0; ago--) {
+    mesh.pass(MINUTE_MS);
+    await report(false, MINUTE_MS);
+  }
+  let reports = 0;
+  return keepReporting(mesh, () => report(++reports > 3, EDGE_REPORT_INTERVAL_MS));
 }
 
 /** 12 namespaces of 25 services. `payments-ledger` fails. */
@@ -135,7 +208,7 @@ export function flatCompany(): Promise<Showcase> {
 async function start(calls: readonly Call[], minutes: number): Promise<Showcase> {
   const mesh = await ReportingMesh.start();
   const names = [...new Set(calls.flatMap(({ from, to }) => [from, to]))];
-  await mesh.apply([...names.map(workloadOf), ...policiesOf(calls)]);
+  await mesh.apply([...names.map((name, i) => workloadOf(name, i)), ...policiesOf(calls)]);
   const hosts = Map.groupBy(names, hostOf);
   for (const [i, [host, own]] of [...hosts].entries()) {
     await mesh.join(host, `10.0.0.${i + 1}`, ...own);
@@ -189,9 +262,9 @@ function keepReporting(mesh: ReportingMesh, report: () => Promise<void>): Showca
 
 const hostOf = (name: string): string => `${name.split("/")[0]}-1`.replace("default", "shop");
 
-function workloadOf(title: string, i: number) {
+function workloadOf(title: string, i: number, protocol = "HTTP") {
   const [namespace, name] = title.split("/");
-  const services = [{ name, ports: [{ port: 80, targetPort: 8_000 + i, protocol: "HTTP" }] }];
+  const services = [{ name, ports: [{ port: 80, targetPort: 8_000 + i, protocol }] }];
   return {
     apiVersion: "ironmesh.dev/v1",
     kind: "Workload",

@@ -3,6 +3,7 @@
 import type { EdgeView, Figures } from "#agent/api/session/edges.ts";
 import { setAttribute, setText, svg } from "#registry/dashboard/page/ui/dom.ts";
 import {
+  callRate,
   hasTraffic,
   isQuiet,
   MTLS_LABELS,
@@ -126,10 +127,8 @@ const tooltipOf = ({ figures, mtls, problem, protocol }: EdgeView): string => {
 };
 
 /** Stroke width in pixels, logarithmic in the rate: ten times the rate adds 1.2 pixels. */
-const thickness = ({ figures }: EdgeView): number => {
-  const weight = figures.requestsPerSecond + figures.connectionsPerSecond;
-  return Math.min(6, 1.6 + 1.2 * Math.log10(1 + weight));
-};
+const thickness = ({ figures }: EdgeView): number =>
+  Math.min(6, 1.6 + 1.2 * Math.log10(1 + callRate(figures)));
 
 /** The arrowhead at the end of the line. */
 function headAt(line: Line): string {

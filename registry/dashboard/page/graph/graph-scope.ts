@@ -1,7 +1,7 @@
 // Selects the part of the graph to draw: applies focus, filters, grouping and an edge limit, in
 // that order. Pure.
 import type { EdgeView, Figures, GraphView, Health, NodeView } from "#agent/api/session/edges.ts";
-import { HEALTH_ORDER } from "#registry/dashboard/page/ui/format.ts";
+import { callRate, HEALTH_ORDER } from "#registry/dashboard/page/ui/format.ts";
 
 /**
  * About as many nodes as a laptop's screen shows readably. More nodes with traffic are grouped, or
@@ -205,14 +205,13 @@ function foldedEdges(edges: readonly EdgeView[], groupOf: ReadonlyMap<string, st
 }
 
 /**
- * Ratios are weighted by request rate. Percentiles are omitted, because they cannot be merged
+ * Ratios are weighted by the rate of calls. Percentiles are omitted, because they cannot be merged
  * without their histograms.
  */
 function summed(edges: readonly EdgeView[]): Figures {
   const sum = (of: (figures: Figures) => number): number =>
     edges.reduce((total, { figures }) => total + of(figures), 0);
-  const calls = (one: Figures): number => one.requestsPerSecond + one.connectionsPerSecond;
-  const served = (one: Figures): number => calls(one) * (1 - (one.refusedRatio ?? 0));
+  const served = (one: Figures): number => callRate(one) * (1 - (one.refusedRatio ?? 0));
   const ratio = (part: (one: Figures) => number, whole: (one: Figures) => number) =>
     sum(whole) > 0 ? sum((one) => part(one) * whole(one)) / sum(whole) : undefined;
   const ofConnections = (name: keyof NonNullable<Figures["connections"]>): number =>
@@ -231,7 +230,7 @@ function summed(edges: readonly EdgeView[]): Figures {
     sentBytesPerSecond: sum((one) => one.sentBytesPerSecond),
     receivedBytesPerSecond: sum((one) => one.receivedBytesPerSecond),
     successRatio: ratio((one) => one.successRatio ?? 1, served),
-    refusedRatio: ratio((one) => one.refusedRatio ?? 0, calls),
+    refusedRatio: ratio((one) => one.refusedRatio ?? 0, callRate),
     p50Ms: undefined,
     p95Ms: undefined,
     p99Ms: undefined,

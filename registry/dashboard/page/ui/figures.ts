@@ -1,7 +1,15 @@
 // The figures of a service, an edge or an endpoint: as a list, and as columns of a table.
 import type { Figures } from "#agent/api/session/edges.ts";
 import { h } from "./dom.ts";
-import { bytesText, isQuiet, msText, rateText, refusedText, successText } from "./format.ts";
+import {
+  bytesText,
+  callRate,
+  isQuiet,
+  msText,
+  rateText,
+  refusedText,
+  successText,
+} from "./format.ts";
 import type { Column } from "./table.ts";
 
 /** The items of a `dl`. */
@@ -29,13 +37,13 @@ export function figureItems(figures: Figures): HTMLElement[] {
 }
 
 const COLUMNS = {
-  Rate: ["requestsPerSecond", rateText],
-  Success: ["successRatio", successText],
-  Refused: ["refusedRatio", refusedText],
-  p50: ["p50Ms", ({ p50Ms }: Figures) => msText(p50Ms)],
-  p95: ["p95Ms", ({ p95Ms }: Figures) => msText(p95Ms)],
-  p99: ["p99Ms", ({ p99Ms }: Figures) => msText(p99Ms)],
-} as const;
+  Rate: [callRate, rateText],
+  Success: [(one) => one.successRatio, successText],
+  Refused: [(one) => one.refusedRatio, refusedText],
+  p50: [(one) => one.p50Ms, ({ p50Ms }) => msText(p50Ms)],
+  p95: [(one) => one.p95Ms, ({ p95Ms }) => msText(p95Ms)],
+  p99: [(one) => one.p99Ms, ({ p99Ms }) => msText(p99Ms)],
+} satisfies Record<string, [(one: Figures) => number | undefined, (one: Figures) => string]>;
 
 /** `figuresOf` returns undefined for a row without traffic. */
 export const figureColumns = <T>(
@@ -43,14 +51,17 @@ export const figureColumns = <T>(
   figuresOf: (row: T) => Figures | undefined,
 ): Column<T>[] =>
   titles.map((title) => {
-    const [name, text] = COLUMNS[title];
+    const [value, text] = COLUMNS[title];
     return {
       title,
       cell: (row) => {
         const figures = figuresOf(row);
         return figures === undefined ? "–" : text(figures);
       },
-      sortBy: (row) => figuresOf(row)?.[name] ?? -1,
+      sortBy: (row) => {
+        const figures = figuresOf(row);
+        return (figures && value(figures)) ?? -1;
+      },
       isNumeric: true,
     };
   });

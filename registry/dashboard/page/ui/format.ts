@@ -13,6 +13,14 @@ export function bytesText(bytes: number): string {
   return `${(bytes / 1_000_000).toFixed(1)} MB`;
 }
 
+/** Requests, TCP responses and new connections per second. */
+export const callRate = ({
+  requestsPerSecond,
+  connectionsPerSecond,
+  connections,
+}: Figures): number =>
+  requestsPerSecond + connectionsPerSecond + (connections?.responsesPerSecond ?? 0);
+
 /** Requests or TCP responses per second. Without either, bytes or else connections per second. */
 export function rateText({
   requestsPerSecond,
@@ -78,7 +86,7 @@ export const MTLS_LABELS: Readonly<Record<EdgeView["mtls"], string>> = {
   all: "mutual TLS",
   some: "partly plaintext",
   none: "plaintext",
-  unknown: "nothing was sent",
+  unknown: "encryption unknown",
 };
 
 export function agoText(atMs: number, nowMs: number): string {

@@ -62,8 +62,8 @@ export class EdgeTable {
 
   #health(edge: EdgeView): Child {
     const { problem, health, figures } = edge;
-    // The flight recorder has no calls of an edge that is only slow.
-    const hasErrors = figures.successRatio !== 1 || Boolean(figures.refusedRatio);
+    // The flight recorder has no calls of an edge that is only slow, or whose clients wait.
+    const hasErrors = (figures.successRatio ?? 1) < 1 || Boolean(figures.refusedRatio);
     return h(
       "span",
       { class: "edge-health" },

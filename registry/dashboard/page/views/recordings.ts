@@ -2,7 +2,7 @@
 // requests (by `id`, or the newest for `edge`).
 
 import type { FailedCallView, RecordingPage } from "#agent/api/operator/page-views.ts";
-import type { EdgeView } from "#agent/api/session/edges.ts";
+import { type EdgeView, INGRESS_NODE_ID } from "#agent/api/session/edges.ts";
 import type { RecordingSummary, RecordingsPage } from "#agent/api/session/recordings.ts";
 import { addressOf, link } from "#registry/dashboard/page/ui/address.ts";
 import {
@@ -40,9 +40,14 @@ export const RECORDINGS: ViewKind = {
   },
 };
 
-/** Links to the edge's newest recording. An edge that has recovered may have one too. */
-export const recordingLink = ({ id }: EdgeView): HTMLElement =>
-  link(addressOf("recordings", { edge: id }), "Recorded calls");
+/**
+ * Links to the edge's newest recording. An edge that has recovered may have one too. A gateway's calls
+ * are recorded only under its outbound edges.
+ */
+export const recordingLink = ({ id, source }: EdgeView): HTMLElement | undefined =>
+  source === INGRESS_NODE_ID
+    ? undefined
+    : link(addressOf("recordings", { edge: id }), "Recorded calls");
 
 const FULL = "Too many edges are red to record them all. Some of them have no recording.";
 
