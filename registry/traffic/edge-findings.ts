@@ -48,7 +48,7 @@ export function describeOutage(edge: Edge, outage: Outage, isOfConnections: bool
   const { source, destination, protocol, responses } = edge;
   const { cause, slots, change } = outage;
   const connections = protocol === "udp" ? "flows" : "new connections";
-  const calls = isOfConnections ? connections : "requests";
+  const calls = isOfConnections || protocol !== "http" ? connections : "requests";
   const part = partText(outage.bad, outage.calls, calls);
   const most = protocol === "http" ? describeMostFrequent(responses, responseGroup(cause)) : "";
   const texts: Record<Outage["cause"], [message: string, hint: string]> = {

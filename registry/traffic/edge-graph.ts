@@ -286,27 +286,35 @@ function withDenials(
   bySource: readonly WindowSum[],
   byDestination: readonly WindowSum[],
 ): readonly WindowSum[] {
-  const [first, ...others] = bySource;
-  if (first === undefined || first.record.facts.protocol === "http") return bySource;
-  const sum = first.sum.slice();
-  const responses = [...first.responses];
-  for (const reported of byDestination) {
-    const denied = reported.sum[FIELD.denied] ?? 0;
+  if (bySource[0]?.record.facts.protocol === "http") return bySource;
+  const total = (sums: readonly WindowSum[], field: number): number =>
+    sums.reduce((all, { sum }) => all + (sum[field] ?? 0), 0);
+  const [allOpened, allDenied] = [
+    total(bySource, FIELD.opened),
+    total(byDestination, FIELD.denied),
+  ];
+  // The destination's report does not name the clients' hosts, so each gets its share.
+  const completed = bySource.map((reported) => {
+    const sum = reported.sum.slice();
+    const share = allOpened > 0 ? (sum[FIELD.opened] ?? 0) / allOpened : 1 / bySource.length;
+    const denied = share * allDenied;
     sum[FIELD.denied] = (sum[FIELD.denied] ?? 0) + denied;
     for (const field of [FIELD.broken, FIELD.failedDials, FIELD.resets])
-      sum[field] = Math.max(0, (sum[field] ?? 0) - denied);
+      sum[field] = remainder(sum[field] ?? 0, denied);
     // The two ends do not always count at the same moment.
     sum[FIELD.opened] = Math.max(sum[FIELD.opened] ?? 0, sum[FIELD.denied] ?? 0);
-    responses.push(...reported.responses);
+    return { ...reported, sum };
+  });
+  const [first, ...others] = completed;
+  if (first === undefined) return completed;
+  // A client that fails over learns of each failed dial, so a difference is only in the times of the reports.
+  if (total(bySource, FIELD.retriedDials) === 0) {
+    const unseen = total(byDestination, FIELD.failedDials) - total(completed, FIELD.failedDials);
+    for (const field of [FIELD.broken, FIELD.failedDials])
+      first.sum[field] = (first.sum[field] ?? 0) + Math.max(0, unseen);
   }
-  // This client learns of each failed dial, so a difference is only in the times of the reports.
-  if (bySource.some((reported) => reported.sum[FIELD.retriedDials] !== 0))
-    return [{ ...first, sum, responses }, ...others];
-  const failedDials = (sums: readonly Pick<WindowSum, "sum">[]): number =>
-    sums.reduce((all, reported) => all + (reported.sum[FIELD.failedDials] ?? 0), 0);
-  const unseen = Math.max(0, failedDials(byDestination) - failedDials([{ sum }, ...others]));
-  for (const field of [FIELD.broken, FIELD.failedDials]) sum[field] = (sum[field] ?? 0) + unseen;
-  return [{ ...first, sum, responses }, ...others];
+  const responses = [first, ...byDestination].flatMap((reported) => reported.responses);
+  return [{ ...first, responses }, ...others];
 }
 
 /**

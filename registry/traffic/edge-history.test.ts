@@ -326,6 +326,22 @@ describe("the graph", () => {
     }
   });
 
+  test("counts a denied connection once if its client runs on two hosts", () => {
+    const tcp = { protocol: "tcp", requests: 0, latencies: [], opened: 300, resets: 300 } as const;
+    const calls = sample("shop", "web", tcp);
+    report("vm2", [calls]);
+    report("vm3", [{ ...calls, source: { ...calls.source, workload: "shop-v2" } }]);
+    const denied = { opened: 600, denied: 600, resets: 0, reporter: "destination" } as const;
+    report("vm1", [{ ...calls, ...denied }]);
+    clock.pass(10_000);
+    expect(graph().edges).toMatchObject([
+      {
+        figures: { refusedRatio: 1, connections: { reset: 0 } },
+        problem: "100 % of new connections refused by policy",
+      },
+    ]);
+  });
+
   test("rates policy denials as degraded, and broken connections as failing", () => {
     const refused = { failedResponses: [{ status: 403, flags: "-", count: 600 }] };
     const broken = {

@@ -13,8 +13,11 @@ export function replyOutcomes(sum: Float64Array, protocol: EdgeProtocol): Outcom
   const succeeded = at(sum, "responses") || Number(at(sum, "sentBytes") > 0);
   // A TCP request without a reply may be a blocking read, unless the client keeps reconnecting.
   const hasRequests = at(sum, "receivedBytes") > 0 && (protocol === "udp" || at(sum, "opened") > 1);
-  const unanswered = at(sum, "stalls") + Number(hasRequests && succeeded === 0);
-  return { ...NO_OUTCOMES, succeeded, unanswered };
+  const isSilent = hasRequests && succeeded === 0;
+  // A denied connection closes without a reply too.
+  if (isSilent && at(sum, "denied") > at(sum, "opened") / 2)
+    return { ...NO_OUTCOMES, denied: at(sum, "denied") };
+  return { ...NO_OUTCOMES, succeeded, unanswered: at(sum, "stalls") + Number(isSilent) };
 }
 
 function requestOutcomes(sum: Float64Array): Outcomes {

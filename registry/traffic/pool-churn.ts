@@ -1,6 +1,7 @@
 // Recognizes a server that rejects a pool's connections inside its own protocol, as at its connection
 // limit or with a wrong password. The clients then reconnect after almost every reply. Pure.
 import { INITIAL_RESPONSES_MAX } from "#agent/api/session/edges.ts";
+import { remainder } from "#agent/base/statistics/call-outcome.ts";
 import { FIELD } from "./edge-record.ts";
 
 /** A pool has at least this many responses for each connection. */
@@ -20,7 +21,9 @@ export class PoolChurn {
   #usualResponses = 0;
 
   add(sum: Float64Array): void {
-    const [opened = 0, responses = 0] = [sum[FIELD.opened], sum[FIELD.responses]];
+    // A denied connection has not reached the server.
+    const opened = remainder(sum[FIELD.opened] ?? 0, sum[FIELD.denied] ?? 0);
+    const responses = sum[FIELD.responses] ?? 0;
     if (opened + responses === 0) return;
     const initial = sum[FIELD.initialResponses] ?? 0;
     // Jobs and health checks get their replies, and leave the pool as it is.

@@ -208,6 +208,13 @@ describe("an outage is reported after five reports, lasts, and ends after three 
       agentless({ ...POOL, ...FAILED_DIALS }),
       false,
     ],
+    [
+      "a pool is denied",
+      "denied",
+      tcp(POOL),
+      tcp({ opened: 90, denied: 90, receivedBytes: 900 }),
+      false,
+    ],
     ["a database is frozen", "unanswered", tcp(POOL), tcp({ stalls: 5 }), false],
     [
       "a database is at its connection limit",
