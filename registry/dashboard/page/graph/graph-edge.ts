@@ -55,7 +55,7 @@ export function drawEdge(edge: EdgeView, layout: Layout): DrawnEdge | undefined 
     setAttribute(stroke, "stroke-width", thickness(now).toFixed(1));
     const text = layout.detail === "labels" ? labelOf(now) : shortLabelOf(now);
     // A short label has a lock only as a warning.
-    const hasLock = layout.detail === "labels" || now.mtls === "none" || now.mtls === "some";
+    const hasLock = now.mtls !== "unknown" && (layout.detail === "labels" || now.mtls !== "all");
     const width = Math.min(PILL.width, (hasLock ? 32 : 14) + 7 * text.length);
     key.show(hasLock ? now.mtls : "unknown");
     setAttribute(labelText, "x", hasLock ? "8" : "0");

@@ -171,13 +171,16 @@ export class GraphDrawing {
     );
     setAttribute(root, "data-detail", layout.detail);
     root.style.setProperty("--card-width", `${layout.card.width}px`);
-    // The worst edge comes first, but a failure inside a group has no edge.
-    const worst =
-      graph.nodes.find(({ health }) => health === "failing")?.id ?? graph.edges[0]?.destination;
+    // A failure inside a group has no edge. In a failing chain, the middle shows most of it.
+    const failing = graph.nodes
+      .flatMap(({ id, health }) => (health === "failing" && layout.nodes.get(id)) || [])
+      .sort((a, b) => a.x - b.x || a.y - b.y);
+    const centre =
+      failing[(failing.length - 1) >> 1] ?? layout.nodes.get(graph.edges[0]?.destination ?? "");
     this.#viewport.show(
       layout.width,
       layout.height,
-      layout.nodes.get(worst ?? "") ?? { x: 0, y: 0 },
+      centre ?? { x: 0, y: 0 },
     );
   }
 
