@@ -39,8 +39,7 @@ import {
   type Window,
   windowBefore,
 } from "./edge-record.ts";
-import type { LatencyBaselines } from "./latency-baselines.ts";
-import { withSlowness } from "./slow-edges.ts";
+import { withStalledServer } from "./edge-stalls.ts";
 
 export interface GraphQuery {
   readonly nowMs: number;
@@ -73,7 +72,7 @@ export interface Edge {
 }
 
 export function graphOf(
-  history: History & GraphNotes & { readonly baselines?: LatencyBaselines },
+  history: History & GraphNotes,
   facts: MeshIndex,
   query: GraphQuery,
 ): GraphView {
@@ -92,11 +91,9 @@ export function graphOf(
     nodeSum(source);
     addTo(nodeSum(destination), sum);
   }
-  const baselines = by === "service" ? history.baselines : undefined;
-  const views = edges.map((edge) => {
-    const baselineP95Ms = baselines?.exceededP95Ms(edge.id, edge.sum, windowSeconds);
-    return withSlowness(edgeView(edge, windowSeconds), baselineP95Ms, windowSeconds);
-  });
+  const views = edges.map((edge) =>
+    withStalledServer(edgeView(edge, windowSeconds), windowSeconds),
+  );
   const slowNodes = new Set(views.filter(({ slow }) => slow).map(({ destination }) => destination));
   return {
     atMs: nowMs,

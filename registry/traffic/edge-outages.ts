@@ -175,7 +175,9 @@ export class EdgeOutages {
       const isAccepted = finding?.severity === "warning" && MAY_BE_INTENDED.includes(finding.cause);
       if (finding === undefined || isAccepted) return edge;
       addTo(nodes, edge.destination, finding);
-      return { ...withFinding(edge, finding), problem: edge.problem ?? finding.message };
+      const problem = edge.problem ?? finding.message;
+      const slow = edge.slow ?? (finding.cause === "slow" ? { isStalled: false } : undefined);
+      return { ...withFinding(edge, finding), problem, slow };
     });
     return {
       ...graph,

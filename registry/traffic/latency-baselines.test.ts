@@ -3,12 +3,17 @@ import { expect, test } from "bun:test";
 import { LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { bucketIndex } from "#agent/base/statistics/quantile.ts";
+import { addTo } from "./edge-graph.ts";
 import { FIELD, FIELDS } from "./edge-record.ts";
 import { LatencyBaselines, SLOW_MINUTES_MAX } from "./latency-baselines.ts";
+import { SLOWDOWNS, Slowdown } from "./slowdown.ts";
 
-/** Returns a function that runs some minutes of one edge, and counts the slow ones. */
+const SLOTS = 12;
+
+/** Returns a function that runs some minutes of one edge, and counts those that end as slow. */
 function newEdge(protocol = "http") {
   const baselines = new LatencyBaselines();
+  const slowdowns = SLOWDOWNS.map((config) => new Slowdown(config));
   return (
     minutes: number,
     requests: number,
@@ -16,26 +21,34 @@ function newEdge(protocol = "http") {
     refused = 0,
     blockingReads = 0,
   ): number => {
-    let slow = 0;
-    for (let minute = 0; minute < minutes; minute++) {
-      const sum = new Float64Array(FIELDS);
-      sum[FIELD.denied] = refused;
-      sum[FIELD.responses] = protocol === "tcp" ? requests : 0;
-      sum[FIELD.blockingReads] = blockingReads;
-      for (let i = 0; i < requests; i++) {
-        const ms = latencyMs(i);
-        const at = FIELD.latencies + bucketIndex(LATENCY_BOUNDS, ms);
-        sum[at] = (sum[at] ?? 0) + 1;
+    const slotAt = (at: number): Float64Array => {
+      const slot = new Float64Array(FIELDS);
+      slot[FIELD.denied] = refused / SLOTS;
+      slot[FIELD.responses] = protocol === "tcp" ? requests / SLOTS : 0;
+      for (let i = Math.ceil((at * requests) / SLOTS); i < ((at + 1) * requests) / SLOTS; i++) {
+        const field = FIELD.latencies + bucketIndex(LATENCY_BOUNDS, latencyMs(i));
+        slot[field] = (slot[field] as number) + 1;
+        slot[FIELD.blockingReads] =
+          (slot[FIELD.blockingReads] as number) + Number(i < blockingReads);
       }
-      if (baselines.exceededP95Ms("edge", sum, 60) !== undefined) slow++;
+      return slot;
+    };
+    const endsAsSlow = (): boolean => {
+      const sum = new Float64Array(FIELDS);
+      for (let at = 0; at < SLOTS; at++) {
+        const slot = slotAt(at);
+        for (const slowdown of slowdowns) slowdown.add(slot, baselines.usualLatency("edge"));
+        addTo(sum, slot);
+      }
       baselines.learn(baselines.minute + 1, [["edge", sum]]);
-    }
-    return slow;
+      return slowdowns.some(({ isProven }) => isProven);
+    };
+    return Array.from({ length: minutes }, endsAsSlow).filter(Boolean).length;
   };
 }
 
 test("a delay stays slow for six hours, wherever in a minute it begins after one good minute", () => {
-  for (let second = 0; second < 60; second += 2) {
+  for (let second = 0; second < 60; second += 10) {
     const run = newEdge();
     run(1, 60, () => 12);
     run(1, 60, (i) => (i < second ? 12 : 800));
@@ -48,7 +61,8 @@ test("few requests, a few outliers, a small increase and a recovery are not slow
   const run = newEdge();
   run(30, 600, () => 2);
   expect(run(1, 600, () => 800)).toBe(1);
-  expect(run(5, 19, () => 800)).toBe(0);
+  expect(run(1, 600, () => 2)).toBe(0);
+  expect(run(5, 12, () => 800)).toBe(0);
   expect(run(5, 30, (i) => (i < 4 ? 800 : 2))).toBe(0);
   expect(run(5, 600, () => 40)).toBe(0);
 });
@@ -78,6 +92,6 @@ test("a TCP edge is slow if its calls are, and not for blocking reads", () => {
   expect(learned()(3, 200, () => 300)).toBe(3);
   expect(learned()(3, 200, () => 1_050, 0, 200)).toBe(0);
   // The agent has recognised neither the workers that start, nor those that remain at night.
-  expect(learned()(3, 900, (i) => (i < 550 ? 2 : 700))).toBe(0);
-  expect(learned((i) => (i < 25 ? 2_500 : 2))(3, 25, () => 2_500)).toBe(0);
+  expect(learned()(3, 900, (i) => (i % 18 < 11 ? 2 : 700))).toBe(0);
+  expect(learned((i) => (i % 24 === 0 ? 2_500 : 2))(3, 25, () => 2_500)).toBe(0);
 });

@@ -1,4 +1,4 @@
-// Learns each edge's usual latency from the whole mesh's minutes, and compares a window with it
+// Learns each edge's usual latency from the whole mesh's minutes
 // (docs/design/telemetry.md). A baseline is a histogram that decays over about an hour of traffic.
 // It skips slow minutes, so a lasting slowness does not become its own baseline. It is empty after
 // a restart.
@@ -13,14 +13,8 @@ import { countDenials, FIELD, FIELDS } from "./edge-record.ts";
 export const BASELINES_MAX = 20_000;
 /** A request is slow beyond the first of Istio's bounds that exceeds the baseline's p95 by this and by SLOW_RESPONSE_MIN_MS. */
 const SLOW_FACTOR = 2;
-/** More slow requests than this share move the window's p95 beyond that bound. */
-export const SLOW_SHARE = 0.05;
-/** Standard deviations by which they must exceed that share. */
-const SHARE_MARGIN = 4;
-const WINDOW_REQUESTS_MIN = 20;
 const BASELINE_REQUESTS_MIN = 30;
-/** Standard errors in a two-proportion z-test: to report a window, and to skip a minute. */
-const Z_TO_REPORT = 5;
+/** Standard errors in a two-proportion z-test, at which a minute is skipped. */
 const Z_TO_SKIP = 2;
 const DECAY = 59 / 60;
 /** After this many slow minutes in a row, the new latency is the baseline. */
@@ -88,19 +82,6 @@ export class LatencyBaselines {
     const baseline = this.#edges.get(id);
     if (baseline !== undefined) baseline.reportedMinute = minute;
   }
-
-  /** Returns the baseline's p95 in milliseconds if the window `reported` is slow, and otherwise undefined. */
-  exceededP95Ms(id: string, reported: Float64Array, windowSeconds: number): number | undefined {
-    const past = this.#edges.get(id);
-    const sum = withoutBlockingReads(reported);
-    const requests = countFrom(sum, 0);
-    if (past === undefined || requests < WINDOW_REQUESTS_MIN) return undefined;
-    const slow = slowRequests(past, sum, windowSeconds, Z_TO_REPORT);
-    const allowed = SLOW_SHARE * requests;
-    return slow > allowed + SHARE_MARGIN * Math.sqrt(allowed)
-      ? quantileOf(past.sum, 0.95)
-      : undefined;
-  }
 }
 
 /** Takes the blocking reads to be the slowest responses. */
@@ -117,8 +98,7 @@ export function withoutBlockingReads(reported: Float64Array): Float64Array {
 
 function update(baseline: Baseline, sum: Float64Array, minute: number): void {
   baseline.lastMinute = minute;
-  const isSlow =
-    baseline.reportedMinute >= minute || slowRequests(baseline, sum, 60, Z_TO_SKIP) > 0;
+  const isSlow = baseline.reportedMinute >= minute || isSlowMinute(baseline, sum);
   if (isSlow && ++baseline.slowMinutes < SLOW_MINUTES_MAX) return;
   baseline.slowMinutes = 0;
   baseline.seconds = (isSlow ? 0 : DECAY) * baseline.seconds + 60;
@@ -164,15 +144,14 @@ export function hasSlowed(usual: UsualLatency, sum: Float64Array, seconds: numbe
   );
 }
 
-/** The number of slow requests in `sum`. 0 if chance explains them, given their share in the baseline. */
-function slowRequests(baseline: Baseline, sum: Float64Array, seconds: number, z: number): number {
+/** False if chance explains the slow responses of the minute, given their share in the baseline. */
+function isSlowMinute(baseline: Baseline, sum: Float64Array): boolean {
   const past = usualLatencyOf(baseline);
-  if (past === undefined || !hasSlowed(past, sum, seconds)) return 0;
+  if (past === undefined || !hasSlowed(past, sum, 60)) return false;
   const now = countSlow(past, sum);
   const pooled = (past.bad + now.bad) / (past.calls + now.calls);
   const error = Math.sqrt(pooled * (1 - pooled) * (1 / past.calls + 1 / now.calls));
-  const excess = now.bad / now.calls - SLOW_FACTOR * (past.bad / past.calls);
-  return excess > z * error ? now.bad : 0;
+  return now.bad / now.calls - SLOW_FACTOR * (past.bad / past.calls) > Z_TO_SKIP * error;
 }
 
 /** The requests in this latency bucket and all slower ones. */

@@ -21,6 +21,7 @@ import {
   type OutageHistory,
   type Outcomes,
 } from "./outage-history.ts";
+import { canStopTraffic } from "./recent-changes.ts";
 
 export interface Outage {
   readonly cause: "failing" | "unanswered" | "denied" | "rejected" | "churning" | "stopped";
@@ -167,7 +168,8 @@ function hasStopped(facts: DeclineFacts): boolean {
   // For the same reason, N empty slots mean N + 1 empty reports.
   const reports = silentSlots + 1;
   const hadEnded = hasVanished(activity, slotsBeforeChange + 1, CONFIDENCE.possible);
-  if (change !== undefined && !hadEnded) return hasVanished(activity, reports, CONFIDENCE.possible);
+  if (canStopTraffic(change) && !hadEnded)
+    return hasVanished(activity, reports, CONFIDENCE.possible);
   return (
     isWaiting &&
     !mayPause &&

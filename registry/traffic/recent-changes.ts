@@ -14,7 +14,7 @@ import { MINUTE_MS } from "./edge-record.ts";
 /** Of each type, in one call of record(). */
 const RESOURCES_MAX = 1_000;
 const SECRETS_MAX = 16;
-/** These kinds cannot stop traffic. */
+/** These kinds cannot affect traffic. */
 const PASSIVE_KINDS = ["Telemetry", "PolicyTest"];
 const WHOLE_MESH = "*";
 
@@ -77,6 +77,10 @@ export class RecentChanges {
 
 /** The resource or secret in a text of find(). */
 export const changedResourceOf = (change: string): string => change.replace(/ was \w+$/, "");
+
+/** For a text of find(). A Rollout only shifts calls between the versions of one service. */
+export const canStopTraffic = (change: string | undefined): boolean =>
+  change !== undefined && !change.startsWith("Rollout ");
 
 function differences<Value>(
   before: ReadonlyMap<string, Value>,

@@ -11,7 +11,6 @@ import {
   hasMoreSlow,
   hasSlowed,
   SLOW_MINUTES_MAX,
-  SLOW_SHARE,
   type UsualLatency,
   withoutBlockingReads,
 } from "./latency-baselines.ts";
@@ -38,7 +37,7 @@ export const SLOWDOWNS: readonly SlowdownConfig[] = [
   // responses, and many more of them if the clients wait for each response.
   { rise: 0.2, slotsMin: 4, slowSlotsMin: 2 },
   // A slow canary that moves the p95.
-  { rise: SLOW_SHARE, slotsMin: MINUTE_MS / SLOT_MS, slowSlotsMin: MINUTE_MS / SLOT_MS },
+  { rise: 0.05, slotsMin: MINUTE_MS / SLOT_MS, slowSlotsMin: MINUTE_MS / SLOT_MS },
 ];
 
 export class Slowdown {

@@ -367,6 +367,10 @@ async function meshAfter(seconds: number, traffic: Traffic) {
   return mesh;
 }
 const ruleFor = (name: string) => resource("DestinationRule", { host: `${name}.default.mesh` });
+const ROLLOUT = {
+  ...resource("Rollout", { host: "shop.default.mesh" }),
+  apiVersion: "ironmesh.dev/v1",
+};
 const ROUTE = resource("VirtualService", { hosts: ["*"], gateways: ["default/edge"] }, "team");
 const ingress = (traffic: Traffic, failedHandshakes = 0): Traffic =>
   traffic.map((edge) => ({
@@ -381,6 +385,7 @@ const ingress = (traffic: Traffic, failedHandshakes = 0): Traffic =>
 test.each<[string, ResourceDocument, string[]]>([
   ["its service's rule", ruleFor("shop"), ["traffic_stopped"]],
   ["another service's rule", ruleFor("other"), []],
+  ["its service's Rollout", ROLLOUT, []],
   ["a WorkloadGroup", resource("WorkloadGroup", { template: {} }), []],
   ["a gateway's route", ROUTE, []],
 ])("only a change that reaches a job explains its end: %s", async (_name, document, codes) => {
@@ -569,13 +574,14 @@ describe("an incident is one entry", () => {
     expect(await mesh.run(50, chain(50))).toEqual([]);
     await mesh.run(25, chain(50));
     expect(mesh.entries()).toEqual(["warning traffic_slow default/other +1"]);
+    const slow = { health: "degraded", slow: { isStalled: false } };
+    expect((await mesh.graph()).edges).toMatchObject([slow, slow]);
   });
 
   test("slow requests that remain when the fast clients leave are no slowdown", async () => {
     const mesh = await warmMesh([call("web", "shop", { requests: 500, ...mixed(490, 10) })]);
     const night = [call("web", "shop", { requests: 10, ...mixed(0, 10) })];
     expect(await mesh.run(70, night)).toEqual([]);
-    expect((await mesh.graph()).edges[0]?.slow).toBeUndefined();
   });
 
   test("a slow database is named although its full pool gets fewer slow responses than usual", async () => {

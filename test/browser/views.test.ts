@@ -126,12 +126,15 @@ describe("a slow canary", () => {
   test(
     "the table of edges has the slow edges, which lead to the version and the change",
     async () => {
-      expect(await page.innerText(".sentence")).toBe("cart → reviews and 1 more are slow");
+      await page.waitForSelector(".sentence:text-is('cart → reviews and 1 more are slow')", {
+        timeout: TIMEOUT_MS,
+      });
+      expect(await page.innerText(".problem-banner strong")).toBe("! default/reviews:");
       const faults = await faultsOf("canary-graph");
       await page.selectOption("[aria-label=Form]", "table");
       expect(await page.locator(".edges .problem").allInnerTexts()).toEqual([
-        "p95 is 885 ms, usually 14 ms",
-        "p95 is 885 ms, usually 14 ms",
+        "responses are slow: their p95 is now 885 ms, usually 14 ms",
+        "responses are slow: their p95 is now 885 ms, usually 14 ms",
       ]);
       await page.click(".edges [data-title=To] a");
       await page.waitForSelector(

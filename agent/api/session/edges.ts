@@ -154,12 +154,8 @@ export interface EdgeView {
   readonly figures: Figures;
   /** Human-readable description of the problem. Undefined if there is none. */
   readonly problem: string | undefined;
-  /** Set if the edge's server stalls. In a graph of services, also if it is much slower than in its own past. */
-  readonly slow?: {
-    /** Undefined if the p95 is as usual. */
-    readonly baselineP95Ms: number | undefined;
-    readonly isStalled: boolean;
-  };
+  /** Set if the edge's server stalls. In a graph of services, also if the list of problems has it as slow. */
+  readonly slow?: { readonly isStalled: boolean } | undefined;
   /** If calls are denied, the --from and --to arguments for `meshctl explain`. */
   readonly explain?: { readonly from: string; readonly to: string } | undefined;
   /** Set with `explain` if pods of Istio are called. Their cluster's denials have no id. */

@@ -130,5 +130,5 @@ test("a delay makes the edge slow", async () => {
     async () => (await stat("10s")).slowEdges[0],
     60_000,
   );
-  expect(edge.problem).toMatch(/^p95 is [\d.]+ m?s, usually \d+ ms$/);
+  expect(edge.problem).toMatch(/^responses are slow: their p95 is now [\d.]+ m?s, usually \d+ ms$/);
 });
