@@ -1,7 +1,6 @@
 // Recognizes a server that rejects a pool's connections inside its own protocol, as at its connection
 // limit or with a wrong password. The clients then reconnect after almost every reply. Pure.
-import { INITIAL_RESPONSES_MAX } from "#agent/api/session/edges.ts";
-import { remainder } from "#agent/base/statistics/call-outcome.ts";
+import { INITIAL_RESPONSES_MAX, remainder } from "#agent/base/statistics/call-outcome.ts";
 import { FIELD } from "./edge-record.ts";
 
 /** A pool has at least this many responses for each connection. */

@@ -34,9 +34,6 @@ export const LATENCY_BOUNDS: readonly number[] = [LATENCY_MIN_MS, ...HISTOGRAM_B
  * Servers are upgraded before agents.
  */
 export const EDGES_FORMAT = 1;
-
-/** A TLS handshake and a rejected login take at most this many responses of a TCP connection. */
-export const INITIAL_RESPONSES_MAX = 6;
 export const EDGE_REPORT_INTERVAL_MS = 5_000;
 /** Maximum edges per report, busiest first. The traffic of omitted edges is counted. */
 export const EDGES_PER_REPORT_MAX = 1_000;

@@ -20,6 +20,9 @@ export type Outcome = "succeeded" | CountedOutcome;
 export const DENIALS: readonly CountedOutcome[] = ["unauthenticated", "denied", "limited"];
 export const isDenied = (outcome: Outcome): boolean => DENIALS.some((one) => one === outcome);
 
+/** A TLS handshake and a rejected login take at most this many responses of a TCP connection. */
+export const INITIAL_RESPONSES_MAX = 6;
+
 /** The response flags of a normal close, and of a close by the downstream. */
 export const NORMAL_END_FLAGS = ["-", "DC"];
 /** The upstream or the route's timeout has broken off a response. */

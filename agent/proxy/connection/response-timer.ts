@@ -4,7 +4,7 @@
 //
 //   idle --client's bytes--> waiting --server's bytes: a response--> idle
 //                            waiting --each second: poll() counts the wait, or also a stall--> waiting
-import { INITIAL_RESPONSES_MAX } from "#agent/api/session/edges.ts";
+import { INITIAL_RESPONSES_MAX } from "#agent/base/statistics/call-outcome.ts";
 import { SLOW_RESPONSE_MIN_MS } from "#agent/base/statistics/quantile.ts";
 import type { ResponseCounters } from "#agent/observe/metrics/request-metrics.ts";
 
