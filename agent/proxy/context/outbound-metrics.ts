@@ -1,5 +1,5 @@
 // Metrics for requests that this host forwards, for a program or as a gateway. There is one family
-// per endpoint, and one for requests that reached no endpoint.
+// per endpoint, and one per service for requests that reached no endpoint.
 import { Breakdown } from "#agent/observe/metrics/breakdown.ts";
 import { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
 import {
@@ -18,7 +18,8 @@ const PASSTHROUGH_SERVICE = { host: "unknown", name: "PassthroughCluster", names
 export class OutboundFamilies {
   readonly #proxy: ProxyContext;
   readonly #source: Party;
-  #withoutTarget: RequestFamily | undefined;
+  /** By the service's host. */
+  #withoutTarget: Map<string | undefined, RequestFamily> | undefined;
 
   constructor(proxy: ProxyContext, source: Party) {
     this.#proxy = proxy;
@@ -28,8 +29,11 @@ export class OutboundFamilies {
   /** `requested` is the service that the client addressed, if that is known without a route. */
   of({ target, plan }: Exchange, requested: Traffic["service"] | undefined): RequestFamily {
     if (target === undefined) {
-      this.#withoutTarget ??= this.#make(undefined, requested);
-      return this.#withoutTarget;
+      const service = requested ?? plan?.cluster?.view.service;
+      this.#withoutTarget ??= new Map();
+      const family = this.#withoutTarget.get(service?.host) ?? this.#make(undefined, service);
+      this.#withoutTarget.set(service?.host, family);
+      return family;
     }
     target.requestFamilies ??= new CallerFamilies();
     const families = target.requestFamilies;

@@ -40,6 +40,23 @@ function expectResponses(world: GatewayMesh, rows: Rows, port = 80): void {
   );
 }
 
+test("a gateway counts its 503 for a service without endpoints under that service", () => {
+  const world = new GatewayMesh(
+    gateway(HTTP) + rule(`{ hosts: [a.com], gateways: [public], ${TO_WEB} }`),
+  );
+  world.use(
+    world.resources.map((document) =>
+      document.kind === "Workload" && document.metadata.name === "web"
+        ? { ...document, spec: { ...(document.spec as object), hosts: ["absent"] } }
+        : document,
+    ),
+  );
+  for (const host of ["b.com", "a.com"]) world.response(`GET /; host: ${host}`, 80);
+  const count = (response_flags: string, destination_service_name: string) =>
+    world.mesh.client.count("istio_requests_total", { response_flags, destination_service_name });
+  expect([count("UH", "web"), count("NR", "PassthroughCluster")]).toEqual([1, 1]);
+});
+
 describe("a gateway routes by host", () => {
   test("in the order of age, which exportTo cannot change", () => {
     const newer = `{ hosts: [a.com], gateways: [public], exportTo: [., istio-system], ${TO_WEB.replace("web", "api")} }`;

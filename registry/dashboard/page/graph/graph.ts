@@ -177,11 +177,7 @@ export class GraphDrawing {
       .sort((a, b) => a.x - b.x || a.y - b.y);
     const centre =
       failing[(failing.length - 1) >> 1] ?? layout.nodes.get(graph.edges[0]?.destination ?? "");
-    this.#viewport.show(
-      layout.width,
-      layout.height,
-      centre ?? { x: 0, y: 0 },
-    );
+    this.#viewport.show(layout.width, layout.height, centre ?? { x: 0, y: 0 });
   }
 
   #showQuiet(quiet: readonly NodeView[]): void {
