@@ -25,7 +25,8 @@ const line = (charsMax: number) =>
     .string()
     .min(1)
     .max(charsMax)
-    .regex(/^[^\p{Cc}\p{Cf}]*$/u, "must be one line without control characters");
+    // JSON Schema's `pattern` has no Unicode properties.
+    .refine((line) => !/[\p{Cc}\p{Cf}]/u.test(line), "must be one line without control characters");
 const place = line(600).describe("The `place` of a problem, exactly.");
 const code = z.string().regex(/^[a-z][a-z0-9_]{0,63}$/, "must be the `code` of a problem");
 const silenceRequest = z.strictObject({
