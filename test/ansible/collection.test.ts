@@ -3,6 +3,7 @@ import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import {
+  chmodSync,
   existsSync,
   mkdirSync,
   mkdtempSync,
@@ -209,6 +210,20 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
       expect((await ansible.tryPlay(...other)).stdout).toContain("belongs to the ApplySet default");
       await ansible.play(...other, "-e", "mesh_server_resources_force_conflicts=true");
       expect(await stored()).toEqual(["a1", "b2", "manual"]);
+    });
+
+    test("mesh_server_resources_now skips the stages", async () => {
+      const log = join(directory, "arguments");
+      const logging = write(
+        "logging-meshctl",
+        `#!/bin/sh\necho "$*" >${log}\nexec ${MESHCTL} "$@"\n`,
+      );
+      chmodSync(logging, 0o755);
+      for (const isNow of [false, true]) {
+        const variables = { mesh_server_executable: logging, mesh_server_resources_now: isNow };
+        await ansible.play(...argsOf(both()), ...PRUNE, "-e", JSON.stringify(variables));
+        expect(readFileSync(log, "utf8").includes("--now")).toBe(isNow);
+      }
     });
 
     test("a directory is synced recursively, and opens a workload only with a confirmation", async () => {
