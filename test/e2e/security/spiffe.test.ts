@@ -278,11 +278,11 @@ describe.skipIf(!can)("a stream", () => {
   });
 
   test("ends with the grant, and with the host's membership", async () => {
-    const grant = (verb: string) => () =>
-      mesh.meshctl("host", "grant", verb, "a", "default/client");
-    await expectWatched("PermissionDenied", grant("remove"));
+    const grant = (...words: string[]) =>
+      mesh.meshctl("host", "grant", ...words, "a", "default/client");
+    await expectWatched("PermissionDenied", () => grant("remove", "--yes"));
     expect(await call("jwt", "vault")).toContain("PermissionDenied");
-    await expectWatched("serial", grant("add"));
+    await expectWatched("serial", () => grant("add"));
     await expectWatched("PermissionDenied", () => mesh.meshctl("host", "remove", "a", "--yes"));
     await mesh.kill("a", "SIGTERM");
     mesh.startAgent("a");
