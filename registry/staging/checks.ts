@@ -8,6 +8,7 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { accountOf } from "#agent/api/schema/spiffe.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
+import { taskWorkloadOf } from "#agent/base/task-mark.ts";
 import type { Edit } from "#registry/model/edits.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import type { Publication } from "#registry/model/units.ts";
@@ -67,24 +68,35 @@ export function checksOf(input: ChecksInput): StageChecks {
   const redeclared = after.differenceTo(before).flatMap(({ service }) => service ?? []);
   const gateways = gatewaysOf(before.facts);
   const scope = scopeOf(input, gateways, redeclared);
-  const hosts = [...scope.clients, ...scope.destinations].flatMap((name) => [
-    ...(before.facts.workloadNamed(name)?.hosts ?? []),
-  ]);
+  const reported = (name: string) => reportedName(before.facts, name);
+  const enforcing = new Set([...scope.clients, ...scope.destinations]);
+  const hosts = [...before.facts.workloads].flatMap(({ namespace, name, hosts }) =>
+    enforcing.has(reported(`${namespace}/${name}`)) ? [...hosts] : [],
+  );
+  const changed = checked
+    .filter(({ evidence }) => evidence !== "none" && evidence !== "confirmation")
+    .map((settings) => ({
+      ...settings,
+      edges: settings.edges.map((edge) => ({
+        ...edge,
+        workload: edge.workload && reported(edge.workload),
+      })),
+    }));
   return {
     scope,
     hasOnlyPolicies: documents.every(
       (document) => appliesTo(document, "workloads") && pluginCodesOf(document).length === 0,
     ),
     hosts: [...new Set(hosts)].slice(0, HOSTS_MAX),
-    gateways: gateways.slice(0, NAMES_MAX),
-    changed: checked.filter(({ evidence }) => evidence !== "none" && evidence !== "confirmation"),
+    gateways: [...new Set(gateways.map(reported))].slice(0, NAMES_MAX),
+    changed,
     needsEvidence,
     isConfirmed,
     effects: effects.map(({ kind, caller, service, workload, to, status }) => ({
       kind,
       caller,
       service,
-      workload,
+      workload: workload && reported(workload),
       to,
       status,
     })),
@@ -115,13 +127,22 @@ function scopeOf(
       ...redeclared,
     ]),
     clients: namesOf(
-      source.map((edge) => (isGateway(edge) || !edge.service ? (edge.workload ?? "*") : undefined)),
+      source.map((edge) =>
+        isGateway(edge) || !edge.service ? reportedName(facts, edge.workload ?? "*") : undefined,
+      ),
     ),
-    destinations: namesOf(destinations),
+    destinations: namesOf(destinations.map((name) => name && reportedName(facts, name))),
     backed: namesOf(
       destinations.flatMap((name = "") => facts.servicesOf(facts.workloadNamed(name))),
     ),
   };
+}
+
+/** Agents count the calls of a task under the name of its TaskWorkload. */
+function reportedName(facts: MeshIndex, name: string): string {
+  const workload = facts.workloadNamed(name);
+  const group = workload && taskWorkloadOf(workload.name, workload.labels);
+  return group ? `${workload.namespace}/${group}` : name;
 }
 
 function namesOf(all: readonly (string | undefined)[]): readonly string[] {

@@ -40,7 +40,14 @@ async function lastingOutages(
   let outages = new StageOutages(checks);
   const sample = async (stage: PendingStage["stage"], phase: PendingStage["phase"]) => {
     const { selector = { is: "uid", uid: 1_000 } } = state;
-    const workload = { namespace: "default", name: "shop", identity: "shop", selector, ports: [] };
+    const workload = {
+      namespace: "default",
+      labels: {},
+      name: "shop",
+      identity: "shop",
+      selector,
+      ports: [],
+    };
     const host = { workloads: [workload as unknown as LocalWorkload], services: [] };
     return outages.sample({ id: "", stage, phase, stageMs: 0, withinMs: 0, scope: SCOPE }, host, [
       POOL,

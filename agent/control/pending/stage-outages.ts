@@ -6,6 +6,7 @@ import type { AgentWarning } from "#agent/api/session/admin.ts";
 import { isEnforcedFor, type PendingStage } from "#agent/api/staging/stage-report.ts";
 import { OUTAGES_MAX } from "#agent/api/staging/staged-change.ts";
 import type { PortProbe } from "#agent/base/net/pending-connect.ts";
+import { taskWorkloadOf } from "#agent/base/task-mark.ts";
 import type { RunProbe } from "#agent/control/host/run-probe.ts";
 import type { LocalWorkload, ProcessSelector } from "#agent/policy/local-workload.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
@@ -168,7 +169,10 @@ export class StageOutages {
 
 const runsForOwnWorkload = ({ phase, scope }: PendingStage, { workloads }: Host): boolean =>
   phase !== "preparing" &&
-  workloads.some(({ namespace, name }) => scope && isEnforcedFor(`${namespace}/${name}`, scope));
+  workloads.some(
+    ({ namespace, name, labels }) =>
+      scope && isEnforcedFor(`${namespace}/${taskWorkloadOf(name, labels) ?? name}`, scope),
+  );
 
 const warningKey = ({ code, unavailable }: AgentWarning): string => `${code} ${unavailable}`;
 
