@@ -43,10 +43,7 @@ export function within<T>(timers: Timers, ms: number, work: Promise<T>): Promise
   return Promise.race([work, timeout.promise]).finally(() => timer.cancel());
 }
 
-/**
- * The agent wakes up this often to probe another member, so a timer with this slack needs no
- * wake-up of its own.
- */
+/** Periodic tasks with this slack share the wake-up at each whole second. */
 export const SLACK_MS = 200;
 
 export interface Random {

@@ -53,7 +53,7 @@ export class ConntrackRefresh {
     const timeoutMs =
       1_000 *
       Math.min(LAST_ACK_SECONDS, ...["fin_wait", "close_wait", "last_ack"].map(timeoutSeconds));
-    this.#task.schedule(timeoutMs * 0.75, timeoutMs / 4);
+    this.#task.schedule(timeoutMs * 0.75, timeoutMs / 20);
   }
 }
 

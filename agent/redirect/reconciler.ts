@@ -2,7 +2,7 @@
 // and single set elements when only endpoints change.
 
 import { dirname } from "node:path";
-import type { Timers } from "#agent/base/clock.ts";
+import { SLACK_MS, type Timers } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
@@ -413,7 +413,7 @@ export class RedirectReconciler {
     );
     const isAwaited = this.#taskPollsLeft-- > 0;
     const afterMs = isAwaited ? TASK_POLL_MS : isNamed ? POLL_EVERY_MS : SLOW_POLL_MS;
-    this.#polls.start().schedule(afterMs);
+    this.#polls.start().schedule(afterMs, isAwaited ? 0 : SLACK_MS);
   }
 
   #pollOwners(): void {

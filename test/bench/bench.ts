@@ -13,10 +13,10 @@ import { figureTable, type Row } from "./table.ts";
 import type { Pace } from "./turns.ts";
 
 const USAGE = `npm run bench -- [OPTION]...
-  --only CASE,...       of ${Object.keys(CASES).join(", ")}; default: all
+  --only CASE,...       of ${Object.keys(CASES).join(", ")}; default: all but aged, which takes 80 minutes
   --rounds N            turns of each contender; default 7
   --seconds N           of a turn at full load; default 0.7
-  --warm-up N           the most seconds of a warm-up, which also scale the idle periods; default 20
+  --warm-up N           seconds of a mesh's warm-up, which also scale the idle periods; default 20
   --meshctl FILE        default: build dist/meshctl
   --old FILE|REVISION   also measures this executable
   --write               records these cases, and rewrites docs/benchmarks.md
@@ -44,7 +44,7 @@ function positive(name: "rounds" | "seconds" | "warm-up"): number {
 
 function wanted(): string[] {
   const known = Object.keys(CASES);
-  const names = values.only?.split(",") ?? known;
+  const names = values.only?.split(",") ?? known.filter((name) => name !== "aged");
   const unknown = names.find((name) => !known.includes(name));
   if (unknown !== undefined) throw new Error(`no case ${unknown}; there are: ${known.join(", ")}`);
   return names;

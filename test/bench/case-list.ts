@@ -9,7 +9,7 @@ import type { Lab } from "./lab.ts";
 import { grpcStreams, uploads } from "./production/bodies.ts";
 import { luaCookies } from "./production/browser.ts";
 import { browserOverHttp2 } from "./production/gateways.ts";
-import { productionCase } from "./production/production-case.ts";
+import { agedCase, productionCase } from "./production/production-case.ts";
 import { featureCase } from "./production/run.ts";
 import type { Row } from "./table.ts";
 import type { Pace } from "./turns.ts";
@@ -44,6 +44,7 @@ export const BARE_CASES: Cases = {
 
 export const CASES: Cases = {
   production: productionCase,
+  aged: agedCase,
   ...FEATURE_CASES,
   ...BARE_CASES,
   deno: denoCase,

@@ -4,7 +4,6 @@ import type { Site } from "./hosts.ts";
 import { median, memoryOf } from "./measure.ts";
 import { AGENT_UID } from "./mesh.ts";
 import type { Row } from "./table.ts";
-import { warmUpTurns } from "./warm-up.ts";
 
 export const CPU = "CPU µs/request";
 export const P99 = "p99 ms";
@@ -15,7 +14,7 @@ export interface Pace {
   readonly rounds: number;
   /** The duration of a turn at full load. */
   readonly seconds: number;
-  /** The longest warm-up of a contender. Idle periods are multiples of it. */
+  /** The warm-up of a mesh, whose agents compile their hot code. Idle periods are multiples of it. */
   readonly warmUpSeconds: number;
 }
 
@@ -57,8 +56,11 @@ export async function alternate(
   turn: Turn,
 ): Promise<Series[]> {
   const { rounds, seconds } = pace;
-  for (const contender of contenders)
-    for (const _ of warmUpTurns(contender.pids, pace.warmUpSeconds)) await turn(contender, seconds);
+  for (const contender of contenders) {
+    const untilMs = performance.now() + (contender.site ? pace.warmUpSeconds * 1_000 : 0);
+    do await turn(contender, seconds);
+    while (performance.now() < untilMs);
+  }
   const all = contenders.map((contender) => ({ ...contender, rounds: [] as Figures[] }));
   for (let round = 0; round < rounds; round++)
     for (const one of round % 2 === 0 ? all : all.toReversed())

@@ -213,7 +213,7 @@ export class HostRedirect implements Subsystem {
   #keepClosed(): void {
     const { log } = this.#deps;
     if (this.#closed === undefined) return;
-    if (!this.isAbsent && this.#kernel.chainState(GUARD_INPUT_CHAIN) !== undefined) {
+    if (!this.isAbsent && this.#kernel.hasChain(GUARD_INPUT_CHAIN)) {
       this.#rulesCheck.start(RULES_CHECK_MS);
       return;
     }
@@ -287,7 +287,7 @@ export class HostRedirect implements Subsystem {
         kernel: this.#kernel,
         standby: new NetfilterStandby(),
         sendToGuard: (resolvers, port) => {
-          if (this.#kernel.chainState(GUARD_DNS_CHAIN) === undefined) return;
+          if (!this.#kernel.hasChain(GUARD_DNS_CHAIN)) return;
           for (const resolver of resolvers) sendMarkedDatagram(resolver, port, DNS_MARK);
         },
       },

@@ -1,5 +1,6 @@
 // Warns about the undeclared listeners of this host's STRICT workloads.
 import type { AgentWarning } from "#agent/api/session/admin.ts";
+import { SLACK_MS } from "#agent/base/clock.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { Listening } from "#agent/os/host/listening.ts";
@@ -8,7 +9,7 @@ import type { HostView } from "#agent/redirect/port-conflict-watcher.ts";
 import { type HostOwners, ownersInOrder } from "#agent/redirect/redirect-input.ts";
 import { EPHEMERAL_FIRST, findUndeclaredListeners } from "#agent/redirect/undeclared-listeners.ts";
 
-const POLL = { everyMs: 2_000, slackMs: 1_000 };
+const POLL = { everyMs: 2_000, slackMs: SLACK_MS };
 const NAMED_MAX = 12;
 const below = (size: number) => ({ size, has: (port: number) => port < size });
 const WATCHED = { tcp: below(65_536), udp: below(EPHEMERAL_FIRST) };

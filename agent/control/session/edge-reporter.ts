@@ -3,7 +3,7 @@
 
 import type { EdgeReport, EdgeSample } from "#agent/api/messages/edge-report.ts";
 import { EDGE_REPORT_INTERVAL_MS, EDGES_FORMAT } from "#agent/api/session/edges.ts";
-import type { Clock } from "#agent/base/clock.ts";
+import { type Clock, SLACK_MS } from "#agent/base/clock.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
 import { EdgeSummary } from "#agent/observe/metrics/edges.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
@@ -25,7 +25,8 @@ export class EdgeReporter {
 
   constructor(deps: EdgeReporterDeps) {
     this.#deps = deps;
-    this.#task = new PeriodicTask({ everyMs: EDGE_REPORT_INTERVAL_MS }, deps, () => this.#report());
+    const config = { everyMs: EDGE_REPORT_INTERVAL_MS, slackMs: SLACK_MS };
+    this.#task = new PeriodicTask(config, deps, () => this.#report());
   }
 
   start(): void {

@@ -4,11 +4,11 @@
 import type { WarningsReport } from "#agent/api/messages/host-report.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import { REPORT_TEXT_CHARS_MAX, WARNINGS_MAX } from "#agent/api/session/host-report.ts";
-import type { Clock } from "#agent/base/clock.ts";
+import { type Clock, SLACK_MS } from "#agent/base/clock.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 
-const POLL = { everyMs: 2_000, slackMs: 1_000 };
+const POLL = { everyMs: 2_000, slackMs: SLACK_MS };
 
 export interface WarningReporterDeps extends TaskDeps {
   readonly clock: Clock;

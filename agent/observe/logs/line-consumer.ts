@@ -1,11 +1,14 @@
 // Reads the data threads' access log lines from shared memory, on the main thread. See
 // shared-lines.ts.
-import type { Timer, Timers } from "#agent/base/clock.ts";
+import { SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
 import type { LogDestination } from "#agent/policy/telemetry.ts";
 import { type LinesEvent, SharedLines } from "./shared-lines.ts";
 
-/** Under load, a line waits in shared memory for up to this time. */
-export const POLL_INTERVAL_MS = 100;
+/**
+ * A line that follows another waits in shared memory for up to this time. That is the flush interval
+ * of Istio's proxies, and the main thread wakes that often anyway.
+ */
+export const POLL_INTERVAL_MS = 1_000;
 
 export interface LineConsumerDeps {
   readonly timers: Timers;
@@ -55,7 +58,8 @@ export class LineConsumer {
   #readSource({ shared, to }: Source): void {
     const { lines, dropped } = shared.take();
     if (lines.length + dropped === 0) return;
-    this.#timer ??= this.#deps.timers.after(POLL_INTERVAL_MS, () => this.read(), 0);
+    const { timers } = this.#deps;
+    this.#timer ??= timers.after(POLL_INTERVAL_MS - SLACK_MS, () => this.read(), SLACK_MS);
     this.#deps.write(lines, dropped, to);
   }
 }

@@ -3,14 +3,8 @@
 
 import { unmapped } from "#agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import {
-  NETLINK_SOCK_DIAG,
-  NetlinkSocket,
-  NLM_F_DUMP,
-  NLM_F_REQUEST,
-  NLMSG_HEADER_BYTES,
-  writeHeader,
-} from "#agent/os/netlink/socket.ts";
+import { tcpDumpRequest, udpDumpRequest } from "#agent/os/netlink/sock-diag.ts";
+import { NETLINK_SOCK_DIAG, NetlinkSocket } from "#agent/os/netlink/socket.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { describeFailure } from "#agent/os/process/exec-error.ts";
 import { AF_INET, AF_INET6 } from "#agent/os/sys/libc.ts";
@@ -26,20 +20,9 @@ export interface Listening {
   readonly cgroup: string | undefined;
 }
 
-const SOCK_DIAG_BY_FAMILY = 20;
-/** An older request type (linux/inet_diag.h) that covers both address families at once. */
-const TCPDIAG_GETSOCK = 18;
-const IPPROTO_UDP = 17;
 /** State masks: listening TCP sockets (TCP_LISTEN) and unconnected UDP sockets (TCP_CLOSE). */
 const TCP_STATES = 1 << 10;
 const UDP_STATES = 1 << 7;
-
-/**
- * Offset of the state mask in struct inet_diag_req and inet_diag_req_v2, and the lengths of these
- * requests.
- */
-const TCP_REQUEST = { statesAt: NLMSG_HEADER_BYTES + 52, bytes: NLMSG_HEADER_BYTES + 60 };
-const UDP_REQUEST = { statesAt: NLMSG_HEADER_BYTES + 4, bytes: NLMSG_HEADER_BYTES + 56 };
 /** Offsets in a response: struct inet_diag_msg after its header. */
 const [PORT_AT, ADDRESS_AT, UID_AT, INODE_AT, MESSAGE_BYTES] = [20, 24, 80, 84, 88];
 const REQUEST_BYTES = 1_024;
@@ -62,24 +45,18 @@ export class ListeningSockets {
     requestBytes: REQUEST_BYTES,
     responseBytes: RESPONSE_BYTES,
   });
+  readonly #tcpRequest = tcpDumpRequest(TCP_STATES);
+  readonly #udpRequests = [AF_INET, AF_INET6].map((family) => udpDumpRequest(family, UDP_STATES));
 
   /** A fingerprint that changes when a process starts or stops listening on one of these ports. */
   text({ tcp, udp }: Ports): string {
     const rows: string[] = [];
-    if (tcp.size > 0) this.#list(TCPDIAG_GETSOCK, AF_INET, tcp, rows);
-    if (udp.size > 0)
-      for (const family of [AF_INET, AF_INET6]) this.#list(SOCK_DIAG_BY_FAMILY, family, udp, rows);
+    if (tcp.size > 0) this.#list(this.#tcpRequest, tcp, rows);
+    if (udp.size > 0) for (const request of this.#udpRequests) this.#list(request, udp, rows);
     return rows.sort().join();
   }
 
-  #list(type: number, family: number, ports: PortSet, rows: string[]): void {
-    const isTcp = type === TCPDIAG_GETSOCK;
-    const { statesAt, bytes: length } = isTcp ? TCP_REQUEST : UDP_REQUEST;
-    const request = Buffer.alloc(length);
-    writeHeader(request, 0, length, type, NLM_F_REQUEST | NLM_F_DUMP);
-    request[NLMSG_HEADER_BYTES] = family;
-    if (!isTcp) request[NLMSG_HEADER_BYTES + 1] = IPPROTO_UDP;
-    request.writeUInt32LE(isTcp ? TCP_STATES : UDP_STATES, statesAt);
+  #list(request: Uint8Array, ports: PortSet, rows: string[]): void {
     const { view } = this.#socket;
     this.#socket.send(request);
     this.#socket.receiveDump((at, end) => {

@@ -1,21 +1,12 @@
 // Lists this host's TCP sockets that have ended one direction or both, but are not done (sock_diag(7)).
-import { AF_INET, AF_INET6 } from "#agent/os/sys/libc.ts";
+import { AF_INET } from "#agent/os/sys/libc.ts";
 import { type End, readEnd } from "./conntrack-socket.ts";
-import {
-  NETLINK_SOCK_DIAG,
-  NetlinkSocket,
-  NLM_F_DUMP,
-  NLM_F_REQUEST,
-  NLMSG_HEADER_BYTES,
-  writeHeader,
-} from "./socket.ts";
+import { tcpDumpRequest } from "./sock-diag.ts";
+import { NETLINK_SOCK_DIAG, NetlinkSocket, NLMSG_HEADER_BYTES } from "./socket.ts";
 
-const SOCK_DIAG_BY_FAMILY = 20;
-const IPPROTO_TCP = 6;
 /** FIN_WAIT1, FIN_WAIT2, CLOSE_WAIT, LAST_ACK and CLOSING. */
 const STATES = (1 << 4) | (1 << 5) | (1 << 8) | (1 << 9) | (1 << 11);
-/** struct nlmsghdr and struct inet_diag_req_v2. */
-const REQUEST_BYTES = 72;
+const REQUEST_BYTES = 128;
 const RESPONSE_BYTES = 32_768;
 
 export class HalfClosedSockets {
@@ -28,20 +19,14 @@ export class HalfClosedSockets {
   /** Lets other work run after every few hundred sockets. Only one listing may run at a time. */
   async list(visit: (own: End, peer: End) => void): Promise<void> {
     const socket = this.#socket;
-    for (const family of [AF_INET, AF_INET6]) {
-      const request = new Uint8Array(REQUEST_BYTES);
-      writeHeader(request, 0, REQUEST_BYTES, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST | NLM_F_DUMP);
-      request.set([family, IPPROTO_TCP, 0, 0, STATES & 255, STATES >> 8], NLMSG_HEADER_BYTES);
-      socket.send(request);
-      const size = family === AF_INET ? 4 : 16;
-      const onMessage = (at: number): void => {
-        const id = socket.bytes.subarray(at + NLMSG_HEADER_BYTES + 4); // struct inet_diag_sockid
-        const own = readEnd(id.subarray(4, 4 + size), id.subarray(0, 2));
-        const peer = readEnd(id.subarray(20, 20 + size), id.subarray(2, 4));
-        if (own !== undefined && peer !== undefined) visit(own, peer);
-      };
-      while (!socket.receiveDump(onMessage, 1))
-        await new Promise((resolve) => setImmediate(resolve));
-    }
+    socket.send(tcpDumpRequest(STATES));
+    const onMessage = (at: number): void => {
+      const size = socket.bytes[at + NLMSG_HEADER_BYTES] === AF_INET ? 4 : 16;
+      const id = socket.bytes.subarray(at + NLMSG_HEADER_BYTES + 4); // struct inet_diag_sockid
+      const own = readEnd(id.subarray(4, 4 + size), id.subarray(0, 2));
+      const peer = readEnd(id.subarray(20, 20 + size), id.subarray(2, 4));
+      if (own !== undefined && peer !== undefined) visit(own, peer);
+    };
+    while (!socket.receiveDump(onMessage, 1)) await new Promise((resolve) => setImmediate(resolve));
   }
 }

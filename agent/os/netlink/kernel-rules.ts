@@ -51,6 +51,10 @@ export class KernelRules {
     return this.#nft.chainState(chain);
   }
 
+  hasChain(chain: NftObject): boolean {
+    return this.#nft.hasChain(chain);
+  }
+
   /** See NftSocket. */
   tableState(table: NftTable): TableState | undefined {
     return this.#nft.tableState(table);

@@ -56,6 +56,7 @@ export class NftSocket {
   /** Opened by the first query, which comes after startup. */
   #opened: NetlinkSocket | undefined;
   readonly #requests = new WeakMap<NftObject, Uint8Array>();
+  readonly #chainRequests = new WeakMap<NftObject, Uint8Array>();
 
   get #socket(): NetlinkSocket {
     this.#opened ??= netfilterSocket(RESPONSE_AT, MEMORY_BYTES - RESPONSE_AT);
@@ -102,17 +103,28 @@ export class NftSocket {
    * Returns a fingerprint of a chain's type, hook, priority and policy, and of the number of rules
    * in it and jumping to it. Undefined if the chain does not exist.
    */
-  chainState({ family, table, name }: NftObject): string | undefined {
-    const attributes: Attribute[] = [
-      [1, table],
-      [3, name],
-    ];
-    const response = this.#query(GET_CHAIN, family, attributes);
+  chainState(chain: NftObject): string | undefined {
+    const response = this.#getChain(chain);
     if (response === undefined) return undefined;
     return CHAIN_STATE.map((type) => {
       const value = this.#find(response, type);
       return value && this.#socket.bytes.subarray(value.start, value.end).join();
     }).join(" ");
+  }
+
+  hasChain(chain: NftObject): boolean {
+    return this.#getChain(chain) !== undefined;
+  }
+
+  #getChain(chain: NftObject): Span | undefined {
+    const request =
+      this.#chainRequests.get(chain) ??
+      requestOf(GET_CHAIN, chain.family, [
+        [1, chain.table],
+        [3, chain.name],
+      ]);
+    this.#chainRequests.set(chain, request);
+    return this.#socket.send(request) ? this.#receive() : undefined;
   }
 
   /** Undefined if the table does not exist. */

@@ -7,10 +7,18 @@ import { useLateJit } from "#agent/os/sys/jit.ts";
 import { isBun } from "#agent/os/sys/runtime.ts";
 import { restartWithVariables } from "./restart.ts";
 
+/**
+ * The top-tier JIT optimises a function after 67,000 calls instead of 4,300. Optimising all
+ * request-serving functions takes seconds of CPU, which only a lasting load repays. It also took
+ * 38 % of a server's CPU during changes (ADR 83).
+ */
+const LATE_TOP_TIER = { BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "1000000" };
+
 export const RUNTIME_OPTIONS: Readonly<Record<string, string>> = {
-  // The top-tier JIT optimises a function after 10,800 calls instead of 4,300. Optimising all
-  // request-serving functions takes 1.5 s of CPU.
-  BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "160000",
+  ...LATE_TOP_TIER,
+  // By default each thread collects once a second, which is half of an idle agent's CPU. The engine
+  // still collects by the bytes allocated, and the agent after its own work (agent/os/sys/memory.ts).
+  BUN_GC_TIMER_DISABLE: "1",
   // A heap grows by a third between collections, or to 32 MiB. By default it doubles, or
   // triples from 16 GB of RAM on. Its size includes 14 MB of shared tables that are mostly untouched.
   BUN_JSC_smallHeapGrowthFactor: "1.33",
@@ -21,9 +29,10 @@ export const RUNTIME_OPTIONS: Readonly<Record<string, string>> = {
   BUN_JSC_minEdenToOldGenerationRatio: "0.18",
   // A helper thread would allocate the heap's blocks ahead of their use, which keeps more resident.
   BUN_JSC_useWarmUpMarkedBlocks: "0",
-  // By default the allocator scans for memory to release ten times a second, even when idle.
+  // By default the allocator scans for memory to release ten times a second, even when idle. A scan
+  // takes 3 ms. One must fit between the two releases after a load (agent/os/sys/heap-trimmer.ts).
   MIMALLOC_PURGE_DELAY: "1000",
-  MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "10000",
+  MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "25000",
   // Each thread releases its free pages before it sleeps. The scavenger thread would do so only
   // during a sleep of 100 ms in the runtime, which a data thread cannot afford.
   MIMALLOC_SCAVENGER: "0",
@@ -31,11 +40,6 @@ export const RUNTIME_OPTIONS: Readonly<Record<string, string>> = {
   // A paused disk blocks one for each data thread, and fewer than ten for the main thread.
   UV_THREADPOOL_SIZE: `${navigator.hardwareConcurrency + 10}`,
 };
-/**
- * The top-tier JIT took 38 % of a server's CPU during changes. With this threshold it compiles only
- * code that stays hot (ADR 83).
- */
-const SERVER_OPTIONS = { BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "1000000" };
 /** Lists the variables that this file set. */
 const SET = "IRONMESH_RUNTIME_OPTIONS";
 
@@ -51,7 +55,7 @@ export function useRuntimeOptions(): void {
 
 /** Restarts a server that runs without its options. Call it first. */
 export function useServerRuntimeOptions(): void {
-  if (isBun) use(SERVER_OPTIONS);
+  if (isBun) use(LATE_TOP_TIER);
 }
 
 function use(options: Readonly<Record<string, string>>): void {

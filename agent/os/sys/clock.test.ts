@@ -1,6 +1,6 @@
 // Tests timers with slack, which share wake-ups.
 import { expect, test } from "bun:test";
-import { systemTimers } from "./clock.ts";
+import { alignedDelayMs, systemTimers } from "./clock.ts";
 
 /** Far enough apart for a busy machine. */
 const [SOON_MS, LATER_MS] = [1_000, 1_100];
@@ -32,4 +32,22 @@ test("a cancelled task with slack does not run, even if cancelled in the same wa
     timers.after(20, () => void setTimeout(resolve, 0));
   });
   expect(ran).toEqual([]);
+});
+
+test.each([
+  [500, 500],
+  [1_000, 1_000],
+  [5_000, 1_000],
+])("a task of every %d ms moves to multiples of %d ms, and stays there", (everyMs, gridMs) => {
+  for (const startMs of [0, 1.5, 199, 230, 640, 999]) {
+    const runs = [startMs];
+    for (let round = 0; round < 10; round++) {
+      const nowMs = (runs.at(-1) as number) + 0.25;
+      const delayMs = alignedDelayMs(nowMs, everyMs - 200, 200);
+      expect(delayMs).toBeWithin(everyMs - 200, everyMs + 4);
+      runs.push(nowMs + delayMs);
+    }
+    const [before = 0, last = 0] = runs.slice(-2).map(Math.floor);
+    expect([last % gridMs, last - before]).toEqual([0, everyMs]);
+  }
 });

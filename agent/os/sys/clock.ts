@@ -16,6 +16,9 @@ const LONG_MS = 5_000;
 const LONG_SLACK_MS = 1_000;
 /** A scan for due tasks visits all of them, so scans are spaced by 1 ms per this many tasks. */
 const TASKS_PER_PAUSE_MS = 16;
+const SECOND_MS = 1_000;
+/** The runtime counts whole milliseconds, so a timer may fire just before its second. */
+const ROUNDING_MS = 2;
 
 /**
  * Timers that share wake-ups: a task with slack runs when another one is due. Waking an idle thread
@@ -36,11 +39,15 @@ export function systemTimers(): Timers {
         timer.cancel();
         task();
       };
-      const one = { dueMs: performance.now() + afterMs, run };
-      const latest = setTimeout(() => {
-        run();
-        runShared();
-      }, afterMs + slackMs);
+      const nowMs = performance.now();
+      const one = { dueMs: nowMs + afterMs, run };
+      const latest = setTimeout(
+        () => {
+          run();
+          runShared();
+        },
+        slackMs > 0 ? alignedDelayMs(nowMs, afterMs, slackMs) : afterMs,
+      );
       if (slackMs > 0) shared.add(one);
       const timer = {
         cancel() {
@@ -51,4 +58,14 @@ export function systemTimers(): Timers {
       return timer;
     },
   };
+}
+
+/**
+ * The delay until the last whole second within the slack, or half second for a shorter timer.
+ * Without one it is `afterMs`, so that a periodic task moves forward until it meets the others.
+ */
+export function alignedDelayMs(nowMs: number, afterMs: number, slackMs: number): number {
+  const gridMs = afterMs + slackMs < SECOND_MS ? SECOND_MS / 2 : SECOND_MS;
+  const latestMs = nowMs + afterMs + slackMs + ROUNDING_MS;
+  return Math.max(afterMs, Math.ceil(latestMs - (latestMs % gridMs) - nowMs));
 }

@@ -10,8 +10,8 @@ const BUSY_GAP_MS = 120_000;
 const BUSY_EVENTS_MIN = 10_000;
 
 const SAMPLE_MS = 2_000;
-/** Below this rate, the thread serves little more than health checks. */
-const QUIET_EVENTS_PER_SECOND = 100;
+/** About three requests. More traffic would soon compile the discarded code again. */
+const QUIET_EVENTS_PER_SECOND = 10;
 /** Far above the quiet rate, so that a steady rate never starts and ends a load. */
 const LOAD_EVENTS_PER_SECOND = 500;
 const SHRINK_AFTER_MS = 30_000;

@@ -72,7 +72,7 @@ export class OsLoopbackMtu implements LoopbackMtu {
 
   #canReassemble(): boolean {
     if (this.#loop.nowMs() < this.#recheckMs) return false;
-    if (this.#nft.chainState(REASSEMBLY_CHAIN) !== undefined) return true;
+    if (this.#nft.hasChain(REASSEMBLY_CHAIN)) return true;
     this.#recheckMs = this.#loop.nowMs() + RECHECK_MS;
     return false;
   }

@@ -79,6 +79,11 @@ The same processes serve these loads in rising order, so full load has not warme
 
 ${table(results, ["production"])}
 
+### Older processes
+These proxies took turns at 20 requests a second for an hour. The burst offers 1,000 requests a second for 2 s.
+
+${table(results, ["aged"])}
+
 ### Single features
 ${table(results, Object.keys(FEATURE_CASES))}
 
@@ -105,7 +110,7 @@ The real agents carry traffic while hosts join, endpoints change and a server fa
 ${table(results, CONTROL_CASES)}
 
 ## Method
-- **Rounds:** Agents warm up until their JIT compiler is nearly idle. Before that, they need more CPU. The contenders then take turns. Figures are medians, and parentheses show the rounds' lowest and highest ratio.
+- **Rounds:** Agents warm up for 20 s at each load. Before that, their JIT compiler needs more CPU. The contenders then take turns. Figures are medians, and parentheses show the rounds' lowest and highest ratio.
 - **Hosts** are network namespaces. Clients and servers share one core. Both proxies share the other, with one data thread each.
 - **CPU** is the scheduler's count for all threads of the proxies, including their time in the kernel.
 - **Ironmesh** has its default settings, with the redirect, identities, metrics and request ids.
