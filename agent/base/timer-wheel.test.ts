@@ -75,28 +75,50 @@ test("a task may cancel another that is due in the same tick", () => {
   expect(ran.length).toBe(1);
 });
 
-test("sleeping for sleepMs never misses a deadline by more than two ticks", () => {
+test("sleeping for sleepMs never misses a deadline and its slack by more than two ticks", () => {
+  const task = fc.tuple(fc.nat(20_000), fc.constantFrom(0, 0, 100, 9_000), fc.boolean());
+  const tasks = fc.array(task, { maxLength: 40 });
   fc.assert(
-    fc.property(fc.array(fc.integer({ min: 0, max: 20_000 }), { maxLength: 40 }), (delays) => {
+    fc.property(tasks, fc.constantFrom(100, 5_000, 60_000), (all, capMs) => {
       let now = 1_000;
       const wheel = new TimerWheel(() => now);
-      const late: number[] = [];
-      for (const delay of delays) {
+      let ran = 0;
+      const start = (delay: number, slackMs: number, repeats: boolean): void => {
         const due = now + delay;
-        wheel.after(delay, () => late.push(now - due));
-      }
+        const run = (): void => {
+          expect(now - due).toBeWithin(0, slackMs + 34);
+          if (repeats) start(delay, slackMs, false);
+          else ran++;
+        };
+        wheel.after(delay, run, slackMs);
+      };
+      for (const one of all) start(...one);
       for (let iterations = 0; iterations < 5_000 && wheel.pending > 0; iterations++) {
-        now += Math.max(0.5, wheel.sleepMs(100));
+        now += Math.max(0.5, wheel.sleepMs(capMs));
         wheel.runDue();
       }
-      expect(late.length).toBe(delays.length);
-      for (const by of late) {
-        expect(by).toBeGreaterThanOrEqual(0);
-        expect(by).toBeLessThanOrEqual(33);
-      }
+      expect(ran).toBe(all.length);
     }),
-    { numRuns: 50 },
+    { numRuns: 200 },
   );
+});
+
+test("the timeouts of idle connections cause no wake-up before they are due", () => {
+  const { wheel, at } = wheelAt();
+  for (let i = 0; i < 1_000; i++) wheel.after(60_000 + 17 * i, () => {});
+  for (let now = 1_000; now < 55_000; now += 5_000) {
+    at(now);
+    expect(wheel.sleepMs(5_000)).toBe(5_000);
+  }
+});
+
+test("a task with slack shares a wake-up, and causes one only at the end of its slack", () => {
+  const { wheel, at } = wheelAt();
+  const ran: string[] = [];
+  wheel.after(200, () => ran.push("poll"), 400);
+  expect(wheel.sleepMs(5_000)).toBe(600);
+  at(1_300);
+  expect(ran).toEqual(["poll"]);
 });
 
 test("tasks beyond the limit of one run follow in the next ticks, each once", () => {

@@ -2,6 +2,9 @@
 // and reusing a Deadline allocates nothing. A connection owns one Deadline and reschedules it
 // lazily, only when it fires too early. The request path only writes a number and never touches the
 // wheel.
+//
+// A wake-up costs more than most tasks. The thread therefore sleeps through slots whose deadlines
+// belong to a later revolution, and a deadline with slack waits for a wake-up that comes anyway.
 import type { Timer, Timers } from "./clock.ts";
 
 const SLOTS = 512;
@@ -17,6 +20,8 @@ export interface Due {
 export class Deadline implements Timer {
   /** When it is due, on the wheel's clock; Infinity while not set. */
   atMs = Number.POSITIVE_INFINITY;
+  /** It runs at the thread's first wake-up from `atMs` on, and causes one only this much later. */
+  slackMs = 0;
   next: Deadline | undefined;
   prev: Deadline | undefined;
   slot = -1;
@@ -29,7 +34,8 @@ export class Deadline implements Timer {
   }
 
   /** Sets or moves the deadline. Infinity means never. */
-  set(atMs: number): void {
+  set(atMs: number, slackMs = 0): void {
+    this.slackMs = slackMs;
     this.#wheel.schedule(this, atMs);
   }
 
@@ -40,6 +46,8 @@ export class Deadline implements Timer {
 
 export class TimerWheel implements Timers {
   readonly #slots: (Deadline | undefined)[] = new Array(SLOTS).fill(undefined);
+  /** For each slot in use: no deadline in it needs a wake-up before this tick. */
+  readonly #wakeTicks = new Float64Array(SLOTS);
   readonly #now: () => number;
   #tick: number;
   #count = 0;
@@ -53,9 +61,9 @@ export class TimerWheel implements Timers {
     return this.#count;
   }
 
-  after(afterMs: number, task: () => void): Deadline {
+  after(afterMs: number, task: () => void, slackMs = 0): Deadline {
     const deadline = new Deadline(this, { onDue: task });
-    deadline.set(this.#now() + afterMs);
+    deadline.set(this.#now() + afterMs, slackMs);
     return deadline;
   }
 
@@ -69,6 +77,9 @@ export class TimerWheel implements Timers {
     deadline.slot = slot;
     deadline.next = head;
     deadline.prev = undefined;
+    const wakeTick = Math.max(tick, wakeTickOf(deadline));
+    if (head === undefined || wakeTick < (this.#wakeTicks[slot] as number))
+      this.#wakeTicks[slot] = wakeTick;
     if (head !== undefined) head.prev = deadline;
     this.#slots[slot] = deadline;
     this.#count++;
@@ -86,19 +97,18 @@ export class TimerWheel implements Timers {
     this.#count--;
   }
 
-  /** How long the loop may sleep; at most `capMs`. Late by up to one tick, never early. */
+  /** How long the loop may sleep; at most `capMs`. Beyond its slack, a task is late by up to one tick. */
   sleepMs(capMs: number): number {
     if (this.#count === 0) return capMs;
     const nowMs = this.#now();
     const nowTick = Math.floor(nowMs / TICK_MS);
     if (nowTick > this.#tick) return 0;
-    const ticks = Math.min(SLOTS, Math.ceil(capMs / TICK_MS) + 1);
-    for (let i = 1; i <= ticks; i++) {
-      if (this.#slots[(this.#tick + i) % SLOTS] !== undefined) {
-        return Math.min(capMs, Math.max(0, (this.#tick + i) * TICK_MS - nowMs));
-      }
-    }
-    return capMs;
+    let wakeTick = Math.ceil((nowMs + capMs) / TICK_MS);
+    const lastTick = this.#tick + SLOTS;
+    for (let tick = this.#tick + 1; tick < wakeTick && tick <= lastTick; tick++)
+      if (this.#slots[tick % SLOTS] !== undefined)
+        wakeTick = Math.min(wakeTick, this.#wakeTicks[tick % SLOTS] as number);
+    return Math.min(capMs, Math.max(0, wakeTick * TICK_MS - nowMs));
   }
 
   /**
@@ -126,11 +136,15 @@ export class TimerWheel implements Timers {
   #runSlot(slot: number, nowMs: number, tasksMax: number): number {
     let ran = 0;
     const due: Deadline[] = [];
-    for (let d = this.#slots[slot]; d !== undefined; d = d.next) if (d.atMs <= nowMs) due.push(d);
+    let wakeTick = Number.POSITIVE_INFINITY;
+    for (let d = this.#slots[slot]; d !== undefined; d = d.next)
+      if (d.atMs <= nowMs) due.push(d);
+      else wakeTick = Math.min(wakeTick, wakeTickOf(d));
+    this.#wakeTicks[slot] = wakeTick;
     for (const deadline of due) {
       if (deadline.slot !== slot || deadline.atMs > nowMs) continue; // cancelled or moved by an earlier task
       if (ran === tasksMax) {
-        this.schedule(deadline, deadline.atMs);
+        deadline.set(deadline.atMs);
         continue;
       }
       ran++;
@@ -140,3 +154,5 @@ export class TimerWheel implements Timers {
     return ran;
   }
 }
+
+const wakeTickOf = ({ atMs, slackMs }: Deadline): number => Math.ceil((atMs + slackMs) / TICK_MS);

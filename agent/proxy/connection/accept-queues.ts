@@ -3,7 +3,7 @@
 import { type OriginalDestination, UNIX } from "#agent/base/net/net.ts";
 import type { DataPlaneDeps } from "./deps.ts";
 
-export const ACCEPT_QUEUE_POLL_MS = 250;
+export const ACCEPT_QUEUE_POLL = { afterMs: 200, slackMs: 100 };
 const LISTENERS_MAX = 1_024;
 
 interface Sample {
@@ -26,7 +26,8 @@ export class AcceptQueues {
     if (listener.address.startsWith(UNIX)) return false;
     const key = `${listener.address} ${listener.port}`;
     const last = this.#samples.get(key);
-    if (last !== undefined && nowMs - last.atMs < ACCEPT_QUEUE_POLL_MS / 2) return last.isStalled;
+    if (last !== undefined && nowMs - last.atMs < ACCEPT_QUEUE_POLL.afterMs / 2)
+      return last.isStalled;
     if (this.#samples.size >= LISTENERS_MAX) this.#samples.clear();
     const isWaiting = this.#deps.hasUnaccepted(listener);
     const isStalled = isWaiting && last?.isWaiting === true;

@@ -4,7 +4,7 @@
 import { isUnfitForReuse } from "#agent/base/net/net.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { isWaypoint } from "#agent/policy/clusters.ts";
-import { ACCEPT_QUEUE_POLL_MS } from "#agent/proxy/connection/accept-queues.ts";
+import { ACCEPT_QUEUE_POLL } from "#agent/proxy/connection/accept-queues.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import type { PreambleBytes } from "#agent/proxy/connection/upstream-preamble.ts";
 import { Balancer } from "#agent/resilience/balancer.ts";
@@ -285,7 +285,7 @@ export class UpstreamCluster {
     }
     upstream.idleSinceMs = this.#context.recentMs;
     upstream.target.idle.push(upstream);
-    if (this.#sweep.slot < 0) this.#sweep.set(upstream.idleSinceMs + this.#sweepMs);
+    if (this.#sweep.slot < 0) this.#scheduleSweep(upstream.idleSinceMs, upstream.idleSinceMs);
     if (this.#waiters.length > 0) this.#wakeWaiters();
   }
 
@@ -444,10 +444,14 @@ export class UpstreamCluster {
     return this.view.slots !== undefined && this.view.limits.maxConnections < UNLIMITED;
   }
 
-  get #sweepMs(): number {
-    const { idleTimeoutMs } = this.view.limits;
-    if (this.#isLimited) return Math.min(YIELD_MS, idleTimeoutMs);
-    return this.view.isLocalApp ? Math.min(ACCEPT_QUEUE_POLL_MS, idleTimeoutMs) : idleTimeoutMs;
+  /** `oldestMs` is the time since which a connection is idle. */
+  #scheduleSweep(nowMs: number, oldestMs: number): void {
+    const expiresMs = oldestMs + this.view.limits.idleTimeoutMs;
+    const { afterMs, slackMs } = ACCEPT_QUEUE_POLL;
+    if (this.#isLimited) this.#sweep.set(Math.min(nowMs + YIELD_MS, expiresMs));
+    else if (this.view.isLocalApp && nowMs + afterMs + slackMs < expiresMs)
+      this.#sweep.set(nowMs + afterMs, slackMs);
+    else this.#sweep.set(expiresMs);
   }
 
   /** True if only other threads are waiting, so our idle connections block them. */
@@ -472,8 +476,7 @@ export class UpstreamCluster {
       while (idle[0] !== undefined && idle[0].idleSinceMs <= overdueMs) idle.shift()?.close();
       oldestMs = Math.min(oldestMs, idle[0]?.idleSinceMs ?? oldestMs);
     }
-    if (oldestMs === Number.POSITIVE_INFINITY) return;
-    this.#sweep.set(Math.min(nowMs + this.#sweepMs, oldestMs + idleTimeoutMs));
+    if (oldestMs !== Number.POSITIVE_INFINITY) this.#scheduleSweep(nowMs, oldestMs);
   }
 
   #newBalancer(view: ClusterView): Pick<Balancer, "pick"> {
