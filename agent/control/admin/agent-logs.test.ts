@@ -174,7 +174,7 @@ test("a stalled log destination has a bounded queue, counts dropped lines and re
   const stall = Promise.withResolvers<void>();
   const events: unknown[] = [];
   const queue = new LineQueue(
-    { bytesMax: 4, batchDelayMs: 0 },
+    { bytesMax: 4 },
     {
       writer: { write: (lines) => (events.push(`${lines}`) === 1 ? stall.promise : undefined) },
       timers: clock,

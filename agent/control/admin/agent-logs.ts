@@ -26,7 +26,6 @@ export interface AgentLogsDeps {
 
 /** Queue capacity per destination. */
 const QUEUE_BYTES_MAX = 4_194_304;
-const BATCH_DELAY_MS = 100;
 /** An idle destination is closed after one to two of these intervals. */
 const IDLE_MS = 300_000;
 const FLUSH_WITHIN_MS = 1_000;
@@ -61,7 +60,7 @@ export class AgentLogs implements Subsystem {
       timers: deps.timers,
       write: (...batch) => this.writeAccess(...batch),
     });
-    this.#own = this.#queue("stderr", standardStream(2), 0);
+    this.#own = this.#queue("stderr", standardStream(2));
     this.log = new LineLog(config.logLevel, {
       write: (line) => this.#own.add(Buffer.from(line)),
       wallMs: () => deps.clock.wallMs(),
@@ -115,7 +114,7 @@ export class AgentLogs implements Subsystem {
     const { logDir } = this.#config;
     const name =
       to.is === "file" ? `${logDir}/${to.name}` : to.is === "syslog" ? to.address : to.is;
-    const queue = this.#queue(name, writerOf(to, name), to.is === "stdout" ? 0 : BATCH_DELAY_MS);
+    const queue = this.#queue(name, writerOf(to, name));
     const sink = { name, queue, isUsed: true };
     const closeIfIdle = (): void => {
       if (sink.isUsed) this.#deps.timers.after(IDLE_MS, closeIfIdle);
@@ -127,13 +126,13 @@ export class AgentLogs implements Subsystem {
     return sink;
   }
 
-  #queue(output: string, writer: LineWriter, batchDelayMs: number): LineQueue {
+  #queue(output: string, writer: LineWriter): LineQueue {
     const limiter = new KeyedRateLimiter(WARNINGS, this.#deps.clock);
     const warn = (message: string, fields: LogFields): void => {
       if (limiter.take(output) === 0) this.log.warn(message, { output, ...fields });
     };
     return new LineQueue(
-      { bytesMax: QUEUE_BYTES_MAX, batchDelayMs },
+      { bytesMax: QUEUE_BYTES_MAX },
       {
         writer,
         timers: this.#deps.timers,

@@ -7,8 +7,6 @@ import type { LineWriter } from "#agent/base/log.ts";
 export interface LineQueueConfig {
   /** Queue capacity. Further lines are dropped. */
   readonly bytesMax: number;
-  /** Delay after an asynchronous write, during which lines are batched. */
-  readonly batchDelayMs: number;
 }
 
 export interface LineQueueDeps {
@@ -103,8 +101,8 @@ export class LineQueue {
           );
     this.#writing = written?.then(() => {
       this.#writing = undefined;
-      const pauseMs = this.failure === undefined ? this.#config.batchDelayMs : RETRY_MS;
-      this.#pause = this.#deps.timers.after(pauseMs, () => this.#write());
+      if (this.failure === undefined) this.#write();
+      else this.#pause = this.#deps.timers.after(RETRY_MS, () => this.#write());
     });
   }
 

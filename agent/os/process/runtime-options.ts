@@ -16,6 +16,9 @@ const LATE_TOP_TIER = { BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "1000000" };
 
 export const RUNTIME_OPTIONS: Readonly<Record<string, string>> = {
   ...LATE_TOP_TIER,
+  // The middle tier begins after a third of the usual calls. With cold caches, a request takes
+  // twice as long without it.
+  BUN_JSC_thresholdForOptimizeAfterWarmUp: "300",
   // By default each thread collects once a second, which is half of an idle agent's CPU. The engine
   // still collects by the bytes allocated, and the agent after its own work (agent/os/sys/memory.ts).
   BUN_GC_TIMER_DISABLE: "1",

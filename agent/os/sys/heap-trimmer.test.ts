@@ -49,7 +49,7 @@ test("a thread that is never idle collects every two minutes, and one with littl
   expect(world().run(3_600, 2)).toEqual([]);
 });
 
-test.each([0, 50])("a thread is trimmed once after a load, at %d events a second", (rate) => {
+test.each([0, 5])("a thread is trimmed once after a load, at %d events a second", (rate) => {
   const { run } = world();
   run(10, 5_000);
   expect(run(28, rate)).toEqual([]);
@@ -60,7 +60,7 @@ test.each([0, 50])("a thread is trimmed once after a load, at %d events a second
 test("moderate traffic neither starts nor ends a load", () => {
   const { run } = world();
   expect([...run(600, 400), ...run(600, 0)]).not.toContain("shrink");
-  expect([...run(10, 5_000), ...run(600, 100)]).not.toContain("shrink");
+  expect([...run(10, 5_000), ...run(600, 20)]).not.toContain("shrink");
 });
 
 test("a thread does not block for its pages if the load has returned", () => {

@@ -2,7 +2,7 @@
 import { isBun } from "./runtime.ts";
 
 /** Multiplies the thresholds for code that runs once, or only a few times a second. */
-const LATE_SCALE = 10;
+const LATE_SCALE = 30;
 
 /** Raises the thresholds for the rest of the thread's life. */
 export const useLateJit = (): void => setScale(LATE_SCALE);
