@@ -66,7 +66,7 @@ export const unpacked = (lab: Lab, name: "redis" | "postgresql"): Promise<readon
     return ["env", "-C", "/", ...Object.entries(env).map(([key, value]) => `${key}=${value}`)];
   });
 
-const serve = (lab: Lab, app: App, host: string, port: number): Promise<void> =>
+export const serve = (lab: Lab, app: App, host: string, port: number): Promise<void> =>
   lab.once(`${host}:${port}`, async () => {
     const command = await app.command?.(lab, port, `${DIRECTORY}/data-${host}-${port}`);
     if (command !== undefined) start(host, command, { core: LOAD_CORE, uid: BACKEND_UID });

@@ -5,6 +5,7 @@ import { idleCase, idleConnectionsCase } from "./cases/idle-cases.ts";
 import { httpCase, plaintextCase } from "./cases/load-cases.ts";
 import { ratesCase } from "./cases/rate-cases.ts";
 import { downloadCase, iperfCase, longLinkCase } from "./cases/transfer-cases.ts";
+import { undeclaredCase } from "./cases/undeclared-case.ts";
 import type { Lab } from "./lab.ts";
 import { grpcStreams, uploads } from "./production/bodies.ts";
 import { luaCookies } from "./production/browser.ts";
@@ -42,10 +43,13 @@ export const BARE_CASES: Cases = {
   idle: idleCase,
 };
 
+export const UNDECLARED_CASES: Cases = { undeclared: undeclaredCase };
+
 export const CASES: Cases = {
   production: productionCase,
   aged: agedCase,
   ...FEATURE_CASES,
   ...BARE_CASES,
+  ...UNDECLARED_CASES,
   deno: denoCase,
 };

@@ -25,11 +25,15 @@ export type Site = { readonly [role in HostName]: string };
 export const SITE: Site = { a: "a", b: "b" };
 /** The site for the mesh of an older executable, for comparison. */
 export const OLD_SITE: Site = { a: "olda", b: "oldb" };
+/** A site without agents. */
+export const PLAIN_SITE: Site = { a: "plaina", b: "plainb" };
 const ADDRESSES: { readonly [host: string]: string } = {
   [SITE.a]: "10.78.1.1",
   [SITE.b]: "10.78.1.2",
   [OLD_SITE.a]: "10.78.2.1",
   [OLD_SITE.b]: "10.78.2.2",
+  [PLAIN_SITE.a]: "10.78.3.1",
+  [PLAIN_SITE.b]: "10.78.3.2",
 };
 export const addressOf = (host: string): string => ADDRESSES[host] ?? "";
 const PREFIX = "im-bench-";

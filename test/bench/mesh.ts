@@ -195,6 +195,8 @@ export interface AgentOptions {
   /** Default 1. With 0, the agent chooses its own default. */
   readonly workers?: number;
   readonly core?: number | string;
+  /** The firewall backend. Default: the agent's choice. */
+  readonly redirect?: "iptables" | "nft";
 }
 
 /**
@@ -202,8 +204,8 @@ export interface AgentOptions {
  * one.
  */
 function startAgent(host: string, options: AgentOptions = {}): ChildProcess {
-  const { workers = 1, core = PROXY_CORE } = options;
-  const command = agentCommand(host, workers);
+  const { workers = 1, core = PROXY_CORE, redirect } = options;
+  const command = [...agentCommand(host, workers), ...(redirect ? ["--redirect", redirect] : [])];
   return start(host, command, { core, uid: AGENT_UID });
 }
 

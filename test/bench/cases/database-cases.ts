@@ -55,7 +55,7 @@ const figuresOf = (load: Load, micros: number, perSecond: number): Figures =>
   load.isReconnecting === true ? { [CPU]: micros, [RATE]: perSecond } : { [CPU]: micros };
 
 /** Returns requests/s. redis-benchmark exits with an error if a connection or a command fails. */
-function redisGets(env: readonly string[], who: Contender, load: Load, count: number) {
+export function redisGets(env: readonly string[], who: Contender, load: Load, count: number) {
   const shape = ["-c", `${load.connections}`, "-k", load.isReconnecting === true ? "0" : "1"];
   const options = [...endpoint(who), ...shape, "-n", `${count}`, "-t", "get", "--csv"];
   const output = runClient(who, [...env, "redis-benchmark", ...options]);

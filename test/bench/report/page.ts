@@ -1,6 +1,6 @@
 // Renders docs/benchmarks.md and its charts. Every measured figure comes from the recorded results.
 import { writeFileSync } from "node:fs";
-import { BARE_CASES, FEATURE_CASES } from "#test/bench/case-list.ts";
+import { BARE_CASES, FEATURE_CASES, UNDECLARED_CASES } from "#test/bench/case-list.ts";
 import { CONTROL_CASES } from "#test/bench/control/figures.ts";
 import { median } from "#test/bench/measure.ts";
 import { figureTable } from "#test/bench/table.ts";
@@ -97,6 +97,11 @@ ${table(results, Object.keys(BARE_CASES))}
 - At the fixed rates, proxies may use both cores, and full load has warmed the agents.
 - For databases and transfers, HAProxy runs in TCP mode, with a TLS connection for each client connection. The CPU of persistent database connections excludes opening them.
 - A transfer over a round trip of 40 ms opens a new connection. Agents can exceed the speed without a mesh, because their own connection has finished slow start.
+
+## Undeclared traffic
+This traffic bypasses the agents, but passes their firewall rules. Each host has 60 workloads. The hosts without an agent have one conntrack rule and one NAT rule.
+
+${table(results, Object.keys(UNDECLARED_CASES))}
 
 ## Under Deno
 A mesh [under Deno](operations/deno.md) takes turns with the standard executable, which uses Bun.
