@@ -13,7 +13,7 @@ import { addressBytes, readIpv4, readIpv6 } from "#agent/os/loop/address.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { type Family, RESERVED_CALLER, SELF_TEST_PRIORITY } from "#agent/os/sys/marks.ts";
 import { FOREIGN_ADDRESS } from "#agent/os/tcp/transparent-dial.ts";
-import { findBlockingRule } from "./blocking-rule.ts";
+import { BlockingRuleFinder } from "./blocking-rule.ts";
 import { isByIptables } from "./guard/guard.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
 import { LOOPBACK } from "./plan/rules.ts";
@@ -42,6 +42,7 @@ export interface SelfTestDeps {
 
 export class SelfTest {
   readonly #deps: SelfTestDeps;
+  readonly #finder: BlockingRuleFinder;
   readonly task: PeriodicTask;
   /** The devices that the guard lists. Undefined: those of an earlier agent. */
   #devices: string | undefined;
@@ -52,6 +53,7 @@ export class SelfTest {
 
   constructor(deps: SelfTestDeps) {
     this.#deps = deps;
+    this.#finder = new BlockingRuleFinder(deps.runner);
     this.task = new PeriodicTask({ everyMs: EVERY_MS, slackMs: SLACK_MS }, deps, () => this.#run());
   }
 
@@ -170,7 +172,7 @@ export class SelfTest {
 
   async #trace(path: LocalPath): Promise<string | undefined> {
     let isTracing = true;
-    const rule = findBlockingRule(this.#deps.runner);
+    const rule = this.#finder.find();
     void rule.then(() => {
       isTracing = false;
     });

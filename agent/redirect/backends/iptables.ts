@@ -71,7 +71,7 @@ export function tablesOf(plan: RedirectPlan, family: Family): TableText[] {
 function jumpOf(chain: Chain, family: Family): { from: string; line: string }[] {
   if (chain.entry === undefined) return [];
   const rule: Rule = {
-    matches: chain.entry.matches,
+    matches: chain.entry.matches.filter((match) => !isDeferred(chain, match)),
     verdict: { is: "call", chain: chain.name },
     why: "",
   };
@@ -81,6 +81,25 @@ function jumpOf(chain: Chain, family: Family): { from: string; line: string }[] 
   }));
 }
 
+/**
+ * iptables compares a device's name before all other matches, and copies it for that. The chain
+ * therefore tests the device itself, if other matches keep most packets out of it.
+ */
+const isDeferred = ({ entry }: Chain, { is }: Match): boolean =>
+  is in OTHER_DEVICES && entry?.matches.some((match) => match.is === "protocol") === true;
+const OTHER_DEVICES: Partial<Record<Match["is"], Match>> = {
+  not_in_loopback: { is: "in_loopback" },
+  out_loopback: { is: "not_out_loopback" },
+};
+
+const deferredRules = (chain: Chain): Rule[] =>
+  (chain.entry?.matches ?? []).flatMap((match) => {
+    const other = OTHER_DEVICES[match.is];
+    return other !== undefined && isDeferred(chain, match)
+      ? { matches: [other], verdict: { is: "return" }, why: "other devices" }
+      : [];
+  });
+
 /** The command that adds a jump. Nearly all precede other programs' rules. */
 export const jumpCommand = ({ from, line }: TableText["jumps"][number]): string =>
   TASK_CHAINS.some((name) => line.endsWith(chainName(name)))
@@ -88,7 +107,7 @@ export const jumpCommand = ({ from, line }: TableText["jumps"][number]): string 
     : `-I ${from} 1 ${line}`;
 
 const chainLines = (chain: Chain, family: Family): string[] =>
-  chain.rules
+  [...deferredRules(chain), ...chain.rules]
     .filter((rule) => (familyOf(rule) ?? family) === family)
     .flatMap((rule) => ruleLines(rule, family));
 
@@ -166,6 +185,8 @@ function matchText(match: Match, family: Family): string {
       return portsText("s", match.ports);
     case "redirected_to":
       return `-m conntrack --ctreplsrc ${LOOPBACK[family]} --ctreplsrcport ${match.range.join(":")}`;
+    case "redirected_to_port":
+      return `-m conntrack --ctreplsrcport ${match.port}`;
     case "in_set":
       return `-m set --match-set ${setName(match.set, family)} ${match.side === "from" ? "src,src" : "dst,dst"}`;
     case "from_remembered":
@@ -174,6 +195,8 @@ function matchText(match: Match, family: Family): string {
       return `-m set ! --match-set ${memorySet(match.set, family)} src`;
     case "out_loopback":
       return "-o lo";
+    case "not_out_loopback":
+      return "! -o lo";
     case "in_loopback":
       return "-i lo";
     case "not_in_loopback":

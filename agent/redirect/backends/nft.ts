@@ -48,6 +48,14 @@ const NAT_PRIORITY: Partial<Record<Hook, number>> = { input: 101, postrouting: 9
 /** Moves a chain from just before to just after iptables. */
 const LATE = 2;
 
+/**
+ * True for every SYN and SYN-ACK, and by chance for other protocols, so an exact match must follow.
+ * The kernel evaluates aligned words without a function call, five times as fast as `tcp flags`.
+ */
+export const SYN_BIT = "@th,96,32 & 0x20000 != 0";
+export const NO_SYN_BIT = "@th,96,32 & 0x20000 == 0";
+const NEEDS_SYN: readonly Match["is"][] = ["syn", "any_syn", "synack", "handshake"];
+
 export interface NftChain {
   readonly name: string;
   readonly type: string;
@@ -78,7 +86,8 @@ function baseChains(chains: readonly Chain[], families: readonly Family[]): NftC
     const { hook, matches } = chain.entry;
     const name = `${chain.table}_${hook}${chain.isLate === true ? "_late" : ""}`;
     const call: Rule = { matches, verdict: { is: "call", chain: chain.name }, why: "" };
-    const lines = [...ruleLines(call, families), ...(bases.get(name)?.lines ?? [])];
+    const first = matches.some(({ is }) => NEEDS_SYN.includes(is)) ? SYN_BIT : "";
+    const lines = [...ruleLines(call, families, first), ...(bases.get(name)?.lines ?? [])];
     bases.set(name, { name, type: hookText(chain, hook), lines });
   }
   return [...bases.values()];
@@ -94,9 +103,9 @@ function hookText({ table, isLate }: Chain, hook: Hook): string {
 
 /**
  * Sets and sockets belong to one address family, so a rule that uses either is written once per
- * family.
+ * family. `first` precedes its matches.
  */
-function ruleLines(rule: Rule, families: readonly Family[]): string[] {
+function ruleLines(rule: Rule, families: readonly Family[], first = ""): string[] {
   const { verdict: to, matches } = rule;
   const isOfFamily =
     ["tproxy", "keep_source", "keep_destination", "change_port", "remember"].includes(to.is) ||
@@ -109,7 +118,7 @@ function ruleLines(rule: Rule, families: readonly Family[]): string[] {
       : ["ip"];
   return written.flatMap((family) =>
     verdictTexts(rule.verdict, family).map((verdict) => {
-      const text = [...rule.matches.map((match) => matchText(match, family)), verdict]
+      const text = [first, ...rule.matches.map((match) => matchText(match, family)), verdict]
         .filter((word) => word !== "")
         .join(" ");
       return `${text} comment "${comment(`${text}${rule.meaning ?? ""}`, rule.why)}"`;
@@ -160,6 +169,8 @@ function matchText(match: Match, family: Family): string {
       return `th sport ${portsText(match.ports)}`;
     case "redirected_to":
       return `ct reply ${family} saddr ${LOOPBACK[family]} ct reply proto-src ${portsText([match.range])}`;
+    case "redirected_to_port":
+      return `ct reply proto-src ${match.port}`;
     case "in_set":
       return `${endText(family, match.side ?? "to")} @${nftSet(match.set, family)}`;
     case "from_remembered":
@@ -168,6 +179,8 @@ function matchText(match: Match, family: Family): string {
       return `${networkText(family)} != @${nftSet(match.set, family)}`;
     case "out_loopback":
       return 'oif "lo"';
+    case "not_out_loopback":
+      return 'oif != "lo"';
     case "in_loopback":
       return 'iif "lo"';
     case "not_in_loopback":

@@ -62,9 +62,8 @@ export const ANTI_SPOOFING = {
   ),
   output: `oif "lo" oifname @${DEVICES} jump antispoof_out`,
   /** NAT has already set the destination of a redirected packet again. */
-  restore: `th sport ${PORT} goto from_loopback`,
+  restore: (device: "iif" | "oif") => `th sport ${PORT} ${device} "lo" goto from_loopback`,
   learn: `iifname @${DEVICES} jump antispoof_learn`,
-  trace: `${priority(SELF_TEST_PRIORITY.traced)} meta nftrace set 1`,
 };
 
 export function antiSpoofingChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
@@ -118,15 +117,15 @@ export function antiSpoofingChains({ guard }: RedirectPlan, rule: MakeRule): Gua
       `${ofApp} meta l4proto tcp ct direction reply goto to_loopback`,
       `${TO_LOOPBACK_APP} goto to_loopback`,
     ]),
+    chain("antispoof_loopback", [
+      `iifname @${DEVICES} goto antispoof_select`,
+      `${priority(SELF_TEST_PRIORITY.rewritten)} goto antispoof_select`,
+      // These do not wait for the self-test, because a lost response delays a lookup by 5 s.
+      `meta mark ${hex(REPLY_MARK)} udp sport 53 goto to_loopback`,
+    ]),
     chain(
       "antispoof_in",
-      [
-        'iif != "lo" return',
-        `iifname @${DEVICES} goto antispoof_select`,
-        `${priority(SELF_TEST_PRIORITY.rewritten)} goto antispoof_select`,
-        // These do not wait for the self-test, because a lost response delays a lookup by 5 s.
-        `meta mark ${hex(REPLY_MARK)} udp sport 53 goto to_loopback`,
-      ],
+      ['iif "lo" goto antispoof_loopback'],
       `type filter hook prerouting priority ${BEFORE_RAW}; policy accept;`,
     ),
   ];

@@ -1,4 +1,9 @@
 // Shared parts for building the chains and rules of the guard's nft table.
+//
+// Every packet of the host passes the base chains. Their rules therefore begin with a cheap match
+// that other traffic fails, and all further work is in called chains (docs/design/redirect.md).
+import { REASSEMBLY_CHAIN } from "#agent/os/udp/loopback-mtu.ts";
+import { SYN_BIT } from "#agent/redirect/backends/nft.ts";
 
 export interface GuardChain {
   readonly name: string;
@@ -6,10 +11,47 @@ export interface GuardChain {
   readonly rules: readonly string[];
 }
 
+/**
+ * The base chains that several features share. Each feature adds rules that `jump`, because a
+ * `return` or `goto` would skip the next feature.
+ */
+export const SHARED = {
+  /** After the redirect's chains and mesh-names.ts have set their marks, and before NAT. */
+  beforeNat: {
+    name: "before_nat_out",
+    hook: "type route hook output priority -140; policy accept;",
+  },
+  /** TPROXY must find the socket by the translated destination. */
+  afterNat: {
+    name: "after_nat_in",
+    hook: "type filter hook prerouting priority -99; policy accept;",
+  },
+  /** Also before other programs can overwrite the mark, as wg-quick(8) does. */
+  beforeDefrag: {
+    name: REASSEMBLY_CHAIN.name,
+    hook: "type filter hook prerouting priority -410; policy accept;",
+  },
+  /** Before br_netfilter's own hook, see planBridged() in agent/redirect/plan/udp.ts. */
+  first: {
+    name: "first_prerouting",
+    hook: "type filter hook prerouting priority -2147483648; policy accept;",
+  },
+} as const;
+
+/** Joins the parts of each shared chain, in their order. Base chains follow the chains that they call. */
+export const joinChains = (chains: readonly GuardChain[]): GuardChain[] =>
+  [...Map.groupBy(chains, ({ name }) => name)]
+    .map(([name, parts]) => ({
+      name,
+      hook: parts[0]?.hook ?? "",
+      rules: parts.flatMap(({ rules }) => rules),
+    }))
+    .sort((a, b) => Number(a.hook !== "") - Number(b.hook !== ""));
+
 export type MakeRule = (text: string, why: string) => string;
 
 /** Matches a SYN, regardless of its other flags. */
-export const OPENS = "tcp flags & (syn | ack) == syn";
+export const OPENS = `${SYN_BIT} tcp flags & (syn | ack) == syn`;
 
 /** The key of the sets of connections. `ip` is "ip" or "ip6". */
 export const connectionKey = (ip: string): string =>
@@ -18,3 +60,22 @@ export const connectionKey = (ip: string): string =>
 /** Matches a value of SO_PRIORITY. */
 export const priority = (value: number): string =>
   `meta priority "${(value >> 16).toString(16)}:${value & 0xffff}"`;
+
+/** The smallest range that contains all these ports. Unlike a set, it needs no lookup. */
+export const spanText = (ports: readonly (readonly number[])[]): string =>
+  `${Math.min(...ports.flat())}-${Math.max(...ports.flat())}`;
+
+/**
+ * Builds the chain `name`, which passes a packet to `rules` only if it has one of `matches`. Each
+ * rule with an effect must imply one of them.
+ */
+export const selectedChains = (
+  name: string,
+  matches: readonly string[],
+  rules: readonly string[],
+  rule: MakeRule,
+  hook = "",
+): GuardChain[] => [
+  { name: `${name}_selected`, hook: "", rules },
+  { name, hook, rules: matches.map((match) => rule(`${match} goto ${name}_selected`, "")) },
+];

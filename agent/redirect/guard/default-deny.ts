@@ -11,7 +11,7 @@
 import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import { portsText } from "#agent/redirect/backends/nft.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
-import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
+import { type GuardChain, type MakeRule, OPENS, selectedChains } from "./chain.ts";
 
 export function defaultDenyChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
   const { tcp, udp, listeners } = guard.defaultDeny;
@@ -39,28 +39,23 @@ export function defaultDenyChains({ guard }: RedirectPlan, rule: MakeRule): Guar
     ),
   );
   const hook = (name: string): string => `type filter hook ${name} priority -160; policy accept;`;
+  const inbound = [
+    rule('iif "lo" return', "checked on output"),
+    ...toServices("iifname @bridges "),
+    ...denials,
+  ];
+  const outbound = [
+    rule(`meta skuid ${guard.agentUid} return`, "the agent itself"),
+    // The agent's datagrams to apps are in another conntrack zone than these replies.
+    rule("udp sport @udp_ports return", "replies of workloads"),
+    ...toServices(""),
+    ...toListeners,
+    ...denials,
+  ];
+  const deniable = [OPENS, "meta l4proto udp"];
   return [
-    {
-      name: "default_deny_in",
-      hook: hook("prerouting"),
-      rules: [
-        rule('iif "lo" return', "checked on output"),
-        ...toServices("iifname @bridges "),
-        ...denials,
-      ],
-    },
-    {
-      name: "default_deny_out",
-      hook: hook("output"),
-      rules: [
-        rule(`meta skuid ${guard.agentUid} return`, "the agent itself"),
-        // The agent's datagrams to apps are in another conntrack zone than these replies.
-        rule("udp sport @udp_ports return", "replies of workloads"),
-        ...toServices(""),
-        ...toListeners,
-        ...denials,
-      ],
-    },
+    ...selectedChains("default_deny_in", deniable, inbound, rule, hook("prerouting")),
+    ...selectedChains("default_deny_out", deniable, outbound, rule, hook("output")),
     {
       name: "default_deny_udp",
       hook: hook("input"),

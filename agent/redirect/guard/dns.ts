@@ -9,12 +9,9 @@ import { toSocket } from "#agent/redirect/backends/nft.ts";
 import { GUARD_LEASE_PORTS, LIFETIMES } from "#agent/redirect/dns-lease.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
-import type { GuardChain, MakeRule } from "./chain.ts";
+import { type GuardChain, type MakeRule, SHARED } from "./chain.ts";
 
 export const DNS_CAPTURE_CHAIN = "dns_capture_out";
-
-/** After the redirect's chains, and before udp-discard.ts checks the mark. */
-const PRIORITY = -141;
 
 export const dnsCaptureSets = ({ families }: RedirectPlan): string[] =>
   families.map(
@@ -30,7 +27,7 @@ export function dnsCaptureChains(
   const mark = hex(DNS_MARK);
   const { add, delete: remove } = GUARD_LEASE_PORTS;
   const timeout = `timeout ${LIFETIMES[backend].lifetimeMs}ms`;
-  const unmarkedQuery = `th dport 53 meta mark 0 meta skuid != ${guard.agentUid}`;
+  const unmarked = `meta mark 0 meta skuid != ${guard.agentUid}`;
   return [
     {
       name: "dns_lease",
@@ -44,27 +41,38 @@ export function dnsCaptureChains(
       ],
     },
     {
-      name: DNS_CAPTURE_CHAIN,
-      hook: `type route hook output priority ${PRIORITY}; policy accept;`,
+      name: "dns_marked",
+      hook: "",
       rules: [
-        rule("meta l4proto != udp return", ""),
         rule(`meta mark ${mark} meta skuid ${guard.agentUid} udp dport != 53 goto dns_lease`, ""),
         rule(`meta mark ${hex(SELF_TEST_MARK)} drop`, "not redirected"),
-        ...families.map((ip) =>
-          rule(
-            `${unmarkedQuery} ${ip} daddr @resolvers_${ip} meta mark set ${mark} ct mark set ${mark}`,
-            "not redirected",
-          ),
-        ),
       ],
     },
     {
+      name: DNS_CAPTURE_CHAIN,
+      hook: "",
+      rules: families.map((ip) =>
+        rule(
+          `${unmarked} ${ip} daddr @resolvers_${ip} meta mark set ${mark} ct mark set ${mark}`,
+          "not redirected",
+        ),
+      ),
+    },
+    {
       name: "dns_capture_in",
-      hook: `type filter hook prerouting priority ${PRIORITY}; policy accept;`,
+      hook: "",
+      rules: families.map((ip) => rule(`meta l4proto udp ${toSocket(ip, guard.dnsPort)}`, "")),
+    },
+    {
+      ...SHARED.beforeNat,
       rules: [
-        rule(`meta mark != ${mark} return`, ""),
-        ...families.map((ip) => rule(`iif "lo" udp dport 53 ${toSocket(ip, guard.dnsPort)}`, "")),
+        rule("meta l4proto udp meta mark != 0 jump dns_marked", ""),
+        rule(`th dport 53 meta l4proto udp jump ${DNS_CAPTURE_CHAIN}`, ""),
       ],
+    },
+    {
+      ...SHARED.afterNat,
+      rules: [rule(`th dport 53 meta mark ${mark} iif "lo" jump dns_capture_in`, "")],
     },
   ];
 }

@@ -3,14 +3,15 @@
 // Rule: a workload's listener in its ranges completes a handshake only with the agent's inbound
 // path. The SYN-ACK has the listener's owner, so the rule holds from listen() on, without an agent.
 import { APP_MARK, DYNAMIC_APP_MARK, DYNAMIC_MARK } from "#agent/os/sys/marks.ts";
-import { portsText } from "#agent/redirect/backends/nft.ts";
+import { portsText, SYN_BIT } from "#agent/redirect/backends/nft.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
-import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
+import { type GuardChain, type MakeRule, OPENS, SHARED } from "./chain.ts";
 import { LOCAL_LABEL } from "./egress.ts";
 
 /** Conntrack label on the agent's connections to apps for clients that passed the policies. */
 const AUTHORIZED_LABEL = 110;
+const NO_SYN = "tcp flags & syn == 0";
 
 /**
  * Declares the sets that the rules fill:
@@ -58,8 +59,7 @@ export function dynamicChains({ guard }: RedirectPlan, rule: MakeRule): GuardCha
     },
     {
       name: "dynamic_out",
-      // After the agent's queue, and before NAT.
-      hook: "type filter hook output priority -140; policy accept;",
+      hook: "",
       rules: [
         rule("tcp flags & (syn | ack) == (syn | ack) goto dynamic_synack", ""),
         rule(
@@ -79,6 +79,15 @@ export function dynamicChains({ guard }: RedirectPlan, rule: MakeRule): GuardCha
           ];
         }),
       ],
+    },
+    {
+      ...SHARED.beforeNat,
+      // All rules of `dynamic_out` need a SYN, a translated connection or a lost one.
+      rules: [
+        `${SYN_BIT} meta l4proto tcp jump dynamic_out`,
+        `ct status dnat ${NO_SYN} jump dynamic_out`,
+        `ct state new,invalid ${NO_SYN} jump dynamic_out`,
+      ].map((text) => rule(text, "")),
     },
   ];
 }

@@ -6,10 +6,10 @@
 // the kernel cannot send a reset from `postrouting`.
 
 import { APP_MARK, BYPASS_MARK, REPLY_MARK } from "#agent/os/sys/marks.ts";
-import { portsText } from "#agent/redirect/backends/nft.ts";
+import { NO_SYN_BIT, portsText, SYN_BIT } from "#agent/redirect/backends/nft.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex, LOOPBACK } from "#agent/redirect/plan/rules.ts";
-import { connectionKey, type GuardChain, type MakeRule, OPENS } from "./chain.ts";
+import { connectionKey, type GuardChain, type MakeRule, OPENS, spanText } from "./chain.ts";
 import { addressedMark } from "./udp-replies.ts";
 
 const FAMILIES = ["ip", "ip6"] as const;
@@ -57,18 +57,37 @@ const DIRECT_LABEL = 100;
  */
 export const LOCAL_LABEL = 101;
 
+/**
+ * Conntrack label on other programs' TCP connections whose handshake left this host untranslated,
+ * for a destination outside the mesh. Such a connection stays direct, also if that is declared later.
+ */
+const UNDECLARED_LABEL = 103;
+/** Ends a base chain for those connections. A SYN may reuse their entry, so it gets all checks. */
+export const passUndeclared = (rule: MakeRule): string =>
+  rule(`${NO_SYN_BIT} ct label ${UNDECLARED_LABEL} return`, "undeclared connections");
+
 export const passOlder = (rule: MakeRule): string[] =>
   FAMILIES.map((ip) => rule(`${connectionKey(ip)} @older_${ip} return`, "older connections"));
 
-/** For a chain that sees local packets after NAT. A redirected packet then matches no endpoint. */
-export const checkLocal = (rule: MakeRule): string =>
-  rule('oif != "lo" meta l4proto tcp jump egress_local', "");
+/**
+ * For a chain that sees local packets after NAT, except those on loopback. A redirected packet then
+ * matches no endpoint.
+ */
+export const checkLocal = (rule: MakeRule): string[] => [
+  passUndeclared(rule),
+  rule("meta l4proto tcp jump egress_local", ""),
+];
 
 /** For a chain in `forward`. Traffic between containers stays on this host. */
 export const checkContainers = (rule: MakeRule): string =>
   rule("iifname @bridges oifname != @bridges goto egress_containers", "");
 
-export function egressChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
+/** `labels`: this table sets UNDECLARED_LABEL. One table suffices. */
+export function egressChains(
+  { guard }: RedirectPlan,
+  rule: MakeRule,
+  labels: boolean,
+): GuardChain[] {
   const chain = (name: string, rules: string[], hook = ""): GuardChain => ({ name, hook, rules });
   const toMesh = (verdict: string): string[] => [
     ...toEndpoints(rule, verdict),
@@ -91,6 +110,13 @@ export function egressChains({ guard }: RedirectPlan, rule: MakeRule): GuardChai
     rule(`${OPENS} delete @older_${ip} { ${connectionKey(ip)} }`, "ports reused"),
   );
   const labelLocal = rule(`oif "lo" meta skuid ${guard.agentUid} ct label set ${LOCAL_LABEL}`, "");
+  const labelUndeclared = [
+    rule(`${SYN_BIT} ct label ${LOCAL_LABEL} return`, "the address has left this host"),
+    rule(
+      `${SYN_BIT} ct status & dnat == 0 meta skuid != ${guard.agentUid} ct label set ${UNDECLARED_LABEL}`,
+      "undeclared connections",
+    ),
+  ];
   return [
     unlistedChain(rule),
     chain("direct_local", [
@@ -106,7 +132,7 @@ export function egressChains({ guard }: RedirectPlan, rule: MakeRule): GuardChai
       ...exceptions,
       rule("goto reject_packet", ""),
     ]),
-    chain("egress_local", toMesh("goto direct_local")),
+    chain("egress_local", [...toMesh("goto direct_local"), ...(labels ? labelUndeclared : [])]),
     chain("egress_containers", toMesh("goto direct_containers")),
     chain("unlist_out", [...unlist, labelLocal], nat("output")),
     chain("unlist_in", [rule("iifname != @bridges return", ""), ...unlist], nat("prerouting")),
@@ -149,27 +175,36 @@ const unlistedChain = (rule: MakeRule): GuardChain => ({
  * keep them on this host, and other programs can remove either. The final device is known only in
  * `postrouting`.
  */
-export const misroutedChain = ({ guard }: RedirectPlan, rule: MakeRule): GuardChain => ({
-  name: "misrouted",
-  hook: "type filter hook postrouting priority 0; policy accept;",
-  rules: [
-    rule('oif "lo" return', ""),
+export function misroutedChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
+  const listeners = guard.listenerPorts.slice(0, -1);
+  // If a program's address leaves the host, the agent's replies would follow it in plaintext.
+  const dropReply = (match: string): string =>
+    rule(`${match} oifname != @bridges drop`, "replies to programs");
+  const marked = [
     rule(`meta mark ${hex(APP_MARK)} drop`, "replies to the agent"),
-    // If a program's address leaves the host, the agent's replies would follow it in plaintext.
-    ...[
-      `meta mark ${hex(REPLY_MARK)} fib saddr type != local`,
-      ...FAMILIES.flatMap((ip) => [
-        `meta mark ${hex(REPLY_MARK)} ${ip} saddr ${ip === "ip" ? guard.vip4 : guard.vip6}`,
-        `${ip} saddr ${LOOPBACK[ip]} tcp sport ${portsText(guard.listenerPorts.slice(0, -1))}`,
-      ]),
-    ].map((reply) => rule(`${reply} oifname != @bridges drop`, "replies to programs")),
-    // Forwarded packets have no owner, so they do not match.
+    ...["fib saddr type != local", `ip saddr ${guard.vip4}`, `ip6 saddr ${guard.vip6}`].map(
+      (match) => dropReply(`meta mark ${hex(REPLY_MARK)} ${match}`),
+    ),
     ...(guard.hasUdp
-      ? [
-          rule("meta l4proto != udp return", ""),
-          rule(`meta mark ${hex(addressedMark(guard))} drop`, "replies to members"),
-          ...toEndpoints(rule, `meta skuid != ${guard.agentUid} drop`),
-        ]
+      ? [rule(`meta l4proto udp meta mark ${hex(addressedMark(guard))} drop`, "replies to members")]
       : []),
-  ],
-});
+  ];
+  const fromListeners = FAMILIES.map((ip) =>
+    dropReply(`${ip} saddr ${LOOPBACK[ip]} tcp sport ${portsText(listeners)}`),
+  );
+  // Forwarded packets have no owner, so they do not match.
+  const datagrams = toEndpoints(rule, `meta skuid != ${guard.agentUid} drop`);
+  const called = [
+    ["misrouted_marked", "meta mark != 0", marked],
+    ["misrouted_tcp", `th sport ${spanText(listeners)}`, fromListeners],
+    ...(guard.hasUdp ? [["misrouted_udp", "meta l4proto udp", datagrams] as const] : []),
+  ] as const;
+  return [
+    ...called.map(([name, , rules]) => ({ name, hook: "", rules })),
+    {
+      name: "misrouted",
+      hook: "type filter hook postrouting priority 0; policy accept;",
+      rules: called.map(([name, match]) => rule(`${match} oif != "lo" jump ${name}`, "")),
+    },
+  ];
+}

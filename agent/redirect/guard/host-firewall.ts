@@ -5,7 +5,8 @@ import { REFUSED_MARK } from "#agent/os/sys/marks.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
 import { ANTI_SPOOFING } from "./anti-spoofing.ts";
-import { type GuardChain, type MakeRule, OPENS } from "./chain.ts";
+import { type GuardChain, type MakeRule, OPENS, spanText } from "./chain.ts";
+import { passUndeclared } from "./egress.ts";
 import { admit } from "./tproxy.ts";
 
 /**
@@ -20,7 +21,7 @@ const TRANSLATED = "ct status dnat ct direction original";
 
 /** The last rules of the guard's base chains. Loopback packets were already checked on output. */
 export const TO_ORIG_DST = {
-  input: `iif != "lo" ${TRANSLATED} goto orig_dst_in`,
+  input: `${TRANSLATED} iif != "lo" goto orig_dst_in`,
   output: `${TRANSLATED} goto orig_dst_out`,
 };
 
@@ -39,8 +40,7 @@ export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardCha
   const { listenerPorts, containerPort } = guard;
   // One range, because nft 1.0.6 lists a set of such ports in a form that it cannot load. Other
   // programs' connections in this range get the destination that they already have.
-  const ports = [...listenerPorts.flat(), containerPort];
-  const all = `${Math.min(...ports)}-${Math.max(...ports)}`;
+  const all = spanText([...listenerPorts, [containerPort]]);
   // One rule for each range, because a set of ranges needs a tree lookup. Workloads' ports come first.
   const listeners = listenerPorts
     .toSorted(([a], [b]) => a - b)
@@ -77,11 +77,7 @@ export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardCha
     `meta mark ${hex(REFUSED_MARK)} iifname @bridges tcp dport ${all} tcp dport set ${containerPort}`,
     "like an accepted SYN",
   );
-  const restore = [
-    rule("ct status & dnat == 0 return", "all other packets"),
-    rule("ct direction reply return", ""),
-    ...toRedirected,
-  ];
+  const restore = rule(`${TRANSLATED} goto redirected_dst`, "");
   const end = (hook: string): string =>
     `type filter hook ${hook} priority ${ORIG_DST_END_PRIORITY}; policy accept;`;
   return [
@@ -97,17 +93,18 @@ export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardCha
       name: "orig_dst_in_end",
       hook: end("input"),
       rules: [
-        rule(`iif "lo" ${ANTI_SPOOFING.restore}`, ""),
+        rule(ANTI_SPOOFING.restore("iif"), ""),
         rule('iif "lo" return', "checked on output"),
+        passUndeclared(rule),
         rule(ANTI_SPOOFING.learn, ""),
         rule(`${OPENS} jump admit`, ""),
-        ...restore,
+        restore,
       ],
     },
     {
       name: "orig_dst_out_end",
       hook: end("output"),
-      rules: [rule(`oif "lo" ${ANTI_SPOOFING.restore}`, ""), ...restore],
+      rules: [rule(ANTI_SPOOFING.restore("oif"), ""), restore],
     },
   ];
 }

@@ -16,7 +16,6 @@ import {
   UDP_MASK,
   UNREACHABLE_MARK,
 } from "#agent/os/sys/marks.ts";
-import { REASSEMBLY_CHAIN } from "#agent/os/udp/loopback-mtu.ts";
 import { nftChains, nftElements, portsText } from "#agent/redirect/backends/nft.ts";
 import { hookDifferences } from "#agent/redirect/backends/nft-hooks.ts";
 import type { TableView } from "#agent/redirect/backends/nft-kernel.ts";
@@ -25,7 +24,15 @@ import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { CALLERS_MAX, CALLERS_SECONDS, hex } from "#agent/redirect/plan/rules.ts";
 import { comment, readStamp } from "#agent/redirect/plan/stamp.ts";
 import { ANTI_SPOOFING, antiSpoofingChains, antiSpoofingSets } from "./anti-spoofing.ts";
-import { type GuardChain, type MakeRule, OPENS, priority } from "./chain.ts";
+import {
+  type GuardChain,
+  joinChains,
+  type MakeRule,
+  OPENS,
+  priority,
+  SHARED,
+  selectedChains,
+} from "./chain.ts";
 import { defaultDenyChains } from "./default-deny.ts";
 import { dnsCaptureChains, dnsCaptureSets } from "./dns.ts";
 import { dynamicChains, dynamicSets } from "./dynamic-ports.ts";
@@ -34,7 +41,7 @@ import {
   checkLocal,
   connectionSets,
   egressChains,
-  misroutedChain,
+  misroutedChains,
   passOlder,
 } from "./egress.ts";
 import { GUARD_PRIORITY, origDstChains, TO_ORIG_DST, TO_REDIRECTED_DST } from "./host-firewall.ts";
@@ -55,7 +62,9 @@ import {
   CHECK_PUBLISHED,
   fromMemberHosts,
   MEMBER_SETS,
+  MESH_DATAGRAMS,
   memberHostSets,
+  OTHER_PORT_DATAGRAMS,
   otherPortsChain,
   publishedRepliesChain,
   publishedSets,
@@ -147,11 +156,11 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
     `${text} comment "${comment(`${form} ${text}`, why)}"`;
   const udp = plan.guard.hasUdp ? udpRules(plan, form, rule) : undefined;
   const redirected = form === "copy" ? [] : [rule(TO_REDIRECTED_DST, "")];
-  return [
+  return joinChains([
     ...(form === "copy" ? [] : [...antiSpoofingChains(plan, rule), ...origDstChains(plan, rule)]),
     unknownFlowDropChain(rule),
     rejectChain(rule),
-    ...egressChains(plan, rule),
+    ...egressChains(plan, rule, form !== "copy"),
     {
       name: "refuse",
       hook: "",
@@ -162,7 +171,9 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
     ...defaultDenyChains(plan, rule),
     { name: "local", hook: "", rules: [...redirected, ...localRules(plan, form, rule)] },
     ...(form === "copy" ? copyEgressChains(plan, rule) : unknownFlowChains(plan, rule)),
-    ...(form === "copy" ? [] : [misroutedChain(plan, rule)]),
+    ...(form === "copy" ? [] : misroutedChains(plan, rule)),
+    // Before the UDP chains, which would discard a query that has no mark yet.
+    ...(form === "owned" ? [...zoneChains(plan, rule), ...dnsCaptureChains(plan, rule)] : []),
     ...(udp?.chains ?? []),
     ...(plan.resolvers.length > 0 ? [dnsChain(rule)] : []),
     ...(form === "copy"
@@ -171,7 +182,6 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
           ...containerChains(plan, rule),
           ...tproxyChains(plan, rule, conflictRules(plan, rule, "return")),
         ]),
-    ...(form === "owned" ? [zoneChain(plan, rule), ...dnsCaptureChains(plan, rule)] : []),
     ...(form === "copy" ? [] : bridgedChains(plan)),
     ...(form === "owned" ? sessionChains(plan, rule, conflictRules(plan, rule, "return")) : []),
     {
@@ -189,36 +199,54 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
         ...(udp?.input ?? []),
       ],
     },
+    {
+      name: "udp_arrived",
+      hook: "",
+      rules: arrivingDatagrams(plan).map((match) => rule(`${match} goto inbound`, "")),
+    },
     ...baseChains(plan, form, rule, udp?.output ?? []),
-  ];
+  ]);
 }
 
-/**
- * Every packet of the host passes these rules, so they only select the packets that need a check.
- * Each rule begins with its most selective match.
- */
+/** Matches of the datagrams that the chain `inbound` can reject or change. */
+const arrivingDatagrams = ({ guard }: RedirectPlan): string[] => [
+  'iif "lo"',
+  ...(guard.hasUdp
+    ? ["udp dport @udp_ports", `ip daddr ${guard.vip4}`, `ip6 daddr ${guard.vip6}`]
+    : []),
+  ...(guard.portConflicts.length > 0 ? CONFLICTS : []),
+];
+
+/** The chains that see a packet after NAT, and before the host's firewall. */
 function baseChains(
-  { guard }: RedirectPlan,
+  plan: RedirectPlan,
   form: GuardForm,
   rule: MakeRule,
   udpOutput: readonly string[],
 ): GuardChain[] {
   const [input, output] = HOOKS[form];
-  const inbound = [rule(`${OPENS} jump inbound`, ""), rule("meta l4proto udp goto inbound", "")];
+  // Loopback traffic was already checked on output, except for the sockets of port conflicts.
+  const arrives = plan.guard.portConflicts.length === 0 ? `${OPENS} iif != "lo"` : OPENS;
+  const inbound = [
+    rule(`${arrives} jump inbound`, ""),
+    rule("meta l4proto udp goto udp_arrived", ""),
+  ];
   const outbound = [rule(`${OPENS} jump local`, ""), ...udpOutput];
-  if (guard.portConflicts.length === 0) inbound.unshift(rule(PASS_LOOPBACK, ""));
   if (form === "copy") {
     // The kernel runs NAT chains only while something on the host uses conntrack. After a flush
     // this rule may be the only user.
-    outbound.unshift(rule("ct state established return", "keeps conntrack"));
-  } else {
-    inbound.push(rule(TO_ORIG_DST.input, ""));
-    outbound.push(checkLocal(rule), rule(UNKNOWN_FLOW, ""), rule(TO_ORIG_DST.output, ""));
-    outbound.push(rule(ANTI_SPOOFING.output, ""));
+    const keep = rule("ct state established return", "keeps conntrack");
+    return [
+      { name: "hook_out", hook: output, rules: [keep, ...outbound] },
+      { name: "hook_in", hook: input, rules: inbound },
+    ];
   }
+  const anyDevice = [rule(UNKNOWN_FLOW, ""), rule(TO_ORIG_DST.output, "")];
+  outbound.push(rule('oif "lo" goto loopback_out', ""), ...checkLocal(rule), ...anyDevice);
   return [
+    { name: "loopback_out", hook: "", rules: [...anyDevice, rule(ANTI_SPOOFING.output, "")] },
     { name: "hook_out", hook: output, rules: outbound },
-    { name: "hook_in", hook: input, rules: inbound },
+    { name: "hook_in", hook: input, rules: [...inbound, rule(TO_ORIG_DST.input, "")] },
   ];
 }
 
@@ -228,27 +256,39 @@ function baseChains(
  * would start a second entry in the default zone. Its reply tuple is taken, so NAT would change the
  * source port, and the app's host would send a reset.
  */
-const zoneChain = (plan: RedirectPlan, rule: MakeRule): GuardChain => ({
-  name: "app_zone",
-  hook: "type filter hook output priority -302; policy accept;",
-  rules: [
-    ...keepTracked(plan),
-    ...forwardedZones(plan),
-    ...replyZones(plan),
-    "meta mark 0 return",
-    ANTI_SPOOFING.trace,
+function zoneChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
+  const chain = (name: string, rules: readonly string[], hook = ""): GuardChain => ({
+    name,
+    hook,
+    rules: rules.map((text) => rule(text, "conntrack zones")),
+  });
+  const marked = [
     `meta mark ${hex(APP_MARK)} meta l4proto tcp ct original zone set ${APP_ZONE} return`,
     `meta mark ${hex(APP_MARK)} meta l4proto udp ct zone set ${APP_ZONE}`,
     `meta mark & ${hex(PUBLISHED_MASK)} == ${hex(PUBLISHED_MARK)} ct original zone set ${APP_ZONE}`,
-  ].map((text) => rule(text, "conntrack zones")),
-});
+  ];
+  const { hasUdp } = plan.guard;
+  return [
+    chain("marked_zones", marked),
+    ...(hasUdp ? [chain("udp_zones", [...forwardedZones(plan), ...replyZones(plan)])] : []),
+    chain(
+      "app_zone",
+      [
+        ...(hasUdp ? ["meta l4proto udp jump udp_zones"] : []),
+        "meta mark != 0 goto marked_zones",
+        ...keepTracked(plan),
+      ],
+      "type filter hook output priority -302; policy accept;",
+    ),
+  ];
+}
 
 /**
  * An app's reply joins the zone of the agent's datagram. It would otherwise count as a new outgoing
  * flow, which a firewall may drop.
  */
 const replyZones = ({ families, guard }: RedirectPlan): string[] =>
-  (guard.hasUdp ? families : []).map(
+  families.map(
     (ip) =>
       `udp sport @udp_ports ${ip} daddr . th dport @clients_${ip} meta skuid != ${guard.agentUid} ct zone set ${APP_ZONE}`,
   );
@@ -257,9 +297,9 @@ const replyZones = ({ families, guard }: RedirectPlan): string[] =>
 const keepTracked = ({ families, guard, resolvers }: RedirectPlan): string[] =>
   families.flatMap((ip) =>
     [
-      `${ip} daddr ${ip === "ip" ? guard.vip4 : guard.vip6} meta l4proto tcp`,
-      ...(resolvers.length > 0 ? [`tcp dport 53 ${ip} daddr @resolvers_${ip}`] : []),
-    ].map((to) => `${to} meta mark 0 meta skuid != ${guard.agentUid} ct zone set 0`),
+      `${ip} daddr ${ip === "ip" ? guard.vip4 : guard.vip6}`,
+      ...(resolvers.length > 0 ? [`th dport 53 ${ip} daddr @resolvers_${ip}`] : []),
+    ].map((to) => `${to} meta l4proto tcp meta skuid != ${guard.agentUid} ct zone set 0`),
   );
 
 /**
@@ -311,11 +351,10 @@ const refuseForwardedVirtualIps = (plan: RedirectPlan, rule: MakeRule): string[]
  * kernels lack these expressions, so the rules exist only when needed.
  */
 const conflictRules = ({ guard }: RedirectPlan, rule: MakeRule, verdict: string): string[] =>
-  guard.portConflicts.length === 0
-    ? []
-    : ["ip", "ip6"].map((family) =>
-        rule(`${family} daddr . meta l4proto . th dport @conflicts_${family} ${verdict}`, ""),
-      );
+  guard.portConflicts.length === 0 ? [] : CONFLICTS.map((match) => rule(`${match} ${verdict}`, ""));
+const CONFLICTS = ["ip", "ip6"].map(
+  (ip) => `${ip} daddr . meta l4proto . th dport @conflicts_${ip}`,
+);
 
 /**
  * If the other program's socket is gone, the workload's wildcard socket may now receive there. The
@@ -483,18 +522,21 @@ const DECLARED_DATAGRAMS = [
  * the owned table has put the agent's address back into redirected packets (host-firewall.ts).
  */
 const copyEgressChains = (plan: RedirectPlan, rule: MakeRule): GuardChain[] => [
+  ...(plan.guard.hasUdp
+    ? selectedChains(
+        "egress_udp",
+        [...MESH_DATAGRAMS, ...OTHER_PORT_DATAGRAMS],
+        [...replyRules(plan, rule), rule(CHECK_OTHER_PORTS, "")],
+        rule,
+      )
+    : []),
   {
     name: "egress_out",
     hook: "type filter hook output priority 99; policy accept;",
     rules: [
-      checkLocal(rule),
-      ...(plan.guard.hasUdp
-        ? [
-            rule("meta l4proto != udp return", ""),
-            ...replyRules(plan, rule),
-            rule(CHECK_OTHER_PORTS, ""),
-          ]
-        : []),
+      ...(plan.guard.hasUdp ? [rule("meta l4proto udp goto egress_udp", "")] : []),
+      rule('oif "lo" return', ""),
+      ...checkLocal(rule),
     ],
   },
   {
@@ -554,24 +596,28 @@ function udpRules(
     rule("udp dport @udp_ports goto refuse", "workloads"),
     ...refuseVirtualIps(plan, rule, ""),
   ];
+  const icmp = [
+    rule(`${ICMP} meta skuid ${guard.agentUid} return`, "the agent reports a closed port"),
+    rule(DROP_QUOTING_ICMP, "quotes a reply"),
+  ];
   return {
     chains: [
       publishedRepliesChain(plan, rule),
       reassemblyChain(marked, rule),
-      { name: "udp_out", hook: "", rules: sent },
+      ...selectedChains(
+        "udp_out",
+        ['oif "lo"', ...MESH_DATAGRAMS, `ct label ${LABEL}`],
+        sent,
+        rule,
+      ),
       { name: "udp_in", hook: "", rules: arrived },
       ...(form === "copy"
         ? [otherPortsChain(plan, rule, "drop")]
-        : discardChains(plan, discard, rule)),
+        : [...discardChains(plan, discard, rule), { name: "icmp_out", hook: "", rules: icmp }]),
     ],
     output: [
       rule("meta l4proto udp goto udp_out", ""),
-      ...(form === "copy"
-        ? []
-        : [
-            rule(`${ICMP} meta skuid ${guard.agentUid} return`, "the agent reports a closed port"),
-            rule(DROP_QUOTING_ICMP, "quotes a reply"),
-          ]),
+      ...(form === "copy" ? [] : [rule("meta l4proto != tcp goto icmp_out", "")]),
     ],
     input: [rule("meta l4proto udp goto udp_in", "")],
   };
@@ -582,8 +628,7 @@ function udpRules(
  * datagrams. Netfilter reassembles those that a NOTRACK rule has matched only if they get a zone.
  */
 const reassemblyChain = (marked: string, rule: MakeRule): GuardChain => ({
-  name: REASSEMBLY_CHAIN.name,
-  hook: "type filter hook prerouting priority -410; policy accept;",
+  ...SHARED.beforeDefrag,
   rules: [rule(`${marked} ip frag-off & 0x3fff != 0 ct state untracked ct zone set 0`, "")],
 });
 

@@ -10,10 +10,10 @@
 //              Conntrack translates a destination only once.
 
 import { APP_ZONE, REFUSED_MARK, UNREACHABLE_MARK } from "#agent/os/sys/marks.ts";
-import { tproxyPast } from "#agent/redirect/backends/nft.ts";
+import { SYN_BIT, tproxyPast } from "#agent/redirect/backends/nft.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
-import type { GuardChain, MakeRule } from "./chain.ts";
+import { type GuardChain, type MakeRule, SHARED } from "./chain.ts";
 
 /** The chain by which firewalld is detected. */
 export const FIREWALLD = { family: "inet", table: "firewalld", name: "filter_INPUT" } as const;
@@ -57,11 +57,6 @@ const forwardedKey = (ip: string): string => `${ip} saddr . udp sport . udp dpor
 
 const SYN = "tcp flags & (fin | syn | rst | ack) == syn";
 
-/** TPROXY must find the socket by the translated destination. */
-const AFTER_NAT = -99;
-/** Before br_netfilter's own hook, see planBridged() in agent/redirect/plan/udp.ts. */
-const FIRST = -2_147_483_648;
-
 /** Matches a SYN that another program's NAT has led to a declared port. Ours changes that port. */
 const FORWARDED = `${SYN} ct status dnat tcp dport @tcp_ports`;
 /** For the NAT chain that precedes the redirect. The connect check has set its mark by then. */
@@ -83,8 +78,8 @@ export function tproxyChains(
       "no NAT",
     ),
   );
-  const later = `ct label ${TPROXY_LABEL} ct direction original meta l4proto tcp goto tproxy_agent`;
-  const untracked = rule("ct state untracked tcp dport @tcp_ports goto untracked", "");
+  const later = `ct direction original ct label ${TPROXY_LABEL} meta l4proto tcp jump tproxy_agent`;
+  const untracked = rule('ct state untracked iif != "lo" tcp dport @tcp_ports jump untracked', "");
   const isRefused = rule(
     `meta mark { ${hex(REFUSED_MARK)}, ${hex(UNREACHABLE_MARK)} } return`,
     "connect check failed",
@@ -99,7 +94,7 @@ export function tproxyChains(
       `meta l4proto { tcp, udp } ct original ${ip} daddr . meta l4proto . ct original proto-dst @endpoints_${ip} return`,
     ].map((text) => rule(text, "not redirected")),
   );
-  const forwardedDatagram = "udp dport @udp_ports ct status dnat ct direction original";
+  const forwardedDatagram = 'ct status dnat iif != "lo" udp dport @udp_ports ct direction original';
   return [
     {
       name: "tproxy_agent",
@@ -139,20 +134,24 @@ export function tproxyChains(
         rule("drop", "no agent"),
       ],
     },
+    { name: "tproxy_again", hook: "", rules: [rule(later, ""), untracked] },
     {
-      name: "tproxy_bridged",
-      hook: `type filter hook prerouting priority ${FIRST}; policy accept;`,
-      rules: [rule('iif "lo" return', ""), rule(later, "bridged uplink"), untracked],
+      ...SHARED.first,
+      // Other packets from a device reach conntrack only later, so they count as invalid.
+      rules: [
+        rule(
+          'ct state new,established,related,untracked iif != "lo" jump tproxy_again',
+          "bridged uplink",
+        ),
+      ],
     },
     {
-      name: "tproxy_in",
-      hook: `type filter hook prerouting priority ${AFTER_NAT}; policy accept;`,
+      ...SHARED.afterNat,
       rules: [
-        rule(`iif != "lo" ${FORWARDED} jump forwarded`, ""),
+        rule(`${SYN_BIT} iif != "lo" ${FORWARDED} jump forwarded`, ""),
         rule(later, ""),
-        rule('iif "lo" return', ""),
         untracked,
-        ...(guard.hasUdp ? [rule(`${forwardedDatagram} goto forwarded_udp`, "")] : []),
+        ...(guard.hasUdp ? [rule(`${forwardedDatagram} jump forwarded_udp`, "")] : []),
       ],
     },
   ];
@@ -171,7 +170,7 @@ export const pinTproxyDestination = (rule: MakeRule): string[] =>
  * directly. In the default zone, the client's entry has that reply, so NAT would change the port.
  */
 export const forwardedZones = ({ guard }: RedirectPlan): string[] =>
-  (guard.hasUdp ? FAMILIES : []).map(
+  FAMILIES.map(
     ({ ip }) =>
       `${forwardedKey(ip)} @forwarded_${ip} meta skuid ${guard.agentUid} meta mark 0 ct zone set ${APP_ZONE}`,
   );

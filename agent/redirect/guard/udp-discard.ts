@@ -6,13 +6,13 @@
 import { APP_MARK, UDP_MARK } from "#agent/os/sys/marks.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
-import type { GuardChain, MakeRule } from "./chain.ts";
-import { CHECK_OTHER_PORTS, otherPortsChain } from "./udp-replies.ts";
-
-/** After the redirect's chains have set their marks, and before NAT. */
-const AFTER_MANGLE = -140;
-/** Before other programs can overwrite the mark, as wg-quick(8) does. */
-const BEFORE_RAW = -400;
+import { type GuardChain, type MakeRule, SHARED, selectedChains } from "./chain.ts";
+import {
+  CHECK_OTHER_PORTS,
+  MESH_DATAGRAMS,
+  OTHER_PORT_DATAGRAMS,
+  otherPortsChain,
+} from "./udp-replies.ts";
 
 export interface DatagramRules {
   /** Rules that return for datagrams which may be sent as they are. */
@@ -33,11 +33,10 @@ export function discardChains(
   const byApp = `meta skuid != ${plan.guard.agentUid}`;
   return [
     otherPortsChain(plan, rule, "divert"),
-    {
-      name: "discard_out",
-      hook: `type route hook output priority ${AFTER_MANGLE}; policy accept;`,
-      rules: [
-        rule("meta l4proto != udp return", ""),
+    ...selectedChains(
+      "discard_out",
+      [...MESH_DATAGRAMS, ...OTHER_PORT_DATAGRAMS],
+      [
         ...replies.map((match) =>
           rule(`${match} ${byApp} meta mark set ${hex(APP_MARK)} return`, "replies to clients"),
         ),
@@ -45,7 +44,9 @@ export function discardChains(
         ...allowed,
         ...declared.map((match) => rule(`${match} meta mark set ${mark} return`, "not redirected")),
       ],
-    },
+      rule,
+    ),
+    { ...SHARED.beforeNat, rules: [rule("meta l4proto udp jump discard_out", "")] },
     {
       // Conntrack keeps the flow. A container runtime's DNAT would still apply after the repair.
       name: "discard_pin_dst",
@@ -58,9 +59,8 @@ export function discardChains(
       ),
     },
     {
-      name: "discard_in",
-      hook: `type filter hook prerouting priority ${BEFORE_RAW}; policy accept;`,
-      rules: [rule(`meta mark ${mark} goto reject_packet`, "not redirected")],
+      ...SHARED.beforeDefrag,
+      rules: [rule(`meta mark ${mark} jump reject_packet`, "not redirected")],
     },
   ];
 }

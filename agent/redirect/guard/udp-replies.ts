@@ -31,6 +31,20 @@ const EPHEMERAL_FIRST = 32_768;
 
 export const CHECK_OTHER_PORTS = "jump other_ports";
 
+/** Matches of the local datagrams that are marked, or have a declared source or destination. */
+export const MESH_DATAGRAMS = [
+  "meta mark != 0",
+  "udp dport @udp_ports",
+  "udp sport @udp_ports",
+  "ip daddr . meta l4proto . th dport @endpoints_ip",
+  "ip6 daddr . meta l4proto . th dport @endpoints_ip6",
+];
+/** The further datagrams to which the chain `other_ports` can apply. */
+export const OTHER_PORT_DATAGRAMS = [
+  "ct status & confirmed != confirmed",
+  `ct label ${OTHER_PORT_LABEL}`,
+];
+
 /** The redirect delivers a datagram with this mark to the inbound listener. */
 export const addressedMark = ({ listenerPorts }: GuardPlan): number =>
   udpMark(listenerPorts.at(-1)?.[0] ?? 0);

@@ -76,17 +76,22 @@ export function planGuard(input: RedirectInput, withDns: boolean): Chain {
  * owner's listener.
  */
 export function planCallers(input: RedirectInput): Chain {
-  const to = (port: number): Match => ({ is: "redirected_to", range: [port, port] });
+  const to = (port: number): Match => ({ is: "redirected_to_port", port });
   const leave = { is: "return" } as const;
   const others = "a listener of another workload";
-  const rules = ownerRules(input, tcp, (port) => ({ is: "redirect", port })).flatMap(
-    ({ verdict, ...rule }): Rule[] => [
-      ...(verdict.is === "redirect"
-        ? [{ ...rule, matches: [...rule.matches, to(verdict.port)], verdict: leave }]
-        : []),
-      { ...rule, verdict: { is: "reset" }, why: others },
-    ],
-  );
+  const owners = ownerRules(input, tcp, (port) => ({ is: "redirect", port }));
+  // A socket has one uid, so all users can pass before the first is reset. Other owners overlap.
+  const isOfUser = ({ matches }: Rule): boolean =>
+    matches.some((match) => match.is === "owner" && match.owner.is === "uid");
+  const groups = Map.groupBy(owners, (rule, i) => (isOfUser(rule) ? "users" : i));
+  const rules = [...groups.values()].flatMap((group): Rule[] => [
+    ...group.flatMap(({ verdict, ...rule }) =>
+      verdict.is === "redirect"
+        ? { ...rule, matches: [...rule.matches, to(verdict.port)], verdict: leave }
+        : [],
+    ),
+    ...group.map((rule): Rule => ({ ...rule, verdict: { is: "reset" }, why: others })),
+  ]);
   rules.push(
     { matches: [tcp, to(input.hostListenerPort)], verdict: leave, why: "other processes" },
     { matches: [tcp], verdict: { is: "reset" }, why: others },

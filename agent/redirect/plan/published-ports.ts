@@ -17,6 +17,7 @@ import { udp } from "./parts.ts";
 import type { Chain, Rule } from "./rules.ts";
 
 const marked = { is: "marked", mark: PUBLISHED_MARK, mask: PUBLISHED_MASK } as const;
+const ofPublished = { is: "connection_marked", mark: PUBLISHED_MARK } as const;
 
 /** Root's programs are dialled this way too, even on a host without containers. */
 const isUsed = ({ containerBridges, workloads }: RedirectInput): boolean =>
@@ -56,19 +57,19 @@ export const planPublished = (input: RedirectInput): Chain[] =>
         {
           name: "published_in",
           table: "mangle",
-          entry: { hook: "prerouting", matches: [{ is: "not_in_loopback" }, { is: "reply" }] },
+          entry: {
+            hook: "prerouting",
+            matches: [ofPublished, { is: "not_in_loopback" }, { is: "reply" }],
+          },
           rules: [
             {
-              matches: [{ is: "connection_marked", mark: PUBLISHED_MARK }],
+              matches: [],
               verdict: { is: "mark", mark: APP_MARK },
               why: "replies from containers",
             },
             ...input.containerBridges.map(
               (name): Rule => ({
-                matches: [
-                  { is: "in_interface", name },
-                  { is: "connection_marked", mark: PUBLISHED_MARK },
-                ],
+                matches: [{ is: "in_interface", name }],
                 verdict: { is: "mark", mark: CONTAINER_MARK | APP_MARK },
                 why: "replies from containers",
               }),
@@ -84,7 +85,7 @@ export const planPublished = (input: RedirectInput): Chain[] =>
           entry: { hook: "output", matches: [udp, { is: "reply" }] },
           rules: [
             {
-              matches: [udp, { is: "connection_marked", mark: PUBLISHED_MARK }],
+              matches: [udp, ofPublished],
               verdict: { is: "mark", mark: APP_MARK },
               why: "replies from local programs",
             },

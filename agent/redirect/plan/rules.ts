@@ -61,10 +61,12 @@ export type Match =
    * carry the dialled port (agent/redirect/guard/host-firewall.ts).
    */
   | { readonly is: "redirected_to"; readonly range: PortRange }
+  /** The same for one port, where a calling rule has matched the address. */
+  | { readonly is: "redirected_to_port"; readonly port: number }
   /** The destination is in the set; or the source, with `side`. */
   | { readonly is: "in_set"; readonly set: SetName; readonly side?: "from" }
   | { readonly is: "from_remembered" | "not_from_remembered"; readonly set: DynamicSetName }
-  | { readonly is: "out_loopback" }
+  | { readonly is: "out_loopback" | "not_out_loopback" }
   | { readonly is: "in_loopback" }
   | { readonly is: "not_in_loopback" }
   | { readonly is: "in_interface"; readonly name: string }

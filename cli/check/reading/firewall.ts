@@ -71,7 +71,8 @@ export async function readFirewall(timeoutMs: number): Promise<Result<Firewall, 
 }
 
 /** No check reads their rules, and nft can take many seconds to print them (nft-outline.ts). */
-const OUR_TABLES = /^inet ironmesh(_guard|_guard_copy|_names|_names_owned|_open_[0-9_]+)?$/;
+const OUR_TABLES =
+  /^inet ironmesh(_guard|_guard_copy|_names|_names_owned|_open_[0-9_]+|_trace_[0-9]+)?$/;
 
 /** Lists a table again with its rules. Empty if the table was deleted meanwhile. */
 async function withRules(

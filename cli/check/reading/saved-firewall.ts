@@ -12,7 +12,8 @@ const FILES = [
 const DIRECTORIES = ["iptables", "nftables", "nftables.d"];
 
 /** Valid both for JavaScript and for `sed -E`. */
-const OUR_TABLE = "^table inet ironmesh(_guard|_guard_copy|_names|_names_owned|_open_[0-9_]+)? ";
+const OUR_TABLE =
+  "^table inet ironmesh(_guard|_guard_copy|_names|_names_owned|_open_[0-9_]+|_trace_[0-9]+)? ";
 const OUR_CHAIN = "(^:|chain |-[Ajg] |jump )IRONMESH_";
 const OURS = new RegExp(`${OUR_TABLE}|${OUR_CHAIN}`, "m");
 
