@@ -14,8 +14,7 @@ import type { Runner } from "#agent/os/process/exec.ts";
 import { type Family, RESERVED_CALLER, SELF_TEST_PRIORITY } from "#agent/os/sys/marks.ts";
 import { FOREIGN_ADDRESS } from "#agent/os/tcp/transparent-dial.ts";
 import { BlockingRuleFinder } from "./blocking-rule.ts";
-import { isByIptables } from "./guard/guard.ts";
-import type { RedirectPlan } from "./plan/plan.ts";
+import { isByIptables, type RedirectPlan } from "./plan/plan.ts";
 import { LOOPBACK } from "./plan/rules.ts";
 import type { RedirectReconciler } from "./reconciler.ts";
 

@@ -95,8 +95,8 @@ const everyFeature = (workloads: number): Partial<RedirectInput> => ({
 });
 
 describe.skipIf(!canRun("base chains")).each([
-  [BACKENDS[0].name, BACKENDS[0], { chains: 32, rules: 94 }],
-  [BACKENDS[2].name, BACKENDS[2], { chains: 34, rules: 90 }],
+  [BACKENDS[0].name, BACKENDS[0], { chains: 32, rules: 97 }],
+  [BACKENDS[2].name, BACKENDS[2], { chains: 34, rules: 93 }],
 ])("undeclared traffic with every feature and %s", (_, backend: Backend, limits) => {
   let lab: Lab;
   const run = async (script: string): Promise<string> => {

@@ -15,19 +15,12 @@ export const pathOf = (sysctl: string): string => `/proc/sys/${sysctl.replaceAll
 export const preservesSources = (): boolean =>
   CALLER_SYSCTLS.every((sysctl) => readText(pathOf(sysctl))?.trim() !== "0");
 
-/**
- * Must be off, for IPv6 too. If two redirected connections would collide, NAT changes the later
- * one's source port. Early demultiplexing has by then given its SYN to the earlier one's socket.
- */
-const EARLY_DEMUX = "net.ipv4.tcp_early_demux";
-
 /** Prints the sysctls that stay off, one per line. A host without IPv6 lacks one of them. */
 const SET = `for f in ${CALLER_SYSCTLS.map(pathOf).join(" ")}; do
   [ -e $f ] || continue
   [ "$(cat $f)" = 1 ] || (echo 1 >$f) 2>/dev/null
   [ "$(cat $f)" = 1 ] || echo $f
-done
-(echo 0 >${pathOf(EARLY_DEMUX)}) 2>/dev/null || true`;
+done`;
 
 /**
  * Returns a warning if a sysctl stays off, otherwise undefined. systemd units may not write to
@@ -39,4 +32,18 @@ export async function enableSourcePreservation(runner: Runner): Promise<string |
   return off.length === 0
     ? undefined
     : `apps see 240.240.255.254 instead of their callers' addresses: set ${off.join(", ")} to 1 (sysctl -w, and a file in /etc/sysctl.d)`;
+}
+
+const EARLY_DEMUX = "net.ipv4.tcp_early_demux";
+
+/**
+ * For hosts without the nft rules of agent/redirect/guard/early-demux.ts. The sysctl covers IPv6 too.
+ * Returns a warning if it stays on, otherwise undefined.
+ */
+export async function disableEarlyDemux(runner: Runner): Promise<string | undefined> {
+  const path = pathOf(EARLY_DEMUX);
+  const { stdout } = await runner.run(["sh", "-c", `echo 0 >${path}; cat ${path}`]);
+  return stdout.trim() === "1"
+    ? `a client without an agent can hang in connect(): set ${EARLY_DEMUX} to 0 (sysctl -w, and a file in /etc/sysctl.d)`
+    : undefined;
 }

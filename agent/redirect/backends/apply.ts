@@ -2,7 +2,7 @@
 // comes from agent/redirect/plan/plan.ts.
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { installCommand } from "#agent/io/distribution.ts";
-import { enableSourcePreservation } from "#agent/os/host/fwmark-accept.ts";
+import { disableEarlyDemux, enableSourcePreservation } from "#agent/os/host/fwmark-accept.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import {
   describeKill,
@@ -11,7 +11,7 @@ import {
   withMessage,
 } from "#agent/os/process/exec-error.ts";
 import { withoutHolds } from "#agent/redirect/plan/nfqueue.ts";
-import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { isByIptables, type RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { removeDeviceRoutes, routeDevices } from "./device-routes.ts";
 import type { EndpointChanges, FirewallBackend } from "./firewall-backend.ts";
 import { dormantTables, iptablesBackend } from "./iptables-kernel.ts";
@@ -89,6 +89,7 @@ export async function applyRedirect(
   if (routes.ok && rules.ok) {
     const devices = routeDevices(plan.families, runner);
     const weaknesses = [...dormantTables(plan, runner), await enableSourcePreservation(runner)];
+    if (isByIptables(plan)) weaknesses.push(await disableEarlyDemux(runner));
     const weakness = weaknesses.filter((one) => one !== undefined).join("; ");
     await devices;
     return ok({ changed: routes.value || rules.value, ...(weakness ? { weakness } : {}) });

@@ -19,13 +19,12 @@ import type { EndpointChanges } from "#agent/redirect/backends/firewall-backend.
 import { setName } from "#agent/redirect/backends/iptables.ts";
 import { failIfKilled } from "#agent/redirect/backends/killed-programs.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
-import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { isByIptables, type RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import {
   applyGuard,
   type GuardResult,
   guardDifferences,
   guardEndpoints,
-  isByIptables,
   narrowGuard,
   removeGuard,
   unguardEndpoints,

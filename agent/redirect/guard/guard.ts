@@ -8,7 +8,7 @@ import { failIfKilled } from "#agent/redirect/backends/killed-programs.ts";
 import { hookDifferences } from "#agent/redirect/backends/nft-hooks.ts";
 import { readTable, type TableView } from "#agent/redirect/backends/nft-kernel.ts";
 import type { AddressPort, RedirectInput } from "#agent/redirect/plan/input.ts";
-import { planRedirect, type RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { isByIptables, planRedirect, type RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { antiSpoofingCommand } from "./anti-spoofing.ts";
 import {
   OWNERS_NEED,
@@ -55,10 +55,6 @@ export async function applyGuard(
   const removed = isByIptables(plan) ? await removeTable(GUARD_TABLE.plain, runner) : ok(undefined);
   return removed.ok ? reconcileAll(plan, older, () => true, guardOwner, runner) : removed;
 }
-
-/** The redirect has rules of its own that replace the guard (planRefusals). */
-export const isByIptables = ({ chains }: RedirectPlan): boolean =>
-  chains.some(({ name }) => name === "refuse_in");
 
 /** Only removes the guard from ports and endpoints that are no longer planned. */
 export const narrowGuard = (

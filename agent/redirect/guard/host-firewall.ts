@@ -2,7 +2,7 @@
 // (docs/design/redirect.md).
 
 import { REFUSED_MARK } from "#agent/os/sys/marks.ts";
-import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import type { GuardPlan, RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
 import { ANTI_SPOOFING } from "./anti-spoofing.ts";
 import { type GuardChain, type MakeRule, OPENS, spanText } from "./chain.ts";
@@ -17,7 +17,7 @@ export const GUARD_PRIORITY = { input: -309, output: -98 };
 /** After all filter rules, and before the NAT chains of the same hook. */
 const ORIG_DST_END_PRIORITY = 98;
 
-const TRANSLATED = "ct status dnat ct direction original";
+export const TRANSLATED = "ct status dnat ct direction original";
 
 /** The last rules of the guard's base chains. Loopback packets were already checked on output. */
 export const TO_ORIG_DST = {
@@ -32,15 +32,20 @@ export const TO_ORIG_DST = {
 export const TO_REDIRECTED_DST = `${TRANSLATED} jump redirected_dst`;
 
 /**
+ * One range, because nft 1.0.6 lists a set of such ports in a form that it cannot load. Other
+ * programs' connections in this range get the destination that they already have.
+ */
+export const redirectedPorts = ({ listenerPorts, containerPort }: GuardPlan): string =>
+  spanText([...listenerPorts, [containerPort]]);
+
+/**
  * The host's filter rules refer to the address and port that the client dialled, not the agent's. A
  * redirected packet therefore carries its original destination while it passes those rules, and the
  * agent's again afterwards.
  */
 export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
   const { listenerPorts, containerPort } = guard;
-  // One range, because nft 1.0.6 lists a set of such ports in a form that it cannot load. Other
-  // programs' connections in this range get the destination that they already have.
-  const all = spanText([...listenerPorts, [containerPort]]);
+  const all = redirectedPorts(guard);
   // One rule for each range, because a set of ranges needs a tree lookup. Workloads' ports come first.
   const listeners = listenerPorts
     .toSorted(([a], [b]) => a - b)

@@ -21,9 +21,8 @@ import {
   meshNamesFingerprint,
   type Services,
 } from "#agent/policy/lookup/dns-names.ts";
-import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { isByIptables, type RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
-import { isByIptables } from "./guard.ts";
 import { changeOwnedTable, type OwnedTableDeps } from "./owned-table.ts";
 import { isGuardOwnerAlive } from "./owner-process.ts";
 import { batchesOf } from "./ruleset.ts";

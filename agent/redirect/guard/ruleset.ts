@@ -36,6 +36,7 @@ import {
 import { defaultDenyChains } from "./default-deny.ts";
 import { dnsCaptureChains, dnsCaptureSets } from "./dns.ts";
 import { dynamicChains, dynamicSets } from "./dynamic-ports.ts";
+import { earlyDemuxChains, RESTORE_PORT } from "./early-demux.ts";
 import {
   checkContainers,
   checkLocal,
@@ -181,6 +182,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
       : [
           ...containerChains(plan, rule),
           ...tproxyChains(plan, rule, conflictRules(plan, rule, "return")),
+          ...earlyDemuxChains(plan, rule),
         ]),
     ...(form === "copy" ? [] : bridgedChains(plan)),
     ...(form === "owned" ? sessionChains(plan, rule, conflictRules(plan, rule, "return")) : []),
@@ -246,7 +248,11 @@ function baseChains(
   return [
     { name: "loopback_out", hook: "", rules: [...anyDevice, rule(ANTI_SPOOFING.output, "")] },
     { name: "hook_out", hook: output, rules: outbound },
-    { name: "hook_in", hook: input, rules: [...inbound, rule(TO_ORIG_DST.input, "")] },
+    {
+      name: "hook_in",
+      hook: input,
+      rules: [rule(RESTORE_PORT, ""), ...inbound, rule(TO_ORIG_DST.input, "")],
+    },
   ];
 }
 

@@ -207,6 +207,10 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
   });
 }
 
+/** The redirect has rules of its own that replace the guard (planRefusals). */
+export const isByIptables = ({ chains }: RedirectPlan): boolean =>
+  chains.some(({ name }) => name === "refuse_in");
+
 const tproxyPorts = ({ workloads }: RedirectInput): number[] => [
   ...new Set(
     workloads.flatMap((workload) =>
