@@ -11,6 +11,7 @@ import { grpcStreams, uploads } from "./production/bodies.ts";
 import { luaCookies } from "./production/browser.ts";
 import { browserOverHttp2 } from "./production/gateways.ts";
 import { agedCase, productionCase } from "./production/production-case.ts";
+import { sendRequests } from "./production/requests.ts";
 import { featureCase } from "./production/run.ts";
 import type { Row } from "./table.ts";
 import type { Pace } from "./turns.ts";
@@ -21,6 +22,10 @@ const RECONNECTING = { connections: 8, isReconnecting: true };
 
 export const FEATURE_CASES: Cases = {
   bare: featureCase("A bare request", () => ({})),
+  "bare-new": featureCase("A bare request on a new connection", () => ({
+    requests: { headers: { Connection: ["close"] } },
+    send: (contender, seconds) => sendRequests(contender, seconds, RECONNECTING.connections),
+  })),
   gateway: featureCase("A browser's HTTP/2 request at a gateway", browserOverHttp2),
   lua: featureCase("Lua that reads headers and cookies", luaCookies),
   upload: featureCase("Uploads of 1 MB", () => uploads(1_048_576)),
@@ -36,7 +41,8 @@ export const BARE_CASES: Cases = {
   postgres: (lab, pace) => postgresCase(lab, pace, { connections: 16 }),
   "plaintext-new": plaintextCase,
   download: downloadCase,
-  iperf: iperfCase,
+  iperf: (lab, pace) => iperfCase(lab, pace, "upload"),
+  "iperf-download": (lab, pace) => iperfCase(lab, pace, "download"),
   "long-tcp": (lab, pace) => longLinkCase(lab, pace, "TCP"),
   "long-http": (lab, pace) => longLinkCase(lab, pace, "HTTP"),
   connections: idleConnectionsCase,

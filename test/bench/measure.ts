@@ -127,17 +127,19 @@ export function h2loadAnswers(
 export const share = (sorted: readonly number[], part: number): number =>
   sorted[Math.floor(sorted.length * part)] ?? Number.NaN;
 
-/** Uploads with iperf3, and returns the receiver's figures. Seconds are rounded up. */
+/** Transfers with iperf3, and returns the receiver's figures. Seconds are rounded up. */
 export function iperf(
   host: string,
   uid: number,
   address: string,
   port: number,
   limit: { readonly seconds: number } | { readonly bytes: number },
+  direction: "upload" | "download" = "upload",
 ): { readonly bytes: number; readonly bitsPerSecond: number } {
   const end = "bytes" in limit ? ["-n", `${limit.bytes}`] : ["-t", `${Math.ceil(limit.seconds)}`];
   Bun.sleepSync(IPERF_PAUSE_MS);
   const command = ["iperf3", "-J", "-c", address, "-p", `${port}`, ...end];
+  if (direction === "download") command.push("-R");
   const report = JSON.parse(runToEnd(host, command, { core: LOAD_CORE, uid }));
   if (report.error !== undefined) throw new Error(`iperf3 to ${address}: ${report.error}`);
   const { bytes, bits_per_second: bitsPerSecond } = report.end.sum_received;

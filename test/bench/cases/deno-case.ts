@@ -34,7 +34,7 @@ export async function denoCase({ meshes: [{ executable }] }: Lab, pace: Pace): P
     return [
       ...compare("One idle agent", idle),
       ...compare("HTTP, 64 connections", http),
-      ...(await iperfCase(lab, pace)),
+      ...(await iperfCase(lab, pace, "upload")),
     ].flatMap(({ peer, ...row }) =>
       peer?.name === "old" ? { ...row, peer: { ...peer, name: "Bun" } } : [],
     );

@@ -30,8 +30,10 @@ function download(who: Contender, count: number): number {
   return (8 * DOWNLOAD_MB * count) / times.reduce((sum, seconds) => sum + Number(seconds), 0);
 }
 
-const upload = (who: Contender, limit: Parameters<typeof iperf>[4]) =>
-  iperf(clientHost(who), CLIENT_UID, who.address, who.port, limit);
+type Direction = NonNullable<Parameters<typeof iperf>[5]>;
+
+const transfer = (who: Contender, limit: Parameters<typeof iperf>[4], direction?: Direction) =>
+  iperf(clientHost(who), CLIENT_UID, who.address, who.port, limit, direction);
 
 export async function downloadCase(lab: Lab, pace: Pace): Promise<Row[]> {
   const turn = counted(1, (who, count) => {
@@ -42,19 +44,19 @@ export async function downloadCase(lab: Lab, pace: Pace): Promise<Row[]> {
   return compare("HTTP download", series);
 }
 
-export async function iperfCase(lab: Lab, pace: Pace): Promise<Row[]> {
+export async function iperfCase(lab: Lab, pace: Pace, direction: Direction): Promise<Row[]> {
   const turn = counted(100, (who, megabytes) => {
-    const [sent, micros] = withCpu(who, () => upload(who, { bytes: megabytes * 1e6 }));
+    const [sent, micros] = withCpu(who, () => transfer(who, { bytes: megabytes * 1e6 }, direction));
     return { [CPU]: (micros * 1_000) / sent.bytes, [SPEED]: sent.bitsPerSecond / 1e6 };
   });
   const series = await alternate(await contendersOf(lab, IPERF), pace, turn);
-  return compare("TCP upload", series);
+  return compare(`TCP ${direction}`, series);
 }
 
 /** Each transfer opens a new connection, and returns Mbit/s. */
 const TRANSFERS = {
   HTTP: { app: NGINX, run: (who: Contender) => download(who, 1) },
-  TCP: { app: IPERF, run: (who: Contender) => upload(who, { seconds: 2 }).bitsPerSecond / 1e6 },
+  TCP: { app: IPERF, run: (who: Contender) => transfer(who, { seconds: 2 }).bitsPerSecond / 1e6 },
 };
 
 /** The size of a transfer is independent of the pace, because slow start is a part of its time. */
