@@ -10,7 +10,7 @@ export function ipFamily(text: string): 0 | 4 | 6 {
   return parseIpv6(text) === undefined ? 0 : 6;
 }
 
-export const isIpv6Text = (text: string): boolean => ipFamily(text) === 6;
+export const isIpv6Text = (text: string): boolean => text.includes(":") && ipFamily(text) === 6;
 
 /**
  * Returns the four bytes, or undefined unless the text is four decimal numbers without leading

@@ -52,12 +52,16 @@ export const readPort = (bytes: Uint8Array, at: number): number =>
 
 /** The address of a sockaddr as text; an IPv4-mapped one as IPv4. */
 export function readAddress(bytes: Uint8Array, at: number): string {
-  if (bytes[at] === AF_INET) return readIpv4(bytes, at + 4);
+  return bytes[at] === AF_INET ? readIpv4(bytes, at + 4) : readIpv6Address(bytes, at + 8);
+}
+
+/** Like readIpv6(), but returns an IPv4-mapped address as IPv4. */
+export function readIpv6Address(bytes: Uint8Array, at: number): string {
   const isMapped =
-    bytes[at + 18] === 0xff &&
-    bytes[at + 19] === 0xff &&
-    bytes.subarray(at + 8, at + 18).every((b) => b === 0);
-  return isMapped ? readIpv4(bytes, at + 20) : readIpv6(bytes, at + 8);
+    bytes[at + 10] === 0xff &&
+    bytes[at + 11] === 0xff &&
+    bytes.subarray(at, at + 10).every((b) => b === 0);
+  return isMapped ? readIpv4(bytes, at + 12) : readIpv6(bytes, at);
 }
 
 /**

@@ -12,7 +12,7 @@ import { assert } from "#agent/base/assert.ts";
 import { copyBytes } from "#agent/base/copy-bytes.ts";
 import { EDIT_HEADROOM } from "#agent/base/net/net.ts";
 import type { Arena } from "#agent/os/sys/ffi.ts";
-import { type Libc, MSG_NOSIGNAL } from "#agent/os/sys/libc.ts";
+import type { Libc } from "#agent/os/sys/libc.ts";
 import { clearArray } from "./clear-array.ts";
 import { NOT_RUN, Ring } from "./uring.ts";
 
@@ -45,6 +45,8 @@ export interface Receiver {
 
 export interface Sender {
   readonly fd: number;
+  /** The flags of send(2) for the queued bytes. */
+  readonly sendFlags: number;
   /**
    * The queued bytes stay at `at` until this returns. `result` is the number of bytes sent, or a
    * negative errno.
@@ -141,8 +143,8 @@ export class IoBatch {
     else {
       for (let i = 0; i < count; i++) {
         const from = this.#from[i] as number;
-        const { fd } = senders[i] as Sender;
-        ring.send(fd, this.#arena.base + from, this.#until(i) - from, MSG_NOSIGNAL, tagOf(i));
+        const { fd, sendFlags } = senders[i] as Sender;
+        ring.send(fd, this.#arena.base + from, this.#until(i) - from, sendFlags, tagOf(i));
       }
       ring.submit();
     }
@@ -161,15 +163,15 @@ export class IoBatch {
     const length = this.#until(i) - from;
     const result = this.#ring.results[tagOf(i)] as number;
     const sender = this.#senders[i] as Sender;
-    sender.onSent(from, length, result === NOT_RUN ? this.#send(sender.fd, from, length) : result);
+    sender.onSent(from, length, result === NOT_RUN ? this.#send(sender, from, length) : result);
   }
 
   #sendAlone(): void {
     this.#ring.results[tagOf(0)] = NOT_RUN;
   }
 
-  #send(fd: number, at: number, length: number): number {
-    const sent = this.#libc.send(fd, this.#arena.base + at, length, MSG_NOSIGNAL);
+  #send({ fd, sendFlags }: Sender, at: number, length: number): number {
+    const sent = this.#libc.send(fd, this.#arena.base + at, length, sendFlags);
     return sent >= 0 ? sent : -this.#errno();
   }
 }

@@ -1,9 +1,9 @@
 // Parses the source and destination of a TCP packet (RFC 791, 8200, 9293).
 import type { OriginalDestination } from "#agent/base/net/net.ts";
-import { readAddress, SOCKADDR_BYTES } from "#agent/os/loop/address.ts";
-import { AF_INET, AF_INET6 } from "#agent/os/sys/libc.ts";
+import { readIpv4, readIpv6Address } from "#agent/os/loop/address.ts";
 
 const TCP = 6;
+const IPV4_BYTES = 20;
 const IPV6_BYTES = 40;
 const FLAGS_AT = 13;
 const SYN = 2;
@@ -16,22 +16,24 @@ export interface PacketEnds {
   readonly isFirst: boolean;
 }
 
-/** Returns undefined if the packet is not TCP, or has IPv6 extension headers. */
-export function readIpPacket(packet: Uint8Array): PacketEnds | undefined {
-  const first = packet[0] ?? 0;
+/** Parses bytes[start..end). Returns undefined if that is not TCP, or has IPv6 extension headers. */
+export function readIpPacket(
+  bytes: Uint8Array,
+  start: number,
+  end: number,
+): PacketEnds | undefined {
+  const first = bytes[start] as number;
   const isIpv6 = first >> 4 === 6;
-  const [protocol, source, size, tcp] = isIpv6
-    ? [packet[6], 8, 16, IPV6_BYTES]
-    : [packet[9], 12, 4, (first & 15) * 4];
-  const flags = packet[tcp + FLAGS_AT];
-  if (protocol !== TCP || flags === undefined) return undefined;
-  const end = (addressAt: number, portAt: number): OriginalDestination => {
-    const sockaddr = new Uint8Array(SOCKADDR_BYTES);
-    sockaddr[0] = isIpv6 ? AF_INET6 : AF_INET;
-    sockaddr.set(packet.subarray(addressAt, addressAt + size), isIpv6 ? 8 : 4);
-    const port = ((packet[portAt] ?? 0) << 8) | (packet[portAt + 1] ?? 0);
-    return { address: readAddress(sockaddr, 0), port };
+  const tcp = start + (isIpv6 ? IPV6_BYTES : Math.max(IPV4_BYTES, (first & 15) * 4));
+  if (tcp + FLAGS_AT >= end || bytes[start + (isIpv6 ? 6 : 9)] !== TCP) return undefined;
+  const from = isIpv6 ? readIpv6Address(bytes, start + 8) : readIpv4(bytes, start + 12);
+  const to = isIpv6 ? readIpv6Address(bytes, start + 24) : readIpv4(bytes, start + 16);
+  return {
+    from: { address: from, port: portAt(bytes, tcp) },
+    to: { address: to, port: portAt(bytes, tcp + 2) },
+    isFirst: ((bytes[tcp + FLAGS_AT] as number) & (SYN | ACK)) === SYN,
   };
-  const isFirst = (flags & (SYN | ACK)) === SYN;
-  return { from: end(source, tcp), to: end(source + size, tcp + 2), isFirst };
 }
+
+const portAt = (bytes: Uint8Array, at: number): number =>
+  ((bytes[at] as number) << 8) | (bytes[at + 1] as number);

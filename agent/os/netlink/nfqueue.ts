@@ -192,19 +192,15 @@ export class ConnectQueue implements Watcher {
       if (type === PACKET_HEAD) id = view.getUint32(start);
       else if (type === INDEV) isLocal = false;
       else if (type === UID) uid = view.getUint32(start);
-      else if (type === PAYLOAD) packet = readIpPacket(bytes.subarray(start, stop));
+      else if (type === PAYLOAD) packet = readIpPacket(bytes, start, stop);
     });
-    if (id !== undefined) this.#onPacket(id, packet, { isLocal, uid: isLocal ? uid : undefined });
+    if (id !== undefined) this.#onPacket(id, packet, isLocal, isLocal ? uid : undefined);
   }
 
-  #onPacket(
-    id: number,
-    packet: PacketEnds | undefined,
-    caller: Omit<PendingConnect, "from" | "to">,
-  ): void {
+  #onPacket(id: number, packet: PacketEnds | undefined, isLocal: boolean, uid?: number): void {
     if (packet?.isFirst === false)
       this.#evaluate(packet, (isDropped) => this.#decide(id, isDropped ? "silent" : "up"));
-    else this.#hold(id, packet && { from: packet.from, to: packet.to, ...caller });
+    else this.#hold(id, packet && { from: packet.from, to: packet.to, isLocal, uid });
   }
 
   #hold(id: number, call: PendingConnect | undefined): void {
@@ -219,11 +215,10 @@ export class ConnectQueue implements Watcher {
   #decide(id: number, result: SynVerdict): void {
     if (this.#isClosed) return; // the kernel has dropped the queued packets
     const verdict = result === "silent" ? DROP : ACCEPT;
-    const mark = MARKS[result] ?? 0;
-    this.#send(this.#fd, VERDICT, NLM_F_REQUEST, [
-      [VERDICT_HEAD, [verdict, id]],
-      ...(mark === 0 ? [] : [[MARK, [mark]] as const]),
-    ]);
+    const mark = MARKS[result];
+    const attributes: Attribute[] = [[VERDICT_HEAD, [verdict, id]]];
+    if (mark !== undefined) attributes.push([MARK, [mark]]);
+    this.#send(this.#fd, VERDICT, NLM_F_REQUEST, attributes);
   }
 
   /** Accepts all pending connects. Later ones pass unchecked, or are queued to the next agent. */

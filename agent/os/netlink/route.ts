@@ -34,7 +34,7 @@ const RESPONSE_AT = ARGUMENTS_AT + 2_048;
 const RESPONSE_BYTES = 1_024;
 
 /**
- * Also false if there is no route at all. `mark` is the fwmark of the lookup. Costs four system
+ * Also false if there is no route at all. `mark` is the fwmark of the lookup. Costs two system
  * calls, and throws if no netlink socket can be opened.
  */
 export function isLocalAddress(loop: Loop, address: string, mark = 0): boolean {
@@ -46,7 +46,7 @@ export function isLocalAddress(loop: Loop, address: string, mark = 0): boolean {
   return isLocalRoute(loop, count);
 }
 
-/** The ifindex of the device that has this local address, or 0. Costs four system calls. */
+/** The ifindex of the device that has this local address, or 0. Costs two system calls. */
 export function deviceOf(loop: Loop, address: string): number {
   const count = getRoute(loop, address, 0, RTM_F_FIB_MATCH) ?? 0;
   if (!isLocalRoute(loop, count)) return 0;

@@ -45,7 +45,7 @@ const RESPONSE_BYTES = 1_024;
 
 /**
  * Returns the owner of the client socket of a connection from `from` to `to`. Undefined if the socket
- * is gone, or the redirect changed its port. Costs four system calls.
+ * is gone, or the redirect changed its port. Costs two system calls.
  */
 export function ownerOf(
   loop: Loop,
@@ -58,7 +58,7 @@ export function ownerOf(
   return isFound ? foundOwner(loop) : undefined;
 }
 
-/** The owner of the TCP listener at this local address. Costs eight system calls. */
+/** The owner of the TCP listener at this local address. Costs four system calls. */
 export const listenerAt = (loop: Loop, to: OriginalDestination): SocketOwner | undefined =>
   queryListener(loop, to) ? foundOwner(loop) : undefined;
 
@@ -106,7 +106,7 @@ function attributeOf({ arena: { words } }: Loop, type: number): number | undefin
 
 /**
  * Whether a local TCP socket has these two ends. The lookup may return a listener instead, which
- * does not count. Costs four system calls.
+ * does not count. Costs two system calls.
  */
 export function isConnected(
   loop: Loop,
@@ -136,7 +136,7 @@ export function unreadBytesAt(
 
 /**
  * The state of the accept queue of the TCP listener at this local address. Undefined if there is no
- * listener, or if it is bound to a device. Costs four system calls.
+ * listener, or if it is bound to a device. Costs two system calls.
  */
 export function acceptQueueAt(loop: Loop, to: OriginalDestination): "free" | "full" | undefined {
   if (!query(loop, IPPROTO_TCP, to, { address: to.address, port: 0 })) return undefined;
@@ -150,7 +150,7 @@ export const hasUnaccepted = (loop: Loop, to: OriginalDestination): boolean =>
 
 /**
  * Whether the UDP socket that would receive a datagram between these ends is bound to the wildcard
- * address. The kernel then chooses the source of its replies. Costs four system calls.
+ * address. The kernel then chooses the source of its replies. Costs two system calls.
  */
 export function listensEverywhere(
   loop: Loop,

@@ -164,17 +164,19 @@ interface Buffers {
   readonly responseBytes: number;
 }
 
+/** This thread's sockets for requestOnce(), by protocol. Opening one costs more than a request. */
+const requestSockets = new Map<number, number>();
+
 /**
- * Makes one request on a temporary socket, in four system calls. Returns the response's length,
+ * Makes a request that has exactly one response, in two system calls. Returns the response's length,
  * which is negative if there is none. Undefined: no socket could be opened.
  */
 export function requestOnce(libc: Libc, protocol: number, buffers: Buffers): number | undefined {
-  const fd = openNetlink(libc, protocol);
+  const fd = requestSockets.get(protocol) ?? ownedByThread(openNetlink(libc, protocol));
   if (fd < 0) return undefined;
+  requestSockets.set(protocol, fd);
   libc.send(fd, buffers.request, buffers.requestBytes, 0);
-  const count = libc.recv(fd, buffers.response, buffers.responseBytes, 0);
-  libc.close(fd);
-  return count;
+  return libc.recv(fd, buffers.response, buffers.responseBytes, 0);
 }
 
 const aligned = (length: number): number => length + (-length & 3);

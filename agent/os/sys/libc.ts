@@ -64,6 +64,7 @@ export const MSG_DONTWAIT = 0x40;
 export const F_SETFD = 2;
 export const FD_CLOEXEC = 1;
 export const MSG_NOSIGNAL = 0x4000;
+export const MSG_MORE = 0x8000;
 export const LOCK_EX = 2;
 export const LOCK_NB = 4;
 export const SHUT_RD = 0;

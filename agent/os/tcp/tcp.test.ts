@@ -7,6 +7,7 @@ import type { CloseReason, Stream, StreamHandler } from "#agent/base/net/net.ts"
 import { Loop, RECEIVE_AT } from "#agent/os/loop/loop.ts";
 import { connectTcp, localEnd } from "#agent/os/loop/socket.ts";
 import { TcpStream } from "./tcp.ts";
+import { readTcpInfo } from "./tcp-info.ts";
 import { listenOn } from "./tcp-listener.ts";
 
 const quiet: StreamHandler = {
@@ -82,6 +83,27 @@ function suite(usesUring: boolean): void {
     });
     expect(Buffer.concat(got).equals(Buffer.from(sent))).toBe(true);
     server.close();
+  });
+
+  test("a response and the FIN behind it share a packet if writes are batched", async () => {
+    const listener = listenOn(loop, "127.0.0.1", 0, {
+      onAccept(stream) {
+        stream.write(Uint8Array.of(1), 0, 1);
+        stream.endWrite();
+      },
+    });
+    const peer = localEnd(loop, listener.fd);
+    const fd = connectTcp(loop, peer.address, peer.port, undefined);
+    if (!fd.ok) throw new Error(fd.error);
+    let bytes = 0;
+    const stream = await new Promise<Stream>((onEnd) => {
+      const handler: StreamHandler = { ...quiet, onEnd, onData: () => void bytes++ };
+      new TcpStream(loop, fd.value, handler, peer, true);
+    });
+    // The first segment is the SYN-ACK.
+    expect([bytes, readTcpInfo(loop, fd.value)?.segmentsIn]).toEqual([1, usesUring ? 2 : 3]);
+    stream.close();
+    listener.close();
   });
 
   test("an accepted connection has TCP keepalive enabled", async () => {

@@ -58,6 +58,7 @@ import {
   EPOLLPRI,
   EPOLLRDHUP,
   errnoName,
+  MSG_MORE,
   MSG_NOSIGNAL,
   MSG_OOB,
   SHUT_WR,
@@ -442,6 +443,11 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
       setOption(this.#loop, this.fd, SOL_TCP, TCP_NOTSENT_LOWAT, bytes);
     this.#rareState.unsentBytesMax = bytes;
     return true;
+  }
+
+  /** With MSG_MORE, the shutdown() in onSent() sends the last bytes and the FIN in one packet. */
+  get sendFlags(): number {
+    return this.isOpen && this.#rare?.isEnding === true ? MSG_NOSIGNAL | MSG_MORE : MSG_NOSIGNAL;
   }
 
   onSent(at: number, length: number, result: number): void {

@@ -9,7 +9,7 @@ import { isIpv6Text, isLoopback } from "#agent/base/net/ip-text.ts";
 import { type Loop, RECEIVE_AT } from "#agent/os/loop/loop.ts";
 import { localEnd, setOption, sourceTo } from "#agent/os/loop/socket.ts";
 import { NftSocket } from "#agent/os/netlink/nft-socket.ts";
-import { AF_INET, AF_INET6, SOCK_DGRAM, SOCK_FLAGS, SOL_IP } from "#agent/os/sys/libc.ts";
+import { AF_INET, AF_INET6, MSG_MORE, SOCK_DGRAM, SOCK_FLAGS, SOL_IP } from "#agent/os/sys/libc.ts";
 import { UDP_MARK } from "#agent/os/sys/marks.ts";
 import { unlessReserved } from "#agent/os/sys/reserved-fds.ts";
 import type { RawSockets } from "./raw-sender.ts";
@@ -17,7 +17,6 @@ import { connectPath, headerBytes, readPathBytes, type UdpPath } from "./udp-soc
 
 const IP_MTU_DISCOVER = 10;
 const IP_PMTUDISC_PROBE = 3;
-const MSG_MORE = 0x8000;
 /** Without this chain of the guard, as on a host without nft, a NOTRACK rule would lose fragments. */
 export const REASSEMBLY_CHAIN = {
   family: "inet",
