@@ -1,6 +1,7 @@
 // Tests the connect check, which finds out whether an app listens before a client's connect()
 // completes.
 import { expect, test } from "bun:test";
+import type { Stream } from "#agent/base/net/net.ts";
 import type { ConnectResult } from "#agent/base/net/pending-connect.ts";
 import type { ServicePort } from "#agent/policy/snapshot.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
@@ -8,6 +9,7 @@ import {
   cluster,
   endpoint,
   MeshFixture,
+  serverWith,
   serverWorkload,
   service,
   VIP,
@@ -120,7 +122,7 @@ test("an HTTP service without endpoints passes the check, so that the client get
   expect(check(mesh, new ConnectChecker(mesh.client.plane))).toBe("up");
 });
 
-test("100 concurrent checks cause only two probes of the app", () => {
+test("100 concurrent checks cause only one probe of the app", () => {
   const mesh = meshOf();
   listen(mesh);
   const checker = new ConnectChecker(mesh.client.plane);
@@ -139,7 +141,7 @@ test("100 concurrent checks cause only two probes of the app", () => {
     );
   mesh.clock.pass(500);
   expect(results).toEqual(Array(100).fill("up"));
-  expect(dials).toBe(2);
+  expect(dials).toBe(1);
 });
 
 /**
@@ -303,4 +305,62 @@ test("later checks probe only the endpoint that was up, until it is silent or re
   for (const port of [9001, 9002]) server.unlisten(port);
   call(100);
   expect(state.results).toEqual(["up", "up", "up", "refused"]);
+});
+
+/** The workload `client` has the uid 1000 and an open connection. Lists the identity of each check. */
+function connectedClient() {
+  const mesh = meshOf();
+  const { plane } = mesh.client;
+  const rules = [{ key: "uid 1000", workload: "default/client", uid: 1_000 }];
+  plane.clientChanges.update({ rules, definitions: new Map(), ports: [] });
+  mesh.swapServer(serverWith({ protocol: "tcp" }));
+  listen(mesh);
+  mesh.client.dialOut(TO, new TextEnd());
+  mesh.clock.pass(100);
+  const state = { identities: [] as unknown[], session: undefined as Stream | undefined };
+  const accept = mesh.server.plane.acceptMesh.bind(mesh.server.plane);
+  mesh.server.plane.acceptMesh = (stream) => {
+    state.identities.push(stream.mesh?.identity);
+    state.session ??= stream.multiplexed?.parent;
+    accept(stream);
+  };
+  const checker = new ConnectChecker(plane);
+  const call = (uid: number, thenMs = 20): ConnectResult[] => {
+    const results: ConnectResult[] = [];
+    checker.check({ from: FROM, to: TO, isLocal: true, uid }, (result) => results.push(result));
+    mesh.clock.pass(thenMs);
+    return results;
+  };
+  const [client, host] = [0, undefined].map((at) => plane.view?.client(at).identity);
+  return { mesh, state, call, client, host };
+}
+
+test("a check uses the open session of its own client, and never that of another", () => {
+  const { mesh, state, call, client, host } = connectedClient();
+  const results = [call(1_000), call(1_001)];
+  mesh.server.network.unlisten(8080);
+  results.push(call(1_000, 500));
+  expect(results).toEqual([["up"], ["up"], ["refused"]]);
+  expect(state.identities).toEqual([client, host, client]);
+});
+
+test("a check that is stuck in its client's session is repeated in the host's, and reports once", () => {
+  const { mesh, state, call, client, host } = connectedClient();
+  call(1_000);
+  state.session?.pause();
+  mesh.server.network.unlisten(8080);
+  const results = call(1_000, 100);
+  expect([results, state.identities]).toEqual([["refused"], [client, host]]);
+  state.session?.resume();
+  mesh.clock.pass(6_000);
+  expect([results, mesh.bugs]).toEqual([["refused"], []]);
+});
+
+test("a reset in the client's session does not let a connect pass unchecked", () => {
+  const { mesh, call, client } = connectedClient();
+  const accept = mesh.server.plane.acceptMesh;
+  mesh.server.plane.acceptMesh = (stream) =>
+    stream.mesh?.identity === client ? stream.reset() : accept(stream);
+  mesh.server.network.unlisten(8080);
+  expect(call(1_000)).toEqual(["refused"]);
 });

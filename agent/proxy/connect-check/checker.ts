@@ -25,6 +25,7 @@ import { ALPN_CONNECT_CHECK } from "#agent/proxy/upstream/mesh-alpn.ts";
 import { isDown } from "#agent/resilience/host-health.ts";
 import { REDIAL_PAUSE_MS, UPDATE_MS_MAX } from "#agent/resilience/next-attempt.ts";
 import { type AgentReply, queryAgent } from "./client.ts";
+import { likelyClient } from "./likely-client.ts";
 
 /**
  * Connections that arrive during a check of their server share the next check. They wait at most
@@ -44,7 +45,12 @@ const LOOKUP_POLL_MS = 16;
 /** `unresolved`: the targets depend on a host name that is still being resolved. */
 type Dials = readonly DialTarget[] | "unresolved" | undefined;
 
-/** The calls that wait for one destination. They are numbered from 0, in order of arrival. */
+interface Call extends Pick<PendingConnect, "from" | "to" | "isLocal"> {
+  /** See likelyClient(). */
+  readonly client: string;
+}
+
+/** The calls of one client that wait for one destination. They are numbered from 0, in order of arrival. */
 interface Queue {
   readonly waiting: OnConnectResult[];
   /** The number of the first waiting call. */
@@ -70,38 +76,49 @@ export class ConnectChecker {
   }
 
   /**
-   * Reports the result of a check that started after this call. Concurrent calls for one
-   * destination share a check.
+   * Reports the result of a check that started after this call. Concurrent calls of one client
+   * for one destination share a check.
    */
-  check(call: PendingConnect, report: OnConnectResult): void {
+  check(pending: PendingConnect, report: OnConnectResult): void {
+    const { view } = this.#proxy;
+    const { from, to, isLocal } = pending;
+    const client = view === undefined ? "" : likelyClient(this.#proxy, view, pending);
+    const call = { from, to, isLocal, client };
     // Routing rules and firewalls may treat this host's addresses differently.
-    const source = call.isLocal ? call.from.address : "";
-    const key = `${source} ${call.to.address} ${call.to.port}`;
+    const source = isLocal ? from.address : "";
+    const key = `${client} ${source} ${to.address} ${to.port}`;
     let queue = this.#queues.get(key);
     if (queue === undefined) {
       queue = { waiting: [], first: 0, checkedMs: Number.NEGATIVE_INFINITY, checkedUpTo: 0 };
       this.#queues.set(key, queue);
     }
     queue.waiting.push(report);
-    if (this.#proxy.context.nowMs() - queue.checkedMs >= ROUND_MS) this.#serve(key, queue, call);
+    if (this.#proxy.context.nowMs() - queue.checkedMs >= ROUND_MS)
+      this.#serveSoon(key, queue, call);
   }
 
-  #serve(key: string, queue: Queue, call: PendingConnect): void {
-    const upTo = queue.first + queue.waiting.length;
+  /** The check starts after this loop iteration's events, so that it covers all of their SYNs. */
+  #serveSoon(key: string, queue: Queue, call: Call): void {
     queue.checkedMs = this.#proxy.context.nowMs();
+    queue.checkedUpTo = Number.POSITIVE_INFINITY;
+    this.#proxy.deps.http2.soon(() => this.#serve(key, queue, call));
+  }
+
+  #serve(key: string, queue: Queue, call: Call): void {
+    const upTo = queue.first + queue.waiting.length;
     queue.checkedUpTo = upTo;
     this.#check(key, call, (result) => {
       if (upTo <= queue.first) return; // a later check has finished first
       const reports = queue.waiting.splice(0, upTo - queue.first);
       queue.first = upTo;
       if (queue.waiting.length === 0) this.#queues.delete(key);
-      else if (queue.checkedUpTo === upTo) this.#serve(key, queue, call);
+      else if (queue.checkedUpTo === upTo) this.#serveSoon(key, queue, call);
       for (const report of reports) report(result);
     });
   }
 
   /** May report twice. The first result counts. */
-  #check(key: string, call: PendingConnect, done: OnConnectResult): void {
+  #check(key: string, call: Call, done: OnConnectResult): void {
     const { view, context, deps } = this.#proxy;
     const nowMs = context.nowMs();
     if (view !== this.#preferredIn || nowMs >= this.#preferredUntilMs) {
@@ -128,7 +145,7 @@ export class ConnectChecker {
     });
   }
 
-  #scan(key: string, call: PendingConnect, done: OnConnectResult, startMs: number): void {
+  #scan(key: string, call: Call, done: OnConnectResult, startMs: number): void {
     const { view, context, deps } = this.#proxy;
     const isElsewhere = call.isLocal || this.#isOfContainer(call);
     const dials = isElsewhere ? this.#dialsFrom(call) : this.#dialsOfApp(call);
@@ -169,13 +186,13 @@ export class ConnectChecker {
 
   #probeOne(
     target: DialTarget,
-    { isLocal, from, to }: PendingConnect,
+    { isLocal, from, to, client }: Call,
     report: (result: ConnectResult, reply?: AgentReply) => void,
   ): void {
     const source = programSource(from.address, to.address, this.#proxy.deps);
     const dial = isLocal ? { ...target, source } : target;
     if (dial.is === "plain") probe(this.#proxy.context, dial, report);
-    else queryAgent(this.#proxy.context, dial, report);
+    else queryAgent(this.#proxy.context, dial, client, report);
   }
 
   /**

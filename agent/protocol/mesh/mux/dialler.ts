@@ -68,9 +68,31 @@ export class MuxDialler {
     const { type } = stream.resumeRequest ?? stream;
     const replacement = stream.resumeRequest && this.#replacement;
     const session = replacement ?? this.#sessionIn(this.#groupFor(target, type === "tcp"));
+    this.#addTo(session, stream);
+    return session;
+  }
+
+  /**
+   * Adds a connect check to the session that the client's connection will probably use, so that their
+   * frames share packets. Returns false if no such session is open.
+   */
+  addToOpen(stream: MuxStream, target: MeshTarget): boolean {
+    const source = this.#deps.boundSource(target);
+    const find = (isTcp: boolean): MuxSession | undefined =>
+      this.#groups
+        .get(keyOf(target, isTcp, source))
+        ?.sessions.find(
+          (one) =>
+            one.hasTraffic && !one.isConnecting && !one.isExpiring && this.#hasRoom(one, target),
+        );
+    const session = find(true) ?? find(false);
+    if (session !== undefined) this.#addTo(session, stream);
+    return session !== undefined;
+  }
+
+  #addTo(session: MuxSession, stream: MuxStream): void {
     if (session.streamCount === 0 && !session.isConnecting) this.#expireAfter(session, undefined);
     session.add(stream);
-    return session;
   }
 
   /** See ReplacementDeps. */
@@ -106,11 +128,9 @@ export class MuxDialler {
     }
   }
 
-  /** TCP has sessions of its own, so that its transfers delay no requests. */
   #groupFor(target: MeshTarget, isTcp: boolean): Group {
-    const { as, address, port, serverName, peers } = target;
     const source = this.#deps.boundSource(target);
-    const key = `${target.dedicatedTo ?? isTcp} ${source} ${as} ${address} ${port} ${serverName} ${userTimeoutMsOf(target)} ${peers.join(" ")}`;
+    const key = keyOf(target, isTcp, source);
     for (const old of this.#groups.get(key)?.sessions.filter((one) => one.isExpiring) ?? [])
       old.retire();
     let group = this.#groups.get(key);
@@ -123,10 +143,8 @@ export class MuxDialler {
   }
 
   #sessionIn(group: Group): MuxSession {
-    const { sessions } = group;
-    const spreadAt = this.#spreading.has(group.target.address) ? SPREAD_EARLY_AT : SPREAD_AT;
-    const hasRoom = (one: MuxSession): boolean =>
-      one.streamCount < spreadAt && !one.writer.isBlocked;
+    const { sessions, target } = group;
+    const hasRoom = (one: MuxSession): boolean => this.#hasRoom(one, target);
     const least = leastBusy(sessions);
     const isAtLimit =
       least !== undefined &&
@@ -136,7 +154,15 @@ export class MuxDialler {
     if (!next.isConnecting) return next;
     // An open session takes more streams meanwhile, which saves them the wait for the handshake.
     const open = leastBusy(sessions.filter((one) => !one.isConnecting));
-    return open !== undefined && open.streamCount < 2 * spreadAt ? open : next;
+    return open !== undefined && open.streamCount < 2 * this.#spreadAt(target) ? open : next;
+  }
+
+  #hasRoom(session: MuxSession, target: MeshTarget): boolean {
+    return session.streamCount < this.#spreadAt(target) && !session.writer.isBlocked;
+  }
+
+  #spreadAt({ address }: MeshTarget): number {
+    return this.#spreading.has(address) ? SPREAD_EARLY_AT : SPREAD_AT;
   }
 
   /** A call may use several sessions in turn, and would wait for the silence of each. */
@@ -228,6 +254,12 @@ export class MuxDialler {
     this.sessions.get(session)?.cancel();
     this.sessions.set(session, ms === undefined ? undefined : this.#deps.timers.after(ms, expire));
   }
+}
+
+/** TCP has sessions of its own, so that its transfers delay no requests. */
+function keyOf(target: MeshTarget, isTcp: boolean, source: string | undefined): string {
+  const { as, address, port, serverName, peers } = target;
+  return `${target.dedicatedTo ?? isTcp} ${source} ${as} ${address} ${port} ${serverName} ${userTimeoutMsOf(target)} ${peers.join(" ")}`;
 }
 
 function leastBusy(sessions: readonly MuxSession[]): MuxSession | undefined {

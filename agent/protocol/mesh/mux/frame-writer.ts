@@ -82,7 +82,14 @@ export class FrameWriter {
   /** The bytes that were added since the connection last accepted everything. */
   #batchBytes = 0;
   #isFlushDue = false;
+  #postponement: "none" | "wanted" | "used" = "none";
   readonly #flushTask = (): void => {
+    if (this.#postponement === "wanted") {
+      this.#postponement = "used";
+      this.#deps.soon(this.#flushTask);
+      return;
+    }
+    this.#postponement = "none";
     if (this.#batchBytes > 0) this.#deps.beforeFlush();
     this.#isFlushDue = false;
     if (!this.isBlocked) this.#flush();
@@ -178,6 +185,11 @@ export class FrameWriter {
     if (this.#batchBytes <= OUT_BYTES_MAX && !this.output.hasOverflowed) return;
     this.close();
     this.#deps.soon(() => this.#deps.onOverflow());
+  }
+
+  /** Lets the frames of the next loop iteration join the write that is due. A write waits only once. */
+  postponeFlush(): void {
+    if (this.#isFlushDue && this.#postponement === "none") this.#postponement = "wanted";
   }
 
   /** Writes the output, and gives the waiting streams their turns. */

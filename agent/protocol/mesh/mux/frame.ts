@@ -22,7 +22,7 @@ export const FRAME = {
   end: 3,
   /** Aborts both directions. */
   reset: 4,
-  /** The reply to `replace`, and to `open` for TCP. The dialling end confirms a resumption with it. */
+  /** The reply to `replace`, and to `open` for TCP without NO_ACCEPT. It also confirms a resumption. */
   accept: 5,
 
   /** Payload: further bytes that the receiver of this frame may send, as a word. */
@@ -98,6 +98,8 @@ export const STREAM_TYPES = ["http", "http2", "tcp", "connectCheck"] as const;
 export type StreamType = (typeof STREAM_TYPES)[number];
 /** A flag of `open`. See MeshTarget.isOnlyEndpoint. */
 export const ONLY_ENDPOINT = 0x100;
+/** A flag of `open`. The dialling end of this TCP stream does not wait for `accept`, and gets none. */
+export const NO_ACCEPT = 0x200;
 
 export const FRAME_HEADER_BYTES = 8;
 export const PAYLOAD_BYTES_MAX = 65_536;

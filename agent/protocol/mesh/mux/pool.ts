@@ -145,7 +145,10 @@ export class MuxPool implements Network {
     const stream = new MuxStream(type, this.#deps, handler, false);
     stream.resumeRequest = resume;
     stream.isOnlyEndpoint = target.isOnlyEndpoint === true;
-    stream.mayRedial = !this.#dialler.add(stream, target).isConnecting;
+    if (target.needsOpenSession !== true)
+      stream.mayRedial = !this.#dialler.add(stream, target).isConnecting;
+    else if (!this.#dialler.addToOpen(stream, target))
+      this.#deps.soon(() => stream.fail("ENOTCONN"));
     return stream;
   }
 

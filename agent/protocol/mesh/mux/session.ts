@@ -20,6 +20,7 @@ import {
   FRAME,
   type Frame,
   type FrameKind,
+  NO_ACCEPT,
   ONLY_ENDPOINT,
   type Resume,
   readResume,
@@ -57,6 +58,8 @@ const LINGERING_MAX = 16_384;
 const RESETS = ["ECONNRESET", "EPIPE", "ECONNABORTED"];
 /** A connection reports its peer's silence within this time. */
 const SILENCE_DELAY_MS_MAX = 10_000;
+/** A connection that a connect check has admitted reaches the session within this time. */
+const CHECK_VALID_MS = 2;
 
 /** A stream that has left its session after its `end` or `reset`, which precedes `endOffset` in the output. */
 interface Lingering {
@@ -117,6 +120,8 @@ export class MuxSession implements StreamHandler, FrameEvents {
   retirement: "none" | "requested" | "retired" = "none";
   /** The peer has sent `retire`. */
   hasPeerRetired = false;
+  /** True once this end has opened a stream other than a connect check. */
+  hasTraffic = false;
   readonly #deps: MuxSessionDeps;
   readonly #events: MuxSessionEvents;
   readonly #reader: FrameReader;
@@ -124,6 +129,10 @@ export class MuxSession implements StreamHandler, FrameEvents {
   readonly #peers: Partial<Record<StreamType, MeshPeer>> = {};
   #state: "connecting" | "open" | "closing" | "over" = "connecting";
   #opensInRead = 0;
+  /** Dialled streams that need no reply, until their owners get onOpen. */
+  readonly #opening: MuxStream[] = [];
+  /** When the peer last replied to a connect check. */
+  #checkedMs = Number.NEGATIVE_INFINITY;
   /** Closed streams whose late frames have got a reset. One for each frame could overflow the writer. */
   readonly #resetIds = new Set<number>();
   /** The stream whose payload is being read. Undefined if the payload is discarded. */
@@ -207,11 +216,29 @@ export class MuxSession implements StreamHandler, FrameEvents {
   add(stream: MuxStream): void {
     stream.attach(this, ++this.lastId);
     this.#streams.set(stream.id, stream);
+    this.hasTraffic ||= stream.type !== "connectCheck";
+    const skipsAccept = stream.type === "tcp" && this.#maySkipAccept(stream);
+    stream.awaitsAccept = stream.type === "tcp" && !skipsAccept;
     if (this.#state !== "open") return;
     // onOpen must not run inside the dial. It precedes the flush, so one write has its bytes too.
-    if (stream.type !== "tcp") this.#deps.soon(() => stream.openIfReady());
+    if (!stream.awaitsAccept && this.#opening.push(stream) === 1)
+      this.#deps.soon(this.#reportOpened);
     stream.begin(this); // at once, because the peer requires ascending ids
+    if (skipsAccept) this.writer.postponeFlush(); // the next iteration reads the client's first bytes
   }
+
+  /**
+   * `accept` shows that the peer had this session half a round trip ago, and so does the reply to a
+   * connect check. A stream that could fail over still waits, so that no endpoint is faster than others.
+   */
+  #maySkipAccept({ isOnlyEndpoint, resumeRequest }: MuxStream): boolean {
+    if (!isOnlyEndpoint || resumeRequest !== undefined || !this.isSecretAcked) return false;
+    return this.#deps.clock.nowMs() - this.#checkedMs <= CHECK_VALID_MS;
+  }
+
+  readonly #reportOpened = (): void => {
+    for (const stream of this.#opening.splice(0)) if (this.has(stream)) stream.openIfReady();
+  };
 
   has(stream: MuxStream): boolean {
     return this.#streams.get(stream.id) === stream;
@@ -392,6 +419,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   onData(_connection: Stream, bytes: Uint8Array, start: number, end: number): void {
     this.#opensInRead = 0;
     try {
+      if (this.#opening.length > 0) this.#reportOpened(); // a server may speak first
       if (!this.#reader.read(bytes, start, end)) this.reset("EPROTO");
       this.#acknowledge(ACK_BYTES_MAX);
       if (this.window.update()) this.#deps.onWindowLowered();
@@ -430,6 +458,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
 
   onDataFrame(id: number, length: number): void {
     this.#reading = this.#streams.get(id);
+    if (this.#reading?.type === "connectCheck") this.#checkedMs = this.#deps.clock.nowMs();
     if (!(this.#reading?.mayReceive(length) ?? this.#onFrameOfClosed(FRAME.data, id)))
       this.reset("EPROTO");
   }
@@ -484,7 +513,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   }
 
   #onPeerOpen(id: number, word: number, resume?: Resume): boolean {
-    const type = STREAM_TYPES[word & ~ONLY_ENDPOINT];
+    const type = STREAM_TYPES[word & ~(ONLY_ENDPOINT | NO_ACCEPT)];
     if (type === undefined || id <= this.lastId || this.retirement === "retired") return false;
     this.lastId = id;
     if (this.#streams.size >= STREAMS_MAX || ++this.#opensInRead > STREAMS_MAX) {
@@ -497,7 +526,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     stream.isOnlyEndpoint = (word & ONLY_ENDPOINT) !== 0;
     this.#streams.set(id, stream);
     if (resume !== undefined) stream.receiver.credit = 0;
-    else if (type === "tcp") stream.sendFrame(FRAME.accept);
+    else if (type === "tcp" && (word & NO_ACCEPT) === 0) stream.sendFrame(FRAME.accept);
     this.#events.onStream?.(stream);
     return true;
   }

@@ -3,7 +3,8 @@
 //
 //   queued --`open` sent--> awaiting `accept` (TCP) or the secret's `ack` (HTTP) --> open --> closed
 //
-// A stream sends nothing while it awaits, so it can still fail over if the peer is gone.
+// A stream sends nothing while it awaits, so it can still fail over if the peer is gone. The reply
+// to a connect check can stand for `accept` (session.ts).
 // An open stream leaves its session when both directions have ended, or to continue in another
 // session (resumption.ts).
 
@@ -26,6 +27,7 @@ import {
   FRAME,
   type FrameKind,
   MARKS_FROM,
+  NO_ACCEPT,
   ONLY_ENDPOINT,
   type Resume,
   resumeIdOf,
@@ -98,6 +100,8 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, K
   isSessionGone = false;
   marks = 0;
   isOnlyEndpoint = false;
+  /** Set by the session of a dialled stream. */
+  awaitsAccept = false;
   awaitsPong = false;
   wantsTiming = false;
   urgentOffset: number | undefined;
@@ -479,7 +483,8 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, K
     if (this.#state !== "queued" || session !== this.#session) return;
     this.#state = "awaiting";
     this.#copyPeer(session);
-    const flags = this.isOnlyEndpoint ? ONLY_ENDPOINT : 0;
+    const skipsAccept = this.type === "tcp" && !this.awaitsAccept;
+    const flags = (this.isOnlyEndpoint ? ONLY_ENDPOINT : 0) | (skipsAccept ? NO_ACCEPT : 0);
     const request = this.resumeRequest;
     if (request === undefined) this.sendFrame(FRAME.open, STREAM_TYPES.indexOf(this.type) | flags);
     else if (request.id !== undefined) this.sendFrame(FRAME.resume, writeResume(request));
@@ -489,8 +494,7 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, K
   /** A request that preceded the secret's `ack` could neither resume nor be repeated elsewhere. */
   openIfReady(): void {
     const isReady =
-      this.type === "connectCheck" ||
-      (this.type !== "tcp" && this.#session?.isSecretAcked === true);
+      this.type === "connectCheck" || (!this.awaitsAccept && this.#session?.isSecretAcked === true);
     if (this.#state === "awaiting" && isReady) this.#opened();
   }
 
