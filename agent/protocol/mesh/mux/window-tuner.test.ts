@@ -5,11 +5,13 @@ import { IGNORE, type Stream } from "#agent/base/net/net.ts";
 import type { MovedLink } from "#agent/base/net/relay-state.ts";
 import { BUFFER_BYTES_MIN, WINDOW_BUDGET_LIMITS } from "#agent/base/net/window-budget.ts";
 import type { TextEnd } from "#test/support/base/text-stream.ts";
+import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { TestWindowBudget } from "#test/support/base/window-budget.ts";
 import { muxFrame } from "#test/support/network/mux-frames.ts";
 import { connectTcp, streamWorld } from "#test/support/network/mux-pair.ts";
 import { FRAME, WINDOW_BYTES, WINDOW_BYTES_MAX } from "./frame.ts";
 import { shareOf } from "./session-window.ts";
-import { IDLE_AFTER_MS } from "./window-tuner.ts";
+import { IDLE_AFTER_MS, WindowTuner } from "./window-tuner.ts";
 
 const BODY = new Uint8Array(40e6);
 
@@ -47,15 +49,28 @@ test("windows fill a long link in both directions, and stay near its bandwidth-d
   expect(transfer(server, client)).toBeGreaterThan(0.9);
 });
 
-test("a window stays small on a short link, and within its maximum on a very long one", () => {
-  for (const [rttMs, bytesMax] of [
-    [0.1, WINDOW_BYTES],
-    [300, WINDOW_BYTES_MAX],
-  ] as const) {
-    const { client, server, budget, transfer } = linkOf(rttMs, 1e6);
+test("a window stays within its maximum on a very long link", () => {
+  const { client, server, budget, transfer } = linkOf(300, 1e6);
+  transfer(client, server);
+  expect(budget.used).toBeLessThan(WINDOW_BYTES_MAX);
+});
+
+test("on a short link, a window grows to 1 MiB, but only while the budget is nearly unused", () => {
+  const growthAt = (usedBytes: number): number => {
+    const { client, server, budget, transfer } = linkOf(0.1, 1e6);
+    budget.charge("another peer", usedBytes);
     transfer(client, server);
-    expect(budget.used).toBeLessThan(bytesMax);
-  }
+    return budget.used - usedBytes;
+  };
+  expect(growthAt(0)).toBe((1 << 20) - WINDOW_BYTES);
+  expect(growthAt(8 << 20)).toBeLessThan(WINDOW_BYTES);
+});
+
+test("a window grows if the pong arrives before the loop's clock has advanced", () => {
+  const [clock, budget] = [new VirtualClock(), new TestWindowBudget()];
+  const tuner = new WindowTuner("peer", { clock, timers: clock, budget }, () => {});
+  tuner.onRead(WINDOW_BYTES, 0, WINDOW_BYTES);
+  expect(WINDOW_BYTES + tuner.growthBytes).toBe(1 << 20);
 });
 
 test("a slow reader's window does not grow", () => {

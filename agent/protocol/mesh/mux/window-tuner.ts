@@ -8,6 +8,11 @@ import { WINDOW_BYTES, WINDOW_BYTES_MAX } from "./frame.ts";
 
 /** A stream that reads less than one window in this time counts as idle. */
 export const IDLE_AFTER_MS = 5_000;
+/**
+ * A shorter round trip counts as this long. A fast transfer would otherwise use up its window several
+ * times in a millisecond, and each time costs both agents two wake-ups and some short packets.
+ */
+const ROUND_TRIP_MS_MIN = 1;
 
 export interface WindowTunerDeps {
   readonly clock: Pick<Clock, "nowMs">;
@@ -31,12 +36,13 @@ export class WindowTuner {
     this.#onIdle = onIdle;
   }
 
-  /** Records bytes that the owner has read. `rttMs` is 0 until it was measured. */
+  /** Records bytes that the owner has read. `rttMs` is 0 until it was measured, or if it is too short for that. */
   onRead(bytes: number, rttMs: number, baseBytes: number): void {
     const nowMs = this.#deps.clock.nowMs();
     this.#recentBytes += bytes;
     this.#estimator ??= new BdpEstimator(nowMs);
-    const wanted = this.#estimator.onRead(bytes, nowMs, rttMs) - baseBytes;
+    const roundTripMs = this.#deps.budget.isContended ? rttMs : Math.max(rttMs, ROUND_TRIP_MS_MIN);
+    const wanted = this.#estimator.onRead(bytes, nowMs, roundTripMs) - baseBytes;
     const growth = Math.min(wanted, WINDOW_BYTES_MAX - WINDOW_BYTES) - this.growthBytes;
     if (growth > 0) this.#grow(this.#deps.budget.acquire(this.#peer, growth));
   }
