@@ -95,6 +95,8 @@ export class LostSessions {
   #openLate(request: MuxStream, resume: Resume): void {
     const stream = new MuxStream(resume.type, this.#deps, IGNORE, true);
     stream.copyPeerOf(request);
+    // A TCP stream with other endpoints awaits `accept`, so it opens again instead of resuming.
+    stream.isOnlyEndpoint = resume.type === "tcp";
     stream.resumption.resumeInPlace(request, resume);
     if (stream.isOpen) this.#deps.onStream(stream);
   }

@@ -88,4 +88,5 @@ test("a stream that opened without `accept` survives the loss of its `open` fram
   w.dialled[0]?.handler.onClose(w.dialled[0], { is: "failed", code: "ECONNRESET" });
   w.clock.pass(1_000);
   expect([server.text, client.closed]).toEqual(["GET", undefined]);
+  expect(server.stream?.agent?.isOnlyEndpoint).toBe(true);
 });
