@@ -120,6 +120,7 @@ export class ThreadListeners {
           this.#to.acceptOutbound(stream, original, undefined);
         },
       });
+      host.setGroup(this.#loop.scheduler.groupOf(undefined));
       this.#fixed.push(host);
     }
     const toInbound: TcpAcceptor = {
@@ -294,6 +295,7 @@ export class ThreadListeners {
         },
       }),
     );
+    for (const listener of listeners) listener.setGroup(this.#loop.scheduler.groupNamed(workload));
     return { workload, listeners };
   }
 }

@@ -10,7 +10,7 @@ const ec = (namedCurve: string) => generateKeyPairSync("ec", { namedCurve });
 const jwkOf = (key: KeyObject) => ({ ...key.export({ format: "jwk" }) });
 const signed = (alg: string, key: KeyObject) =>
   new SignJWT({ sub: "alice" }).setProtectedHeader({ alg }).sign(key);
-const loop = { nowMs: () => 0, waitFor: (work: Promise<boolean>) => work };
+const loop = { waitFor: (work: Promise<boolean>) => work };
 
 /** The token, and copies with another payload, signature or spelling. */
 function variantsOf(token: string): string[] {
@@ -41,7 +41,7 @@ test.each([
   ["Ed25519", true, ed25519],
 ])("%s has the verdicts of jose (synchronous: %p)", async (algorithm, isSync, pair) => {
   const key = jwkOf(pair.publicKey);
-  const verify = signatureVerifier(100, loop);
+  const verify = signatureVerifier(true, loop);
   const valid = await signed(algorithm, pair.privateKey);
   expect(await verify(valid, algorithm, key)).toBe(true);
   for (const token of variantsOf(valid)) {
@@ -61,7 +61,7 @@ test.each([
 ])("a signature with %s is invalid for %s", async (_, algorithm, pair, options) => {
   const signature = sign("sha256", Buffer.from("e30.e30"), { key: pair.privateKey, ...options });
   const key = jwkOf(pair.publicKey);
-  const verify = signatureVerifier(100, loop);
+  const verify = signatureVerifier(true, loop);
   for (let i = 0; i < 2; i++)
     expect(await verify(`e30.e30.${signature.toString("base64url")}`, algorithm, key)).toBe(false);
 });
@@ -71,18 +71,7 @@ test.each([
   ["exponent", { e: "f____w" }],
 ])("an RSA key with a large %s always uses the thread pool", async (_, members) => {
   const key = { ...jwkOf(rsa.publicKey), ...members };
-  const verify = signatureVerifier(100, loop);
+  const verify = signatureVerifier(true, loop);
   await verify("e30.e30.AA", "RS256", key);
   expect(verify("e30.e30.AA", "RS256", key)).toBeInstanceOf(Promise);
-});
-
-test("checks beyond the limit of one loop iteration use the thread pool", async () => {
-  let nowMs = 0;
-  const verify = signatureVerifier(2, { ...loop, nowMs: () => nowMs });
-  const key = jwkOf(rsa.publicKey);
-  const token = await signed("RS256", rsa.privateKey);
-  const check = () => verify(token, "RS256", key);
-  await check();
-  for (nowMs = 1; nowMs < 3; nowMs++)
-    expect([check(), check(), check()]).toEqual([true, true, expect.any(Promise)]);
 });

@@ -3,7 +3,6 @@
 // (docs/design/policies.md).
 import type { VerifyKeyObjectInput, webcrypto } from "node:crypto";
 import type { PublicKey } from "#agent/api/security/jwks.ts";
-import type { Clock } from "#agent/base/clock.ts";
 
 /** Loaded with the first token. */
 let loaded: typeof import("node:crypto") | undefined;
@@ -30,21 +29,14 @@ export async function verifyToken(
   }
 }
 
-/**
- * Returns a function like verifyToken(), which checks up to `syncChecksMax` fast signatures
- * synchronously in each iteration of the event loop. A flood of tokens overflows to the thread pool.
- */
+/** Returns a function like verifyToken(). With `maySync`, it checks fast signatures synchronously. */
 export function signatureVerifier(
-  syncChecksMax: number,
-  loop: Pick<Clock, "nowMs"> & { waitFor(work: Promise<boolean>): Promise<boolean> },
+  maySync: boolean,
+  loop: { waitFor(work: Promise<boolean>): Promise<boolean> },
 ) {
-  let iterationMs = 0;
-  let checks = 0;
   return (token: string, algorithm: string, key: PublicKey): boolean | Promise<boolean> => {
-    if (loop.nowMs() !== iterationMs) checks = 0;
-    iterationMs = loop.nowMs();
     const known = imported.get(key)?.get(algorithm);
-    return known instanceof Promise || known?.isFast !== true || ++checks > syncChecksMax
+    return known instanceof Promise || known?.isFast !== true || !maySync
       ? loop.waitFor(verifyToken(token, algorithm, key))
       : verifySync(token, known);
   };

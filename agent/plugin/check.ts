@@ -6,7 +6,6 @@ import type { LuaCode, WasmCode } from "#agent/policy/plugins.ts";
 import type { PluginDeps } from "./deps.ts";
 import type { GrpcStream, PluginFailure, PluginHost } from "./plugin.ts";
 import type { PreparedModule } from "./sandbox/module.ts";
-import { Scheduler, TIME_SLICE_MS } from "./sandbox/scheduler.ts";
 import { Supervisor } from "./supervisor.ts";
 
 export interface PluginProblem {
@@ -53,7 +52,6 @@ export async function checkPlugin(
       log: { ...SILENT_LOG, warn },
       metrics: undefined,
       limits,
-      scheduler: new Scheduler(TIME_SLICE_MS, deps),
       host: { ...NO_WORKLOAD, onUnavailable: resolve },
       started: () => resolve(undefined),
       shared: [],

@@ -1,6 +1,7 @@
 // The services that plug-ins need from their thread.
 import type { Clock, Random, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import type { Scheduler } from "#agent/base/scheduler.ts";
 
 export interface PluginDeps {
   /** Must advance during a call, so it cannot be an event loop's cached time. */
@@ -8,6 +9,7 @@ export interface PluginDeps {
   /** CPU time of the calling thread. Only long callbacks read it. */
   threadCpuMs(): number;
   readonly timers: Timers;
+  readonly scheduler: Scheduler;
   /** Runs `task` after the event loop has polled for I/O. The runtime settles promises right after it. */
   defer(task: () => void): void;
   /** Modules derive keys from it, so it must come from the operating system. */

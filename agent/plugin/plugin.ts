@@ -4,7 +4,7 @@
 import type { SandboxConfig } from "#agent/policy/plugins.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 
-/** The plug-ins of one thread, with their scheduler and memory budgets. */
+/** The plug-ins of one thread, with their memory budgets. */
 export interface PluginRuntime {
   /** Never throws. If the plug-in cannot start, its open() returns the reason. */
   load(config: SandboxConfig, host: PluginHost): Plugin;

@@ -1,4 +1,4 @@
-// The plug-ins of one thread, and the scheduler and memory budgets that they share.
+// The plug-ins of one thread, and the memory budgets that they share.
 
 import type { PluginLimits } from "#agent/base/plugin-limits.ts";
 import type { LuaCode, SandboxConfig, WasmCode } from "#agent/policy/plugins.ts";
@@ -6,7 +6,6 @@ import type { PluginDeps } from "./deps.ts";
 import type { Plugin, PluginHost, PluginRuntime } from "./plugin.ts";
 import type { Budget } from "./sandbox/budget.ts";
 import type { PreparedModule } from "./sandbox/module.ts";
-import { Scheduler, TIME_SLICE_MS } from "./sandbox/scheduler.ts";
 import { Supervisor } from "./supervisor.ts";
 
 export interface RuntimeDeps extends PluginDeps {
@@ -30,13 +29,11 @@ interface SharedBudget {
 export class SandboxRuntime implements PluginRuntime {
   readonly #limits: PluginLimits;
   readonly #deps: RuntimeDeps;
-  readonly #scheduler: Scheduler;
   readonly #plugins = new Set<Supervisor>();
   readonly #budgets = new Map<string, SharedBudget>();
 
   /** `limits` apply where a plug-in's configuration sets none. */
-  constructor(limits: PluginLimits, deps: RuntimeDeps, sliceMs = TIME_SLICE_MS) {
-    this.#scheduler = new Scheduler(sliceMs, deps);
+  constructor(limits: PluginLimits, deps: RuntimeDeps) {
     this.#limits = limits;
     this.#deps = deps;
   }
@@ -50,7 +47,6 @@ export class SandboxRuntime implements PluginRuntime {
     const plugin = new Supervisor(config, {
       ...this.#deps,
       limits: { ...this.#limits, ...config.limits },
-      scheduler: this.#scheduler,
       host,
       shared: shared.map(({ budget }) => budget),
       released: () => {

@@ -14,7 +14,6 @@ import { LuaVm } from "./lua/lua-vm.ts";
 import type { Plugin, PluginFailure, PluginHost, PluginStream, StreamHost } from "./plugin.ts";
 import { Account, type Budget } from "./sandbox/budget.ts";
 import type { PreparedModule } from "./sandbox/module.ts";
-import type { Scheduler } from "./sandbox/scheduler.ts";
 import { PluginTelemetry } from "./telemetry.ts";
 import type { Vm, VmDeps } from "./vm.ts";
 import { CustomMetrics } from "./wasm/custom-metrics.ts";
@@ -23,7 +22,6 @@ import { WasmVm } from "./wasm/wasm-vm.ts";
 export interface SupervisorDeps extends PluginDeps {
   readonly limits: PluginLimits;
   readonly host: PluginHost;
-  readonly scheduler: Scheduler;
   /** Called after each successful start. */
   started?(): void;
   /** The budgets of its workload and namespace. */
@@ -130,7 +128,7 @@ export class Supervisor implements Plugin {
     const deps: VmDeps = {
       ...this.#deps,
       name: this.name,
-      owner: this.#deps.host.workload ?? { namespace: "", name: "" },
+      group: this.#deps.scheduler.groupOf(this.#deps.host.workload),
       account: this.account,
       telemetry: this.#telemetry,
       failed: (cause) => this.#failed(cause),

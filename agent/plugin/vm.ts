@@ -111,7 +111,7 @@ export abstract class Vm<Stream extends VmStream = VmStream> {
   chargeCall(): void {
     requireStack();
     this.sandbox.meter.spend(CALL_FUEL);
-    this.deps.scheduler.charge(CALL_CPU_MS);
+    this.deps.scheduler.prepay(this.deps.group, CALL_CPU_MS);
   }
 
   /** Like PluginHost.httpCall(). The end of the VM cancels the call. */

@@ -46,6 +46,7 @@ import type {
   Refused,
   TerminateTls,
 } from "./context/proxy-context.ts";
+import { assignInbound, assignToClient } from "./context/stream-groups.ts";
 import { FilterChains, HTTP_FILTERS } from "./filters/chain.ts";
 import { HttpContext } from "./http/http-context.ts";
 import type { HeadView } from "./http/request/head-view.ts";
@@ -213,6 +214,7 @@ export class DataPlane implements ProxyContext {
       this.refuse(stream, "no_snapshot", { destination: original });
       return;
     }
+    assignToClient(this, stream, client);
     const from = { address: stream.peerAddress, port: stream.peerPort };
     this.clientChanges.track(stream, client, { from, to: original, is });
     const isEgressListener = client.listenerAt(original) !== undefined;
@@ -386,6 +388,7 @@ export class DataPlane implements ProxyContext {
     const view = this.#admit(stream, destination);
     if (view === undefined) return;
     const inbound = inboundFor(view, arrival);
+    if (inbound !== undefined) assignInbound(this, stream, inbound, arrival);
     if (this.deps.log.isDebug)
       this.deps.log.debug("inbound connection accepted", {
         from: `${stream.peerAddress}:${stream.peerPort}`,

@@ -9,16 +9,18 @@ import {
   WINDOW_BUDGET_LIMITS,
 } from "#agent/base/net/window-budget.ts";
 import { SharedSlots } from "#agent/base/slots.ts";
+import { taskWorkloadOf } from "#agent/base/task-mark.ts";
 import type { FromThread, ThreadConfig } from "#agent/control/supervisor/thread-messages.ts";
 import type { DenialLogConfig } from "#agent/observe/logs/denial-log.ts";
 import { DenialLog } from "#agent/observe/logs/denial-log.ts";
+import { THREAD_SECONDS, WORKLOAD_SECONDS } from "#agent/observe/metrics/busy-time.ts";
 import { SERIES_TABLE_DEFAULTS, SeriesTable } from "#agent/observe/metrics/series.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { isLocalAddress } from "#agent/os/netlink/route.ts";
 import { hasUnaccepted, listenerUidAt, ownerOf } from "#agent/os/netlink/socket-owner.ts";
 import { OsNetwork } from "#agent/os/network.ts";
 import { threadResources } from "#agent/os/sys/ffi.ts";
-import { SYNC_SIGNATURE_CHECKS } from "#agent/os/sys/runtime.ts";
+import { SIGNATURE_CHECKS } from "#agent/os/sys/runtime.ts";
 import { ownThreadId } from "#agent/os/sys/thread-time.ts";
 import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
 import { OwnSources } from "#agent/os/tcp/source-address.ts";
@@ -73,6 +75,7 @@ export function makeDataPath(context: ThreadContext) {
       http2,
       clock: loop,
       wheel: loop.wheel,
+      scheduler: loop.scheduler,
       random: new SeededRandom(config.seed),
       slots,
       buckets,
@@ -82,7 +85,7 @@ export function makeDataPath(context: ThreadContext) {
       log,
       tokens: {
         digest: tokenDigest,
-        verify: signatureVerifier(SYNC_SIGNATURE_CHECKS, loop),
+        verify: signatureVerifier(SIGNATURE_CHECKS === "sync", loop),
         onVerifying: () => loop.yieldSoon(),
         requestKeys: (url) => send({ type: "request_keys", url }),
       },
@@ -98,6 +101,16 @@ export function makeDataPath(context: ThreadContext) {
       bug,
     },
   );
+  loop.scheduler.counterFor = (namespace, name) => {
+    const { labels = {} } =
+      plane.view?.snapshot.workloads.find(
+        (one) => one.namespace === namespace && one.name === name,
+      ) ?? {};
+    return metrics.counter(WORKLOAD_SECONDS, {
+      namespace,
+      workload: taskWorkloadOf(name, labels) ?? name,
+    });
+  };
   plane.calls.onNewCall = () => send({ type: "new_call" });
   const receivers = { plane, mover: handover.begin(plane, streams) };
   const telemetry = new ThreadTelemetry(loop, plane);
@@ -128,6 +141,7 @@ function makeCore(context: ThreadContext) {
     });
   };
   loop.onBug = bug;
+  loop.scheduler.root.counter = metrics.counter(THREAD_SECONDS);
   const slots = new SharedSlots(config.slots, config.slotUsage);
   const buckets = new KeyedBuckets(
     config.buckets.seed,

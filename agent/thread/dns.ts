@@ -11,6 +11,7 @@ import { ForwardSocket } from "#agent/os/udp/dns-sockets.ts";
 import { RawSockets } from "#agent/os/udp/raw-sender.ts";
 import { openTransparent, UdpListener } from "#agent/os/udp/udp-listener.ts";
 import type { Forwarders } from "#agent/proxy/dns/forwarder.ts";
+import { QueryQueue, type QueryQueueDeps } from "#agent/proxy/dns/query-queue.ts";
 import { DnsServer, type RealHostAt, type ResolveName } from "#agent/proxy/dns/server.ts";
 import { DnsTcpServer, forwardOverTcp } from "#agent/proxy/dns/tcp-server.ts";
 
@@ -30,14 +31,14 @@ export const randomId = (): number => crypto.getRandomValues(new Uint16Array(1))
 export function serveDnsDatagrams(
   loop: Loop,
   { fd, isIpv6 }: { readonly fd: number; readonly isIpv6: boolean },
-  names: DnsServer,
+  queries: QueryQueue,
 ): UdpListener {
   const replySockets = new RawSockets(loop);
   loop.unwatch(fd);
   return new UdpListener(loop, fd, isIpv6, {
     onDatagram(datagram: CapturedDatagram) {
       const { from, to, bytes, start, end } = datagram;
-      names.handleQuery(bytes.subarray(start, end), "udp", to.address, (message) =>
+      queries.add(bytes.subarray(start, end), { from, to }, (message) =>
         replySockets.replySender(to, from).send(message, 0, message.length),
       );
     },
@@ -60,7 +61,7 @@ const DATAGRAMS = { datagramsOf: " names" };
 export function startDns(
   loop: Loop,
   store: ListenerStore,
-  network: Network,
+  { network, findSender }: { readonly network: Network } & Pick<QueryQueueDeps, "findSender">,
   config: ThreadConfig & { readonly dns: NonNullable<ThreadConfig["dns"]> },
 ): ThreadDns {
   let resolve: ResolveName = () => "not_ours";
@@ -85,11 +86,15 @@ export function startDns(
   const listeners: (TcpListener | UdpListener)[] = [];
   const begin = (): void => {
     const streams = new DnsTcpServer({ names, timers: loop.wheel, network });
-    for (const socket of datagrams) listeners.push(serveDnsDatagrams(loop, socket, names));
+    const { scheduler } = loop;
+    const queries = new QueryQueue({ names, scheduler, nowMs: () => loop.nowMs(), findSender });
+    for (const socket of datagrams) listeners.push(serveDnsDatagrams(loop, socket, queries));
     for (const address of loopbacks) {
       const listener = new TcpListener(loop, store.open("dns", address, port), {
-        onAccept: (stream, original) =>
-          streams.accept(stream, original?.port === port ? undefined : original?.address),
+        onAccept(stream, original) {
+          stream.setGroup(scheduler.groupOf(undefined));
+          streams.accept(stream, original?.port === port ? undefined : original?.address);
+        },
       });
       listeners.push(listener);
     }

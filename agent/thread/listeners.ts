@@ -9,6 +9,7 @@ import { ListenerRepair } from "#agent/os/tcp/listener-repair.ts";
 import { fdStoreQueueOf, ListenerStore } from "#agent/os/tcp/listener-store.ts";
 import type { Acceptors } from "#agent/os/thread-listeners.ts";
 import { ThreadListeners } from "#agent/os/thread-listeners.ts";
+import { findDnsSender } from "#agent/proxy/context/dns-senders.ts";
 import type { DataPlane } from "#agent/proxy/data-plane.ts";
 import type { DataPath } from "./data-path.ts";
 import { DemoPorts } from "./demo-ports.ts";
@@ -53,7 +54,14 @@ export function openListeners(path: DataPath) {
     });
   });
   const { dns } = config;
-  const names = dns && startDns(loop, store, network, Object.assign(config, { dns }));
+  const names =
+    dns &&
+    startDns(
+      loop,
+      store,
+      { network, findSender: (ends) => findDnsSender(plane, ends) },
+      Object.assign(config, { dns }),
+    );
   const demoPorts = config.demo && new DemoPorts(config.demo, loop, plane);
   const repair = new ListenerRepair(
     { backlog: BACKLOG, scratch: loop.scratch },

@@ -29,6 +29,7 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/graph": "read",
   "GET /v1/policy/suggestion": "read",
   "GET /v1/breakdown": "read",
+  "GET /v1/agent-shares": "read",
   "GET /v1/clusters": "read",
   "GET /v1/quotas": "read",
   "GET /v1/rollouts": "read",

@@ -30,6 +30,7 @@ const ROUTES: { readonly [route: string]: "read" | "write" | "tap" | "admin" | "
   "GET /v1/graph": "read",
   "GET /v1/policy/suggestion": "read",
   "GET /v1/breakdown": "read",
+  "GET /v1/agent-shares": "read",
   "GET /v1/clusters": "read",
   "POST /v1/clusters/:name/check": "admin",
   "PUT /v1/clusters/:name/credentials": "admin",

@@ -60,12 +60,21 @@ function isOwn(
   facts: MeshIndex,
 ): boolean {
   if (workload === UNKNOWN) return facts.hostOf(identity) === host;
+  const isItsIdentity = facts.workload(namespace, workload)?.identity === identity;
+  return isItsIdentity && runsWorkload(host, { namespace, workload }, facts);
+}
+
+export function runsWorkload(
+  host: string,
+  { namespace, workload }: Pick<EdgeEnd, "namespace" | "workload">,
+  facts: MeshIndex,
+): boolean {
   const known = facts.workload(namespace, workload);
-  if (known?.identity !== identity) return false;
+  if (known === undefined) return false;
   // Tasks count under the name of their TaskWorkload, which has no hosts itself.
   const isItsTask = (one: WorkloadFacts): boolean =>
     one.hosts.has(host) && taskWorkloadOf(one.name, one.labels) === workload;
-  return known.hosts.has(host) || facts.workloadsOf(identity).some(isItsTask);
+  return known.hosts.has(host) || facts.workloadsOf(known.identity).some(isItsTask);
 }
 
 const backs = ({ namespace, workload }: EdgeEnd, service: string, facts: MeshIndex): boolean =>

@@ -4,6 +4,7 @@ import { join } from "node:path";
 import type { ServerCore } from "#registry/core/core.ts";
 import { minuteQuery, topic } from "#registry/http/peers.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
+import { AgentShares, agentSharesQuery } from "./agent-shares.ts";
 import { breakdownQuery, breakdownShareOf } from "./breakdown-view.ts";
 import { EdgeHistory } from "./edge-history.ts";
 import { MeshTraffic } from "./mesh-traffic.ts";
@@ -17,6 +18,7 @@ export function trafficFeature(core: ServerCore) {
   const { hub, others, log } = core;
   const facts = () => hub.latest?.facts ?? EMPTY_MESH_INDEX;
   const edges = new EdgeHistory(core);
+  const agentShares = new AgentShares(core);
   const seriesFile = join(core.config.stateDir, "traffic-series");
   const series = new TrafficSeries(
     { ...core, edges, facts, hasOtherServers: () => !others.isAlone },
@@ -37,6 +39,7 @@ export function trafficFeature(core: ServerCore) {
   core.events.on("edgeReport", (host, report) => {
     series.beforeReport();
     edges.onReport(host, report, facts());
+    agentShares.onReport(host, report, facts());
     traffic.afterReport();
     monitor.start();
   });
@@ -45,10 +48,11 @@ export function trafficFeature(core: ServerCore) {
     series,
     traffic,
     monitor,
-    routes: graphRoutes({ ...core, traffic, monitor }),
+    routes: graphRoutes({ ...core, traffic, monitor }, agentShares),
     topics: {
       traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
       breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges.breakdown, query)),
+      "agent-shares": topic(agentSharesQuery, (query) => agentShares.own(query)),
       minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
     },
     start() {

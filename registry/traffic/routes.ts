@@ -3,6 +3,7 @@
 import { type Context, Hono } from "hono";
 import * as z from "zod";
 import {
+  type AgentSharesView,
   EDGE_REPORT_INTERVAL_MS,
   type GraphView,
   WINDOW_SECONDS_DEFAULT,
@@ -15,6 +16,7 @@ import type { Bindings } from "#registry/http/peer.ts";
 import { reply } from "#registry/http/reply.ts";
 import { queryNumber, queryParams } from "#registry/http/validation.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
+import { type AgentShares, agentSharesQuery } from "./agent-shares.ts";
 import { graphOf } from "./edge-graph.ts";
 import { windowBefore } from "./edge-record.ts";
 import type { MeshTraffic } from "./mesh-traffic.ts";
@@ -63,8 +65,11 @@ export async function serveBreakdown(
   return reply(c, await traffic.breakdown(window, service));
 }
 
-export function graphRoutes(deps: MonitoredGraphDeps) {
+export function graphRoutes(deps: MonitoredGraphDeps, agentShares: AgentShares) {
   return new Hono<{ Bindings: Bindings }>()
+    .get("/v1/agent-shares", queryParams(agentSharesQuery), async (c) =>
+      reply<AgentSharesView>(c, await agentShares.read(c.req.valid("query"))),
+    )
     .get("/v1/breakdown", queryParams(breakdownQuery), (c) =>
       serveBreakdown(c, c.req.valid("query"), deps),
     )

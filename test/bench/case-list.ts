@@ -7,6 +7,8 @@ import { ratesCase } from "./cases/rate-cases.ts";
 import { downloadCase, iperfCase, longLinkCase } from "./cases/transfer-cases.ts";
 import { undeclaredCase } from "./cases/undeclared-case.ts";
 import type { Lab } from "./lab.ts";
+import { FURTHER_LOADS, LOADS } from "./neighbours/loads.ts";
+import { neighboursCase, withoutNeighboursCase } from "./neighbours/neighbours-case.ts";
 import { grpcStreams, uploads } from "./production/bodies.ts";
 import { luaCookies } from "./production/browser.ts";
 import { browserOverHttp2 } from "./production/gateways.ts";
@@ -51,11 +53,18 @@ export const BARE_CASES: Cases = {
 
 export const UNDECLARED_CASES: Cases = { undeclared: undeclaredCase };
 
+export const NEIGHBOUR_CASES: Cases = {
+  neighbours: neighboursCase(LOADS),
+  "neighbours-further": neighboursCase(FURTHER_LOADS),
+  "no-neighbours": withoutNeighboursCase(LOADS),
+};
+
 export const CASES: Cases = {
   production: productionCase,
   aged: agedCase,
   ...FEATURE_CASES,
   ...BARE_CASES,
   ...UNDECLARED_CASES,
+  ...NEIGHBOUR_CASES,
   deno: denoCase,
 };

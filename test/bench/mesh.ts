@@ -134,7 +134,7 @@ async function serving(host: string): Promise<void> {
 }
 
 /** The virtual IP by which programs of a host reach a service. */
-async function vipOf(name: string, host = SITE.a): Promise<string> {
+export async function vipOf(name: string, host = SITE.a): Promise<string> {
   const snapshot = await ask<Snapshot>(host, ADMIN_PATHS.snapshot);
   const vip = snapshot?.services.find((service) => service.names.includes(name))?.vip4;
   if (vip === undefined) throw new Error(`agent ${host} knows no service ${name}`);

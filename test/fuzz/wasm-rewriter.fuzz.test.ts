@@ -4,6 +4,7 @@
 import { expect, test } from "bun:test";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { MIB, PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
+import { standaloneScheduler } from "#agent/base/scheduler.ts";
 import { type GuestFunction, NO_RESULT } from "#agent/plugin/sandbox/adapters.ts";
 import { Reader, UnsupportedModule } from "#agent/plugin/sandbox/binary.ts";
 import { Account } from "#agent/plugin/sandbox/budget.ts";
@@ -11,7 +12,6 @@ import type { Steps } from "#agent/plugin/sandbox/executor.ts";
 import { instrument } from "#agent/plugin/sandbox/instrument.ts";
 import { EMPTY_BLOCK, OP, skipImmediates } from "#agent/plugin/sandbox/opcodes.ts";
 import { Sandbox } from "#agent/plugin/sandbox/sandbox.ts";
-import { Scheduler } from "#agent/plugin/sandbox/scheduler.ts";
 import { assemble } from "#test/support/plugins/wat.ts";
 
 const SECONDS = Number(process.env["FUZZ_SECONDS"] ?? 2) / 2;
@@ -62,12 +62,15 @@ async function runSandboxed(bytes: Uint8Array): Promise<{ result: unknown; slice
   const { promise, resolve } = Promise.withResolvers<unknown>();
   const clock = { nowMs: () => slices++ / 4, wallMs: () => 0 };
   const limits = { ...PLUGIN_LIMITS, callbackCpuMs: 1_000, memoryBytes: 64 * MIB };
+  const defer = (task: () => void) => void setImmediate(task);
+  const scheduler = standaloneScheduler({ nowMs: () => slices / 4, defer }, 0.3);
   const sandbox = new Sandbox(limits, {
     clock,
     threadCpuMs: () => slices / 4,
     account: new Account(limits, [], { usedCpu() {}, usedMemory() {} }),
-    scheduler: new Scheduler(0.3, { defer: (task) => setImmediate(task) }),
-    owner: { namespace: "", name: "" },
+    scheduler,
+    group: scheduler.root,
+    defer,
     failed: ({ reason }) => resolve(reason),
   });
   function* run(): Steps {

@@ -2,6 +2,7 @@
 // are rejected.
 
 import * as z from "zod";
+import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import {
   BREAKDOWN_NAME_CHARS_MAX,
   DIMENSIONS,
@@ -111,6 +112,15 @@ const breakdownSample = trafficCounts.extend(breakdownKey.shape);
 /** The part of a service's traffic that went to one version or endpoint, or through one route. */
 export type BreakdownSample = Parsed<typeof breakdownSample>;
 
+const busyTime = z.strictObject({
+  ms: count,
+  workloads: z
+    .array(z.strictObject({ namespace: name, workload: name, ms: count }))
+    .max(WORKLOADS_PER_HOST_MAX),
+});
+/** The sum of the data threads' busy time, and the parts that workloads caused. */
+export type BusyTime = Parsed<typeof busyTime>;
+
 export const edgeReport = z.strictObject({
   type: z.literal("edges"),
   format: z.literal(EDGES_FORMAT),
@@ -126,6 +136,7 @@ export const edgeReport = z.strictObject({
    * overflow series.
    */
   omitted: count,
+  busy: busyTime.optional(),
 });
 /** One agent's traffic during the last `overMs`. Counts are deltas, never totals. */
 export type EdgeReport = Parsed<typeof edgeReport>;

@@ -159,6 +159,26 @@ export interface EdgeView {
   readonly isToPods?: true | undefined;
 }
 
+/** A workload's use of one host's agent, in that agent's last report. */
+export interface AgentShare {
+  readonly host: string;
+  readonly namespace: string;
+  readonly workload: string;
+  /** The data threads that it kept busy. 0.5 is half of one thread's time. */
+  readonly threads: number;
+  /** Its part of the agent's busy time, from 0 to 1. */
+  readonly share: number;
+}
+export const AGENT_SHARES_MAX = 1_000;
+
+/** GET /v1/agent-shares?namespace=NAME. A namespace selects the hosts on which it has a row. */
+export interface AgentSharesView {
+  /** Busiest first, and at most AGENT_SHARES_MAX. */
+  readonly rows: readonly AgentShare[];
+  /** One sentence for each other config server whose agents are missing. */
+  readonly missing: readonly string[];
+}
+
 /** Pushed to the dashboard every two seconds. */
 export interface LiveView {
   readonly graph: GraphView;

@@ -1,6 +1,8 @@
 // Stream interfaces between the data path and the kernel. Streams have no buffers, and events
 // allocate nothing. agent/os implements them on epoll and the runtime's TLS.
 // test/support/network/memory-network.ts implements them in memory, on virtual time.
+import type { Scheduler } from "#agent/base/scheduler.ts";
+import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
 import type { Liveness } from "./liveness.ts";
 import type { PeerExpiry } from "./peer-expiry.ts";
 import type {
@@ -18,6 +20,9 @@ import type { TlsFacts, TlsParameters } from "./tls-settings.ts";
  * edited in place and sent without a copy.
  */
 export const EDIT_HEADROOM = 8192;
+
+/** A read is as long as its handler needs one time slice for, and at least this long (scheduler.ts). */
+export const READ_BYTES_MIN = 512;
 
 /**
  * Error code of an HTTP/2 stream whose request was not processed: the server reported so, or none
@@ -86,6 +91,11 @@ export interface Stream {
   readonly peerPort: number;
   /** Local `ADDRESS:PORT` of the socket under an open stream. Reading it costs a system call. */
   readonly localEnd?: string | undefined;
+  /**
+   * Makes `group` pay for the events of an accepted connection. A dialled connection belongs to the
+   * group that last wrote to it. Absent on a multiplexed stream: see assignGroup().
+   */
+  setGroup?(group: SchedulingGroup): void;
   /** Mesh streams only. */
   readonly mesh: MeshPeer | undefined;
   /** Set if the peer of the underlying connection was authenticated by a certificate. */
@@ -165,6 +175,14 @@ export interface StreamHandler {
 export function checkPartner({ handler: { partner } }: Stream, onAlive: () => void): void {
   if (partner?.multiplexed === undefined || !partner.isOpen) onAlive();
   else partner.multiplexed.checkPeer(onAlive);
+}
+
+/** Gives the connection under an accepted stream to `group`, which also pays for the rest of this event. */
+export function assignGroup(stream: Stream, group: SchedulingGroup, scheduler: Scheduler): void {
+  let connection: Stream | undefined = stream;
+  while (connection?.multiplexed !== undefined) connection = connection.multiplexed.parent;
+  connection?.setGroup?.(group);
+  scheduler.enter(group);
 }
 
 /** True if the peer is an agent, and has sent this mark for the current request. */

@@ -5,6 +5,7 @@ import type { EdgeReport, EdgeSample } from "#agent/api/messages/edge-report.ts"
 import { EDGE_REPORT_INTERVAL_MS, EDGES_FORMAT } from "#agent/api/session/edges.ts";
 import { type Clock, SLACK_MS } from "#agent/base/clock.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
+import { BusyTimeSummary } from "#agent/observe/metrics/busy-time.ts";
 import { EdgeSummary } from "#agent/observe/metrics/edges.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 
@@ -19,6 +20,7 @@ export interface EdgeReporterDeps extends TaskDeps {
 export class EdgeReporter {
   readonly #deps: EdgeReporterDeps;
   readonly #summary = new EdgeSummary();
+  readonly #busyTime = new BusyTimeSummary();
   readonly #task: PeriodicTask;
   #sampledAtMs = 0;
   #reported: readonly EdgeSample[] = [];
@@ -49,7 +51,18 @@ export class EdgeReporter {
     this.#sampledAtMs = nowMs;
     const { edges, breakdown, omitted } = this.#summary.take(this.#deps.series());
     this.#reported = edges;
-    if (edges.length === 0 && omitted === 0) return;
-    this.#deps.report({ type: "edges", format: EDGES_FORMAT, overMs, edges, breakdown, omitted });
+    const busy = this.#busyTime.take(this.#deps.series());
+    // DNS queries have no edge.
+    const isBusy = (busy.workloads[0]?.ms ?? 0) >= overMs / 100;
+    if (edges.length === 0 && omitted === 0 && !isBusy) return;
+    this.#deps.report({
+      type: "edges",
+      format: EDGES_FORMAT,
+      overMs,
+      edges,
+      breakdown,
+      omitted,
+      busy,
+    });
   }
 }

@@ -1,6 +1,7 @@
 // Expires idle traffic series, so that removed workloads and old versions do not fill the tables.
 // An export sums series across threads and overridden labels. Prometheus treats a falling sum as a
 // counter reset, so all parts of a sum are freed together.
+import { WORKLOAD_SECONDS } from "./busy-time.ts";
 import type { TableView } from "./prometheus.ts";
 import { cellsOf, isOverflow, type SeriesAnnouncement } from "./series.ts";
 
@@ -61,8 +62,9 @@ export class IdleSeries {
     const idle: Idle[] = [];
     for (const [at, series] of table.series.entries()) {
       if (at % SERIES_PER_BATCH === 0) await this.#deps.pause();
-      const { index, labels, type } = series;
-      if (type === "gauge" || (labels["reporter"] === undefined && !isOverflow(labels))) continue;
+      const { index, name, labels, type } = series;
+      const isOfWorkload = labels["reporter"] !== undefined || name === WORKLOAD_SECONDS;
+      if (type === "gauge" || (!isOfWorkload && !isOverflow(labels))) continue;
       const cells = all.slice(index, index + cellsOf(series));
       const total = cells.reduce((sum, cell) => sum + cell);
       const group = groupOf(series);

@@ -20,6 +20,9 @@ const HELP: { readonly [name: string]: string } = {
   ironmesh_gateway_sent_bytes_total: "TCP and UDP payload to a gateway's external clients.",
   ironmesh_gateway_handshakes_total: "TLS handshakes at a gateway, by result.",
   ironmesh_gateway_resumed_total: "TLS handshakes at a gateway that resumed a session.",
+  ironmesh_data_threads_busy_seconds_total: "Time in which the data threads were not asleep.",
+  ironmesh_workload_busy_seconds_total:
+    "The part of the data threads' busy time that a workload caused.",
   ironmesh_internal_errors_total: "Internal errors of the agent. Must stay 0.",
   ironmesh_body_limited_total: "Requests whose body exceeded a BodyLimit.",
   ironmesh_compression_input_bytes_total: "Response bytes before compression.",

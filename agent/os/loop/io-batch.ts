@@ -89,6 +89,10 @@ export class IoBatch {
     return this.#ring.fd;
   }
 
+  get hasSends(): boolean {
+    return this.#senders.length > 0;
+  }
+
   /**
    * Receives for up to RECEIVES_MAX sockets, then delivers each result. Exceptions from receivers
    * go to `failed`.

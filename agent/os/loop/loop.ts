@@ -7,6 +7,8 @@
 import type { Clock } from "#agent/base/clock.ts";
 import type { KeepaliveTimes } from "#agent/base/net/net.ts";
 import { FIXED_WINDOWS } from "#agent/base/net/window-budget.ts";
+import { Scheduler } from "#agent/base/scheduler.ts";
+import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
 import { TimerWheel } from "#agent/base/timer-wheel.ts";
 import { type Arena, errnoReader, mapArena } from "#agent/os/sys/ffi.ts";
 import {
@@ -29,6 +31,7 @@ import { BATCH_BYTES, IoBatch, RECEIVES_MAX, type Receiver } from "./io-batch.ts
 import type { LoopDescriptors } from "./leaked-fds.ts";
 import { findRuntimeEpoll } from "./runtime-epoll.ts";
 import type { Scratch } from "./shared-socket.ts";
+import { SocketGroups } from "./socket-groups.ts";
 import { threadScheduling } from "./thread-scheduling.ts";
 import { WakeupCoalescer } from "./wakeup-coalescing.ts";
 import { WakeupTimer } from "./wakeup-timer.ts";
@@ -93,6 +96,8 @@ const UPKEEP_SLACK_MS = 30;
 const IDLE_AFTER_MS = 2_000;
 /** A shorter timer may be due before the runtime sleeps. */
 const RUNTIME_SLEEP_MS = 3;
+/** The sleep between two polls while the scheduler idles. The timeout of epoll_wait is too coarse. */
+const IDLING_SLEEP_MICROS = 100;
 
 /** `onReady` receives epoll's event bits. Edge-triggered unless watched with "level". */
 export interface Watcher {
@@ -129,9 +134,13 @@ export class Loop implements Clock {
   readonly arena: Arena = mapArena(ARENA_BYTES);
   readonly scratch: Scratch = { arena: this.arena, at: ARGUMENTS_AT };
   readonly wheel: TimerWheel;
+  readonly scheduler: Scheduler;
+  readonly groups: SocketGroups;
   /** Undefined without io_uring: every system call is then made separately. */
   readonly batch: IoBatch | undefined;
   readonly #receivers: Receiver[] = [];
+  /** As many as fit into half a time slice. */
+  #receiversMax = RECEIVES_MAX;
   readonly #senders: { run(): void }[] = [];
   readonly #epoll: number;
   readonly #timer: WakeupTimer | undefined;
@@ -152,6 +161,9 @@ export class Loop implements Clock {
   readonly #beforeClosing: (() => void)[] = [];
   #again: Watcher[] = [];
   #spare: Watcher[] = [];
+  /** The group of each watcher in `#again`. */
+  #againGroups: SchedulingGroup[] = [];
+  #spareGroups: SchedulingGroup[] = [];
   /**
    * The runtime's clock starts at zero in each thread, but slots hold times that all threads
    * compare.
@@ -165,7 +177,8 @@ export class Loop implements Clock {
   #sleepsInRuntime = false;
   #isStopped = false;
   #quietSince = 0;
-  readonly #coalescer = new WakeupCoalescer(threadScheduling(this.libc, this.at(ZEROS_AT)));
+  readonly #thread = threadScheduling(this.libc, this.at(ZEROS_AT));
+  readonly #coalescer = new WakeupCoalescer(this.#thread);
   /** Number of events since the start. */
   events = 0;
   /**
@@ -211,6 +224,16 @@ export class Loop implements Clock {
     this.libc.prctl(PR_SET_TIMERSLACK, 1, 0, 0, 0); // otherwise a poll delay would last up to 50 us longer
     if (usesUring) this.batch = IoBatch.open(this.arena, BATCH_AT, this.libc, this.errno);
     this.wheel = new TimerWheel(() => this.#now);
+    this.scheduler = new Scheduler({
+      nowMs: () => this.preciseMs(),
+      coreWaitMs: () => this.#thread.waits()?.ms ?? 0,
+      onWaiting() {}, // the loop does not sleep while tasks wait
+      onBug: (error) => this.onBug(error),
+    });
+    this.groups = new SocketGroups(this.scheduler, {
+      dispatch: (fd, events, mayBatch) => this.#dispatch(fd, events, mayBatch),
+      flush: () => this.#receive(),
+    });
     const timer = new WakeupTimer(this.libc, this.scratch);
     if (timer.fd >= 0 && this.watch(timer.fd, timer)) this.#timer = timer;
   }
@@ -274,6 +297,7 @@ export class Loop implements Clock {
   /** Stops events of an fd that stays open. */
   unwatch(fd: number): void {
     this.#watchers[fd] = undefined;
+    this.groups.forget(fd);
     this.#control(EPOLL_CTL_DEL, fd, 0);
   }
   /** Also false for an fd number that now belongs to another thread. */
@@ -283,6 +307,7 @@ export class Loop implements Clock {
   /** Closes an fd at the end of this iteration. */
   closeLater(fd: number): void {
     this.#watchers[fd] = undefined;
+    this.groups.forget(fd);
     this.#closing.push(fd);
   }
   /**
@@ -293,18 +318,21 @@ export class Loop implements Clock {
     this.#beforeClosing.push(run);
   }
   /** Calls `onReady(0)` again before the loop sleeps: for work that was capped or must not run inside the current call. */
-  again(watcher: Watcher): void {
+  again(watcher: Watcher, group = this.scheduler.current.shared): void {
     this.#again.push(watcher);
+    this.#againGroups.push(group);
   }
   /** Calls `run()` once, before the loop sleeps or closes anything. */
   sendSoon(sender: { run(): void }): void {
     this.#senders.push(sender);
   }
   #send(): void {
-    this.batch?.run();
     const senders = this.#senders;
+    if (this.batch?.hasSends !== true && senders.length === 0) return;
+    this.batch?.run();
     for (let i = 0; i < senders.length; i++) this.#runSender(senders[i]);
     clearArray(senders);
+    this.scheduler.claim(this.groups.lastWriter);
   }
   /** Catches exceptions, so that one failing sender does not block the others. */
   #runSender(sender: { run(): void } | undefined): void {
@@ -383,27 +411,36 @@ export class Loop implements Clock {
     const returnByMs = this.#now + tickMs;
     for (;;) {
       const capMs = Math.max(0, returnByMs - this.#now);
-      const sleepMs =
-        this.#again.length > 0 || this.#runtimeIterationsOwed > 0 ? 0 : this.wheel.sleepMs(capMs);
+      const sleepMs = this.#hasWork ? 0 : this.wheel.sleepMs(capMs);
       const isRuntimeReady = this.#poll(sleepMs, sleepMs === capMs ? slackMs : 0);
       this.#runAgain();
+      this.scheduler.run();
       this.wheel.runDue(TASKS_PER_ITERATION_MAX);
       this.#send();
       this.onIterationEnd();
       this.#closeAll();
       this.#runUpkeepIfDue();
-      if (
-        isRuntimeReady ||
-        (this.#now >= returnByMs - slackMs && this.#runtimeIterationsOwed === 0)
-      )
+      const isTickDue = this.#now >= returnByMs - slackMs && this.#runtimeIterationsOwed === 0;
+      // A neighbour's TLS data that arrived during this slice must not wait for the next one.
+      if (isRuntimeReady || isTickDue || this.#hasContendedTasks)
         this.#runtimeIterationsOwed = RUNTIME_ITERATIONS;
       if (this.#runtimeIterationsOwed > 0) break;
     }
     this.#runtimeIterationsOwed--;
+    this.scheduler.charge();
+    this.scheduler.startSlice(); // for the runtime's callbacks
     if (this.#sleepsInRuntime) setTimeout(this.#iterate, RUNTIME_SLEEP_MS);
     else setImmediate(this.#iterate);
     this.#sleepsInRuntime = false;
   };
+
+  get #hasContendedTasks(): boolean {
+    return this.scheduler.isContended && this.scheduler.waiting > 0 && !this.scheduler.isIdling;
+  }
+
+  get #hasWork(): boolean {
+    return this.#again.length > 0 || this.scheduler.waiting > 0 || this.#runtimeIterationsOwed > 0;
+  }
 
   /** Runs upkeep that is due soon while the thread is awake, to save a wake-up. */
   #runUpkeepIfDue(): void {
@@ -432,25 +469,35 @@ export class Loop implements Clock {
 
   #poll(timeoutMs: number, slackMs: number): boolean {
     this.#send(); // flush the writes queued from the runtime's callbacks
-    if (this.pollDelayMicros > 0 && timeoutMs > 0) this.libc.usleep(this.pollDelayMicros);
+    const { scheduler } = this;
+    scheduler.charge();
+    this.#delayPoll(timeoutMs);
     const count = this.#sleep(timeoutMs, slackMs);
+    scheduler.startSlice(this.#now);
     const words = this.arena.words;
     let isRuntimeReady = false;
     for (let i = 0; i < count; i++) {
       const word = (EVENTS_AT >> 2) + i * EVENT_WORDS;
       const fd = words[word + DATA_WORD] as number;
       if (fd === this.#runtimeEpoll) isRuntimeReady = true;
-      else if (words[word + DATA_WORD + 1] === this.#generations[fd])
-        this.#dispatch(this.#watchers[fd], words[word] as number, count);
+      else if (words[word + DATA_WORD + 1] !== this.#generations[fd]) continue;
+      else if (scheduler.mayRun) this.#dispatch(fd, words[word] as number, count > 1);
+      else if (this.watches(fd)) this.groups.defer(fd, words[word] as number);
     }
     this.#receive();
     if (count > 0) {
       this.events += count;
-      this.#coalescer.noteWake(this.#now, count, this.messages);
+      if (scheduler.isContended) this.#coalescer.stop();
+      else this.#coalescer.noteWake(this.#now, count, this.messages);
       this.messages = 0;
     }
     this.#noteQuiet(count > 0);
     return isRuntimeReady;
+  }
+
+  #delayPoll(timeoutMs: number): void {
+    if (this.scheduler.isIdling && this.#again.length === 0) this.libc.usleep(IDLING_SLEEP_MICROS);
+    else if (this.pollDelayMicros > 0 && timeoutMs > 0) this.libc.usleep(this.pollDelayMicros);
   }
 
   /**
@@ -478,17 +525,26 @@ export class Loop implements Clock {
     }
   }
 
-  /** `count` is the number of events in this iteration. A batch of one costs more than recv(). */
-  #dispatch(watcher: Watcher | undefined, events: number, count: number): void {
-    const receiver = count > 1 ? this.batch && watcher?.receiverFor?.(events) : undefined;
-    if (receiver === undefined) this.#wake(watcher, events);
-    else if (this.#receivers.push(receiver) === RECEIVES_MAX) this.#receive();
+  /** A batch of one costs more than recv(). */
+  #dispatch(fd: number, events: number, mayBatch: boolean): void {
+    const watcher = this.#watchers[fd];
+    const receiver = mayBatch ? this.batch && watcher?.receiverFor?.(events) : undefined;
+    if (receiver === undefined) {
+      this.scheduler.enter(this.groups.of(fd));
+      this.#wake(watcher, events);
+    } else if (this.#receivers.push(receiver) >= this.#receiversMax) this.#receive();
   }
 
   #receive(): void {
     const receivers = this.#receivers;
     if (receivers.length === 0) return;
+    const { scheduler } = this;
+    const startMs = this.preciseMs();
+    scheduler.enter(this.groups.of((receivers[0] as Receiver).fd));
     this.batch?.receive(receivers, this.onBug);
+    if (scheduler.isContended) this.batch?.run(); // sending is most of the time
+    const fitting = Math.ceil(scheduler.unitsPerSlice(receivers.length, startMs) / 2);
+    this.#receiversMax = Math.min(RECEIVES_MAX, fitting);
     clearArray(receivers);
     this.onProgress();
   }
@@ -505,13 +561,26 @@ export class Loop implements Clock {
 
   #runAgain(): void {
     if (this.#again.length === 0) return;
-    const now = this.#again;
+    const { scheduler } = this;
+    const watchers = this.#again;
+    const groups = this.#againGroups;
     this.#again = this.#spare;
-    const count = Math.min(now.length, TASKS_PER_ITERATION_MAX);
-    for (let i = count; i < now.length; i++) this.#again.push(now[i] as Watcher);
-    for (let i = 0; i < count; i++) this.#wake(now[i], 0);
-    clearArray(now);
-    this.#spare = now;
+    this.#againGroups = this.#spareGroups;
+    for (let i = 0; i < watchers.length; i++) {
+      const group = groups[i] as SchedulingGroup;
+      if (i < TASKS_PER_ITERATION_MAX && scheduler.mayRun) {
+        scheduler.enter(group);
+        this.#wake(watchers[i], 0);
+      } else this.#enqueue(group, watchers[i]);
+    }
+    clearArray(watchers);
+    clearArray(groups);
+    this.#spare = watchers;
+    this.#spareGroups = groups;
+  }
+
+  #enqueue(group: SchedulingGroup, watcher: Watcher | undefined): void {
+    this.scheduler.enqueue(group, () => this.#wake(watcher, 0));
   }
 
   #noteQuiet(hadEvents: boolean): void {

@@ -86,6 +86,13 @@ export class WakeupCoalescer {
     if (nowMs - this.#windowFrom >= WINDOW_MS) this.#endWindow(nowMs);
   }
 
+  /** Call it instead of noteWake() while a workload's latency must not pay for its neighbour's throughput. */
+  stop(): void {
+    this.#pollDelay.micros = 0;
+    if (this.#waits !== undefined) this.#scheduling.setBatch(false);
+    this.#waits = undefined;
+  }
+
   #endWindow(nowMs: number): void {
     const ms = nowMs - this.#windowFrom;
     const perSecond = (this.#wakes * 1_000) / ms;

@@ -15,15 +15,7 @@ export const RUNTIME_ITERATIONS = isBun ? 1 : 3;
 export const PROMISE_POLL_MS = isBun ? Number.POSITIVE_INFINITY : 1;
 
 /**
- * Handshake steps per iteration of the runtime's loop. Bun runs five
- * (`MAX_LOW_PRIO_SOCKETS_PER_LOOP_ITERATION`); the fifth is left for a client that responds out of
- * order. Under Deno, clients are queued once they have sent data
- * (agent/os/tls/tls-over-streams.ts).
+ * Where a data thread checks a token's signature. Deno needs 15 times as long for RSA and
+ * ECDSA, so it always uses its thread pool.
  */
-export const HANDSHAKE_STEPS = isBun ? 4 : Number.POSITIVE_INFINITY;
-
-/**
- * Token signatures that a data thread checks itself in one iteration of its loop, which takes up to
- * 2.5 ms. Deno needs 15 times as long for RSA and ECDSA, so it always uses its thread pool.
- */
-export const SYNC_SIGNATURE_CHECKS = isBun ? 32 : 0;
+export const SIGNATURE_CHECKS: "sync" | "pool" = isBun ? "sync" : "pool";

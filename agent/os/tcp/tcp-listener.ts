@@ -3,6 +3,7 @@
 import type { Timer } from "#agent/base/clock.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import { IGNORE, type OriginalDestination } from "#agent/base/net/net.ts";
+import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
 import type { Loop, Watcher } from "#agent/os/loop/loop.ts";
 import {
@@ -40,6 +41,7 @@ export class TcpListener implements Watcher {
 
   readonly #port: number | undefined;
   readonly #isLocal: boolean;
+  #group: SchedulingGroup | undefined;
 
   /**
    * `port` is the listener's own port. Pass it if connections to other ports may arrive
@@ -57,7 +59,19 @@ export class TcpListener implements Watcher {
     loop.watch(fd, this, "level");
   }
 
+  /** Makes `group` pay for accepting. */
+  setGroup(group: SchedulingGroup): void {
+    this.#group = group;
+    this.#loop.groups.assign(this.fd, group);
+  }
+
   onReady(): void {
+    this.#accept(true);
+  }
+
+  #accept(mayYield: boolean): void {
+    const { scheduler } = this.#loop;
+    const group = scheduler.current;
     for (let accepts = 0; accepts < ACCEPTS_MAX; accepts++) {
       const fd = accept(this.#loop, this.fd);
       if (fd < 0) {
@@ -69,6 +83,8 @@ export class TcpListener implements Watcher {
         address: acceptedAddress(this.#loop),
         port: acceptedPort(this.#loop),
       });
+      scheduler.enter(group); // the acceptor enters the connection's group
+      if (mayYield && scheduler.isSliceUsed) return;
     }
   }
 
@@ -97,9 +113,10 @@ export class TcpListener implements Watcher {
 
   #pause(): void {
     this.#unwatch();
-    this.#pauseTimer = this.#loop.wheel.after(ERROR_PAUSE_MS, () =>
-      this.#loop.watch(this.fd, this, "level"),
-    );
+    this.#pauseTimer = this.#loop.wheel.after(ERROR_PAUSE_MS, () => {
+      this.#loop.watch(this.fd, this, "level");
+      if (this.#group !== undefined) this.setGroup(this.#group);
+    });
   }
 
   #unwatch(): void {
@@ -121,14 +138,14 @@ export class TcpListener implements Watcher {
    * process has a copy of the socket.
    */
   close(): void {
-    this.onReady();
+    this.#accept(false);
     this.#unwatch();
     this.#loop.closeLater(this.fd);
   }
 
   /** Like close(), but also shuts the socket down for every process that has a copy. */
   retire(): void {
-    this.onReady();
+    this.#accept(false);
     this.#unwatch();
     endListener(this.#loop.libc, this.fd);
   }

@@ -13,10 +13,11 @@
 
 import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { CloseReason, StreamHandler } from "#agent/base/net/net.ts";
-import { EDIT_HEADROOM } from "#agent/base/net/net.ts";
+import { EDIT_HEADROOM, READ_BYTES_MIN } from "#agent/base/net/net.ts";
 import type { MovableStream, MovedEnd, MovedSocket } from "#agent/base/net/relay-state.ts";
 import type { BytesAtReset, SocketControl } from "#agent/base/net/stream-capabilities.ts";
 import { BUFFER_BYTES_MIN } from "#agent/base/net/window-budget.ts";
+import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
 import {
   BATCHED_BYTES_MAX,
   type Receiver,
@@ -109,6 +110,8 @@ interface RareState {
   isEnding: boolean;
   /** TCP_NOTSENT_LOWAT, or 0. */
   unsentBytesMax: number;
+  /** The bytes that the handler can process in one time slice. */
+  readBytesMax: number;
   /** The peer has sent urgent data, so a short read no longer shows an empty queue. */
   hasReceivedUrgent: boolean;
   /** The number of bytes to write before an urgent one. */
@@ -168,6 +171,11 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
     this.peerPort = peer.port;
     this.#state = isConnecting ? "connecting" : "open";
     loop.watch(fd, this);
+    loop.groups.follow(fd);
+  }
+
+  setGroup(group: SchedulingGroup): void {
+    if (!this.#isOver) this.#loop.groups.assign(this.fd, group);
   }
 
   get localEnd(): string | undefined {
@@ -229,6 +237,7 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
 
   receiverFor(events: number): Receiver | undefined {
     if (this.#state !== "open" || this.#reading !== "shared" || this.#isReadable) return undefined;
+    if (this.#readBytesMax < SLOT_BYTES) return undefined;
     const isPlain =
       events === EPOLLIN || (events === (EPOLLIN | EPOLLOUT) && this.#writing !== "blocked");
     return isPlain ? this : undefined;
@@ -236,6 +245,7 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
 
   onReceived(at: number, result: number): void {
     if (this.#isOver) return;
+    this.#loop.scheduler.enter(this.#loop.groups.of(this.fd));
     if (result === NOT_RUN || (result === 0 && this.#reading === "paused")) {
       this.#isReadable = true;
       this.#queue();
@@ -283,6 +293,7 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
       if (this.#reading === "paused" || this.#isOver) return;
       const isOrdinary = this.#isNextOrdinary(isAnnounced && reads === 0);
       if (!(isOrdinary ? this.#readOnce() : this.#pollAndRead())) return;
+      if (this.#loop.scheduler.isSliceUsed) break;
     }
     this.#queue();
   }
@@ -315,7 +326,7 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
   /** Returns whether there may be more to read. */
   #readOnce(): boolean {
     const { libc, arena, budget } = this.#loop;
-    const bytesMax = Math.min(READ_BYTES, budget.bufferBytesMax);
+    const bytesMax = Math.min(this.#readBytesMax, budget.bufferBytesMax);
     const count = libc.recv(this.fd, arena.base + RECEIVE_AT, bytesMax, 0);
     if (count <= 0) {
       this.#onEmptyRead(count === 0 ? 0 : this.#loop.errno());
@@ -332,10 +343,22 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
   }
 
   #deliver(at: number, count: number): void {
-    const { bytes } = this.#loop.arena;
+    const { arena, scheduler } = this.#loop;
+    const isTimed = scheduler.isContended && count >= READ_BYTES_MIN;
+    const startMs = isTimed ? this.#loop.preciseMs() : 0;
     this.#rare?.liveness?.onRead();
-    this.handler.onData(this, bytes, at, at + count);
-    if (isPoisoned) bytes.fill(POISON, at, at + count + EDIT_HEADROOM);
+    this.handler.onData(this, arena.bytes, at, at + count);
+    if (isPoisoned) arena.bytes.fill(POISON, at, at + count + EDIT_HEADROOM);
+    if (isTimed) this.#fitReads(count, scheduler.unitsPerSlice(count, startMs));
+  }
+
+  get #readBytesMax(): number {
+    return this.#loop.scheduler.isContended ? (this.#rare?.readBytesMax ?? READ_BYTES) : READ_BYTES;
+  }
+
+  #fitReads(count: number, bytesPerSlice: number): void {
+    if (this.#isOver || (this.#rare === undefined && bytesPerSlice >= count)) return;
+    this.#rareState.readBytesMax = Math.max(READ_BYTES_MIN, Math.min(READ_BYTES, bytesPerSlice));
   }
 
   #bufferUndelivered(at: number, count: number): void {
@@ -374,7 +397,7 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
   #queue(): void {
     if (this.#isQueued || this.#isOver) return;
     this.#isQueued = true;
-    this.#loop.again(this);
+    this.#loop.again(this, this.#loop.groups.of(this.fd));
   }
 
   pause(): void {
@@ -420,7 +443,8 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
       this.#writing = "blocked";
       return 0;
     }
-    const { batch } = this.#loop;
+    const { batch, groups } = this.#loop;
+    groups.follow(this.fd);
     const isQueued = this.#writing === "queued";
     // The rest of a batched write would wait outside the budget.
     const isTransfer = end - start >= BUFFER_BYTES_MIN / 2 && this.#limitUnsent(end - start);
@@ -530,6 +554,7 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
       sendError: 0,
       isEnding: false,
       unsentBytesMax: 0,
+      readBytesMax: READ_BYTES,
       hasReceivedUrgent: false,
       bytesBeforeUrgent: undefined,
       closeMode: "plain",

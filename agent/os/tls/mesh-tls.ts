@@ -28,9 +28,9 @@ import { BlackHoles } from "#agent/os/tcp/path-mtu.ts";
 import { connectFrom } from "#agent/os/tcp/privileged-port.ts";
 import { OwnSources } from "#agent/os/tcp/source-address.ts";
 import type { TcpStream } from "#agent/os/tcp/tcp.ts";
-import { type HandshakeQueue, handshakeQueueOf } from "./accept-queue.ts";
 import { ChainExpiries } from "./chain-expiry.ts";
 import { DialQueue } from "./dial-queue.ts";
+import { requestHandshake, unverifiedGroup } from "./handshakes.ts";
 import { chainRefusal, claimedIdentity, peerIdentity } from "./mesh-certificate.ts";
 import { allowsResumption, SESSIONS_MAX } from "./session-cache.ts";
 import { acceptTls, tlsRuntime } from "./tls-runtime.ts";
@@ -135,7 +135,6 @@ export class MeshTls {
   #trustedNamespaces: readonly string[] = [];
   readonly #sessions: BoundedMap<string, Uint8Array>;
   #allowsResumption = false;
-  readonly #handshakeQueue: HandshakeQueue;
   readonly #dialQueue: DialQueue;
   readonly #sources: OwnSources;
   readonly #expiries: ChainExpiries;
@@ -155,7 +154,6 @@ export class MeshTls {
     this.#sessions = new BoundedMap(sessionsMax);
     this.#loop = loop;
     this.#runtime = tlsRuntime(loop);
-    this.#handshakeQueue = handshakeQueueOf(loop);
     this.blackHoles = new BlackHoles(loop);
     this.#dialQueue = new DialQueue(loop);
     this.#expiries = new ChainExpiries(loop);
@@ -276,9 +274,8 @@ export class MeshTls {
       this.#unverified.delete(caller, unverified);
       unverified.onOver?.();
     });
-    return this.#handshakeQueue.request({
-      caller,
-      handshakeSteps: 2, // the ClientHello, then the client's certificate
+    return requestHandshake(this.#loop, {
+      group: unverifiedGroup(this.#loop, caller),
       beginHandshake,
       refuseHandshake: unverified.onOverload,
     });
@@ -448,20 +445,13 @@ export class MeshTls {
     stream.dialling = { target, key, session: this.#sessions.get(key), issued: undefined };
     stream.sessionKey = key;
     const begin = (): boolean => this.#connect(stream, target, context);
+    const group = this.#loop.scheduler.current;
     // Behind a gateway the queue is per target host, because that host may be the slow one.
     this.#dialQueue.request(target.crossNetwork?.host ?? target.address, target.as, (onDone) => {
       if (stream.isGone) return false;
       stream.whenHandshakeOver(onDone);
-      // One step: the socket becomes readable once, for the server's response. The caller has its
-      // own timeout.
-      if (
-        this.#handshakeQueue.request({
-          caller: target.as,
-          handshakeSteps: 1,
-          beginHandshake: begin,
-        })
-      )
-        begin();
+      // The caller has its own timeout.
+      if (requestHandshake(this.#loop, { group, beginHandshake: begin })) begin();
       return true;
     });
     return stream;

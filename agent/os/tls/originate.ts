@@ -20,8 +20,8 @@ import { MSG_NOSIGNAL } from "#agent/os/sys/libc.ts";
 import { isReservedFd } from "#agent/os/sys/reserved-fds.ts";
 import type { OwnSources } from "#agent/os/tcp/source-address.ts";
 import { TcpStream } from "#agent/os/tcp/tcp.ts";
-import { type HandshakeQueue, handshakeQueueOf } from "./accept-queue.ts";
 import { ChainExpiries } from "./chain-expiry.ts";
+import { requestHandshake } from "./handshakes.ts";
 import { chainRefusal, namesIn } from "./mesh-certificate.ts";
 import { TlsFiles } from "./tls-files.ts";
 import { tlsRuntime } from "./tls-runtime.ts";
@@ -38,7 +38,6 @@ export class TlsOriginator {
   readonly #expiries: ChainExpiries;
   readonly #runtime: TlsRuntime;
   readonly #files: TlsFiles;
-  readonly #handshakeQueue: HandshakeQueue;
   readonly #sources: OwnSources;
   readonly #view: Buffer;
   readonly #targets = new WeakMap<TlsStream, TlsOriginationTarget & { readonly trust: Trust }>();
@@ -49,7 +48,6 @@ export class TlsOriginator {
     this.#expiries = new ChainExpiries(loop);
     this.#runtime = tlsRuntime(loop);
     this.#files = new TlsFiles(loop, log, credentialDirs);
-    this.#handshakeQueue = handshakeQueueOf(loop);
     this.#trustWatcher = new TrustWatcher(loop.wheel, log);
     this.#sources = sources;
     this.#view = Buffer.from(loop.arena.buffer);
@@ -77,7 +75,7 @@ export class TlsOriginator {
     );
   }
 
-  /** Calls `connect` when the files and the handshake queue allow it, unless the stream is closed by then. */
+  /** Calls `connect` when the files and the scheduler allow it, unless the stream is closed by then. */
   #begin(
     stream: TlsStream,
     target: TlsOriginationTarget,
@@ -86,6 +84,7 @@ export class TlsOriginator {
     stream.peerAddress = target.address;
     stream.peerPort = target.port;
     const fail = (): void => this.#loop.again({ onReady: () => stream.failDial("unusable_file") });
+    const group = this.#loop.scheduler.current;
     const withFiles = (): void => {
       const context = this.#files.contextOf(target.tls);
       if (context === undefined) {
@@ -98,8 +97,7 @@ export class TlsOriginator {
         connect(context.secureContext);
         return true;
       };
-      const waiter = { caller: target.source ?? "", handshakeSteps: 1, beginHandshake: begin };
-      if (this.#handshakeQueue.request(waiter)) begin();
+      if (requestHandshake(this.#loop, { group, beginHandshake: begin })) begin();
     };
     if (!this.#files.whenClientReady(target.tls, withFiles)) fail();
     return stream;

@@ -12,13 +12,14 @@ import type {
   TlsOffer,
   TlsSettings,
 } from "#agent/base/net/tls-settings.ts";
+import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { setOption, setResetOnClose } from "#agent/os/loop/socket.ts";
 import { SOL_TCP, TCP_QUICKACK } from "#agent/os/sys/libc.ts";
 import type { TcpStream } from "#agent/os/tcp/tcp.ts";
-import { handshakeQueueOf } from "./accept-queue.ts";
 import { ChainExpiries } from "./chain-expiry.ts";
 import { describeCertificate } from "./client-certificate.ts";
+import { requestHandshake } from "./handshakes.ts";
 import { chainRefusal, namesIn } from "./mesh-certificate.ts";
 import { TicketContexts } from "./ticket-contexts.ts";
 import { type TlsContext, TlsFiles } from "./tls-files.ts";
@@ -103,6 +104,7 @@ export class GatewayTls {
       this.#unverified.delete(caller, stream);
       this.#notifyRefused(stream, "tls_error"); // does nothing if the handshake has completed
     });
+    const group = this.#loop.scheduler.current;
     const fd = tcp.handOff();
     const refuse = (): void => {
       setResetOnClose(this.#loop, fd);
@@ -112,14 +114,14 @@ export class GatewayTls {
     const withFiles = (): void => {
       const context = this.#files.serverContextOf(settings, client.serverName);
       if (context === undefined || stream.isGone) refuse();
-      else this.#handshake(stream, { fd, hello, caller }, { settings, client, context });
+      else this.#handshake(stream, { fd, hello, group }, { settings, client, context });
     };
     if (!this.#files.whenServerReady([settings], withFiles)) refuse();
   }
 
   #handshake(
     stream: TlsStream,
-    { fd, hello, caller }: { fd: number; hello: Uint8Array; caller: string },
+    { fd, hello, group }: { fd: number; hello: Uint8Array; group: SchedulingGroup },
     waiting: Required<Waiting>,
   ): void {
     const { settings, client, context } = waiting;
@@ -145,12 +147,7 @@ export class GatewayTls {
       this.#loop.yieldSoon();
       return true;
     };
-    const waiter = {
-      caller,
-      handshakeSteps: 2, // the ClientHello, then the client's Finished
-      beginHandshake: begin,
-    };
-    if (handshakeQueueOf(this.#loop).request(waiter)) begin();
+    if (requestHandshake(this.#loop, { group, beginHandshake: begin })) begin();
   }
 
   /**

@@ -14,7 +14,7 @@ import type { Loop } from "#agent/os/loop/loop.ts";
 import { connectTcp } from "#agent/os/loop/socket.ts";
 import { TcpStream } from "#agent/os/tcp/tcp.ts";
 import { TcpListener } from "#agent/os/tcp/tcp-listener.ts";
-import { HandshakeQueue } from "./accept-queue.ts";
+import { requestHandshake, unverifiedGroup } from "./handshakes.ts";
 import { StreamDuplex } from "./stream-duplex.ts";
 import type { PeerCertificate, RawSocket, TlsStream } from "./tls-stream.ts";
 import { certificateOf, type TlsError, verdictOf } from "./tls-verdict.ts";
@@ -30,8 +30,6 @@ import type {
 
 /** Idle servers kept for reuse. Each has its own context, which takes a millisecond to create. */
 const IDLE_SERVERS_MAX = 16;
-/** Handshakes per loop iteration, across all clients. */
-const HANDSHAKES_PER_ITERATION = 2;
 /** Deno retains a failed handshake, about 50 KB, until its timeout. The default is 2 minutes. */
 const HANDSHAKE_MAX_MS = 5_000;
 /** Limit for one write, and for encrypted but unsent bytes. Beyond it write() accepts nothing. */
@@ -44,11 +42,9 @@ const RESET: TlsError = Object.assign(new Error("reset before TLS began"), { cod
 
 export class TlsOverStreams implements TlsRuntime {
   readonly #loop: Loop;
-  readonly #handshakeQueue: HandshakeQueue;
 
   constructor(loop: Loop) {
     this.#loop = loop;
-    this.#handshakeQueue = new HandshakeQueue(loop, HANDSHAKES_PER_ITERATION);
   }
 
   listen({ fd, tls: settings, socket: handlers }: ListenOptions): RawListener {
@@ -65,15 +61,20 @@ export class TlsOverStreams implements TlsRuntime {
           });
           return true;
         };
-        const caller = networkOf(stream.peerAddress);
+        const group = unverifiedGroup(this.#loop, networkOf(stream.peerAddress));
+        // The client pays for its accept and its reads, so other clients do not wait behind a flood.
+        this.#loop.scheduler.claim(group);
+        this.#loop.scheduler.enter(group);
+        this.#loop.groups.follow(stream.fd);
         // Wait for the first byte, so that silent or resetting clients cost no context. 500 of them
         // a second used to delay all other clients.
         socket.transport.onFirst = () => {
-          if (this.#handshakeQueue.request({ caller, handshakeSteps: 1, beginHandshake }))
-            beginHandshake();
+          if (requestHandshake(this.#loop, { group, beginHandshake })) beginHandshake();
         };
       },
     });
+    // The root group pays for the runtime's work on a flood, which must not delay accepting.
+    listener.setGroup(unverifiedGroup(this.#loop, ""));
     return { port: 0, stop: () => listener.handOver() };
   }
 

@@ -52,3 +52,37 @@ test("a paused TLS stream counts its chunks as backlog, and delivers them in par
   stream.reset();
   expect(budget.used).toBe(othersBytes);
 });
+
+/** Its data arrives after the slice has ended. */
+function waitingStream(events: string[]): TlsStream {
+  const stream = new TlsStream(loop, Buffer.from(loop.arena.buffer), {
+    ...IGNORE,
+    onData: (_, bytes, start, end) =>
+      events.push(Buffer.from(bytes.subarray(start, end)).toString()),
+    onEnd: () => events.push("end"),
+    onClose: (_, reason) => events.push(reason.is),
+  });
+  stream.setOpen();
+  loop.scheduler.endSlice();
+  for (const text of ["a", "b"]) stream.received(new TextEncoder().encode(text));
+  expect(events).toEqual([]);
+  return stream;
+}
+
+test("data that waits for a slice precedes the end of its stream, and a reset", async () => {
+  const [ended, reset]: [string[], string[]] = [[], []];
+  waitingStream(ended).ended();
+  waitingStream(reset).closed({ code: "ECONNRESET" });
+  while (ended.length < 3) await new Promise((resolve) => setImmediate(resolve));
+  expect([ended.slice(0, 3), reset]).toEqual([
+    ["a", "b", "end"],
+    ["a", "b", "failed"],
+  ]);
+});
+
+test("a revoked peer's data that waits for a slice is not delivered", async () => {
+  const events: string[] = [];
+  waitingStream(events).fail("EKEYREVOKED");
+  await new Promise<void>((resolve) => loop.again({ onReady: () => resolve() }));
+  expect(events).toEqual(["failed"]);
+});

@@ -3,7 +3,8 @@
 // them.
 //
 // The runtime's loop calls the streams, thousands of them in one iteration. Each call therefore
-// reports progress to our loop, or the thread would count as stalled (ADR 102).
+// reports progress to our loop, or the thread would count as stalled (ADR 102). The runtime knows
+// nothing of time slices, so chunks wait here for the slice of their scheduling group.
 
 import type { X509Certificate } from "node:crypto";
 import type { Liveness } from "#agent/base/net/liveness.ts";
@@ -14,12 +15,13 @@ import type {
   Stream,
   StreamHandler,
 } from "#agent/base/net/net.ts";
-import { EDIT_HEADROOM, IGNORE } from "#agent/base/net/net.ts";
+import { EDIT_HEADROOM, IGNORE, READ_BYTES_MIN } from "#agent/base/net/net.ts";
 import type { PeerExpiry } from "#agent/base/net/peer-expiry.ts";
 import type { TlsControl } from "#agent/base/net/stream-capabilities.ts";
 import type { TlsDetails, TlsFacts, TlsParameters } from "#agent/base/net/tls-settings.ts";
 import { userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
 import { BUFFER_BYTES_MIN } from "#agent/base/net/window-budget.ts";
+import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
 import { type Loop, RECEIVE_AT, RECEIVE_BYTES } from "#agent/os/loop/loop.ts";
 import { unackedBytes } from "#agent/os/loop/shared-socket.ts";
 import { localEnd, localEndText, setLiveness, setOption } from "#agent/os/loop/socket.ts";
@@ -96,6 +98,9 @@ export interface Dialling {
   redial?: (() => void) | undefined;
 }
 
+/** The socket is paused while more than this waits for a slice. Each pause costs two system calls. */
+const WAITING_BYTES_MAX = 16_384;
+const PART_BYTES_MAX = 262_144;
 const NOTHING = (): void => {};
 const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
@@ -137,10 +142,20 @@ export class TlsStream implements Stream, TlsControl {
   #hasPeerEnded = false;
   #hasDeliveredEnd = false;
   /**
-   * Chunks received while paused. The runtime's pause() takes effect only after the current chunk.
-   * They count as backlog.
+   * Chunks that wait for a slice, or for the handler. The runtime's pause() takes effect only after
+   * the current chunk. They count as backlog.
    */
   #buffered: Uint8Array[] = [];
+  #bufferedBytes = 0;
+  /** The runtime's chunk, if the first of `#buffered` is its rest. */
+  #wholeChunk: Uint8Array | undefined;
+  #isDelivering = false;
+  #isSocketPaused = false;
+  #isCatchUpDue = false;
+  #group: SchedulingGroup;
+  #isAssigned = false;
+  /** The bytes that the handler can process in one time slice. */
+  #partBytesMax = BUFFER_BYTES_MIN;
   #handshakeLimit: { cancel(): void } | undefined;
   #whenHandshakeOver = NOTHING;
   #openStreams: Set<TlsStream> | undefined;
@@ -159,6 +174,12 @@ export class TlsStream implements Stream, TlsControl {
     this.#loop = loop;
     this.#view = view;
     this.handler = handler;
+    this.#group = loop.scheduler.current;
+  }
+
+  setGroup(group: SchedulingGroup): void {
+    this.#group = group;
+    this.#isAssigned = true;
   }
 
   get tls(): TlsFacts | undefined {
@@ -286,6 +307,7 @@ export class TlsStream implements Stream, TlsControl {
     this.#isClosed = true;
     this.#openStreams?.delete(this);
     this.#connecting?.reset();
+    this.#wholeChunk = undefined;
     while (this.#buffered.length > 0) releaseChunk(this.#takeBuffered());
   }
   /** `run` is called once: the handshake is done, or the connection is gone. */
@@ -320,57 +342,101 @@ export class TlsStream implements Stream, TlsControl {
   }
 
   received(chunk: Uint8Array): void {
+    const { scheduler } = this.#loop;
     this.#loop.onProgress();
     this.#liveness?.onRead();
+    scheduler.claim(this.#group); // the runtime has read and decrypted it
     if (this.#isClosed || !this.#isOpen) releaseChunk(chunk);
-    else if (this.#isPaused || this.#buffered.length > 0) this.#buffered.push(this.#counted(chunk));
-    else this.#deliver(chunk);
+    else if (this.#isPaused || this.#buffered.length > 0 || !scheduler.mayRun) {
+      this.#buffered.push(this.#counted(chunk));
+      this.#awaitSlice();
+    } else {
+      const previous = scheduler.enter(this.#group);
+      this.#deliver(chunk, true);
+      scheduler.enter(previous);
+      if (this.#buffered.length > 0) this.#awaitSlice();
+    }
   }
   #counted(chunk: Uint8Array): Uint8Array {
+    this.#bufferedBytes += chunk.length;
     this.#loop.budget.addBacklog(chunk.length);
     return chunk;
   }
   #takeBuffered(): Uint8Array {
     const chunk = this.#buffered.shift() as Uint8Array;
+    this.#bufferedBytes -= chunk.length;
     this.#loop.budget.addBacklog(-chunk.length);
     return chunk;
   }
+  #awaitSlice(): void {
+    if (this.#isPaused || this.#isClosed) return;
+    if (this.#bufferedBytes > WAITING_BYTES_MAX) this.#pauseSocket();
+    if (this.#isCatchUpDue) return;
+    this.#isCatchUpDue = true;
+    this.#loop.again({ onReady: () => this.#catchUp() }, this.#group);
+  }
   /**
    * Delivers a chunk from the runtime and then releases it, so there must be no other reference to
-   * it.
+   * it. Buffers the rest if the handler pauses, or if `mayYield` and the slice is used.
    */
-  #deliver(chunk: Uint8Array): void {
-    if (this.handler.copiesInput === true) this.handler.onData(this, chunk, 0, chunk.length);
-    else if (!this.#deliverFromArena(chunk)) return;
-    releaseChunk(chunk);
-  }
-  /** Returns false if the chunk stays in use, because the handler has paused. */
-  #deliverFromArena(chunk: Uint8Array): boolean {
-    const {
-      arena: { bytes },
-      budget,
-    } = this.#loop;
-    const isSmall = chunk.length <= BUFFER_BYTES_MIN;
-    const partBytes = isSmall ? chunk.length : Math.min(RECEIVE_BYTES, budget.bufferBytesMax);
-    for (let at = 0; at < chunk.length; at += partBytes) {
-      if (this.#isPaused) {
-        // A copy at every pause would cost quadratic time.
-        const copies = chunk.length - at <= 0.75 * chunk.buffer.byteLength;
-        const rest = chunk.subarray(at);
-        this.#buffered.unshift(this.#counted(copies ? new Uint8Array(rest) : rest));
-        return copies;
-      }
-      const part = chunk.length <= partBytes ? chunk : chunk.subarray(at, at + partBytes);
-      bytes.set(part, RECEIVE_AT);
-      this.handler.onData(this, bytes, RECEIVE_AT, RECEIVE_AT + part.length);
-      if (isPoisoned) bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + part.length + EDIT_HEADROOM);
-      if (this.#isClosed) break;
+  #deliver(chunk: Uint8Array, mayYield: boolean): void {
+    const whole = this.#wholeChunk ?? chunk;
+    this.#wholeChunk = undefined;
+    this.#isDelivering = true;
+    const count = this.#deliverParts(chunk, mayYield);
+    this.#isDelivering = false;
+    if (count < chunk.length && !this.#isClosed) {
+      const rest = chunk.subarray(count);
+      // A copy at every pause would cost quadratic time.
+      const copies = this.#isPaused && rest.length <= 0.75 * chunk.buffer.byteLength;
+      this.#buffered.unshift(this.#counted(copies ? new Uint8Array(rest) : rest));
+      if (!copies) this.#wholeChunk = whole;
     }
-    return true;
+    if (this.#wholeChunk === undefined) releaseChunk(whole);
+  }
+  /** Returns the number of delivered bytes. */
+  #deliverParts(chunk: Uint8Array, mayYield: boolean): number {
+    const loop = this.#loop;
+    const { scheduler } = loop;
+    let at = 0;
+    while (at < chunk.length && !this.#isClosed) {
+      if (at > 0 && (this.#isPaused || (mayYield && scheduler.isSliceUsed))) break;
+      const isTimed = scheduler.isContended && chunk.length - at >= READ_BYTES_MIN;
+      const startMs = isTimed ? loop.preciseMs() : 0;
+      const end = isTimed ? Math.min(chunk.length, at + this.#partBytesMax) : chunk.length;
+      const count = this.#deliverPart(chunk, at, end);
+      at += count;
+      if (!isTimed) continue;
+      loop.batch?.run(); // sending is most of the time
+      const bytesPerSlice = Math.min(scheduler.unitsPerSlice(count, startMs), PART_BYTES_MAX);
+      this.#partBytesMax = Math.max(READ_BYTES_MIN, bytesPerSlice);
+    }
+    return at;
+  }
+  /** Delivers chunk[start..end) or a prefix, and returns the count. */
+  #deliverPart(chunk: Uint8Array, start: number, end: number): number {
+    if (this.handler.copiesInput === true) {
+      this.handler.onData(this, chunk, start, end);
+      return end - start;
+    }
+    const { arena, budget } = this.#loop;
+    const isSmall = end - start <= BUFFER_BYTES_MIN;
+    const count = isSmall
+      ? end - start
+      : Math.min(end - start, RECEIVE_BYTES, budget.bufferBytesMax);
+    arena.bytes.set(
+      count === chunk.length ? chunk : chunk.subarray(start, start + count),
+      RECEIVE_AT,
+    );
+    this.handler.onData(this, arena.bytes, RECEIVE_AT, RECEIVE_AT + count);
+    if (isPoisoned) arena.bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + count + EDIT_HEADROOM);
+    return count;
   }
   writable(): void {
     this.#loop.onProgress();
-    if (this.isOpen) this.handler.onWritable(this);
+    this.#loop.scheduler.dispatch(this.#group, () => {
+      if (this.isOpen) this.handler.onWritable(this);
+    });
   }
   ended(): void {
     this.#loop.onProgress();
@@ -392,6 +458,20 @@ export class TlsStream implements Stream, TlsControl {
   }
   closed(error: { code?: string } | undefined): void {
     this.#loop.onProgress();
+    if (this.#mayDeliver && !this.#isDelivering) this.#deliverBeforeClose();
+    this.#reportClose(error);
+  }
+  /** A wait for a slice must not lose a response that precedes a reset. */
+  #deliverBeforeClose(): void {
+    const previous = this.#loop.scheduler.enter(this.#group);
+    while (this.#mayDeliver) this.#deliver(this.#takeBuffered(), false);
+    this.#deliverEnd();
+    this.#loop.scheduler.enter(previous);
+  }
+  get #mayDeliver(): boolean {
+    return this.#buffered.length > 0 && !this.#isPaused && !this.#isClosed;
+  }
+  #reportClose(error: { code?: string } | undefined): void {
     if (this.#isClosed) return;
     this.handshakeDone();
     this.#watch?.stop();
@@ -415,6 +495,8 @@ export class TlsStream implements Stream, TlsControl {
     const socket = this.#socket;
     if (!this.#isOpen || this.#isClosed || socket === undefined) return 0;
     const from = bytes === this.#loop.arena.bytes ? this.#view : bytes;
+    const { current, root } = this.#loop.scheduler;
+    if (!this.#isAssigned && current !== root) this.#group = current.shared;
     this.#watch?.onWrite();
     this.#liveness?.onWrite();
     return Math.max(0, socket.write(from, start, end - start));
@@ -429,25 +511,36 @@ export class TlsStream implements Stream, TlsControl {
   /** Resets the connection, and reports `code` to the handler. */
   fail(code: string): void {
     const socket = this.#socket;
-    this.closed({ code });
+    this.#reportClose({ code });
     socket?.terminate();
   }
   pause(): void {
-    if (this.#isPaused) return;
     this.#isPaused = true;
+    this.#pauseSocket();
+  }
+  #pauseSocket(): void {
+    if (this.#isSocketPaused) return;
+    this.#isSocketPaused = true;
     this.#socket?.pause();
   }
   resume(): void {
     if (!this.#isPaused) return;
     this.#isPaused = false;
-    this.#loop.again({ onReady: () => this.#catchUp() });
+    this.#awaitSlice();
   }
   #catchUp(): void {
-    while (this.#buffered.length > 0 && !this.#isPaused && !this.#isClosed)
-      this.#deliver(this.#takeBuffered());
-    if (this.#isPaused || this.#isClosed) return;
-    this.#socket?.resume();
-    this.#loop.yieldSoon();
+    this.#isCatchUpDue = false;
+    while (this.#mayDeliver) {
+      this.#deliver(this.#takeBuffered(), true);
+      if (this.#loop.scheduler.isSliceUsed) break;
+    }
+    if (this.#buffered.length > 0) this.#awaitSlice();
+    if (this.#buffered.length > 0 || this.#isPaused || this.#isClosed) return;
+    if (this.#isSocketPaused) {
+      this.#isSocketPaused = false;
+      this.#socket?.resume();
+      this.#loop.yieldSoon();
+    }
     this.#deliverEnd();
     if (this.#hasDeliveredEnd && this.#socket === undefined) this.closed(undefined);
   }

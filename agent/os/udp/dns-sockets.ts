@@ -37,6 +37,7 @@ export class ForwardSocket implements Watcher {
     this.#fd = fd;
     this.#events = events;
     loop.watch(fd, this);
+    loop.groups.follow(fd);
   }
 
   /** Returns undefined if there is no free file descriptor or no route. */

@@ -150,14 +150,19 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
         if (this.#loop.errno() === EAGAIN) return;
         continue;
       }
-      this.#loop.messages++;
-      this.end = RECEIVE_AT + count;
-      const controlBytes = this.#loop.arena.words[(MESSAGE_AT + 40) >> 2] as number;
-      this.#received.read(this.#loop, CONTROL_AT, controlBytes);
-      if (this.#received.originalAt !== 0) this.#acceptor.onDatagram(this);
-      if (isPoisoned) this.bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + count);
+      this.#deliver(count);
+      if (this.#loop.scheduler.isSliceUsed) break;
     }
-    this.#loop.again(this);
+    this.#loop.again(this, this.#loop.groups.of(this.fd));
+  }
+
+  #deliver(count: number): void {
+    this.#loop.messages++;
+    this.end = RECEIVE_AT + count;
+    const controlBytes = this.#loop.arena.words[(MESSAGE_AT + 40) >> 2] as number;
+    this.#received.read(this.#loop, CONTROL_AT, controlBytes);
+    if (this.#received.originalAt !== 0) this.#acceptor.onDatagram(this);
+    if (isPoisoned) this.bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + count);
   }
 
   get #isReading(): boolean {
@@ -170,7 +175,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   }
   resume(): void {
     this.#isPaused = false;
-    if (this.#state === "reading") this.#loop.again(this);
+    if (this.#state === "reading") this.#loop.again(this, this.#loop.groups.of(this.fd));
   }
 
   /** Any error but a conflict counts as success, because datagrams must flow without locks too. */

@@ -88,6 +88,7 @@ export class UdpListeners {
         const listener: UdpListener = new UdpListener(this.#loop, fd, address.includes(":"), {
           onDatagram: (one) => (this.#to.isReady() ? take(one) : this.#takeLater(listener, take)),
         });
+        this.#loop.groups.assign(fd, this.#loop.scheduler.groupNamed(workload));
         return listener;
       });
     });

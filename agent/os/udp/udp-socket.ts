@@ -152,6 +152,7 @@ export class UdpSocket implements RemoteSocket, Watcher, BatchedSocket {
     this.#events = events;
     this.localPort = localEnd(loop, fd).port;
     loop.watch(fd, this);
+    loop.groups.follow(fd);
   }
 
   /** Returns the errno name on failure. */
@@ -206,6 +207,7 @@ export class UdpSocket implements RemoteSocket, Watcher, BatchedSocket {
       this.#received.read(this.#loop, CONTROL_AT, arena.words[(MESSAGE_AT + 40) >> 2] as number);
       reads += this.#deliver(RECEIVE_AT + count, this.#received.segmentBytes || count);
       if (isPoisoned) arena.bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + count);
+      if (this.#loop.scheduler.isSliceUsed) break;
     }
     this.#loop.again(this);
   }
@@ -256,6 +258,7 @@ export class UdpSocket implements RemoteSocket, Watcher, BatchedSocket {
 
   send(bytes: Uint8Array, start: number, end: number, ipFields: IpFields = 0): boolean {
     if (this.#isClosed) return false;
+    this.#loop.groups.follow(this.#fd);
     if (ipFields !== this.#ipFields) {
       this.flush();
       changeIpFields(this.#loop, this.#fd, this.#isIpv6, this.#ipFields, ipFields);

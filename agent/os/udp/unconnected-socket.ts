@@ -45,6 +45,7 @@ class BoundSocket implements UnconnectedSocket, Watcher {
     this.#fd = fd;
     this.#onDatagram = onDatagram;
     loop.watch(fd, this);
+    loop.groups.follow(fd);
   }
 
   onReady(): void {
@@ -59,6 +60,7 @@ class BoundSocket implements UnconnectedSocket, Watcher {
       loop.messages++;
       const from = { address: readAddress(bytes, SOCKADDR_AT), port: readPort(bytes, SOCKADDR_AT) };
       this.#onDatagram(from, bytes, RECEIVE_AT, RECEIVE_AT + count);
+      if (loop.scheduler.isSliceUsed) break;
     }
     loop.again(this);
   }

@@ -5,11 +5,11 @@
 //                              running <--> suspended, until its next turn
 //   any --an exception, or stop()--> stopped
 import { limitExceeded, type PluginLimits } from "#agent/base/plugin-limits.ts";
+import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
 import type { PluginDeps } from "#agent/plugin/deps.ts";
 import { type Entry, entryTo, type GuestFunction, NO_RESULT } from "./adapters.ts";
 import type { Account } from "./budget.ts";
 import { CpuMeter } from "./cpu-meter.ts";
-import { type Runnable, type Scheduler, takeFirst } from "./scheduler.ts";
 import { Trap } from "./trap.ts";
 
 /** Yields each Executor.call(), and receives that call's result. */
@@ -22,10 +22,11 @@ export interface Task {
   readonly isStart?: boolean;
 }
 
-export interface ExecutorDeps extends Pick<PluginDeps, "clock" | "threadCpuMs"> {
+export interface ExecutorDeps
+  extends Pick<PluginDeps, "clock" | "threadCpuMs" | "scheduler" | "defer"> {
   readonly account: Account;
-  readonly scheduler: Scheduler;
-  readonly owner: Runnable["owner"];
+  /** The workload's. It pays for the turns. */
+  readonly group: SchedulingGroup;
   /** Called after the module's stack has unwound. Must call stop(). */
   thrown(error: unknown): void;
 }
@@ -35,9 +36,8 @@ const UNSCHEDULED_CPU_MS = 0.2;
 /** Well below the time after which a data thread counts as stalled. */
 const NESTED_CPU_MS_MAX = 500;
 
-export class Executor implements Runnable {
+export class Executor {
   readonly meter: CpuMeter;
-  readonly owner: Runnable["owner"];
   /** Makes the module's next fuel check call the host. */
   drainFuel: GuestFunction | undefined;
   /** The CPU time of the current or the last task. */
@@ -61,7 +61,6 @@ export class Executor implements Runnable {
   constructor(limits: PluginLimits, deps: ExecutorDeps) {
     this.#limits = limits;
     this.#deps = deps;
-    this.owner = deps.owner;
     this.meter = new CpuMeter(deps, (usedMs) => this.#checkTime(usedMs));
   }
 
@@ -82,14 +81,14 @@ export class Executor implements Runnable {
   run(task: Task): boolean {
     if (this.#isStopped) return false;
     // Instantiation cannot be preempted, so a start needs a part of the slice.
-    if (task.isStart === true && this.#deps.scheduler.leftMs === 0) this.#awaitTurn();
+    if (task.isStart === true && this.#deps.scheduler.isSliceUsed) this.#awaitTurn();
     if (this.#task !== undefined || this.#queue.size > 0 || this.#awaitsTurn) {
       this.#queue.add(task);
       return false;
     }
     if (!this.#begin(task, UNSCHEDULED_CPU_MS)) return false;
     // A task can exceed the slice after its last fuel check.
-    const hasOverrun = this.taskCpuMs > UNSCHEDULED_CPU_MS && this.#deps.scheduler.leftMs === 0;
+    const hasOverrun = this.taskCpuMs > UNSCHEDULED_CPU_MS && this.#deps.scheduler.isSliceUsed;
     if (hasOverrun || this.#queue.size > 0) this.#awaitTurn();
     return true;
   }
@@ -144,16 +143,26 @@ export class Executor implements Runnable {
     });
   }
 
-  takeTurn(): void {
-    this.#awaitsTurn = false;
-    const resume = this.#resume;
-    this.#resume = undefined;
-    if (resume === undefined) this.#runQueued();
-    else {
+  readonly #takeTurn = (): void => {
+    const { scheduler, group } = this.#deps;
+    if (this.#resume === undefined) {
+      this.#awaitsTurn = false;
+      this.#runQueued();
+      return;
+    }
+    // A suspended module continues in a promise, which settles only outside the event loop's iteration.
+    scheduler.endSlice();
+    this.#deps.defer(() => {
+      const resume = this.#resume;
+      this.#awaitsTurn = false;
+      this.#resume = undefined;
+      if (resume === undefined) return;
+      scheduler.enter(group);
+      scheduler.startSlice();
       this.#startMeter(0);
       resume(0);
-    }
-  }
+    });
+  };
 
   /** Drops all tasks. The garbage collector frees a suspended stack. */
   stop(): void {
@@ -167,20 +176,20 @@ export class Executor implements Runnable {
   }
 
   #awaitTurn(): void {
+    if (this.#awaitsTurn) return;
     this.#awaitsTurn = true;
-    this.#deps.scheduler.enqueue(this);
+    this.#deps.scheduler.enqueue(this.#deps.group, this.#takeTurn);
   }
 
+  /** Begins at least one task, because the turn may have come late in its slice. */
   #runQueued(): void {
-    const { scheduler } = this.#deps;
-    while (this.#task === undefined && this.#queue.size > 0) {
-      if (scheduler.leftMs === 0) {
-        this.#awaitTurn();
-        return;
-      }
-      const task = takeFirst(this.#queue) as Task;
+    for (const task of this.#queue) {
+      if (this.#task !== undefined) return;
+      this.#queue.delete(task);
       if (this.#begin(task, 0)) task.finishedLater?.();
+      if (this.#deps.scheduler.isSliceUsed) break;
     }
+    if (this.#task === undefined && this.#queue.size > 0) this.#awaitTurn();
   }
 
   #begin(task: Task, unscheduledMs: number): boolean {
@@ -200,7 +209,7 @@ export class Executor implements Runnable {
         // The call is suspended or has trapped.
         step.value?.then(this.#continue, this.#fail);
         this.#stopMeter();
-        this.#deps.scheduler.wake();
+        this.#deps.defer(() => {}); // so that the runtime settles the promise
         return false;
       }
       if (this.#afterTask.length > 0) for (const action of this.#afterTask.splice(0)) action();
@@ -221,7 +230,7 @@ export class Executor implements Runnable {
     const task = this.#task;
     if (task === undefined || !this.#advance(task)) return;
     task.finishedLater?.();
-    this.#runQueued();
+    if (this.#queue.size > 0) this.#awaitTurn();
   };
 
   readonly #fail = (error: unknown): void => {
@@ -240,7 +249,6 @@ export class Executor implements Runnable {
     const cpuMs = this.meter.end();
     this.taskCpuMs += cpuMs;
     this.#deps.account.charge(cpuMs);
-    if (cpuMs > this.#unscheduledMs) this.#deps.scheduler.charge(cpuMs - this.#unscheduledMs);
     this.#unscheduledMs = undefined;
   }
 
@@ -251,9 +259,8 @@ export class Executor implements Runnable {
       const subject = `the CPU time of ${isStart ? "the start" : "a callback"}`;
       throw new Trap("cpu_limit", limitExceeded(subject, limit, this.#limits[limit]));
     }
-    const excessMs = usedMs - (this.#unscheduledMs ?? 0) - this.#deps.scheduler.leftMs;
-    if (excessMs <= 0) return;
-    if (this.#isNested && excessMs > NESTED_CPU_MS_MAX)
+    if (usedMs <= (this.#unscheduledMs ?? 0) || !this.#deps.scheduler.isSliceUsed) return;
+    if (this.#isNested && usedMs > NESTED_CPU_MS_MAX)
       throw new Trap("cpu_limit", `the module's allocator ran for ${NESTED_CPU_MS_MAX} ms`);
     this.#isSliceUsed = true;
     this.drainFuel?.();

@@ -2,9 +2,9 @@
 
 import { expect, test } from "bun:test";
 import { MIB, PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
+import { SLICE_MS } from "#agent/base/scheduler.ts";
 import type { Plugin } from "#agent/plugin/plugin.ts";
 import { CpuMeter } from "#agent/plugin/sandbox/cpu-meter.ts";
-import { TIME_SLICE_MS } from "#agent/plugin/sandbox/scheduler.ts";
 import { Exchange, Harness, turnsUntil } from "#test/support/plugins/harness.ts";
 import {
   call,
@@ -15,7 +15,7 @@ import {
 } from "#test/support/plugins/wat.ts";
 
 const virtual = (limits = PLUGIN_LIMITS) => new Harness(limits, "virtual");
-const preempting = (limits = PLUGIN_LIMITS) => new Harness(limits, "virtual", TIME_SLICE_MS);
+const preempting = (limits = PLUGIN_LIMITS) => new Harness(limits, "virtual", SLICE_MS);
 const BURNER = `${hostCall("get_property", 4)} (data (i32.const 16) "burn")`;
 const burn = (ms: number): string => `(drop ${call("get_property", 16, 4, 0, 4)})`.repeat(ms * 10);
 const costing = (ms: number) => pluginModule(BURNER + onHeaders(burn(ms)));
@@ -62,7 +62,7 @@ test.each([
     steps.push(harness.deps.threadCpuMs() - beforeMs);
     beforeMs = harness.deps.threadCpuMs();
   }
-  expect(Math.max(...steps)).toBeLessThan(2 * TIME_SLICE_MS + 1);
+  expect(Math.max(...steps)).toBeLessThan(2 * SLICE_MS + 1);
   await exchanges.at(-1)?.outcome();
 });
 

@@ -3,9 +3,9 @@
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { MIB, PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
+import { SLICE_MS } from "#agent/base/scheduler.ts";
 import { systemTimers } from "#agent/os/sys/clock.ts";
 import { prepareModule } from "#agent/plugin/sandbox/module.ts";
-import { TIME_SLICE_MS } from "#agent/plugin/sandbox/scheduler.ts";
 import { Exchange, Harness, NO_CPU_LIMITS } from "#test/support/plugins/harness.ts";
 import { assemble, call, hostCall, onHeaders, pluginModule } from "#test/support/plugins/wat.ts";
 
@@ -52,7 +52,7 @@ const MODULES: Record<string, Record<string, string>> = {
 };
 for (const [reason, modules] of Object.entries(MODULES))
   test.each(Object.keys(modules))(`a module with %s ends with ${reason}`, async (name) => {
-    const harness = new Harness(limitsFor(reason), "real", TIME_SLICE_MS);
+    const harness = new Harness(limitsFor(reason), "real", SLICE_MS);
     const plugin = await harness.wasm(await pluginModule(modules[name] as string));
     expect(await new Exchange(plugin).outcome()).toMatchObject({ reason });
     expect(harness.metrics.get(`ironmesh_plugin_failures_total shop/test ${reason}`)).toBe(1);
@@ -82,7 +82,7 @@ for (const [reason, scripts] of Object.entries(SCRIPTS))
       const plugin = await new Harness(
         limitsFor(reason),
         "real",
-        TIME_SLICE_MS,
+        SLICE_MS,
       ).lua(`function envoy_on_request(handle)
       if handle:headers():get("x-attack") then pcall(function() ${scripts[name]} end) end end`);
       expect(await new Exchange(plugin, { "x-attack": "1" }).outcome()).toMatchObject({ reason });

@@ -54,7 +54,7 @@ beforeEach(() => {
   [verified, evaluations, wanted, nowMs] = [0, 0, [], NOW_MS];
   jwksCache = new JwksCache((url) => wanted.push(url));
   clock = new VirtualClock();
-  const verify = signatureVerifier(32, { nowMs: () => nowMs, waitFor: (work) => work });
+  const verify = signatureVerifier(true, { waitFor: (work) => work });
   verifier = new JwtVerifier({
     timers: clock,
     digest: tokenDigest,

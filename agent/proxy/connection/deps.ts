@@ -8,6 +8,7 @@ import type {
   SocketOwner,
   TerminateMeshTls,
 } from "#agent/base/net/net.ts";
+import type { Scheduler } from "#agent/base/scheduler.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import type { TimerWheel } from "#agent/base/timer-wheel.ts";
 import type { AccessLog } from "#agent/observe/logs/access-log.ts";
@@ -33,6 +34,7 @@ export interface DataPlaneDeps {
   readonly http2: Http2Deps;
   readonly clock: Clock;
   readonly wheel: TimerWheel;
+  readonly scheduler: Scheduler;
   readonly random: Random;
   readonly slots: Slots;
   /** Per-caller token buckets for rate limits. Shared by all threads, like the slots. */

@@ -156,6 +156,4 @@ export interface FilterChain<Request = FilterRequest> {
   readonly afterRouting: readonly HttpFilter<unknown, Request>[];
   /** The filters for a resumed request, indexed by a position that is the same in all snapshots. */
   readonly byPosition: readonly (HttpFilter<unknown, Request> | undefined)[];
-  /** True once the policies of one request have taken many matching steps. */
-  isExpensive: boolean;
 }

@@ -320,6 +320,13 @@ describe("other names", () => {
     expect(names.counts.failed).toBe(1);
   });
 
+  test("a sender with many pending queries does not displace another sender's", () => {
+    const { send, sent, names } = setUp();
+    names.handleQuery(dnsQuery("bank.example.org"), "udp", "10.0.0.1", () => {}, "bank/web");
+    for (let i = 0; i < 2 * FORWARDS_MAX; i++) send(dnsQuery(`n${i}.example.org`));
+    expect([sent[0]?.isClosed, names.pending]).toEqual([false, FORWARDS_MAX]);
+  });
+
   test("garbage gets no response, and never throws", () => {
     const { names } = setUp();
     fc.assert(

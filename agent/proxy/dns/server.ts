@@ -1,6 +1,7 @@
 // The agent's DNS proxy. It resolves mesh names from the snapshot, and forwards all other queries
 // unchanged to the resolver that the program addressed. It keeps working when all config servers
 // are down. RFC 1035; RFC 5452 (random ids and ports).
+import { FairSet } from "#agent/base/fair-set.ts";
 import { isIpv6Text, isVirtual } from "#agent/base/net/ip-text.ts";
 import { instanceNames } from "#agent/policy/lookup/dns-names.ts";
 import { labelOf, PART_KEYS, type Part } from "#agent/policy/lookup/snapshot-parts.ts";
@@ -26,8 +27,8 @@ import { ZoneNames } from "./zone-names.ts";
  */
 export const MESH_NAME_TTL_SECONDS = 5;
 /**
- * Maximum forwarded queries in flight, for all programs of the host. One more fails the oldest with
- * SERVFAIL, so a program with unresolvable names delays only itself.
+ * Maximum forwarded queries in flight, for all programs of the host. One more fails the oldest of
+ * the largest sender with SERVFAIL, so a program with unresolvable names delays only itself.
  */
 export const FORWARDS_MAX = 512;
 /**
@@ -82,8 +83,7 @@ export class DnsServer {
   readonly #deps: DnsServerDeps;
   readonly #zones: ZoneNames;
   readonly #real: RealNames;
-  /** Oldest first. */
-  readonly #forwards = new Set<{ giveUp(): void }>();
+  readonly #forwards = new FairSet<{ giveUp(): void }>(FORWARDS_MAX);
 
   constructor(config: DnsServerConfig, deps: DnsServerDeps) {
     this.#config = config;
@@ -100,13 +100,14 @@ export class DnsServer {
    * Handles one query. `originalResolver` is the resolver that the program addressed, and is tried
    * first. The bytes are read during the call only. `reply` is called at most once, possibly
    * synchronously. It is not called for a non-query, or for an unparsed message that no resolver
-   * responds to.
+   * responds to. `sender` is a DnsSender's name, if that is known.
    */
   handleQuery(
     bytes: Uint8Array,
     transport: "udp" | "tcp",
     originalResolver: string,
     reply: Reply,
+    sender = "",
   ): void {
     const query = parseQuery(bytes, 0, bytes.length);
     const questionEnd = findQuestionEnd(bytes);
@@ -119,6 +120,7 @@ export class DnsServer {
       questionEnd,
       transport,
       reply,
+      sender,
       query: query.ok ? query.value : undefined,
       // A message that is not a query may be a zone update, which is meant for one specific server.
       resolvers: query.ok ? this.#order(originalResolver) : [originalResolver],
@@ -214,20 +216,20 @@ export class DnsServer {
     ];
   }
 
-  #forward({ bytes, questionEnd, transport, query, resolvers, reply }: PendingQuery): void {
-    const [oldest] = this.#forwards;
-    if (this.#forwards.size >= FORWARDS_MAX) oldest?.giveUp();
+  #forward({ bytes, questionEnd, transport, query, resolvers, reply, sender }: PendingQuery): void {
+    const admission = this.#forwards.admit(sender, () => true);
+    if (typeof admission === "object") admission.evict.giveUp();
     const isAlone = resolvers.length === 1;
     let exchange: DnsExchange | undefined;
     const forward = {
       giveUp: (): void => {
         exchange?.cancel();
-        this.#forwards.delete(forward);
+        this.#forwards.delete(sender, forward);
         this.counts.failed++;
         if (query !== undefined) reply(writeResponse(query, { is: "server_failure" }, transport));
       },
     };
-    this.#forwards.add(forward);
+    this.#forwards.add(sender, forward);
     const tryResolver = (index: number): void => {
       const resolver = resolvers[index];
       if (resolver === undefined) {
@@ -239,7 +241,7 @@ export class DnsServer {
         timeoutMs: isAlone ? SOLE_RESOLVER_TIMEOUT_MS : RESOLVER_TIMEOUT_MS,
         next: () => tryResolver(index + 1),
         done: (message) => {
-          this.#forwards.delete(forward);
+          this.#forwards.delete(sender, forward);
           this.counts.forwarded++;
           reply(message);
         },
@@ -264,6 +266,7 @@ interface PendingQuery {
   readonly query: DnsQuery | undefined;
   readonly resolvers: readonly string[];
   readonly reply: Reply;
+  readonly sender: string;
 }
 
 interface Found {

@@ -141,7 +141,6 @@ export class FilterChains {
       filters,
       afterRouting: filters.filter((filter) => filter.onRouted !== undefined),
       byPosition: this.#factories.map((one, position) => created[position] ?? one?.withoutPolicy),
-      isExpensive: false,
     };
   }
 }

@@ -3,7 +3,6 @@
 
 import { networkOf } from "#agent/base/net/ip-text.ts";
 import type { Stream } from "#agent/base/net/net.ts";
-import { matchingSteps } from "#agent/policy/match/matching-steps.ts";
 import { type Caller, headerReader, type RequestView } from "#agent/policy/request-view.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import type {
@@ -39,9 +38,6 @@ import {
 
 const NO_NAMES: readonly string[] = [];
 
-/** Up to 80 µs, or the time to proxy a few requests. */
-const CHEAP_STEPS_MAX = 2_000;
-
 /** Filters never see it. */
 const NO_STATE = new FilterState();
 
@@ -75,21 +71,15 @@ export abstract class FilterManager<Request extends ChainRequest> implements Cha
     this.view = proxy.headView;
   }
 
-  get isExpensive(): boolean {
-    return this.chain.isExpensive;
-  }
-
   /**
    * Runs the chain on the thread's current request head. Returns undefined if all filters allow the
    * request; the handler must then route it and call finish().
    */
   run(active: ActiveRequest): LocalReply | Pause | undefined {
-    const before = matchingSteps.total;
     this.active = active;
     active.filterState.watchers = NO_WATCHERS; // those from before a pause
     const result = this.#run(active.filterState);
     this.active = undefined;
-    if (matchingSteps.total - before > CHEAP_STEPS_MAX) this.chain.isExpensive = true;
     return result;
   }
 

@@ -22,6 +22,7 @@ import type {
   TerminateTls,
   TlsClient,
 } from "#agent/proxy/context/proxy-context.ts";
+import { assignToCaller, workloadOf } from "#agent/proxy/context/stream-groups.ts";
 import { HttpConnection } from "#agent/proxy/http/http-connection.ts";
 import { Handshake } from "#agent/proxy/inbound/handshake.ts";
 import { GatewayHandler } from "./http.ts";
@@ -86,6 +87,7 @@ function enter(
     address: stream.peerAddress,
     tls: stream.mesh?.tls,
   };
+  assignToCaller(proxy, stream, workloadOf(listener.client), caller.identity);
   if (listener.serves.is === "tls") inspectTls(proxy, listener, caller, stream, terminateTls);
   else dispatch(proxy, listener, caller, stream);
 }
@@ -176,7 +178,10 @@ function tlsClient(
       const tls = { serverName, certificate, parameters: stream.tlsControl?.tlsParameters };
       const now = proxy.view && gatewayListenerFor(proxy.view, { ...clientInfo, tls });
       if (now === undefined) proxy.refuse(stream, "not_declared", at(listenAddress));
-      else dispatch(proxy, now, caller, stream);
+      else {
+        assignToCaller(proxy, stream, workloadOf(now.client), caller.identity);
+        dispatch(proxy, now, caller, stream);
+      }
     },
     refused: (reason) => refuseHandshake(proxy, listener, transport, reason, serverName),
   };

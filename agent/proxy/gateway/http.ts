@@ -3,6 +3,7 @@
 
 import { addressText } from "#agent/base/net/address-text.ts";
 import type { Stream } from "#agent/base/net/net.ts";
+import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
 import type { GatewayMetrics } from "#agent/observe/metrics/gateway-metrics.ts";
 import type { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
@@ -40,6 +41,7 @@ import { ingressMetrics } from "#agent/proxy/context/ingress-metrics.ts";
 import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
 import { OutboundFamilies } from "#agent/proxy/context/outbound-metrics.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { assignToService, workloadOf } from "#agent/proxy/context/stream-groups.ts";
 import { InboundFilters } from "#agent/proxy/filters/inbound-filters.ts";
 import { CORS_RESPONSE, withCors } from "#agent/proxy/filters/router/cors.ts";
 import { DelayedReply } from "#agent/proxy/filters/router/fault-delay.ts";
@@ -80,6 +82,7 @@ export class GatewayHandler implements RequestHandler {
   #filters: InboundFilters | undefined;
   #routing: GatewayRouting | undefined;
   #families: OutboundFamilies;
+  readonly #group: SchedulingGroup;
   /** The current request's client. Other clients of the same proxy share this handler. */
   client: string | undefined;
 
@@ -99,6 +102,7 @@ export class GatewayHandler implements RequestHandler {
     this.#view = listener.view;
     this.#families = new OutboundFamilies(proxy, listener.client.party);
     this.ingress = ingressMetrics(proxy, listener, "http");
+    this.#group = proxy.deps.scheduler.groupOf(workloadOf(listener.client));
     this.#isByTls = listener.clientInfo.tls !== undefined;
     this.#useListener(listener);
   }
@@ -167,11 +171,23 @@ export class GatewayHandler implements RequestHandler {
     if (pause === undefined) filters.record();
     const stopped = filters.run(request);
     this.client = filters.client;
-    if (stopped === undefined) return filters.finish(routing.route(head, request));
+    if (stopped === undefined) return this.#finish(routing.route(head, request), request, filters);
     if (stopped.is === "paused") return stopped;
     return stopped.details === CORS_RESPONSE
       ? routing.routePreflight(stopped, head, request)
       : routing.denied(stopped, head);
+  }
+
+  /** The tenants behind a gateway pay for their own traffic. */
+  #finish(
+    plan: ForwardPlan | LocalReply | Pause,
+    { from }: ActiveRequest,
+    filters: InboundFilters,
+  ) {
+    const service = plan.is === "forward" ? plan.cluster?.view.name : undefined;
+    if (service !== undefined)
+      assignToService(this.#proxy, from, this.#group, { service, client: filters.clientKey });
+    return filters.finish(plan);
   }
 
   /**

@@ -20,6 +20,7 @@ import {
 } from "#agent/proxy/context/gateway-listener.ts";
 import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { assignToCaller, assignToClient } from "#agent/proxy/context/stream-groups.ts";
 import { InboundFilters } from "#agent/proxy/filters/inbound-filters.ts";
 import { isAllowedAt } from "#agent/proxy/gateway/tcp.ts";
 import { viewOf } from "#agent/proxy/http/request/head-view.ts";
@@ -60,7 +61,11 @@ export function restoreRelay(
   if (view === undefined) return "denied";
   if (!context.claimCapacity(shareOf(proxy, view, facts, restored.down))) return "overflow";
   trackClient(proxy, view, facts, restored.down);
+  const { scheduler } = proxy.deps;
+  const previous = scheduler.current;
+  assignRestored(proxy, view, facts, restored);
   const failure = restoreBy(proxy, view, facts, restored);
+  scheduler.enter(previous);
   context.dropClaim();
   return failure;
 }
@@ -138,6 +143,24 @@ function trackClient(
     const at = view.snapshot.workloads.findIndex(({ identity }) => identity === caller);
     track(view.client(at < 0 ? undefined : at), role.arrival);
   }
+}
+
+function assignRestored(
+  proxy: ProxyContext,
+  view: MeshView,
+  facts: Facts,
+  { down, up }: RestoredRelay,
+): void {
+  const { inbound, outbound, gateway }: TunnelRole =
+    facts.is === "tunnel" ? facts.role : facts.is === "inbound" ? { inbound: facts } : {};
+  const client =
+    (facts.is === "outbound" ? view.clientOf(facts.client) : undefined) ??
+    (outbound && view.clientOf(outbound.client)) ??
+    (gateway && restoreGatewayListener(view, gateway)?.client);
+  const workload = inbound && restoreInbound(view, inbound)?.workload;
+  if (client === undefined) assignToCaller(proxy, down, workload, down.mesh?.identity);
+  else assignToClient(proxy, down, client);
+  up.setGroup?.(proxy.deps.scheduler.current); // a download may never write to it
 }
 
 function restoreBy(

@@ -10,6 +10,7 @@ import { assert } from "#agent/base/assert.ts";
 import { hashPathPattern } from "#agent/base/format/path-pattern.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
+import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { BodyReader } from "#agent/protocol/http1/body.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
@@ -67,6 +68,8 @@ export class Exchange
   extends StreamInfo
   implements Due, ActiveRequest, AttemptedRequest, FilteredExchange, ForwardedExchange
 {
+  /** Pays for the work of its timers. */
+  group: SchedulingGroup | undefined;
   readonly #context: RequestContext;
   /**
    * Only ever moved earlier, and left set between requests. When it fires, the handler checks what

@@ -43,7 +43,7 @@ export interface RequestHandler extends PathReader {
   readonly defaultBodyTimeoutMs?: number;
   /** The handler for HTTP/2 clients, if it differs. */
   readonly forHttp2?: RequestHandler;
-  /** True if it matches routes or expensive policies. Its requests may wait in the RoutingQueue. */
+  /** True if its requests may wait for a time slice (routing-queue.ts). The agent's own do not. */
   readonly mayQueue?: boolean;
   /** True if its clients would be connected to the endpoints themselves without the mesh. */
   readonly isTransparent?: boolean;

@@ -50,7 +50,7 @@ import type { StallEvent } from "./request/stall-timer.ts";
 import { prepareTarget } from "./request/target.ts";
 import { localReply } from "./request/traffic-plan.ts";
 import { countMessages, countRetry, countStall, endRequest } from "./request-end.ts";
-import { QueuedRouting } from "./routing-queue.ts";
+import { isOverloaded, isSliceOverdue, QueuedRouting } from "./routing-queue.ts";
 import { openTunnel, type Upgrade } from "./tunnel.ts";
 
 /** One mark for each of these, so that tiny frames cannot cause a flood of marks. */
@@ -280,15 +280,26 @@ export class HttpConnection
     const handler = this.#handler;
     const pause = exchange.paused?.decision;
     if (pause instanceof QueuedRouting)
-      return pause.isAdmitted
+      return this.#activeMs < pause.untilMs
         ? handler.decide(head, exchange)
         : localReply(FAILURES.routing_overloaded);
     if (pause !== undefined) {
       exchange.filterState.pause = pause;
       exchange.filterState.add(pause);
     }
-    const queued = handler.mayQueue ? this.context.routingQueue.pauseFor(this) : undefined;
-    return queued ?? handler.decide(head, exchange);
+    const isQueued = handler.mayQueue === true && this.#mustQueue;
+    return isQueued ? new QueuedRouting(this.#activeMs) : handler.decide(head, exchange);
+  }
+
+  get #mustQueue(): boolean {
+    const { deps, pausedRequestQuota } = this.context;
+    if (!isSliceOverdue(deps.scheduler)) return false;
+    const hasRoom = pausedRequestQuota.hasCapacityFor(this.#caller, this.#handler.namespace);
+    return hasRoom || isOverloaded(deps.scheduler);
+  }
+
+  get #caller(): string {
+    return `${this.context.open.callerOf(this)?.key}`;
   }
 
   /**
@@ -303,7 +314,7 @@ export class HttpConnection
     headEnd: number,
   ): boolean {
     const { context } = this;
-    const caller = `${context.open.callerOf(this)?.key}`;
+    const caller = this.#caller;
     const namespace = decision.namespace ?? this.#handler.namespace;
     if (!context.pausedRequestQuota.hasCapacityFor(caller, namespace)) return false;
     const request = new PausedRequest(
@@ -599,6 +610,11 @@ export class HttpConnection
   }
 
   requestDue(): void {
+    const { scheduler } = this.context.deps;
+    scheduler.dispatch(this.#exchange?.group ?? scheduler.root, () => this.#checkDeadlines());
+  }
+
+  #checkDeadlines(): void {
     this.runProtected(() => {
       const nowMs = this.context.nowMs();
       const due = this.#exchange;

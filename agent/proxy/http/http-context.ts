@@ -3,7 +3,6 @@
 import type { ClientChange } from "#agent/proxy/connection/open-connections.ts";
 import { type Downstream, Exchange } from "./exchange.ts";
 import { RequestContext } from "./request-context.ts";
-import { RoutingQueue } from "./routing-queue.ts";
 
 /**
  * Maximum pooled exchanges. With more concurrent requests, the extra ones are allocated and
@@ -16,7 +15,6 @@ const IDLE_EXCHANGES_MAX = 8;
 export class HttpContext extends RequestContext {
   /** By connection, because one more field would enlarge each by 48 bytes. Created at its first use. */
   changedClients: WeakMap<object, ClientChange> | undefined;
-  readonly routingQueue = new RoutingQueue(this);
   /** The free exchanges. */
   readonly #exchanges: Exchange[] = [];
 
@@ -24,6 +22,7 @@ export class HttpContext extends RequestContext {
   borrowExchange(connection: Downstream): Exchange {
     const exchange = this.#exchanges.pop() ?? new Exchange(this);
     exchange.serve(connection);
+    exchange.group = this.deps.scheduler.current;
     return exchange;
   }
 

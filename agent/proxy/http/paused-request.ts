@@ -6,6 +6,7 @@
 import { assert } from "#agent/base/assert.ts";
 import { bytesOf } from "#agent/base/bytes.ts";
 import type { Stream } from "#agent/base/net/net.ts";
+import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { BodyReader, type Framing } from "#agent/protocol/http1/body.ts";
 import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
@@ -27,6 +28,7 @@ export class PausedRequest extends ByteBuffer implements Due {
   readonly #caller: string;
   readonly #namespace: string | undefined;
   readonly #resume: () => void;
+  readonly #group: SchedulingGroup;
   readonly #deadline: Deadline;
   #isWaiting = true;
 
@@ -42,7 +44,10 @@ export class PausedRequest extends ByteBuffer implements Due {
     this.decision = decision;
     this.startMs = startMs;
     this.#context = context;
-    this.#resume = resume;
+    this.#resume = () => {
+      if (this.#isWaiting) resume();
+    };
+    this.#group = context.deps.scheduler.current;
     this.#deadline = new Deadline(context.deps.wheel, this);
     this.#caller = caller;
     this.#namespace = namespace;
@@ -72,7 +77,7 @@ export class PausedRequest extends ByteBuffer implements Due {
     let isStarting = true;
     this.decision.start(() => {
       // Never resume synchronously, because the connection is still handling the current event.
-      if (isStarting) this.#deadline.set(nowMs);
+      if (isStarting) this.#context.deps.scheduler.enqueue(this.#group, this.#resume, true);
       else this.onDue();
     });
     isStarting = false;
@@ -99,7 +104,7 @@ export class PausedRequest extends ByteBuffer implements Due {
   }
 
   onDue(): void {
-    if (this.#isWaiting) this.#resume();
+    this.#context.deps.scheduler.dispatch(this.#group, this.#resume, true);
   }
 
   /** Ends the wait, because the request is being decided or dropped. */

@@ -119,6 +119,7 @@ const settingsOf = ({ workload, reached, serverName }: Inbound) =>
   findListenerSettings(workload, "INBOUND", reached, serverName);
 
 class InboundHandler implements RequestHandler {
+  readonly mayQueue = true;
   settings: ListenerSettings | undefined;
   readonly #proxy: ProxyContext;
   readonly #arrival: Arrival;
@@ -141,10 +142,6 @@ class InboundHandler implements RequestHandler {
     this.#plan = this.#buildPlan();
     this.#fields = fieldsOf(inbound, caller);
     this.settings = settingsOf(inbound);
-  }
-
-  get mayQueue(): boolean {
-    return this.#filters?.isExpensive === true;
   }
 
   get namespace(): string {

@@ -97,6 +97,7 @@ describe.each([
         }),
         clock: loop,
         wheel: loop.wheel,
+        scheduler: loop.scheduler,
         random,
         slots,
         buckets: new KeyedBuckets([1, 2], bucketMemory(64)),

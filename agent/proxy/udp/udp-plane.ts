@@ -15,7 +15,7 @@ import {
   type SessionRekey,
 } from "#agent/base/net/datagrams.ts";
 import { isVirtual } from "#agent/base/net/ip-text.ts";
-import type { Stream } from "#agent/base/net/net.ts";
+import { assignGroup, type Stream } from "#agent/base/net/net.ts";
 import type { SharedFile } from "#agent/base/shared-file.ts";
 import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
 import { callerOfProgram } from "#agent/proxy/connection/callers.ts";
@@ -392,6 +392,9 @@ export class UdpPlane {
       this.#udp.drops.add("connection_limit");
       capacity.evict.end();
     }
+    const { scheduler } = this.#proxy.deps;
+    const group = scheduler.groupOf(inbound.workload).child(stream.mesh?.identity ?? "");
+    assignGroup(stream, group, scheduler);
     const session = new InboundSession(this.#udp, inbound, stream, {
       meshPort: this.#config.meshPort,
       onRekey: (rekey) => {

@@ -33,15 +33,12 @@ export async function runSamples(
   const deps = sandboxDeps(
     systemTimers(),
     logInto(() => current),
-  );
-  const runtime = new SandboxRuntime(
-    PLUGIN_LIMITS,
-    {
-      ...deps,
-      moduleOf: (code) => modules.get(moduleKey(code)),
-    },
     Number.POSITIVE_INFINITY, // no other work shares this thread, so a message waits only if it is paused
   );
+  const runtime = new SandboxRuntime(PLUGIN_LIMITS, {
+    ...deps,
+    moduleOf: (code) => modules.get(moduleKey(code)),
+  });
   const host = hostOf(() => current);
   const plugins = compileAllPlugins(documents)
     .filter(isSandboxed)

@@ -4,6 +4,7 @@ import type { Timers } from "#agent/base/clock.ts";
 import { type Log, SILENT_LOG } from "#agent/base/log.ts";
 import type { PluginLimits } from "#agent/base/plugin-limits.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { standaloneScheduler } from "#agent/base/scheduler.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { SystemRandom } from "#agent/os/sys/system-random.ts";
 import { threadCpuMs } from "#agent/os/sys/thread-cpu.ts";
@@ -13,14 +14,17 @@ import { type PreparedModule, prepareModule } from "#agent/plugin/sandbox/module
 import type { SandboxCode } from "#agent/policy/plugins.ts";
 import { importPublicKey } from "./public-key.ts";
 
+const defer = (task: () => void): void => void setImmediate(task);
+
 /** The clock is the system's, because an event loop's clock stands still during a plug-in's call. */
-export const sandboxDeps = (timers: Timers, log: Log): PluginDeps => ({
+export const sandboxDeps = (timers: Timers, log: Log, sliceMs?: number): PluginDeps => ({
   clock: systemClock(),
   threadCpuMs,
   importPublicKey,
   random: new SystemRandom(),
   timers,
-  defer: (task) => void setImmediate(task),
+  scheduler: standaloneScheduler({ nowMs: () => performance.now(), defer }, sliceMs),
+  defer,
   log,
 });
 

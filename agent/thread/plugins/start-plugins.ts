@@ -16,10 +16,11 @@ export function startPlugins(
   modules: ThreadModules,
   report: (message: PluginUnavailable) => void,
 ): void {
-  const { wheel, log, metrics, clock } = plane.deps;
+  const { wheel, log, metrics, clock, scheduler } = plane.deps;
   const runtime = new SandboxRuntime(PLUGIN_LIMITS, {
     ...sandboxDeps(wheel, log),
     metrics,
+    scheduler,
     defer(task) {
       setImmediate(task);
       loop.yieldSoon();

@@ -5,6 +5,7 @@
 import { type Command, Option } from "commander";
 import { duration } from "#agent/api/options/duration-type.ts";
 import { wholeNumber } from "#agent/api/options/option-table.ts";
+import type { AgentShare } from "#agent/api/session/edges.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -18,6 +19,7 @@ import { examples } from "#cli/help/help.ts";
 import { colours, jsonText, print, tableText } from "#cli/output/output.ts";
 import { edgesTable, ofNamespace, windowOption } from "#cli/output/traffic-tables.ts";
 
+const SHARES_SHOWN = 20;
 const HOME_AND_CLEAR = "\x1b[H\x1b[J";
 
 const defineTop = (program: Command) =>
@@ -25,10 +27,10 @@ const defineTop = (program: Command) =>
     .command("top")
     .summary("watch the busiest and the failing traffic live")
     .description(
-      "Shows the table of `meshctl edges`, and refreshes it until Ctrl-C. With -o json, each refresh is one line.",
+      "Shows the table of `meshctl edges` and each workload's share of its agent, and refreshes them until Ctrl-C. With -o json, each refresh is one line.",
     )
     .addOption(windowOption(30))
-    .option("-n, --namespace <name>", "show only edges from or to this namespace (default: all)")
+    .option("-n, --namespace <name>", "show only this namespace's edges and hosts (default: all)")
     .addOption(
       new Option("--every <duration>", "refresh interval")
         .argParser(parser("--every", duration("1s", "24h")))
@@ -55,22 +57,44 @@ export const addTop: AddCommand = (program, cli) => {
 async function top(cli: CommandContext, options: OptionsOf<typeof defineTop>) {
   const { terminal } = cli;
   const client = clientOf(cli, options);
+  const query = options.namespace === undefined ? {} : { namespace: options.namespace };
   const paint = await colours(terminal.isColour);
   for (let round = 1; ; round++) {
     const all = await client.v1.graph.$get({
       query: { window: options.window, by: "service" },
     });
     const graph = ofNamespace(all, options.namespace);
-    if (options.output === "json") terminal.out(jsonText(graph));
-    else if (options.output === "yaml") await print(terminal, "yaml", graph);
+    const shares = await client.v1["agent-shares"].$get({ query });
+    const view = { ...graph, agentShares: shares.rows };
+    if (options.output === "json") terminal.out(jsonText(view));
+    else if (options.output === "yaml") await print(terminal, "yaml", view);
     else {
       const table = await tableText(edgesTable(graph, paint), terminal.isColour);
       const time = new Date(graph.atMs).toISOString().slice(11, 19);
       const title = `${time} UTC   last ${graph.windowSeconds} s   ${client.server}`;
-      const head = [title, ...(graph.notes.missing ?? [])].join("\n");
+      const head = [title, ...new Set([...(graph.notes.missing ?? []), ...shares.missing])].join(
+        "\n",
+      );
       terminal.out(`${terminal.isColour ? HOME_AND_CLEAR : ""}${head}\n${table}`);
+      await printShares(terminal, shares.rows);
     }
     if (options.rounds !== undefined && round >= options.rounds) return;
     await terminal.sleep(options.every);
   }
+}
+
+const percent = (ratio: number): string => `${(100 * ratio).toFixed(1)} %`;
+
+async function printShares(terminal: CommandContext["terminal"], shares: readonly AgentShare[]) {
+  if (shares.length === 0) return;
+  const columns = ["host", "workload", "share of agent", "thread time"];
+  const rows = shares
+    .slice(0, SHARES_SHOWN)
+    .map((row) => [
+      row.host,
+      `${row.namespace}/${row.workload}`,
+      percent(row.share),
+      percent(row.threads),
+    ]);
+  terminal.out(`\n${await tableText({ columns, rows }, terminal.isColour)}`);
 }

@@ -108,6 +108,20 @@ test("top prints the requested number of rounds, and redraws only on a terminal"
   expect(terminal.out.startsWith("\x1b[H\x1b[J")).toBe(true);
 });
 
+test("top shows each workload's share of its agent, if the reporting host runs it", async () => {
+  const workloads = Object.entries({ ledger: 100, shop: 3_000, web: 500 }).map(
+    ([workload, ms]) => ({ namespace: "default", workload, ms }),
+  );
+  await mesh.reportBusy("vm2", { ms: 4_000, workloads });
+  const top = async (...words: string[]) => (await meshctl("top", "--rounds", "1", ...words)).out;
+  expect((await top()).match(/^vm\d .*/gm)?.map((line) => line.replace(/ +/g, " ").trim())).toEqual(
+    ["vm2 default/shop 75.0 % 60.0 %", "vm2 default/ledger 2.5 % 2.0 %"],
+  );
+  expect(JSON.parse(await top("-o", "json", "-n", "nowhere")).agentShares).toEqual([]);
+  mesh.pass(11_000);
+  expect(await top()).not.toContain("default/shop");
+});
+
 test("an unknown service exits with 1", async () => {
   expect(await meshctl("stat", "nope")).toMatchObject({ exitCode: 1 });
 });

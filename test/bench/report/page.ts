@@ -1,6 +1,11 @@
 // Renders docs/benchmarks.md and its charts. Every measured figure comes from the recorded results.
 import { writeFileSync } from "node:fs";
-import { BARE_CASES, FEATURE_CASES, UNDECLARED_CASES } from "#test/bench/case-list.ts";
+import {
+  BARE_CASES,
+  FEATURE_CASES,
+  NEIGHBOUR_CASES,
+  UNDECLARED_CASES,
+} from "#test/bench/case-list.ts";
 import { CONTROL_CASES } from "#test/bench/control/figures.ts";
 import { median } from "#test/bench/measure.ts";
 import { figureTable } from "#test/bench/table.ts";
@@ -102,6 +107,12 @@ ${table(results, Object.keys(BARE_CASES))}
 This traffic bypasses the agents, but passes their firewall rules. Each host has 60 workloads. The hosts without an agent have one conntrack rule and one NAT rule.
 
 ${table(results, Object.keys(UNDECLARED_CASES))}
+
+## Neighbours
+Tenant \`bank\` makes 47 calls a second while tenant \`shop\` causes load. They share both agents and two cores.
+Bank sends its overdue calls in a burst after a stall, which lowers its median, so compare the p90 too.
+
+${table(results, Object.keys(NEIGHBOUR_CASES))}
 
 ## Under Deno
 A mesh [under Deno](operations/deno.md) takes turns with the standard executable, which uses Bun.

@@ -41,6 +41,7 @@ import { ForwardSocket } from "#agent/os/udp/dns-sockets.ts";
 import { sendMarkedDatagram } from "#agent/os/udp/marked-datagram.ts";
 import { RawSockets } from "#agent/os/udp/raw-sender.ts";
 import { openTransparent, UdpListener } from "#agent/os/udp/udp-listener.ts";
+import { QueryQueue } from "#agent/proxy/dns/query-queue.ts";
 import { DnsServer } from "#agent/proxy/dns/server.ts";
 import { DnsTcpServer, forwardOverTcp } from "#agent/proxy/dns/tcp-server.ts";
 import { DnsLease } from "#agent/redirect/dns-lease.ts";
@@ -555,10 +556,13 @@ async function capture({ backend, resolvers, vip4, vip6 }: Command): Promise<unk
     },
   );
   const streams = new DnsTcpServer({ names, timers: own.wheel, network });
+  const { scheduler } = own;
+  const findSender = () => ({ name: "", group: scheduler.root });
+  const queries = new QueryQueue({ names, scheduler, nowMs: () => own.nowMs(), findSender });
   for (const address of ["127.0.0.1", "::1"]) {
     const fd = openTransparent(own, address, 15_053);
     if (!fd.ok) throw new Error(fd.error);
-    serveDnsDatagrams(own, { fd: fd.value, isIpv6: address === "::1" }, names);
+    serveDnsDatagrams(own, { fd: fd.value, isIpv6: address === "::1" }, queries);
     listenOn(own, address, 15_053, {
       onAccept: (stream, original) => streams.accept(stream, original?.address),
     });

@@ -4,6 +4,7 @@
 import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import type { DialTarget, MeshPeer, Network, Stream, StreamHandler } from "#agent/base/net/net.ts";
+import { standaloneScheduler } from "#agent/base/scheduler.ts";
 import { SharedSlots } from "#agent/base/slots.ts";
 import { TimerWheel } from "#agent/base/timer-wheel.ts";
 import { AccessLog } from "#agent/observe/logs/access-log.ts";
@@ -123,6 +124,7 @@ export function planeOf(
     http2,
     clock,
     wheel: new TimerWheel(clock.nowMs),
+    scheduler: standaloneScheduler({ nowMs: () => 0, defer: http2.soon }),
     random: new SeededRandom(7),
     slots: new SharedSlots(new SharedArrayBuffer(65_536)),
     buckets: new KeyedBuckets([1, 2], bucketMemory(64)),

@@ -6,7 +6,6 @@ import {
   MESH_ALPN_STREAMS,
   MESH_ALPNS,
 } from "#agent/api/session/mesh-wire.ts";
-
 import { SeededRandom } from "#agent/base/clock.ts";
 import { type LogFields, SILENT_LOG } from "#agent/base/log.ts";
 import type {
@@ -16,13 +15,14 @@ import type {
   Stream,
   StreamHandler,
 } from "#agent/base/net/net.ts";
+import { standaloneScheduler } from "#agent/base/scheduler.ts";
 import { SharedSlots } from "#agent/base/slots.ts";
 import { TimerWheel } from "#agent/base/timer-wheel.ts";
 import { AccessLog, type AccessLogMode } from "#agent/observe/logs/access-log.ts";
 import { DenialLog } from "#agent/observe/logs/denial-log.ts";
 import { FlightRecorder } from "#agent/observe/logs/flight-recorder.ts";
 import { cellsOf, type SeriesAnnouncement, SeriesTable } from "#agent/observe/metrics/series.ts";
-import { SYNC_SIGNATURE_CHECKS } from "#agent/os/sys/runtime.ts";
+import { SIGNATURE_CHECKS } from "#agent/os/sys/runtime.ts";
 import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
 import { signatureVerifier, tokenDigest } from "#agent/pki/token-signature.ts";
 import type { Cluster, Endpoint } from "#agent/policy/clusters.ts";
@@ -251,6 +251,8 @@ function fieldListOf(headersMax: number): FieldList {
 export class Host {
   readonly network: MemoryNetwork;
   readonly plane: DataPlane;
+  /** The clock of its scheduler. By default no work takes time, so none waits. */
+  cpuMs = (): number => 0;
   readonly slots: SharedSlots;
   readonly decisions: DenialLog;
   readonly recorder: FlightRecorder;
@@ -341,6 +343,10 @@ export class Host {
         http2,
         clock: fabric.clock,
         wheel,
+        scheduler: standaloneScheduler({
+          nowMs: () => this.cpuMs(),
+          defer: (task) => void fabric.clock.after(1, task),
+        }),
         random: new SeededRandom(options.seed ?? 1),
         slots: this.slots,
         buckets: options.buckets ?? new KeyedBuckets([1, 2], bucketMemory(64)),
@@ -350,8 +356,7 @@ export class Host {
         log: this.#agentLog,
         tokens: {
           digest: tokenDigest,
-          verify: signatureVerifier(SYNC_SIGNATURE_CHECKS, {
-            nowMs: () => fabric.clock.nowMs(),
+          verify: signatureVerifier(SIGNATURE_CHECKS === "sync", {
             waitFor: (verdict) => {
               this.#verifications.push(verdict);
               return verdict;

@@ -11,7 +11,7 @@ import { SERIES_TABLE_DEFAULTS, SeriesTable } from "#agent/observe/metrics/serie
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { listenTcp, localEnd } from "#agent/os/loop/socket.ts";
 import { OsNetwork } from "#agent/os/network.ts";
-import { SYNC_SIGNATURE_CHECKS } from "#agent/os/sys/runtime.ts";
+import { SIGNATURE_CHECKS } from "#agent/os/sys/runtime.ts";
 import { webSocketKeys } from "#agent/os/sys/websocket-keys.ts";
 import { TcpListener } from "#agent/os/tcp/tcp-listener.ts";
 import { AppDials } from "#agent/os/tcp/transparent-dial.ts";
@@ -83,6 +83,7 @@ export function realPlane(
     http2,
     clock: loop,
     wheel: loop.wheel,
+    scheduler: loop.scheduler,
     random: new SeededRandom(7),
     slots: new SharedSlots(new SharedArrayBuffer(65_536)),
     buckets: new KeyedBuckets([1, 2], bucketMemory(64)),
@@ -92,7 +93,7 @@ export function realPlane(
     log: SILENT_LOG,
     tokens: {
       digest: tokenDigest,
-      verify: signatureVerifier(SYNC_SIGNATURE_CHECKS, loop),
+      verify: signatureVerifier(SIGNATURE_CHECKS === "sync", loop),
       onVerifying: () => loop.yieldSoon(),
       requestKeys: () => {},
     },

@@ -4,6 +4,7 @@ import { bytesOf, concat } from "#agent/base/bytes.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { LineLog } from "#agent/base/log.ts";
 import { PLUGIN_LIMITS, type PluginLimits } from "#agent/base/plugin-limits.ts";
+import { standaloneScheduler } from "#agent/base/scheduler.ts";
 import { systemTimers } from "#agent/os/sys/clock.ts";
 import { threadCpuMs } from "#agent/os/sys/thread-cpu.ts";
 import type { PluginDeps } from "#agent/plugin/deps.ts";
@@ -89,6 +90,8 @@ export class Harness implements PluginHost {
       return { add, observe: add };
     };
     const wallMs = () => this.clock.wallMs();
+    const defer = (task: () => void) => void setImmediate(task);
+    const cpuMs = time === "real" ? () => performance.now() : () => this.#burntMs;
     this.deps = {
       clock:
         time === "real"
@@ -96,20 +99,17 @@ export class Harness implements PluginHost {
           : this.clock,
       threadCpuMs: time === "real" ? threadCpuMs : () => this.#burntMs,
       timers: this.clock,
-      defer: (task) => void setImmediate(task),
+      scheduler: standaloneScheduler({ nowMs: cpuMs, defer }, sliceMs),
+      defer,
       importPublicKey,
       random: new SeededRandom(1),
       log: new LineLog("info", { write: (line) => this.logs.push(JSON.parse(line)), wallMs }),
       metrics: { counter: series, gauge: series, histogram: series },
     };
-    this.runtime = new SandboxRuntime(
-      limits,
-      {
-        ...this.deps,
-        moduleOf: (code) => this.#modules.get(code),
-      },
-      sliceMs,
-    );
+    this.runtime = new SandboxRuntime(limits, {
+      ...this.deps,
+      moduleOf: (code) => this.#modules.get(code),
+    });
   }
 
   async lua(source: string, name = "shop/test"): Promise<Plugin> {

@@ -1,5 +1,6 @@
 // The real sandbox for a data plane in a test.
 import { PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
+import { standaloneScheduler } from "#agent/base/scheduler.ts";
 import { systemTimers } from "#agent/os/sys/clock.ts";
 import type { PluginDeps } from "#agent/plugin/deps.ts";
 import { prepareLua } from "#agent/plugin/lua/interpreter.ts";
@@ -24,7 +25,6 @@ export async function sandboxRuntime(
       timers,
       moduleOf: (code) => (code.is === "lua" ? lua : byHash.get(code.sha256)),
     },
-    Number.POSITIVE_INFINITY,
   );
 }
 
@@ -38,6 +38,7 @@ export async function preemptingRuntime(timers: PluginDeps["timers"], bytes?: Ui
     timers,
     clock: { nowMs: () => readings++ / 4, wallMs: () => 0 },
     threadCpuMs: () => readings / 4,
+    scheduler: standaloneScheduler({ nowMs: () => readings / 4, defer: deps.defer }),
     moduleOf: () => module,
   });
   return { runtime, logs };

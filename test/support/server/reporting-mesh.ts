@@ -205,6 +205,19 @@ export class ReportingMesh {
     await this.flush(host);
   }
 
+  /** Reports 5 s without edges. */
+  async reportBusy(host: string, busy: EdgeReport["busy"]): Promise<void> {
+    this.agent(host).send({
+      type: "edges",
+      format: EDGES_FORMAT,
+      overMs: 5_000,
+      edges: [],
+      omitted: 0,
+      busy,
+    });
+    await this.flush(host);
+  }
+
   /**
    * Reports the same samples for three minutes, which fills every window of up to a minute with
    * steady traffic. The clock is stopped meanwhile, so a slow machine leaves no gaps between them.

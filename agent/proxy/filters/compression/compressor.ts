@@ -2,6 +2,7 @@
 // Content-Length. Any other body is sent in chunks, each of which the client can decode at once.
 import { bytesOf, concat, NO_BYTES, readText } from "#agent/base/bytes.ts";
 import type { ContentEncoder, ContentEncoders, Encoding } from "#agent/base/content-encoder.ts";
+import type { DynamicQuota } from "#agent/base/dynamic-quota.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { BodyReader } from "#agent/protocol/http1/body.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
@@ -14,17 +15,17 @@ import type {
   StreamFilter,
 } from "#agent/proxy/http/stream-filter.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
-import type { CompressionBudget } from "./budget.ts";
 import { ContentBuffer } from "./content-buffer.ts";
 import type { CompressionCounters } from "./counters.ts";
 import type { CompressionPolicy, Negotiation } from "./negotiation.ts";
+import type { CompressionOverload } from "./overload.ts";
 import { lastChunk, ResponseHeaders } from "./response-headers.ts";
 
 /** Content is buffered up to these bounds, because larger pieces cost less. */
 const BUFFER_BYTES = 65_536;
 const BUFFER_MS = 4;
-/** Shorter waits for CPU time add up first, so that a stream of small events is never paused. */
-const PAUSE_MS_MIN = 16;
+/** On a contended thread, the size of a read already fits its time slice. */
+const CONTENDED_BUFFER_BYTES = 2_048;
 const NEVER = Number.POSITIVE_INFINITY;
 const CHUNKED = { bodyKind: "chunked", contentLength: -1 } as const;
 
@@ -34,11 +35,13 @@ interface CompressorConfig {
   readonly counters: CompressionCounters;
   /** The workload's. */
   readonly namespace: string;
+  readonly overload: CompressionOverload;
 }
 
-interface CompressorDeps extends Pick<ProxyContext["deps"], "clock" | "wheel"> {
+interface CompressorDeps extends Pick<ProxyContext["deps"], "clock" | "wheel" | "scheduler"> {
   readonly encoders: ContentEncoders;
-  readonly budget: CompressionBudget;
+  /** Responses that have an open encoder, by client and namespace. */
+  readonly streams: DynamicQuota;
   /** Runs the task before the thread sleeps. */
   soon(task: () => void): void;
 }
@@ -47,7 +50,6 @@ export class Compressor implements StreamFilter, Due {
   exchange: FilteredExchange | undefined;
   upstream: RequestReceiver | undefined;
   downstream: ResponseReceiver | undefined;
-  blocksResponse = false;
   readonly #config: CompressorConfig;
   readonly #deps: CompressorDeps;
   /** Undefined if the client accepts none. */
@@ -61,7 +63,6 @@ export class Compressor implements StreamFilter, Due {
   #encoder: ContentEncoder | undefined;
   #hasLength = false;
   #sendAtMs = NEVER;
-  #resumeAtMs = 0;
   #deadline: Deadline | undefined;
 
   constructor(
@@ -132,10 +133,10 @@ export class Compressor implements StreamFilter, Due {
 
   /** Returns the bytes to send with the head, or undefined if the body stays uncompressed. */
   #beginBody(encoding: Encoding, head: ResponseHead, stop: number): Uint8Array | undefined {
-    const { budget, clock, encoders } = this.#deps;
-    const { policy, counters, namespace } = this.#config;
+    const { streams, clock, encoders } = this.#deps;
+    const { policy, counters, namespace, overload } = this.#config;
     const body = this.#body;
-    if (!budget.hasCpu(clock.nowMs())) return counters.count(encoding, "cpu_limit");
+    if (overload.isOverloaded(clock.nowMs())) return counters.count(encoding, "cpu_limit");
     body.scan(head.bytes, head.headEnd, stop);
     if (body.isDone && body.contentBytes < policy.minBytes) return undefined;
     const hasTrailers = body.trailerBytes > 1;
@@ -147,9 +148,9 @@ export class Compressor implements StreamFilter, Due {
       counters.count(encoding, isSmaller ? "compressed" : "not_smaller");
       return isSmaller ? output : undefined;
     }
-    if (!budget.streams.hasCapacityFor(this.#clientKey, namespace))
+    if (!streams.hasCapacityFor(this.#clientKey, namespace))
       return counters.count(encoding, "stream_limit");
-    budget.streams.take(this.#clientKey, 1, namespace);
+    streams.take(this.#clientKey, 1, namespace);
     this.#encoder = encoders.open(encoding);
     counters.count(encoding, "compressed");
     return NO_BYTES;
@@ -170,20 +171,19 @@ export class Compressor implements StreamFilter, Due {
 
   flush(): void {
     if (this.#encoder === undefined) return;
-    const { clock, wheel } = this.#deps;
+    const { clock, wheel, scheduler } = this.#deps;
+    const bytesMax = scheduler.isContended ? CONTENDED_BUFFER_BYTES : BUFFER_BYTES;
     const nowMs = clock.nowMs();
-    if (this.#body.isDone || nowMs >= this.#sendAtMs || this.#buffered.length >= BUFFER_BYTES)
+    if (this.#body.isDone || nowMs >= this.#sendAtMs || this.#buffered.length >= bytesMax)
       this.#sendChunk(this.#encoder);
     if (this.#body.isDone) {
       this.close();
       return;
     }
     if (this.#buffered.length > 0 && this.#sendAtMs === NEVER) this.#scheduleSend(nowMs);
-    this.blocksResponse = this.#resumeAtMs > nowMs + PAUSE_MS_MIN;
-    const dueMs = Math.min(this.#sendAtMs, this.blocksResponse ? this.#resumeAtMs : NEVER);
-    if (dueMs === NEVER) return;
+    if (this.#sendAtMs === NEVER) return;
     this.#deadline ??= new Deadline(wheel, this);
-    this.#deadline.set(dueMs);
+    this.#deadline.set(this.#sendAtMs);
   }
 
   /** A body without a length may be a stream. It waits only for frames that have already arrived. */
@@ -213,16 +213,14 @@ export class Compressor implements StreamFilter, Due {
     this.downstream?.onResponseBody(chunk, 0, chunk.length);
   }
 
-  /** Compresses the buffered content, and charges the CPU time. The result is never empty. */
+  /** Compresses the buffered content. The result is never empty. */
   #encode(encoder: ContentEncoder): Uint8Array {
-    const { budget, clock, encoders } = this.#deps;
     const content = this.#buffered.take();
     this.#sendAtMs = NEVER;
-    const nowMs = clock.nowMs();
+    const { clock, encoders } = this.#deps;
     const cpuBeforeMs = encoders.cpuMs();
     const output = encoder.write(content, this.#body.isDone);
-    const waitMs = budget.spend(encoders.cpuMs() - cpuBeforeMs, nowMs);
-    this.#resumeAtMs = Math.max(this.#resumeAtMs, nowMs) + waitMs;
+    this.#config.overload.spend(encoders.cpuMs() - cpuBeforeMs, clock.nowMs());
     this.#config.counters.inputBytes.add(content.length);
     this.#config.counters.outputBytes.add(output.length);
     return output;
@@ -232,8 +230,7 @@ export class Compressor implements StreamFilter, Due {
     if (this.#encoder === undefined) return;
     this.#encoder.close();
     this.#encoder = undefined;
-    this.blocksResponse = false;
     this.#deadline?.cancel();
-    this.#deps.budget.streams.take(this.#clientKey, -1, this.#config.namespace);
+    this.#deps.streams.take(this.#clientKey, -1, this.#config.namespace);
   }
 }

@@ -304,7 +304,7 @@ test("a client with too many open streams gets plain responses, and other client
   expect(open().encoding).toBe("gzip");
 });
 
-test("beyond the CPU budget, new responses are plain and open streams wait", () => {
+test("under overload, new responses are plain and open streams continue", () => {
   const hop = new CompressingHop();
   hop.writeCpuMs = 1_000;
   hop.exchange(get(GZIP), ok(TYPE, CHUNKED) + chunk("a"));
@@ -313,8 +313,8 @@ test("beyond the CPU budget, new responses are plain and open streams wait", () 
     encoding: undefined,
     content: BODY,
   });
-  expect([hop.respond(chunk("b")).received.content, hop.count("cpu_limit")]).toEqual(["a", 1]);
-  expect(hop.pass(4_000).received.content).toBe("ab");
+  expect([hop.respond(chunk("b")).received.content, hop.count("cpu_limit")]).toEqual(["ab", 1]);
+  hop.pass(2_000);
   expect(hop.exchange(get(GZIP), whole(), hop.dial()).encoding).toBe("gzip");
 });
 

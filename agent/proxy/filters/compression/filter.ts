@@ -1,6 +1,7 @@
 // The compression filter. It selects the policy and the encoding before any plug-in or route can
 // change the request, and adds the StreamFilter that is nearest to the client.
 import type { ContentEncoders } from "#agent/base/content-encoder.ts";
+import { DynamicQuota } from "#agent/base/dynamic-quota.ts";
 import {
   isSelected,
   mayBeSelected,
@@ -9,25 +10,30 @@ import {
 import { isGrpc } from "#agent/protocol/grpc.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { compression } from "#agent/proxy/filters/chain.ts";
-import { CompressionBudget } from "./budget.ts";
 import { Compressor } from "./compressor.ts";
 import { CompressionCounters } from "./counters.ts";
 import { Negotiation } from "./negotiation.ts";
+import { CompressionOverload } from "./overload.ts";
+
+/** Bounds the memory of a thread's encoders. Further responses are sent uncompressed. */
+const STREAMS_MAX = 128;
 
 /** Call it once for each thread, before the first snapshot that has a Compression. */
 export function installCompression(proxy: ProxyContext, encoders: ContentEncoders): void {
-  const { clock, wheel, metrics, http2 } = proxy.deps;
+  const { clock, wheel, scheduler, metrics, http2 } = proxy.deps;
   const soon = (task: () => void) => http2.soon(task);
-  const deps = { encoders, clock, wheel, soon, budget: new CompressionBudget() };
+  const deps = { encoders, clock, wheel, scheduler, soon, streams: new DynamicQuota(STREAMS_MAX) };
   compression.install(proxy, {
     create: ({ compression: policies, namespace }) => {
       if (policies === undefined) return undefined;
       const exemptions = policies.filter(({ encodings }) => encodings.length === 0);
+      const overload = new CompressionOverload();
       const rules = policies
         .filter(({ encodings }) => encodings.length > 0)
         .map((policy) => ({
           policy,
           namespace,
+          overload,
           negotiation: new Negotiation(policy),
           counters: new CompressionCounters(policy.name, metrics),
         }));

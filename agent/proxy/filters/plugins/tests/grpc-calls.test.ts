@@ -39,11 +39,7 @@ async function started(start: string, onMessage = "", onClose = "") {
   const module = await moduleWith(start, onMessage, onClose);
   const { deps, logs, clock } = new Harness();
   const limits = { ...NO_CPU_LIMITS, memoryBytes: 300_000, logLinesPerSecond: 10_000 };
-  const runtime = new SandboxRuntime(
-    limits,
-    { ...deps, moduleOf: () => module },
-    Number.POSITIVE_INFINITY,
-  );
+  const runtime = new SandboxRuntime(limits, { ...deps, moduleOf: () => module });
   const hop = new Hop();
   const host = withPlugins(hop, "outbound", runtime, {
     plugins: [pluginConfig("test", { code: WASM_CODE })],

@@ -1,0 +1,137 @@
+// The loads of the tenant `shop`, and the calls of the tenant `bank`.
+import { parseWrk } from "#test/bench/measure.ts";
+import { write } from "#test/bench/peers.ts";
+import { resource } from "#test/bench/production/scenario.ts";
+import { userTokens } from "#test/bench/production/tokens.ts";
+import { program } from "#test/bench/programs.ts";
+import type { Routes, Tenant } from "./tenants.ts";
+
+export interface Load {
+  readonly title: string;
+  /** Runs for about `seconds`. */
+  command(routes: Routes, seconds: number): readonly string[];
+  /** Reads the command's output. Returns the completed requests a second. */
+  rate(output: string, seconds: number): number;
+  /** What bank calls meanwhile. Default: its app. */
+  readonly bankCalls?: "resolver" | "gateway";
+  /** Policies of shop's app, which stay for the later loads. */
+  resources?(): readonly object[];
+}
+
+/** The arguments of wrk and h2load that reach a tenant's app through the gateway, if there is one. */
+export const viaGateway = ({ gateway, apps }: Routes, tenant: Tenant, header: string) => [
+  "-H",
+  `${header}: ${tenant}.example`,
+  `${gateway ?? apps[tenant]}/`,
+];
+
+function wrkLoad(title: string, connections: number, args: (routes: Routes) => string[]): Load {
+  return {
+    title,
+    // wrk takes only whole seconds, but also prints its result after an interrupt.
+    command: (routes, seconds) => [
+      ...["timeout", "--foreground", "-s", "INT", `${seconds}`, "wrk", "-t1", `-c${connections}`],
+      ...["-d60", "--timeout", "60", ...args(routes)],
+    ],
+    rate(output) {
+      const { errors, perSecond } = parseWrk(output);
+      if (errors !== undefined) throw new Error(`${title}: ${errors}`);
+      return perSecond;
+    },
+  };
+}
+
+function h2Load(title: string, args: (routes: Routes) => string[]): Load {
+  return {
+    title,
+    command: (routes, seconds) => ["h2load", `-D${Math.round(seconds * 1_000)}ms`, ...args(routes)],
+    rate: (output, seconds) => Number(/(\d+) 2xx/.exec(output)?.[1]) / seconds,
+  };
+}
+
+function datagrams(title: string, perSecond: number, to: "resolver" | "udp"): Load {
+  return {
+    title,
+    command: (routes, seconds) =>
+      program("dns", "query", ...routes[to], `${perSecond}`, `${seconds}`),
+    rate: (output, seconds) => (output.match(/^\d/gm)?.length ?? 0) / seconds,
+  };
+}
+
+const page = ({ apps }: Routes) => [`${apps.shop}/`];
+const download = ({ apps }: Routes) => [`${apps.shop}/1m`];
+const compressed = (routes: Routes) => ["-H", "accept-encoding: gzip", ...download(routes)];
+
+export const LOADS: readonly Load[] = [
+  wrkLoad("256 busy connections", 256, page),
+  wrkLoad("32 downloads of 1 MB", 32, download),
+  wrkLoad("4 compressed downloads", 4, compressed),
+  wrkLoad("32 compressed downloads", 32, compressed),
+  { ...datagrams("10,000 DNS lookups/s", 10_000, "resolver"), bankCalls: "resolver" },
+];
+
+/** Makes a policy apply to shop's app. */
+const inShop = (document: { spec?: object }): object => ({
+  ...document,
+  metadata: { name: "load", namespace: "shop" },
+  spec: { ...document.spec, selector: { matchLabels: { app: "app" } } },
+});
+const LOOP =
+  "function envoy_on_request(handle) local x = 0 for i = 1, 1e6 do x = x + i % 7 end end";
+
+/** Each token has another signature, so no cache helps. */
+function forgedTokens(): Load {
+  let tokens: ReturnType<typeof userTokens> | undefined;
+  let script = "";
+  return {
+    ...wrkLoad("Invalid tokens", 64, (routes) => ["-s", script, ...page(routes)]),
+    rate: (output) => parseWrk(output).perSecond,
+    resources() {
+      tokens ??= userTokens(1);
+      const [token = ""] = tokens.requests?.headers?.["Authorization"] ?? [];
+      const forged = `"${token.slice(0, -12)}" .. math.random(1e9, 2e9) .. "AA"`;
+      script = write(
+        "tokens.lua",
+        `function request() return wrk.format("GET", "/", { Authorization = ${forged} }) end`,
+      );
+      return tokens.resources?.({ a: "", b: "" }).map(inShop) ?? [];
+    },
+  };
+}
+
+export const FURTHER_LOADS: readonly Load[] = [
+  wrkLoad("New connections, 64 at once", 64, (routes) => [
+    "-H",
+    "connection: close",
+    ...page(routes),
+  ]),
+  {
+    ...h2Load("800 HTTP/2 streams", (routes) => [
+      ...(routes.gateway === undefined ? ["--h1"] : []), // nginx has no h2c on this port
+      ...["-c4", "-m200", ...page(routes)],
+    ]),
+  },
+  h2Load("800 pipelined requests", (routes) => ["--h1", "-c16", "-m50", ...page(routes)]),
+  wrkLoad("32 uploads of 1 MB", 32, (routes) => [
+    ...["-s", write("upload.lua", 'wrk.method = "PUT" wrk.body = string.rep("x", 1e6)')],
+    ...page(routes),
+  ]),
+  datagrams("30,000 datagrams/s", 30_000, "udp"),
+  {
+    ...wrkLoad("256 connections at a shared gateway", 256, (routes) =>
+      viaGateway(routes, "shop", "Host"),
+    ),
+    bankCalls: "gateway",
+  },
+  forgedTokens(),
+  {
+    ...wrkLoad("A Lua loop in each request", 32, page),
+    resources: () => [
+      inShop(
+        resource("extensions.istio.io/v1alpha1", "TrafficExtension", "", {
+          lua: { inlineCode: LOOP },
+        }),
+      ),
+    ],
+  },
+];

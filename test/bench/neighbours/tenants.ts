@@ -1,0 +1,161 @@
+// Two tenants, each with a client on host a and its own nginx on host b. `shop` causes load, and
+// `bank` measures its latency. They share only the agents and the two cores.
+import { execFileSync } from "node:child_process";
+import { readFileSync } from "node:fs";
+import {
+  addressOf,
+  BOTH_CORES,
+  DIRECTORY,
+  listening,
+  pin,
+  runToEnd,
+  type Site,
+  start,
+} from "#test/bench/hosts.ts";
+import { declare, type Mesh, meshctlOf, vipOf } from "#test/bench/mesh.ts";
+import { write } from "#test/bench/peers.ts";
+import { program } from "#test/bench/programs.ts";
+
+/** nginx also listens on the next port, which is undeclared. The app's uid follows the client's. */
+export const TENANTS = { shop: { uid: 62_310, port: 9_100 }, bank: { uid: 62_312, port: 9_110 } };
+export type Tenant = keyof typeof TENANTS;
+/** Of shop's app. */
+const SHOP_UDP_PORT = 9_104;
+const GATEWAY_PORT = 8_080;
+/** The agents capture only port 53. */
+const UNCAPTURED_DNS_PORT = 5_353;
+
+/** How the tenants reach their apps: through a mesh, or without one. */
+export interface Routes {
+  readonly name: string;
+  readonly site: Site;
+  readonly apps: { readonly [tenant in Tenant]: string };
+  readonly resolver: readonly [address: string, port: string];
+  readonly udp: readonly [address: string, port: string];
+  /** Undefined without a mesh. */
+  readonly gateway: string | undefined;
+}
+
+const resolverAddress = (): string =>
+  /^nameserver\s+(\S+)/m.exec(readFileSync("/etc/resolv.conf", "utf8"))?.[1] ?? "127.0.0.1";
+
+/** About 1 MB, which compresses to a fifth. */
+const catalog = (): string =>
+  JSON.stringify(
+    Array.from({ length: 10_000 }, (_, id) => ({
+      id,
+      sku: Bun.MD5.hash(`${id}`, "hex").slice(0, 16),
+      name: `article number ${(id * 7_919) % 10_007}`,
+      price: (id * 31) % 997,
+      tags: ["new", "sale"],
+    })),
+  );
+
+async function startApp({ b }: Site, tenant: Tenant): Promise<void> {
+  const { uid, port } = TENANTS[tenant];
+  const own = `${DIRECTORY}/${tenant}-${b}`;
+  execFileSync("install", ["-d", "-o", `${uid + 1}`, own]);
+  write(`${tenant}-${b}/1m`, catalog());
+  const paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
+  const config = write(
+    `${tenant}-${b}.conf`,
+    `worker_processes 1; pid ${own}/pid; error_log /dev/null; daemon off;
+events { worker_connections 20000; }
+http { access_log off; keepalive_requests 1000000000; default_type application/json; client_max_body_size 0;
+  ${paths.map((path) => `${path}_temp_path ${own}/${path};`).join(" ")}
+  server { listen ${port} backlog=4096; listen ${port + 1} backlog=4096; root ${own};
+    location / { return 200 "${"x".repeat(100)}"; } location /1m { sendfile on; } } }`,
+  );
+  start(b, ["nginx", "-c", config], { core: BOTH_CORES, uid: uid + 1 });
+  await listening(b, port + 1);
+}
+
+const tenantResources = ({ a, b }: Site, tenant: Tenant): string => `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: client, namespace: ${tenant} }
+spec: { hosts: [${a}], serviceAccount: client, process: { uid: ${TENANTS[tenant].uid} } }
+---
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: app, namespace: ${tenant}, labels: { app: app } }
+spec:
+  hosts: [${b}]
+  serviceAccount: app
+  process: { uid: ${TENANTS[tenant].uid + 1} }
+  services:
+    - name: app
+      ports:
+        - { name: http, port: ${TENANTS[tenant].port}, protocol: HTTP }
+        ${tenant === "shop" ? `- { name: udp, port: ${SHOP_UDP_PORT}, protocol: UDP }` : ""}
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: site, namespace: ${tenant} }
+spec:
+  hosts: [${tenant}.example]
+  gateways: [default/site]
+  http: [{ route: [{ destination: { host: app.${tenant}.mesh, port: { number: ${TENANTS[tenant].port} } } }] }]`;
+
+const sharedResources = ({ a }: Site): string => `
+apiVersion: ironmesh.dev/v1
+kind: Compression
+metadata: { name: all, namespace: shop }
+spec: { to: [{ operation: { paths: [/1m] } }] }
+---
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: edge, labels: { istio: ingressgateway } }
+spec: { hosts: [${a}], serviceAccount: edge, process: { agent: true } }
+---
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: { name: site }
+spec:
+  selector: { istio: ingressgateway }
+  servers: [{ port: { number: ${GATEWAY_PORT}, name: http, protocol: HTTP }, hosts: ["*"] }]`;
+
+/** Returns the routes through the mesh, and then those beside it. */
+export async function startTenants(mesh: Mesh): Promise<readonly [Routes, Routes]> {
+  const { site, agents } = mesh;
+  const tenants = ["shop", "bank"] as const;
+  meshctlOf(site, "host", "grant", "add", site.a, "default/edge", "shop/client", "bank/client");
+  meshctlOf(site, "host", "grant", "add", site.b, "shop/app", "bank/app");
+  for (const tenant of tenants) await startApp(site, tenant);
+  const documents = [sharedResources(site), ...tenants.map((one) => tenantResources(site, one))];
+  await declare("tenants", documents.join("\n---\n"), site);
+  const [resolver, b] = [resolverAddress(), addressOf(site.b)];
+  runToEnd(site.a, ["ip", "address", "replace", resolver, "dev", "lo"], { core: BOTH_CORES });
+  const serve = (address: string, ...ports: number[]) =>
+    program("dns", "serve", address, ...ports.map(String));
+  start(site.a, serve(resolver, 53, UNCAPTURED_DNS_PORT), { core: BOTH_CORES });
+  const udp = { core: BOTH_CORES, uid: TENANTS.shop.uid + 1 };
+  start(site.b, serve("0.0.0.0", SHOP_UDP_PORT, SHOP_UDP_PORT + 1), udp);
+  pin(agents.a, BOTH_CORES);
+  pin(agents.b, BOTH_CORES);
+  const [shop, bank] = [await vipOf("app.shop.mesh", site.a), await vipOf("app.bank.mesh", site.a)];
+  return [
+    {
+      name: site.a === "a" ? "Ironmesh" : "old",
+      site,
+      apps: {
+        shop: `http://${shop}:${TENANTS.shop.port}`,
+        bank: `http://${bank}:${TENANTS.bank.port}`,
+      },
+      resolver: [resolver, "53"],
+      udp: [shop, `${SHOP_UDP_PORT}`],
+      gateway: `http://${addressOf(site.a)}:${GATEWAY_PORT}`,
+    },
+    {
+      name: "no mesh",
+      site,
+      apps: {
+        shop: `http://${b}:${TENANTS.shop.port + 1}`,
+        bank: `http://${b}:${TENANTS.bank.port + 1}`,
+      },
+      resolver: [resolver, `${UNCAPTURED_DNS_PORT}`],
+      udp: [b, `${SHOP_UDP_PORT + 1}`],
+      gateway: undefined,
+    },
+  ];
+}
