@@ -63,7 +63,7 @@ async function runSandboxed(bytes: Uint8Array): Promise<{ result: unknown; slice
   const clock = { nowMs: () => slices++ / 4, wallMs: () => 0 };
   const limits = { ...PLUGIN_LIMITS, callbackCpuMs: 1_000, memoryBytes: 64 * MIB };
   const defer = (task: () => void) => void setImmediate(task);
-  const scheduler = standaloneScheduler({ nowMs: () => slices / 4, defer }, 0.3);
+  const scheduler = standaloneScheduler({ nowMs: () => slices / 4, defer }, 0.6);
   const sandbox = new Sandbox(limits, {
     clock,
     threadCpuMs: () => slices / 4,

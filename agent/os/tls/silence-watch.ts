@@ -14,7 +14,6 @@ const BUSY_SILENCE_MS = 2_000;
 const IDLE_SILENCE_MS = 4_500;
 const PROBES_MIN = 3;
 const POLL_EVERY_MS = 500;
-const POLL_SLACK_MS = 100;
 /** Timeouts of one segment that indicate a black hole. They take at least 3 s. */
 const BLACK_HOLE_RETRANSMITS = 4;
 /** A reachable peer sends at least a keepalive probe within this time. */
@@ -71,8 +70,7 @@ export class SilenceWatch implements Liveness {
   }
 
   #pollAfter(ms: number): Timer {
-    const afterMs = Math.max(ms, POLL_EVERY_MS - POLL_SLACK_MS);
-    return this.#loop.wheel.after(afterMs, () => this.#poll(), POLL_SLACK_MS);
+    return this.#loop.wheel.after(Math.max(ms, POLL_EVERY_MS), () => this.#poll());
   }
 
   #poll(): void {
