@@ -211,6 +211,8 @@ export interface DatagramCrypto {
 
 /** The MTU of the routes by which local senders reach the agent. Lengths are UDP payloads. */
 export interface LoopbackMtu {
+  /** True while a socket of this thread waits for a time slice, so older datagrams may be unread. */
+  readonly hasUnread: boolean;
   /** True if the kernel now fragments longer datagrams to `address`, unless their sender forbids it. */
   isLimited(address: string, bytes: number): boolean;
   /**

@@ -322,6 +322,10 @@ export class Loop implements Clock {
     this.#again.push(watcher);
     this.#againGroups.push(group);
   }
+  /** Repeats a read event in the descriptor's next slice. Unlike again(), it merges with new events. */
+  readAgain(fd: number): void {
+    if (this.watches(fd)) this.groups.defer(fd, EPOLLIN);
+  }
   /** Calls `run()` once, before the loop sleeps or closes anything. */
   sendSoon(sender: { run(): void }): void {
     this.#senders.push(sender);

@@ -28,6 +28,10 @@ export class SocketGroups {
     this.lastWriter = scheduler.root;
   }
 
+  get hasWaiting(): boolean {
+    return this.#events.size > 0;
+  }
+
   of(fd: number): SchedulingGroup {
     return this.#groups[fd] ?? this.#scheduler.root;
   }

@@ -41,6 +41,10 @@ export class OsLoopbackMtu implements LoopbackMtu {
     this.#raw = raw;
   }
 
+  get hasUnread(): boolean {
+    return this.#loop.groups.hasWaiting;
+  }
+
   isLimited(address: string, bytes: number): boolean {
     const limit = this.#pathBytes(this.#redirected(address));
     return limit > 0 && limit <= bytes;

@@ -153,7 +153,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
       this.#deliver(count);
       if (this.#loop.scheduler.isSliceUsed) break;
     }
-    this.#loop.again(this, this.#loop.groups.of(this.fd));
+    this.#loop.readAgain(this.fd);
   }
 
   #deliver(count: number): void {

@@ -107,6 +107,24 @@ for (const isGathered of [false, true])
     for (const one of [from, to]) one.socket.close();
   });
 
+test("a flooded socket has one waiting task, however many events it gets", async () => {
+  const { scheduler } = loop;
+  const [from, to] = pair(false);
+  let waitingMax = 0;
+  loop.onIterationEnd = () => {
+    waitingMax = Math.max(waitingMax, scheduler.waiting);
+    sendAll(from.socket, ["two for", "each read"]);
+  };
+  Object.defineProperty(scheduler, "isSliceUsed", { value: true, configurable: true });
+  sendAll(from.socket, ["first"]);
+  await until(() => to.texts.length >= 50).finally(() => {
+    loop.onIterationEnd = () => {};
+    Reflect.deleteProperty(scheduler, "isSliceUsed");
+  });
+  expect(waitingMax).toBeLessThan(5);
+  for (const one of [from, to]) one.socket.close();
+});
+
 test("datagrams of equal length are sent in one system call and pass the kernel as one", async () => {
   const receiver = bound();
   setOption(loop, receiver, SOL_UDP, UDP_GRO, 1);

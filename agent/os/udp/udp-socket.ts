@@ -209,7 +209,7 @@ export class UdpSocket implements RemoteSocket, Watcher, BatchedSocket {
       if (isPoisoned) arena.bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + count);
       if (this.#loop.scheduler.isSliceUsed) break;
     }
-    this.#loop.again(this);
+    this.#loop.readAgain(this.#fd);
   }
 
   #onIcmpError(errno: number): void {

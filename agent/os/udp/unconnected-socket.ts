@@ -62,7 +62,7 @@ class BoundSocket implements UnconnectedSocket, Watcher {
       this.#onDatagram(from, bytes, RECEIVE_AT, RECEIVE_AT + count);
       if (loop.scheduler.isSliceUsed) break;
     }
-    loop.again(this);
+    loop.readAgain(this.#fd);
   }
 
   sendTo(to: OriginalDestination, bytes: Uint8Array, start: number, end: number): boolean {

@@ -10,6 +10,7 @@ const END = { address: "10.0.0.1", port: 443 };
 function flow() {
   const kernel = { loopbackBytes: 65_507, pathBytes: 1_432 };
   const loopbackMtu = {
+    hasUnread: false,
     isLimited: (_: string, bytes: number) => kernel.loopbackBytes <= bytes,
     limit: (_: unknown, bytes: number) => {
       kernel.loopbackBytes = bytes;
@@ -23,7 +24,7 @@ function flow() {
   const admits = (length: number, ipFields = 0) =>
     rule.admits(new Uint8Array(length), 0, length, ipFields, path);
   admits(1_200);
-  return { kernel, admits, reply: () => rule.onPeerDatagram() };
+  return { kernel, loopbackMtu, admits, reply: () => rule.onPeerDatagram() };
 }
 
 test("a probe beyond the path is dropped after a round trip, and a reassembled datagram is not", () => {
@@ -37,6 +38,13 @@ test("a length that has passed before the round trip keeps passing", () => {
   expect(admits(1_452)).toBe(true);
   reply();
   expect(admits(1_452)).toBe(true);
+});
+
+test("a long datagram from before the limit passes if a reply has overtaken it", () => {
+  const { loopbackMtu, admits, reply } = flow();
+  loopbackMtu.hasUnread = true;
+  reply();
+  expect(admits(20_000)).toBe(true);
 });
 
 test("a long datagram passes if the kernel has forgotten the limit", () => {

@@ -68,9 +68,10 @@ export class DontFragment {
     return !isProbe;
   }
 
-  /** Datagrams from before the limit may still be queued. A round trip has outlasted those. */
+  /** Datagrams from before the limit may still be queued. A round trip outlasts those, unless reads wait. */
   onPeerDatagram(): void {
-    if (this.#state === "limited") this.#state = "enforcing";
+    if (this.#state === "limited" && !this.#udp.datagrams.loopbackMtu.hasUnread)
+      this.#state = "enforcing";
   }
 
   #detectProtocol(bytes: Uint8Array, start: number, end: number): void {

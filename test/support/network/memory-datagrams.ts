@@ -65,7 +65,7 @@ export class MemoryDatagrams implements DatagramNetwork {
   /** Replies sent to local programs, as `FROM TEXT`. */
   readonly replies: string[] = [];
   crypto = DATAGRAM_CRYPTO;
-  readonly loopbackMtu = { isLimited: () => false, limit: () => false };
+  readonly loopbackMtu = { hasUnread: false, isLimited: () => false, limit: () => false };
   readonly pathTo = () => ({ pathBytes: () => 0 });
   readonly #cable: MemoryCable;
   readonly #address: string;
