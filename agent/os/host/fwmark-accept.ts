@@ -23,8 +23,8 @@ const SET = `for f in ${CALLER_SYSCTLS.map(pathOf).join(" ")}; do
 done`;
 
 /**
- * Returns a warning if a sysctl stays off, otherwise undefined. systemd units may not write to
- * /proc/sys, so `meshctl join` installs a file in /etc/sysctl.d.
+ * Returns a warning if a sysctl stays off, otherwise undefined. The systemd units may not write
+ * them, so `meshctl join` installs a file in /etc/sysctl.d.
  */
 export async function enableSourcePreservation(runner: Runner): Promise<string | undefined> {
   const { stdout } = await runner.run(["sh", "-c", SET]);
@@ -38,12 +38,12 @@ const EARLY_DEMUX = "net.ipv4.tcp_early_demux";
 
 /**
  * For hosts without the nft rules of agent/redirect/guard/early-demux.ts. The sysctl covers IPv6 too.
- * Returns a warning if it stays on, otherwise undefined.
+ * The systemd units may write it. Returns a warning if it stays on, as in a container, otherwise undefined.
  */
 export async function disableEarlyDemux(runner: Runner): Promise<string | undefined> {
   const path = pathOf(EARLY_DEMUX);
   const { stdout } = await runner.run(["sh", "-c", `echo 0 >${path}; cat ${path}`]);
   return stdout.trim() === "1"
-    ? `a client without an agent can hang in connect(): set ${EARLY_DEMUX} to 0 (sysctl -w, and a file in /etc/sysctl.d)`
+    ? `a client without an agent can hang in connect(), because the agent cannot write 0 to ${path}`
     : undefined;
 }

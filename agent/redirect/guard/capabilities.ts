@@ -117,7 +117,7 @@ const NO_NFT_GUARD: Gap = {
   name: "nft-guard",
   found:
     "nft cannot load the guard, which needs Linux 5.2 and the modules nft_tproxy and nft_socket. iptables rules replace it. They do not guard containers, and firewalld cannot filter declared ports",
-  hint: "keep iptables and ipset installed, set net.ipv4.tcp_early_demux to 0 in /etc/sysctl.d, and restrict callers by an AuthorizationPolicy",
+  hint: "keep iptables and ipset installed, and restrict callers by an AuthorizationPolicy",
 };
 const NO_BOUND_SOCKETS: Gap = {
   name: "socket-wildcard",
