@@ -435,7 +435,7 @@ export class RedirectReconciler {
     if (!done.ok) log.error("failed to apply the redirect rules", { reason: done.error });
     else
       log.info(
-        "updated the redirect: a workload's user, slice or cgroup, a container bridge or firewalld changed",
+        "updated the redirect: a workload's user, slice or cgroup, a bridge or firewalld changed",
         {
           missing: this.missing,
         },

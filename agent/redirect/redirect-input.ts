@@ -84,6 +84,8 @@ export interface HostOwners {
   prefetchUsers?(users: readonly string[]): Promise<void>;
   /** The bridges that lead only to containers, not to other machines. */
   bridges(): readonly ContainerBridge[];
+  /** True if this host has a bridge of any kind. */
+  hasBridges?(): boolean;
 }
 
 /** The users named in Workloads. */
@@ -153,6 +155,7 @@ export function redirectInputOf(
       workloads,
       ...(snapshot.taskHost && { runsTasks: true }),
       containerBridges: bridgesOf(snapshot, owners),
+      ...(owners.hasBridges?.() && { hasBridges: true }),
       listenerRange: LISTENER_RANGE,
       vip4: VIP4_RANGE,
       vip6: VIP6_RANGE,
@@ -364,10 +367,11 @@ const uniquePairs = (pairs: readonly AddressPort[]): readonly AddressPort[] => [
 ];
 
 /**
- * A fingerprint that changes when a user, slice or container bridge is added, removed or recreated.
+ * A fingerprint that changes when a user, slice or bridge is added, removed or recreated.
  */
 export const ownersText = (snapshot: Snapshot, owners: HostOwners): string =>
   JSON.stringify([
     bridgesOf(snapshot, owners),
+    owners.hasBridges?.(),
     ...snapshot.workloads.map((one) => [ownersFor(one, owners), lackOf(one, owners)]),
   ]);

@@ -150,7 +150,7 @@ function suite(backend: Backend): void {
     const workloads = reviews ? [{ ...reviews, appPorts: [APP_PORT, OPEN_PORT] }] : [];
     const taken = [[SECOND_IP, OPEN_PORT] as const];
     const { input } = await supportedInput(
-      inputFor(backend, { workloads, portConflicts: taken }),
+      inputFor(backend, { workloads, portConflicts: taken, hasBridges: true }),
       lab.runner,
     );
     const checkingPlan = planned(backend, input);

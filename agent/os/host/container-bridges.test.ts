@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { containerBridges } from "./container-bridges.ts";
+import { containerBridges, hasBridges } from "./container-bridges.ts";
 
 test("a bridge counts as a container bridge unless one of its ports connects to other machines", () => {
   const root = mkdtempSync(join(tmpdir(), "im-bridges-"));
@@ -26,13 +26,15 @@ test("a bridge counts as a container bridge unless one of its ports connects to 
     make(`${bridge}/brif/${name}`);
   };
   make("eth1");
+  expect(hasBridges(root)).toBe(false);
+  device("tap0", "virbr0", ["tun_flags"]);
+  expect(hasBridges(root)).toBe(true);
   make("idle0/bridge");
   make("idle0/brif");
   device("veth1", "docker0");
   device("veth2", "docker0");
   device("veth3", "br-lan");
   device("eth0", "br-lan", ["device"]);
-  device("tap0", "virbr0", ["tun_flags"]);
   device("team0", "br-team", ["lower_eth2"]);
   device("vxlan0", "br-overlay", [], "DEVTYPE=vxlan\n");
   device("gretap0", "br-gre", [], "", "0");

@@ -29,6 +29,10 @@ export function containerBridges(root = "/sys/class/net"): readonly ContainerBri
     .map((name) => ({ name, addresses: (all[name] ?? []).map(({ address }) => address) }));
 }
 
+/** Also counts the bridges that lead to other machines. */
+export const hasBridges = (root = "/sys/class/net"): boolean =>
+  namesIn(root).some((name) => existsSync(`${root}/${name}/bridge`));
+
 export const bridgeAddresses = (): readonly string[] =>
   containerBridges().flatMap(({ addresses }) => addresses);
 

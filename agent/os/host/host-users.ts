@@ -4,7 +4,7 @@
 import { numberIn, readLink } from "#agent/io/host-files.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { type CgroupMounts, cgroupMounts, readCgroup } from "./cgroup.ts";
-import { containerBridges } from "./container-bridges.ts";
+import { containerBridges, hasBridges } from "./container-bridges.ts";
 import type { ContainerCgroups } from "./container-cgroups.ts";
 import { uidOf } from "./host-facts.ts";
 import { readSlice } from "./slice.ts";
@@ -50,6 +50,7 @@ export function ownersOfHost(runner: Pick<Runner, "run">, containers: ContainerC
     },
     cgroupOfContainer: (name: string) => containers.of(name),
     bridges: () => containerBridges(),
+    hasBridges: () => hasBridges(),
     prefetchUsers: (names: readonly string[]) => users.learn(names),
   };
 }

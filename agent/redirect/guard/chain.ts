@@ -21,11 +21,16 @@ export const SHARED = {
     name: "before_nat_out",
     hook: "type route hook output priority -140; policy accept;",
   },
+  /** The datagrams of `beforeNat`. */
+  udpBeforeNat: { name: "before_nat_udp", hook: "" },
   /** TPROXY must find the socket by the translated destination. */
   afterNat: {
     name: "after_nat_in",
     hook: "type filter hook prerouting priority -99; policy accept;",
   },
+  /** A connection's first packet, before the redirect and other programs' NAT rules. */
+  newOut: { name: "new_out", hook: "type nat hook output priority -102; policy accept;" },
+  newIn: { name: "new_in", hook: "type nat hook prerouting priority -102; policy accept;" },
   /** Also before other programs can overwrite the mark, as wg-quick(8) does. */
   beforeDefrag: {
     name: REASSEMBLY_CHAIN.name,
@@ -38,13 +43,14 @@ export const SHARED = {
   },
 } as const;
 
-/** Joins the parts of each shared chain, in their order. Base chains follow the chains that they call. */
+/** Joins the parts of each shared chain, in their order. Each chain follows the chains that it calls. */
 export const joinChains = (chains: readonly GuardChain[]): GuardChain[] =>
-  [...Map.groupBy(chains, ({ name }) => name)]
+  [...Map.groupBy(chains.toReversed(), ({ name }) => name)]
+    .reverse()
     .map(([name, parts]) => ({
       name,
       hook: parts[0]?.hook ?? "",
-      rules: parts.flatMap(({ rules }) => rules),
+      rules: parts.toReversed().flatMap(({ rules }) => rules),
     }))
     .sort((a, b) => Number(a.hook !== "") - Number(b.hook !== ""));
 

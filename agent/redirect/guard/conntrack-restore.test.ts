@@ -27,6 +27,7 @@ const plan = {
     strictUdpPorts: [],
     tproxyPorts: [],
     containerBridges: [],
+    hasBridges: false,
     listenerPorts: [
       [15_001, 15_001],
       [14_481, 14_994],

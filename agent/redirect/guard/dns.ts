@@ -64,10 +64,10 @@ export function dnsCaptureChains(
       rules: families.map((ip) => rule(`meta l4proto udp ${toSocket(ip, guard.dnsPort)}`, "")),
     },
     {
-      ...SHARED.beforeNat,
+      ...SHARED.udpBeforeNat,
       rules: [
-        rule("meta l4proto udp meta mark != 0 jump dns_marked", ""),
-        rule(`th dport 53 meta l4proto udp jump ${DNS_CAPTURE_CHAIN}`, ""),
+        rule("meta mark != 0 jump dns_marked", ""),
+        rule(`th dport 53 jump ${DNS_CAPTURE_CHAIN}`, ""),
       ],
     },
     {

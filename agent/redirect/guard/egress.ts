@@ -9,7 +9,7 @@ import { APP_MARK, BYPASS_MARK, REPLY_MARK } from "#agent/os/sys/marks.ts";
 import { NO_SYN_BIT, portsText, SYN_BIT } from "#agent/redirect/backends/nft.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex, LOOPBACK } from "#agent/redirect/plan/rules.ts";
-import { connectionKey, type GuardChain, type MakeRule, OPENS, spanText } from "./chain.ts";
+import { connectionKey, type GuardChain, type MakeRule, OPENS, SHARED, spanText } from "./chain.ts";
 import { addressedMark } from "./udp-replies.ts";
 
 const FAMILIES = ["ip", "ip6"] as const;
@@ -62,9 +62,12 @@ export const LOCAL_LABEL = 101;
  * for a destination outside the mesh. Such a connection stays direct, also if that is declared later.
  */
 const UNDECLARED_LABEL = 103;
-/** Ends a base chain for those connections. A SYN may reuse their entry, so it gets all checks. */
+/**
+ * Ends a base chain for those connections. A SYN may reuse their entry, so it gets all checks. So
+ * does a connection with a second label, because the kernel is much faster at `==` than at a bit test.
+ */
 export const passUndeclared = (rule: MakeRule): string =>
-  rule(`${NO_SYN_BIT} ct label ${UNDECLARED_LABEL} return`, "undeclared connections");
+  rule(`ct label == ${UNDECLARED_LABEL} ${NO_SYN_BIT} return`, "undeclared connections");
 
 export const passOlder = (rule: MakeRule): string[] =>
   FAMILIES.map((ip) => rule(`${connectionKey(ip)} @older_${ip} return`, "older connections"));
@@ -73,10 +76,8 @@ export const passOlder = (rule: MakeRule): string[] =>
  * For a chain that sees local packets after NAT, except those on loopback. A redirected packet then
  * matches no endpoint.
  */
-export const checkLocal = (rule: MakeRule): string[] => [
-  passUndeclared(rule),
-  rule("meta l4proto tcp jump egress_local", ""),
-];
+export const checkLocal = (rule: MakeRule): string =>
+  rule("meta l4proto tcp jump egress_local", "");
 
 /** For a chain in `forward`. Traffic between containers stays on this host. */
 export const checkContainers = (rule: MakeRule): string =>
@@ -88,7 +89,7 @@ export function egressChains(
   rule: MakeRule,
   labels: boolean,
 ): GuardChain[] {
-  const chain = (name: string, rules: string[], hook = ""): GuardChain => ({ name, hook, rules });
+  const chain = (name: string, rules: string[]): GuardChain => ({ name, hook: "", rules });
   const toMesh = (verdict: string): string[] => [
     ...toEndpoints(rule, verdict),
     rule(`ip daddr ${guard.vip4} meta l4proto tcp ${verdict}`, "virtual IPs"),
@@ -104,10 +105,9 @@ export function egressChains(
     rule(`ct label ${DIRECT_LABEL} return`, ""),
     ...passOlder(rule),
   ];
-  const nat = (hook: string): string => `type nat hook ${hook} priority -103; policy accept;`;
   // A listed connection has ended if a SYN reuses its ports. The redirect takes the new one.
   const unlist = FAMILIES.map((ip) =>
-    rule(`${OPENS} delete @older_${ip} { ${connectionKey(ip)} }`, "ports reused"),
+    rule(`delete @older_${ip} { ${connectionKey(ip)} }`, "ports reused"),
   );
   const labelLocal = rule(`oif "lo" meta skuid ${guard.agentUid} ct label set ${LOCAL_LABEL}`, "");
   const labelUndeclared = [
@@ -134,8 +134,9 @@ export function egressChains(
     ]),
     chain("egress_local", [...toMesh("goto direct_local"), ...(labels ? labelUndeclared : [])]),
     chain("egress_containers", toMesh("goto direct_containers")),
-    chain("unlist_out", [...unlist, labelLocal], nat("output")),
-    chain("unlist_in", [rule("iifname != @bridges return", ""), ...unlist], nat("prerouting")),
+    chain("unlist", unlist),
+    { ...SHARED.newOut, rules: [rule(`${OPENS} jump unlist`, ""), labelLocal] },
+    { ...SHARED.newIn, rules: [rule(`iifname @bridges ${OPENS} jump unlist`, "")] },
   ];
 }
 

@@ -5,9 +5,9 @@ import { REFUSED_MARK } from "#agent/os/sys/marks.ts";
 import type { GuardPlan, RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
 import { ANTI_SPOOFING } from "./anti-spoofing.ts";
-import { type GuardChain, type MakeRule, OPENS, spanText } from "./chain.ts";
+import { type GuardChain, type MakeRule, spanText } from "./chain.ts";
 import { passUndeclared } from "./egress.ts";
-import { admit } from "./tproxy.ts";
+import { ADMIT, admit } from "./tproxy.ts";
 
 /**
  * The guard's base chains evaluate a packet while it has the agent's port. Their last rule then
@@ -99,10 +99,10 @@ export function origDstChains({ guard }: RedirectPlan, rule: MakeRule): GuardCha
       hook: end("input"),
       rules: [
         rule(ANTI_SPOOFING.restore("iif"), ""),
-        rule('iif "lo" return', "checked on output"),
         passUndeclared(rule),
+        rule('iif "lo" return', "checked on output"),
         rule(ANTI_SPOOFING.learn, ""),
-        rule(`${OPENS} jump admit`, ""),
+        rule(ADMIT, ""),
         restore,
       ],
     },

@@ -33,6 +33,7 @@ const planOf = (endpoints: readonly AddressPort[], tcpPorts: readonly number[]):
     strictUdpPorts: [],
     tproxyPorts: [],
     containerBridges: [],
+    hasBridges: true,
     defaultDeny: { tcp: [], udp: [], listeners: [] },
     hasUdp: true,
     vip4: "240.240.0.0/16",

@@ -44,6 +44,7 @@ import {
   egressChains,
   misroutedChains,
   passOlder,
+  passUndeclared,
 } from "./egress.ts";
 import { GUARD_PRIORITY, origDstChains, TO_ORIG_DST, TO_REDIRECTED_DST } from "./host-firewall.ts";
 import { NOTIFY_QUOTA, rejectChain } from "./reject.ts";
@@ -52,7 +53,6 @@ import {
   allowTproxied,
   FIRST_OF_CLIENT,
   forwardedZones,
-  pinTproxyDestination,
   TPROXY_SETS,
   tproxyChains,
   tproxyClientSets,
@@ -158,7 +158,13 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
   const udp = plan.guard.hasUdp ? udpRules(plan, form, rule) : undefined;
   const redirected = form === "copy" ? [] : [rule(TO_REDIRECTED_DST, "")];
   return joinChains([
-    ...(form === "copy" ? [] : [...antiSpoofingChains(plan, rule), ...origDstChains(plan, rule)]),
+    ...(form === "copy"
+      ? []
+      : [
+          { ...SHARED.afterNat, rules: [passUndeclared(rule)] },
+          ...antiSpoofingChains(plan, rule),
+          ...origDstChains(plan, rule),
+        ]),
     unknownFlowDropChain(rule),
     rejectChain(rule),
     ...egressChains(plan, rule, form !== "copy"),
@@ -176,6 +182,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
     // Before the UDP chains, which would discard a query that has no mark yet.
     ...(form === "owned" ? [...zoneChains(plan, rule), ...dnsCaptureChains(plan, rule)] : []),
     ...(udp?.chains ?? []),
+    ...callUdpBeforeNat(plan, form, rule),
     ...(plan.resolvers.length > 0 ? [dnsChain(rule)] : []),
     ...(form === "copy"
       ? []
@@ -195,8 +202,8 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
         rule(PASS_LOOPBACK, ""),
         ...(form === "copy" ? [] : ANTI_SPOOFING.toAgent.map((text) => rule(text, ""))),
         ...allowTproxied(rule),
-        rule(`iif != "lo" ${OPENS} tcp dport @tcp_ports goto refuse`, "workloads"),
-        ...refuseVirtualIps(plan, rule, `${OPENS} `),
+        rule(`tcp dport @tcp_ports iif != "lo" ${OPENS} goto refuse`, "workloads"),
+        ...refuseVirtualIps(plan, rule, (toVip) => `${toVip} ${OPENS}`),
         ...(plan.resolvers.length > 0 ? [rule(NAMES, "dns")] : []),
         ...(udp?.input ?? []),
       ],
@@ -208,6 +215,14 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
     },
     ...baseChains(plan, form, rule, udp?.output ?? []),
   ]);
+}
+
+/** The DNS capture and udp-discard.ts fill that chain. */
+function callUdpBeforeNat(plan: RedirectPlan, form: GuardForm, rule: MakeRule): GuardChain[] {
+  const isFilled =
+    (form === "owned" && plan.resolvers.length > 0) || (form !== "copy" && plan.guard.hasUdp);
+  const call = rule(`meta l4proto udp jump ${SHARED.udpBeforeNat.name}`, "");
+  return isFilled ? [{ ...SHARED.beforeNat, rules: [call] }] : [];
 }
 
 /** Matches of the datagrams that the chain `inbound` can reject or change. */
@@ -244,10 +259,10 @@ function baseChains(
     ];
   }
   const anyDevice = [rule(UNKNOWN_FLOW, ""), rule(TO_ORIG_DST.output, "")];
-  outbound.push(rule('oif "lo" goto loopback_out', ""), ...checkLocal(rule), ...anyDevice);
+  outbound.push(rule('oif "lo" goto loopback_out', ""), checkLocal(rule), ...anyDevice);
   return [
     { name: "loopback_out", hook: "", rules: [...anyDevice, rule(ANTI_SPOOFING.output, "")] },
-    { name: "hook_out", hook: output, rules: outbound },
+    { name: "hook_out", hook: output, rules: [passUndeclared(rule), ...outbound] },
     {
       name: "hook_in",
       hook: input,
@@ -273,16 +288,26 @@ function zoneChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
     `meta mark ${hex(APP_MARK)} meta l4proto udp ct zone set ${APP_ZONE}`,
     `meta mark & ${hex(PUBLISHED_MASK)} == ${hex(PUBLISHED_MARK)} ct original zone set ${APP_ZONE}`,
   ];
-  const { hasUdp } = plan.guard;
+  const { hasUdp, vip4, vip6 } = plan.guard;
+  const hasDns = plan.resolvers.length > 0;
   return [
     chain("marked_zones", marked),
+    ...(hasDns
+      ? [
+          chain(
+            "dns_zones",
+            keepTracked(plan, (ip) => `@resolvers_${ip}`),
+          ),
+        ]
+      : []),
     ...(hasUdp ? [chain("udp_zones", [...forwardedZones(plan), ...replyZones(plan)])] : []),
     chain(
       "app_zone",
       [
         ...(hasUdp ? ["meta l4proto udp jump udp_zones"] : []),
         "meta mark != 0 goto marked_zones",
-        ...keepTracked(plan),
+        ...keepTracked(plan, (ip) => (ip === "ip" ? vip4 : vip6)),
+        ...(hasDns ? ["th dport 53 goto dns_zones"] : []),
       ],
       "type filter hook output priority -302; policy accept;",
     ),
@@ -300,12 +325,9 @@ const replyZones = ({ families, guard }: RedirectPlan): string[] =>
   );
 
 /** A zone overrides a later NOTRACK rule. The redirect of these connections needs conntrack. */
-const keepTracked = ({ families, guard, resolvers }: RedirectPlan): string[] =>
-  families.flatMap((ip) =>
-    [
-      `${ip} daddr ${ip === "ip" ? guard.vip4 : guard.vip6}`,
-      ...(resolvers.length > 0 ? [`th dport 53 ${ip} daddr @resolvers_${ip}`] : []),
-    ].map((to) => `${to} meta l4proto tcp meta skuid != ${guard.agentUid} ct zone set 0`),
+const keepTracked = ({ families, guard }: RedirectPlan, to: (ip: string) => string): string[] =>
+  families.map(
+    (ip) => `${ip} daddr ${to(ip)} meta l4proto tcp meta skuid != ${guard.agentUid} ct zone set 0`,
   );
 
 /**
@@ -339,17 +361,21 @@ const NAMES = `meta l4proto udp iif "lo" th dport 53 meta mark ${hex(DNS_MARK)} 
 /**
  * Only the agent receives traffic for a virtual IP. These addresses are local, so a packet that
  * missed the redirect would reach a wildcard socket on the same port. Containers' packets miss it
- * after a flush, and if a firewall drops their probe. `prefix` precedes the address match.
+ * after a flush, and if a firewall drops their probe. `match` extends the address match.
  */
-const refuseVirtualIps = ({ guard }: RedirectPlan, rule: MakeRule, prefix: string): string[] =>
+const refuseVirtualIps = (
+  { guard }: RedirectPlan,
+  rule: MakeRule,
+  match = (toVip: string) => toVip,
+): string[] =>
   Object.entries({ ip: guard.vip4, ip6: guard.vip6 }).map(([ip, range]) =>
-    rule(`${prefix}${ip} daddr ${range} goto refuse`, "virtual IPs"),
+    rule(`${match(`${ip} daddr ${range}`)} goto refuse`, "virtual IPs"),
   );
 
 /** A container runtime translates such a packet too, if it publishes the same port. */
 const refuseForwardedVirtualIps = (plan: RedirectPlan, rule: MakeRule): string[] =>
   [OPENS, "meta l4proto udp ct state new"].flatMap((match) =>
-    refuseVirtualIps(plan, rule, `${match} ct original `),
+    refuseVirtualIps(plan, rule, (toVip) => `${match} ct original ${toVip}`),
   );
 
 /**
@@ -391,7 +417,7 @@ const dnsChain = (rule: MakeRule): GuardChain => ({
   rules: [rule("socket transparent 1 return", "the agent replies"), rule("drop", "no agent")],
 });
 
-/** Traffic that the host only forwards for others gets no label. */
+/** Traffic that the host only forwards for others gets no label. These rules return, so they come last. */
 function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
   const { guard } = plan;
   const labels = [
@@ -403,17 +429,14 @@ function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
       ),
     ),
   ];
-  const nat = (hook: string): string => `type nat hook ${hook} priority -102; policy accept;`;
   return [
     {
-      name: "label_out",
-      hook: nat("output"),
+      ...SHARED.newOut,
       rules: [rule(`meta skuid ${guard.agentUid} return`, "the agent itself"), ...labels],
     },
     {
-      name: "label_in",
-      hook: nat("prerouting"),
-      rules: [rule(FIRST_OF_CLIENT, ""), ...pinTproxyDestination(rule), ...labels],
+      ...SHARED.newIn,
+      rules: [rule(FIRST_OF_CLIENT, ""), ...labels],
     },
     {
       name: "hook_forward",
@@ -479,12 +502,12 @@ function localRules(plan: RedirectPlan, form: GuardForm, rule: MakeRule): string
   return [
     rule(`meta skuid ${guard.agentUid} return`, "the agent itself"),
     rule(
-      `${OPENS} meta mark ${hex(UNREACHABLE_MARK)} reject with icmpx type host-unreachable`,
+      `meta mark ${hex(UNREACHABLE_MARK)} ${OPENS} reject with icmpx type host-unreachable`,
       "destination host is unreachable",
     ),
     // An app's socket for a connection from the agent inherits the agent's mark. Once disconnected
     // (connect(2), AF_UNSPEC), it could reach any port of this host through a non-local address.
-    rule(`${OPENS} meta mark ${hex(APP_MARK)} goto refuse`, "reused app socket"),
+    rule(`meta mark ${hex(APP_MARK)} ${OPENS} goto refuse`, "reused app socket"),
     ...conflictRules(plan, rule, "return"),
     ...(form === "copy" ? [] : [rule(container, "containers"), ...allowForwarded(rule)]),
     rule("tcp dport @tcp_ports fib daddr type local goto refuse", "workloads"),
@@ -540,9 +563,10 @@ const copyEgressChains = (plan: RedirectPlan, rule: MakeRule): GuardChain[] => [
     name: "egress_out",
     hook: "type filter hook output priority 99; policy accept;",
     rules: [
+      passUndeclared(rule),
       ...(plan.guard.hasUdp ? [rule("meta l4proto udp goto egress_udp", "")] : []),
       rule('oif "lo" return', ""),
-      ...checkLocal(rule),
+      checkLocal(rule),
     ],
   },
   {
@@ -600,7 +624,7 @@ function udpRules(
     rule("ct direction reply return", "replies to workloads"),
     rule("udp dport @broadcast_ports fib daddr type { broadcast, multicast } return", "no policy"),
     rule("udp dport @udp_ports goto refuse", "workloads"),
-    ...refuseVirtualIps(plan, rule, ""),
+    ...refuseVirtualIps(plan, rule),
   ];
   const icmp = [
     rule(`${ICMP} meta skuid ${guard.agentUid} return`, "the agent reports a closed port"),

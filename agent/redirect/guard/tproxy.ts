@@ -10,10 +10,10 @@
 //              Conntrack translates a destination only once.
 
 import { APP_ZONE, REFUSED_MARK, UNREACHABLE_MARK } from "#agent/os/sys/marks.ts";
-import { SYN_BIT, tproxyPast } from "#agent/redirect/backends/nft.ts";
+import { tproxyPast } from "#agent/redirect/backends/nft.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
-import { type GuardChain, type MakeRule, SHARED } from "./chain.ts";
+import { type GuardChain, type MakeRule, OPENS, SHARED } from "./chain.ts";
 
 /** The chain by which firewalld is detected. */
 export const FIREWALLD = { family: "inet", table: "firewalld", name: "filter_INPUT" } as const;
@@ -58,9 +58,9 @@ const forwardedKey = (ip: string): string => `${ip} saddr . udp sport . udp dpor
 const SYN = "tcp flags & (fin | syn | rst | ack) == syn";
 
 /** Matches a SYN that another program's NAT has led to a declared port. Ours changes that port. */
-const FORWARDED = `${SYN} ct status dnat tcp dport @tcp_ports`;
+const FORWARDED = `ct status dnat ${SYN} tcp dport @tcp_ports`;
 /** For the NAT chain that precedes the redirect. The connect check has set its mark by then. */
-export const FIRST_OF_CLIENT = `${SYN} tcp dport @tproxy_ports jump tproxy_first`;
+export const FIRST_OF_CLIENT = `tcp dport @tproxy_ports ${SYN} jump tproxy_first`;
 
 /**
  * Builds the TPROXY chains. `skipConflicts` are rules that return for connections to programs other
@@ -78,7 +78,7 @@ export function tproxyChains(
       "no NAT",
     ),
   );
-  const later = `ct direction original ct label ${TPROXY_LABEL} meta l4proto tcp jump tproxy_agent`;
+  const later = `ct label ${TPROXY_LABEL} ct direction original meta l4proto tcp jump tproxy_agent`;
   const untracked = rule('ct state untracked iif != "lo" tcp dport @tcp_ports jump untracked', "");
   const isRefused = rule(
     `meta mark { ${hex(REFUSED_MARK)}, ${hex(UNREACHABLE_MARK)} } return`,
@@ -95,6 +95,12 @@ export function tproxyChains(
     ].map((text) => rule(text, "not redirected")),
   );
   const forwardedDatagram = 'ct status dnat iif != "lo" udp dport @udp_ports ct direction original';
+  // Other packets from a device reach conntrack only later, so they count as invalid.
+  const again = 'ct state new,established,related,untracked iif != "lo" jump tproxy_again';
+  const behindBridge = [
+    { name: "tproxy_again", hook: "", rules: [rule(later, ""), untracked] },
+    { ...SHARED.first, rules: [rule(again, "bridged uplink")] },
+  ];
   return [
     {
       name: "tproxy_agent",
@@ -117,6 +123,7 @@ export function tproxyChains(
         isRefused,
         ...FAMILIES.map(({ ip }) => rule(`${admittedKey(ip)} @admitted_${ip} return`, "admitted")),
         label,
+        ...pinDestination(rule),
       ],
     },
     { name: "forwarded", hook: "", rules: [...skipConflicts, ...notForOthers, label] },
@@ -134,21 +141,11 @@ export function tproxyChains(
         rule("drop", "no agent"),
       ],
     },
-    { name: "tproxy_again", hook: "", rules: [rule(later, ""), untracked] },
-    {
-      ...SHARED.first,
-      // Other packets from a device reach conntrack only later, so they count as invalid.
-      rules: [
-        rule(
-          'ct state new,established,related,untracked iif != "lo" jump tproxy_again',
-          "bridged uplink",
-        ),
-      ],
-    },
+    ...(guard.hasBridges ? behindBridge : []),
     {
       ...SHARED.afterNat,
       rules: [
-        rule(`${SYN_BIT} iif != "lo" ${FORWARDED} jump forwarded`, ""),
+        rule(`${FORWARDED} iif != "lo" jump forwarded`, ""),
         rule(later, ""),
         untracked,
         ...(guard.hasUdp ? [rule(`${forwardedDatagram} jump forwarded_udp`, "")] : []),
@@ -160,7 +157,7 @@ export function tproxyChains(
 /**
  * Translates such a connection to its own destination, so that no other NAT chain can change it.
  */
-export const pinTproxyDestination = (rule: MakeRule): string[] =>
+const pinDestination = (rule: MakeRule): string[] =>
   FAMILIES.map(({ ip, version }) =>
     rule(`meta nfproto ${version} ct label ${TPROXY_LABEL} dnat ${ip} to ${ip} daddr`, "no NAT"),
   );
@@ -186,8 +183,7 @@ export const allowTproxied = (rule: MakeRule): string[] =>
     rule(`${given} socket transparent 1 return`, "TPROXY"),
   );
 
-/** For SYNs that have passed the host's firewall. */
+/** For packets that have passed the host's firewall. */
+export const ADMIT = `ct label ${TPROXY_LABEL} ${OPENS} jump admit`;
 export const admit = (rule: MakeRule): string[] =>
-  FAMILIES.map(({ ip }) =>
-    rule(`ct label ${TPROXY_LABEL} add @admitted_${ip} { ${admittedKey(ip)} }`, "admitted"),
-  );
+  FAMILIES.map(({ ip }) => rule(`add @admitted_${ip} { ${admittedKey(ip)} }`, "admitted"));

@@ -46,7 +46,7 @@ export function discardChains(
       ],
       rule,
     ),
-    { ...SHARED.beforeNat, rules: [rule("meta l4proto udp jump discard_out", "")] },
+    { ...SHARED.udpBeforeNat, rules: [rule("jump discard_out", "")] },
     {
       // Conntrack keeps the flow. A container runtime's DNAT would still apply after the repair.
       name: "discard_pin_dst",

@@ -75,6 +75,8 @@ export interface RedirectInput {
   readonly workloads: readonly RedirectWorkload[];
   /** Interfaces that carry traffic only from this host's containers. */
   readonly containerBridges: readonly string[];
+  /** This host has a bridge of any kind. Absent: only `containerBridges`. */
+  readonly hasBridges?: boolean;
   /** Outbound listener for processes outside any workload. */
   readonly hostListenerPort: number;
   readonly inboundPort: number;

@@ -100,6 +100,8 @@ export interface GuardPlan {
   /** See agent/redirect/guard/tproxy.ts. */
   readonly tproxyPorts: readonly number[];
   readonly containerBridges: readonly string[];
+  /** Bridges of any kind. */
+  readonly hasBridges: boolean;
   readonly vip4: string;
   readonly vip6: string;
   /** See RedirectInput. */
@@ -199,6 +201,7 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       dnsPort: input.dnsPort,
       tproxyPorts: input.consultsFirewall === true ? tproxyPorts(input) : [],
       containerBridges: input.containerBridges,
+      hasBridges: input.hasBridges === true || input.containerBridges.length > 0,
       vip4: input.vip4,
       vip6: input.vip6,
       portConflicts: input.portConflicts ?? [],

@@ -106,6 +106,24 @@ for (const backend of can ? (["iptables", "nft"] as const) : [])
           expect(await isServed()).toBe(true);
         });
 
+    test("the guard precedes br_netfilter only while the host has a bridge", async () => {
+      const onB = (script: string) => lab.mesh.hosts.run("b", ["sh", "-ec", script], { uid: 0 });
+      const hasChain = async (): Promise<boolean> =>
+        (await onB("nft list chain inet ironmesh_guard tproxy_again")).code === 0;
+      await onB(
+        "ip link add uplink type bridge; ip tuntap add vm0 mode tap; ip link set vm0 master uplink",
+      );
+      await eventually(
+        "the guard has the chain, although no bridge leads to containers",
+        async () =>
+          (await hasChain()) &&
+          !(await onB("nft list set inet ironmesh_guard bridges")).stdout.includes("uplink"),
+      );
+      await onB("ip link del uplink; ip link del vm0");
+      await eventually("the chain is gone", async () => !(await hasChain()));
+      await eventually("allowed requests are served", isServed);
+    });
+
     if (backend === "iptables")
       test("a dormant iptables table is reported until the operator activates it", async () => {
         const nft = (command: string) => lab.mesh.hosts.run("b", ["nft", command], { uid: 0 });
