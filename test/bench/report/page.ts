@@ -68,7 +68,7 @@ The cost of a request depends on its features and on the request rate. [Sizing](
 Unless a row says otherwise, figures are for the client's and the server's proxy together, with mTLS, at full load.
 A ratio is Ironmesh's figure divided by the peer's. The machine's speed drifts, so compare only within a row.
 
-**Add 140 MB for each agent to the RSS figures, also before comparing them.** They omit most of the executable, which an agent locks in memory. [Sizing](operations/sizing.md) includes it.
+An agent's RSS includes its executable of about 140 MB, which it locks in memory.
 
 ## With production features
 ![${titleFor("Envoy")}](images/benchmarks-production.svg)${losses(results, "Envoy")}
@@ -115,7 +115,7 @@ Bank sends its overdue calls in a burst after a stall, which lowers its median, 
 ${table(results, Object.keys(NEIGHBOUR_CASES))}
 
 ## Under Deno
-A mesh [under Deno](operations/deno.md) takes turns with the standard executable, which uses Bun.
+A mesh [under Deno](operations/deno.md) takes turns with the standard executable, which uses Bun. These RSS figures omit most of the locked executables.
 
 ${table(results, ["deno"])}
 
