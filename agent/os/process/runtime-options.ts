@@ -7,15 +7,13 @@ import { useLateJit } from "#agent/os/sys/jit.ts";
 import { isBun } from "#agent/os/sys/runtime.ts";
 import { restartWithVariables } from "./restart.ts";
 
-/**
- * The top-tier JIT optimises a function after 67,000 calls instead of 4,300. Optimising all
- * request-serving functions takes seconds of CPU, which only a lasting load repays. It also took
- * 38 % of a server's CPU during changes (ADR 83).
- */
-const LATE_TOP_TIER = { BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "1000000" };
+/** The top-tier JIT took 38 % of a server's CPU during changes, at its default of 64,000 (ADR 83). */
+const SERVER_OPTIONS = { BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "1000000" };
 
 export const RUNTIME_OPTIONS: Readonly<Record<string, string>> = {
-  ...LATE_TOP_TIER,
+  // The top tier takes seconds of CPU, which about 70,000 requests repay. It needs about as many
+  // to compile a request's path, because this threshold grows with a function's size.
+  BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "300000",
   // The middle tier begins after a third of the usual calls. With cold caches, a request takes
   // twice as long without it.
   BUN_JSC_thresholdForOptimizeAfterWarmUp: "300",
@@ -58,7 +56,7 @@ export function useRuntimeOptions(): void {
 
 /** Restarts a server that runs without its options. Call it first. */
 export function useServerRuntimeOptions(): void {
-  if (isBun) use(LATE_TOP_TIER);
+  if (isBun) use(SERVER_OPTIONS);
 }
 
 function use(options: Readonly<Record<string, string>>): void {
