@@ -217,6 +217,42 @@ test("a workload's counter has the time of its peers, but not the thread's sleep
   expect([...thread.seconds]).toEqual([["shop/web", 0.75]]);
 });
 
+/** One wake-up: each step enters a group, or the root for "", and works for its time. */
+function wake(thread: Thread, ...steps: (readonly [path: string, ms: number])[]): void {
+  const { scheduler } = thread;
+  scheduler.startSlice();
+  for (const [path, ms] of steps) {
+    scheduler.enter(path === "" ? scheduler.root : thread.group(path));
+    thread.nowMs += ms;
+  }
+  scheduler.enter(scheduler.root);
+  scheduler.charge();
+}
+
+test.each([
+  [false, { "shop/web": 0.875, "bank/web": 3 }],
+  [true, { "shop/web": 0.25, "bank/web": 1 }],
+])("contended: %p. Workloads pay for the root's work around theirs: %p", (isContended, seconds) => {
+  const thread = new Thread();
+  if (isContended) for (const path of ["x/a", "x/b"]) thread.enqueue(path, 20);
+  while (thread.scheduler.waiting > 0) thread.slice();
+  thread.seconds.clear();
+  wake(thread, ["", 125], ["shop/web", 250], ["", 500], ["bank/web", 1_000], ["", 2_000]);
+  expect(thread.scheduler.isContended).toBe(isContended);
+  wake(thread, ["", 4_000]);
+  expect(Object.fromEntries(thread.seconds)).toEqual(seconds);
+});
+
+test("no workload pays for a task of the root", () => {
+  const thread = new Thread();
+  const { scheduler } = thread;
+  scheduler.enqueue(scheduler.root, () => (thread.nowMs += 500));
+  scheduler.enter(thread.group("shop/web"));
+  thread.nowMs += 250;
+  scheduler.run();
+  expect([...thread.seconds]).toEqual([["shop/web", 0.25]]);
+});
+
 /** Returns the part of the time in which the thread idles. */
 function idledShare(coreWaitShare: number, callEveryMs: number): number {
   const thread = new Thread();

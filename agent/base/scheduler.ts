@@ -38,7 +38,7 @@ export interface SchedulerDeps {
 export class Scheduler {
   /** The agent's own work, and the ancestor of all groups. */
   readonly root = new SchedulingGroup();
-  /** The group that pays for the running code. */
+  /** The group of the running code. */
   current = this.root;
   /** The number of waiting tasks. */
   waiting = 0;
@@ -51,6 +51,8 @@ export class Scheduler {
   counterFor: ((namespace: string, workload: string) => SchedulingGroup["counter"]) | undefined;
   readonly #deps: SchedulerDeps;
   readonly #longSliceMs: number;
+  /** Pays for the time since `#chargedUntilMs`. It is `current`, or the last group before the root. */
+  #payer = this.root;
   #chargedUntilMs: number;
   #period = 0;
   #sliceEndMs: number;
@@ -111,31 +113,42 @@ export class Scheduler {
     return !this.isContended && this.waiting === 0 && !this.isSliceUsed;
   }
 
-  /** Makes `group` pay from now on. Returns the previous group. */
+  /**
+   * Makes `group` the current one, and returns the previous one. Only a contended thread charges
+   * each change. On others a group also pays for the root's work before and after its own, so a
+   * wake-up for one group needs one charge.
+   */
   enter(group: SchedulingGroup): SchedulingGroup {
     const previous = this.current;
-    if (group === previous) return previous;
-    this.charge();
     this.current = group;
+    if (group === this.#payer || (group === this.root && !this.isContended)) return previous;
+    if (this.isContended || this.#payer !== this.root) this.charge();
+    this.#payer = group;
     this.#noteNeighbours(group);
     return previous;
   }
 
-  /** Charges the current group. Call it before the thread sleeps. */
-  charge(): void {
-    this.#chargeCurrent(this.#elapsedMs());
+  /** Call it before the thread sleeps, and around long work of the root. Returns the time. */
+  charge(): number {
+    this.#chargePayer(this.#elapsedMs());
+    this.#payer = this.current;
+    return this.#chargedUntilMs;
   }
 
   /** The root also gets the runtime's time for all groups, which must not starve its tasks. */
-  #chargeCurrent(ms: number): void {
-    this.current.charge(ms, this.#period, this.current !== this.root || this.#isRunning);
+  #chargePayer(ms: number): void {
+    this.#payer.charge(ms, this.#period, this.#payer !== this.root || this.#isRunning);
   }
 
-  /** Charges the time since the last charge to `group`, whose work the runtime or the kernel has just done. */
+  /**
+   * On a contended thread, charges the time since the last charge to `group`, whose work the runtime
+   * or the kernel has just done.
+   */
   claim(group: SchedulingGroup): void {
+    if (!this.isContended) return;
     const elapsedMs = this.#elapsedMs();
     group.charge(Math.min(elapsedMs, CLAIM_MS_MAX), this.#period);
-    if (elapsedMs > CLAIM_MS_MAX) this.#chargeCurrent(elapsedMs - CLAIM_MS_MAX);
+    if (elapsedMs > CLAIM_MS_MAX) this.#chargePayer(elapsedMs - CLAIM_MS_MAX);
   }
 
   /** Charges an estimate for work that will run outside of `group`. It shortens the slice. */
@@ -193,6 +206,7 @@ export class Scheduler {
   startSlice(nowMs = this.#deps.nowMs()): void {
     if (this.isIdling) this.#idleBudgetMs -= nowMs - this.#chargedUntilMs;
     this.#advance(nowMs);
+    this.#payer = this.current;
     this.isBusy = this.root.loadMs(this.#period) > BUSY_LOAD_MS;
     this.isContended = this.isBusy && nowMs < this.#hasNeighboursUntilMs;
     this.#sliceEndMs = nowMs + this.sliceMs;
@@ -231,8 +245,14 @@ export class Scheduler {
    * busier group, because output is sent only between slices.
    */
   run(): void {
-    let loadMsMax = Number.POSITIVE_INFINITY;
     this.isIdling = false;
+    if (this.waiting > 0) this.#runWaiting();
+    this.enter(this.root);
+  }
+
+  #runWaiting(): void {
+    let loadMsMax = Number.POSITIVE_INFINITY;
+    this.#returnToRoot();
     for (let count = 0; count < TASKS_PER_SLICE_MAX && this.waiting > 0; count++) {
       const group = this.root.pick(this.#period);
       const loadMs = group.ownLoadMs(this.#period);
@@ -244,10 +264,14 @@ export class Scheduler {
       this.enter(group);
       this.#isRunning = true;
       this.#runTask(group.take() as Task);
-      this.charge();
+      this.#returnToRoot();
       this.#isRunning = false;
     }
-    this.enter(this.root);
+  }
+
+  #returnToRoot(): void {
+    this.current = this.root;
+    this.charge();
   }
 
   #runTask(task: Task): void {

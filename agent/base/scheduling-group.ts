@@ -8,6 +8,8 @@
 
 /** A group's load is its used time, which halves in this interval, as in Linux's PELT. */
 export const HALF_LIFE_MS = 32;
+/** The limit of a shift, which is much cheaper than a power. No load remains after it. */
+const HALVINGS_MAX = 30;
 /** A further child clears the table. The connections of earlier children keep their groups. */
 const CHILDREN_MAX = 1_024;
 /** Bounds the cost of a choice. Further children with tasks advance in arrival order. */
@@ -81,9 +83,10 @@ export class SchedulingGroup {
 
   #decay(period: number): void {
     if (period === this.#period) return;
-    const divisor = 2 ** Math.max(0, period - this.#period);
-    this.#loadMs /= divisor;
-    this.#ownLoadMs /= divisor;
+    const halvings = Math.max(0, period - this.#period);
+    const factor = halvings > HALVINGS_MAX ? 0 : 1 / (1 << halvings);
+    this.#loadMs *= factor;
+    this.#ownLoadMs *= factor;
     this.#period = period;
   }
 

@@ -10,7 +10,7 @@ export interface Slots {
    */
   hold(slot: number, delta: number): number;
   read(slot: number): number;
-  /** Like read(), without a memory barrier. For estimates that scan many slots. */
+  /** Like read(), without a memory barrier. For estimates. */
   readRelaxed(slot: number): number;
   write(slot: number, value: number): void;
   /**

@@ -9,6 +9,7 @@ import type { Timer, Timers } from "./clock.ts";
 
 const SLOTS = 512;
 const TICK_MS = 16;
+const UNKNOWN = -1;
 
 /**
  * The callback of a deadline. An object rather than a closure, because every connection has one.
@@ -51,6 +52,8 @@ export class TimerWheel implements Timers {
   readonly #now: () => number;
   #tick: number;
   #count = 0;
+  /** The lowest of those ticks. UNKNOWN after a change that may have raised it. */
+  #wakeTick = UNKNOWN;
 
   constructor(now: () => number) {
     this.#now = now;
@@ -80,6 +83,7 @@ export class TimerWheel implements Timers {
     const wakeTick = Math.max(tick, wakeTickOf(deadline));
     if (head === undefined || wakeTick < (this.#wakeTicks[slot] as number))
       this.#wakeTicks[slot] = wakeTick;
+    this.#wakeTick = Math.min(this.#wakeTick, wakeTick);
     if (head !== undefined) head.prev = deadline;
     this.#slots[slot] = deadline;
     this.#count++;
@@ -90,6 +94,7 @@ export class TimerWheel implements Timers {
     if (deadline.prev === undefined) this.#slots[deadline.slot] = deadline.next;
     else deadline.prev.next = deadline.next;
     if (deadline.next !== undefined) deadline.next.prev = deadline.prev;
+    if (this.#slots[deadline.slot] === undefined) this.#wakeTick = UNKNOWN;
     deadline.next = undefined;
     deadline.prev = undefined;
     deadline.slot = -1;
@@ -103,12 +108,17 @@ export class TimerWheel implements Timers {
     const nowMs = this.#now();
     const nowTick = Math.floor(nowMs / TICK_MS);
     if (nowTick > this.#tick) return 0;
-    let wakeTick = Math.ceil((nowMs + capMs) / TICK_MS);
+    if (this.#wakeTick === UNKNOWN) this.#wakeTick = this.#findWakeTick();
+    return Math.min(capMs, Math.max(0, this.#wakeTick * TICK_MS - nowMs));
+  }
+
+  #findWakeTick(): number {
+    let wakeTick = Number.POSITIVE_INFINITY;
     const lastTick = this.#tick + SLOTS;
     for (let tick = this.#tick + 1; tick < wakeTick && tick <= lastTick; tick++)
       if (this.#slots[tick % SLOTS] !== undefined)
         wakeTick = Math.min(wakeTick, this.#wakeTicks[tick % SLOTS] as number);
-    return Math.min(capMs, Math.max(0, wakeTick * TICK_MS - nowMs));
+    return wakeTick;
   }
 
   /**
@@ -141,6 +151,7 @@ export class TimerWheel implements Timers {
       if (d.atMs <= nowMs) due.push(d);
       else wakeTick = Math.min(wakeTick, wakeTickOf(d));
     this.#wakeTicks[slot] = wakeTick;
+    this.#wakeTick = UNKNOWN;
     for (const deadline of due) {
       if (deadline.slot !== slot || deadline.atMs > nowMs) continue; // cancelled or moved by an earlier task
       if (ran === tasksMax) {

@@ -110,7 +110,12 @@ function run(thread: ListeningThread): (message: ToThread) => void {
     });
   const snapshots = snapshotReceiver(thread, () => trimmer.noteGarbage());
   loop.start().catch(bug);
-  return messageHandler({ ...thread, ...snapshots, lookups, heartbeatSender, rebalancer, drain });
+  const parts = { ...thread, ...snapshots, lookups, heartbeatSender, rebalancer, drain };
+  const handle = messageHandler(parts);
+  return (message) => {
+    loop.scheduler.charge(); // no workload pays for a snapshot
+    handle(message);
+  };
 }
 
 let handleMessage: ((message: ToThread) => void) | undefined;

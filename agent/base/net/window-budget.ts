@@ -55,7 +55,7 @@ export interface WindowBudgetConfig {
 }
 
 export interface WindowBudgetDeps {
-  readonly slots: Pick<Slots, "hold" | "read">;
+  readonly slots: Pick<Slots, "hold" | "readRelaxed">;
   /** A keyed hash, so that a peer cannot choose its slot. It is the same on all threads. */
   hash(text: string): number;
 }
@@ -148,17 +148,17 @@ export class SharedWindowBudget implements WindowBudget {
   }
 
   get isContended(): boolean {
-    return this.#deps.slots.read(this.#config.slots.first) >= BACKLOG_BYTES.high;
+    return this.#deps.slots.readRelaxed(this.#config.slots.first) >= BACKLOG_BYTES.high;
   }
 
   isBacklogged(share: string): boolean {
     if (this.#backlogBytes < BACKLOG_BYTES.high) return false;
     if (this.#backlogBytes >= ALL_SHARES_BYTES) return true;
-    return this.#deps.slots.read(this.#slotOf(share)) >= SHARE_BACKLOG_BYTES;
+    return this.#deps.slots.readRelaxed(this.#slotOf(share)) >= SHARE_BACKLOG_BYTES;
   }
 
   get #backlogBytes(): number {
-    return this.#deps.slots.read(this.#config.slots.first + 1);
+    return this.#deps.slots.readRelaxed(this.#config.slots.first + 1);
   }
 
   #hold(slot: number, bytes: number): void {

@@ -431,8 +431,7 @@ export class Loop implements Clock {
       if (this.#runtimeIterationsOwed > 0) break;
     }
     this.#runtimeIterationsOwed--;
-    this.scheduler.charge();
-    this.scheduler.startSlice(); // for the runtime's callbacks
+    this.scheduler.startSlice(this.scheduler.charge()); // for the runtime's callbacks
     if (this.#sleepsInRuntime) setTimeout(this.#iterate, RUNTIME_SLEEP_MS);
     else setImmediate(this.#iterate);
     this.#sleepsInRuntime = false;
