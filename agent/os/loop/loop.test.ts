@@ -1,5 +1,5 @@
 // Tests the event loop: its clock, poll delays, error handling and periodic upkeep.
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import { closeSync, openSync } from "node:fs";
 import { AF_UNIX, EPOLLOUT, SOCK_STREAM } from "#agent/os/sys/libc.ts";
 import { Loop, TASKS_PER_ITERATION_MAX } from "./loop.ts";
@@ -140,16 +140,18 @@ test("8,000 deferred calls run in order over several iterations, and each counts
   let progress = 0;
   const { promise, resolve } = Promise.withResolvers<void>();
   loop.onProgress = () => progress++;
+  const clock = spyOn(loop, "preciseMs").mockReturnValue(loop.nowMs()); // no slice ends by time
   loop.onIterationEnd = () => {
     perIteration.push(progress);
     progress = 0;
-    if (order.length === 8_000) resolve();
+    if (order.length < 8_000) return;
+    clock.mockRestore();
+    resolve();
   };
   for (let i = 0; i < 8_000; i++) loop.again({ onReady: () => order.push(i) });
   await loop.start();
   await promise;
   loop.stop();
-  // At once, and then from the scheduler's queue.
-  expect(Math.max(...perIteration)).toBeLessThanOrEqual(2 * TASKS_PER_ITERATION_MAX);
+  expect(Math.max(...perIteration)).toBe(TASKS_PER_ITERATION_MAX);
   expect(order).toEqual(order.map((_, i) => i));
 });

@@ -569,9 +569,10 @@ export class Loop implements Clock {
     const groups = this.#againGroups;
     this.#again = this.#spare;
     this.#againGroups = this.#spareGroups;
+    const areFew = watchers.length <= TASKS_PER_ITERATION_MAX; // the scheduler bounds the others
     for (let i = 0; i < watchers.length; i++) {
       const group = groups[i] as SchedulingGroup;
-      if (i < TASKS_PER_ITERATION_MAX && scheduler.mayRun) {
+      if (areFew && scheduler.mayRun) {
         scheduler.enter(group);
         this.#wake(watchers[i], 0);
       } else this.#enqueue(group, watchers[i]);
