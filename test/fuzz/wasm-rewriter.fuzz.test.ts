@@ -1,14 +1,15 @@
 // Fuzzes the rewriter of plug-in modules against the engine. Runs for half of FUZZ_SECONDS (default 2).
 // A failure prints its seed; pass it as FUZZ_SEED.
 
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { MIB, PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
 import { standaloneScheduler } from "#agent/base/scheduler.ts";
 import { type GuestFunction, NO_RESULT } from "#agent/plugin/sandbox/adapters.ts";
 import { Reader, UnsupportedModule } from "#agent/plugin/sandbox/binary.ts";
 import { Account } from "#agent/plugin/sandbox/budget.ts";
-import type { Steps } from "#agent/plugin/sandbox/executor.ts";
+import { CpuMeter } from "#agent/plugin/sandbox/cpu-meter.ts";
+import { Executor, type Steps } from "#agent/plugin/sandbox/executor.ts";
 import { instrument } from "#agent/plugin/sandbox/instrument.ts";
 import { EMPTY_BLOCK, OP, skipImmediates } from "#agent/plugin/sandbox/opcodes.ts";
 import { Sandbox } from "#agent/plugin/sandbox/sandbox.ts";
@@ -52,6 +53,9 @@ const moduleOf = (code: string) =>
     (func $start (drop (call $next))) (start $start)
     (func (export "f") (result i32) (i32.xor (block $l0 (result i32) ${code}) (global.get 0))))`);
 
+/** Outlasts the reading at a slice's start, and that of one fuel check. */
+const SLICE_MS = 0.6;
+
 /** Each reading of the clock takes 0.25 ms, so the deadline is a count of fuel slices. Every second one is preempted. */
 async function runSandboxed(bytes: Uint8Array): Promise<{ result: unknown; slices: number }> {
   const steps = instrument(bytes);
@@ -63,7 +67,7 @@ async function runSandboxed(bytes: Uint8Array): Promise<{ result: unknown; slice
   const clock = { nowMs: () => slices++ / 4, wallMs: () => 0 };
   const limits = { ...PLUGIN_LIMITS, callbackCpuMs: 1_000, memoryBytes: 64 * MIB };
   const defer = (task: () => void) => void setImmediate(task);
-  const scheduler = standaloneScheduler({ nowMs: () => slices / 4, defer }, 0.6);
+  const scheduler = standaloneScheduler({ nowMs: () => slices / 4, defer }, SLICE_MS);
   const sandbox = new Sandbox(limits, {
     clock,
     threadCpuMs: () => slices / 4,
@@ -102,6 +106,14 @@ async function compare(bytes: Uint8Array<ArrayBuffer>, seed: number): Promise<bo
     throw new Error(`FUZZ_SEED=${seed}: ${cause}`, { cause });
   }
 }
+
+test("the fuzzer's clock preempts a module at every second fuel check", async () => {
+  using checks = spyOn(CpuMeter.prototype, "refuel");
+  using preemptions = spyOn(Executor.prototype, "suspend");
+  const loop = "(loop (br_if 0 (i32.lt_u (call $next) (i32.const 100000)))) (i32.const 0)";
+  await runSandboxed(await moduleOf(loop));
+  expect(preemptions.mock.calls.length / checks.mock.calls.length).toBeCloseTo(0.5, 1);
+});
 
 test("generated and mutated modules give the same results after the rewrite", async () => {
   const untilMs = performance.now() + SECONDS * 1_000;
