@@ -23,6 +23,8 @@ export type Line = readonly Point[];
  * group's stacked cards.
  */
 const STRAIGHT = 8;
+/** The same before and after a label. A long sideways curve would otherwise graze its neighbour's. */
+const LABEL_STRAIGHT = 4;
 /** Minimum distance between a line and the corners of its own cards. */
 const CORNER = 10;
 /** Distance between the two ends of a self-loop. */
@@ -50,7 +52,8 @@ export class EdgeRoutes {
     const halfOf = ({ width, height }: Size): Point => transposed({ x: width / 2, y: height / 2 });
     this.#transposed = transposed;
     this.#half = halfOf(cards);
-    for (const { y } of labels.centres.map(transposed)) this.#ranks.set(y, halfOf(labels).y);
+    for (const { y } of labels.centres.map(transposed))
+      this.#ranks.set(y, halfOf(labels).y + LABEL_STRAIGHT);
     for (const { y } of cards.centres.map(transposed)) this.#ranks.set(y, this.#half.y + STRAIGHT);
   }
 

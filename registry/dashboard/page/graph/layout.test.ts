@@ -154,6 +154,11 @@ describe("a line joins its own cards, and passes behind no other card or label",
     expect(faultsOn(graphOf(calls))).toEqual([]);
   });
 
+  test("where a line moves far sideways, just above another label", () => {
+    const calls = "d>g c>f b>h a>h a>d c>b d>c d>e h>g c>g d>b".split(" ");
+    expect(faultsOn(graphOf(calls))).toEqual([]);
+  });
+
   test.each([
     ["as groups", {}, STAGES],
     ["with one group open", { open: "t2" }, STAGES.slice(0, 2)],
@@ -170,7 +175,7 @@ describe("a line joins its own cards, and passes behind no other card or label",
       fc.property(calls, fc.constantFrom(...STAGES), (some, stage) => {
         expect(faultsOn(graphOf(some), [stage])).toEqual([]);
       }),
-      { numRuns: 30, seed: 1 }, // a rare dense graph fails (docs/development/known-faults.md)
+      { numRuns: 30 },
     );
   });
 });
