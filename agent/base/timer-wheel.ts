@@ -6,6 +6,7 @@
 // A wake-up costs more than most tasks. The thread therefore sleeps through slots whose deadlines
 // belong to a later revolution, and a deadline with slack waits for a wake-up that comes anyway.
 import type { Timer, Timers } from "./clock.ts";
+import type { SchedulingGroup } from "./scheduling-group.ts";
 
 const SLOTS = 512;
 const TICK_MS = 16;
@@ -18,6 +19,13 @@ export interface Due {
   onDue(): void;
 }
 
+/** Orders timers behind work that waits for the scheduler (agent/os/loop/waiting-work.ts). */
+export interface TimerOrder {
+  /** The group of the running code. Undefined for the agent's own work, which includes timers. */
+  readonly group: SchedulingGroup | undefined;
+  hasEarlierWork(group: SchedulingGroup | undefined, dueMs: number): boolean;
+}
+
 export class Deadline implements Timer {
   /** When it is due, on the wheel's clock; Infinity while not set. */
   atMs = Number.POSITIVE_INFINITY;
@@ -26,6 +34,8 @@ export class Deadline implements Timer {
   next: Deadline | undefined;
   prev: Deadline | undefined;
   slot = -1;
+  /** It waits for the earlier work of this group. */
+  group: SchedulingGroup | undefined;
   readonly owner: Due;
   readonly #wheel: TimerWheel;
 
@@ -37,7 +47,13 @@ export class Deadline implements Timer {
   /** Sets or moves the deadline. Infinity means never. */
   set(atMs: number, slackMs = 0): void {
     this.slackMs = slackMs;
+    this.joinGroup();
     this.#wheel.schedule(this, atMs);
+  }
+
+  /** Moves it to the group of the running code, as set() does. */
+  joinGroup(): void {
+    this.group = this.#wheel.order?.group ?? this.group;
   }
 
   cancel(): void {
@@ -46,6 +62,7 @@ export class Deadline implements Timer {
 }
 
 export class TimerWheel implements Timers {
+  readonly order: TimerOrder | undefined;
   readonly #slots: (Deadline | undefined)[] = new Array(SLOTS).fill(undefined);
   /** For each slot in use: no deadline in it needs a wake-up before this tick. */
   readonly #wakeTicks = new Float64Array(SLOTS);
@@ -55,7 +72,8 @@ export class TimerWheel implements Timers {
   /** The lowest of those ticks. UNKNOWN after a change that may have raised it. */
   #wakeTick = UNKNOWN;
 
-  constructor(now: () => number) {
+  constructor(now: () => number, order?: TimerOrder) {
+    this.order = order;
     this.#now = now;
     this.#tick = Math.floor(now() / TICK_MS);
   }
@@ -154,8 +172,9 @@ export class TimerWheel implements Timers {
     this.#wakeTick = UNKNOWN;
     for (const deadline of due) {
       if (deadline.slot !== slot || deadline.atMs > nowMs) continue; // cancelled or moved by an earlier task
-      if (ran === tasksMax) {
-        deadline.set(deadline.atMs);
+      if (ran === tasksMax || this.order?.hasEarlierWork(deadline.group, deadline.atMs) === true) {
+        deadline.slackMs = 0;
+        this.schedule(deadline, deadline.atMs);
         continue;
       }
       ran++;

@@ -33,6 +33,7 @@ import { findRuntimeEpoll } from "./runtime-epoll.ts";
 import type { Scratch } from "./shared-socket.ts";
 import { SocketGroups } from "./socket-groups.ts";
 import { threadScheduling } from "./thread-scheduling.ts";
+import { WaitingWork } from "./waiting-work.ts";
 import { WakeupCoalescer } from "./wakeup-coalescing.ts";
 import { WakeupTimer } from "./wakeup-timer.ts";
 
@@ -136,6 +137,7 @@ export class Loop implements Clock {
   readonly wheel: TimerWheel;
   readonly scheduler: Scheduler;
   readonly groups: SocketGroups;
+  readonly #waiting: WaitingWork;
   /** Undefined without io_uring: every system call is then made separately. */
   readonly batch: IoBatch | undefined;
   readonly #receivers: Receiver[] = [];
@@ -223,14 +225,15 @@ export class Loop implements Clock {
     this.#now = this.preciseMs();
     this.libc.prctl(PR_SET_TIMERSLACK, 1, 0, 0, 0); // otherwise a poll delay would last up to 50 us longer
     if (usesUring) this.batch = IoBatch.open(this.arena, BATCH_AT, this.libc, this.errno);
-    this.wheel = new TimerWheel(() => this.#now);
     this.scheduler = new Scheduler({
       nowMs: () => this.preciseMs(),
       coreWaitMs: () => this.#thread.waits()?.ms ?? 0,
       onWaiting() {}, // the loop does not sleep while tasks wait
       onBug: (error) => this.onBug(error),
     });
-    this.groups = new SocketGroups(this.scheduler, {
+    this.#waiting = new WaitingWork(this.scheduler);
+    this.wheel = new TimerWheel(() => this.#now, this.#waiting);
+    this.groups = new SocketGroups(this.scheduler, this.#waiting, {
       dispatch: (fd, events, mayBatch) => this.#dispatch(fd, events, mayBatch),
       flush: () => this.#receive(),
     });
@@ -477,6 +480,7 @@ export class Loop implements Clock {
     this.#delayPoll(timeoutMs);
     const count = this.#sleep(timeoutMs, slackMs);
     scheduler.startSlice(this.#now);
+    this.#waiting.onPoll(this.#now);
     const words = this.arena.words;
     let isRuntimeReady = false;
     for (let i = 0; i < count; i++) {
@@ -584,7 +588,11 @@ export class Loop implements Clock {
   }
 
   #enqueue(group: SchedulingGroup, watcher: Watcher | undefined): void {
-    this.scheduler.enqueue(group, () => this.#wake(watcher, 0));
+    const waiting = this.#waiting.add(group);
+    this.scheduler.enqueue(group, () => {
+      this.#waiting.delete(waiting);
+      this.#wake(watcher, 0);
+    });
   }
 
   #noteQuiet(hadEvents: boolean): void {

@@ -365,6 +365,7 @@ export class Exchange
   /** Makes the timer fire no later than `dueMs`. */
   arm(dueMs: number): void {
     if (dueMs < this.#deadline.atMs) this.#deadline.set(dueMs);
+    else this.#deadline.joinGroup(); // an earlier request of any workload may have set it
   }
 
   armNext(): void {
