@@ -189,6 +189,10 @@ export function assignGroup(stream: Stream, group: SchedulingGroup, scheduler: S
 export const hasMark = (stream: Stream | undefined, mark: Mark): boolean =>
   ((stream?.agent?.marks ?? 0) & mark) !== 0;
 
+/** True if input of this connection waits, for example for a time slice. It is then not idle. */
+export const hasUnread = ({ socket, tlsControl }: Stream): boolean =>
+  (socket ?? tlsControl)?.hasUnread === true;
+
 /** True if a pool must not give this idle stream to a new request. */
 export const isUnfitForReuse = ({ multiplexed }: Stream): boolean =>
   multiplexed !== undefined && (multiplexed.isRetiring || multiplexed.isAuthorizationOld);

@@ -60,7 +60,7 @@ export interface BytesAtReset {
 
 /** A plain TCP socket (agent/os/tcp/tcp.ts). */
 export interface SocketControl {
-  /** Data or an end of stream may have arrived without an event yet. */
+  /** Data or an end of stream may have arrived, and is not yet delivered. */
   readonly hasUnread: boolean;
   /**
    * The bytes in the receive queue of the peer's socket. Undefined unless that is a TCP socket in
@@ -86,6 +86,8 @@ export interface SocketControl {
 
 /** A TLS connection (agent/os/tls/tls-stream.ts). */
 export interface TlsControl {
+  /** Data or an end of stream is decrypted, and is not yet delivered. */
+  readonly hasUnread: boolean;
   /** Defined once the connection is open. The first read parses its certificates. */
   readonly tlsDetails: TlsDetails | undefined;
   /** Set on the stream that a TLS listener hands over. It remains after the stream has closed. */

@@ -91,6 +91,7 @@ const COPY_BYTES = 65_536;
 const COPY_AT = SCRATCH_AT + SCRATCH_BYTES - COPY_BYTES;
 /** End of the scratch region available to the data path. */
 export const SCRATCH_END = COPY_AT;
+const INPUT_EVENTS = EPOLLIN | EPOLLRDHUP | EPOLLHUP | EPOLLERR;
 const POISON = 0xdb;
 /**
  * Test builds overwrite delivered bytes as soon as the handler returns, to expose retained
@@ -198,7 +199,7 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
   }
 
   get hasUnread(): boolean {
-    return this.#isReadable;
+    return this.#isReadable || (this.#loop.groups.waitingEvents(this.fd) & INPUT_EVENTS) !== 0;
   }
 
   get mesh(): undefined {
@@ -217,6 +218,8 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
       return;
     }
     this.#isQueued = false;
+    // A waiting event will read. A read before it would make its bits describe other bytes.
+    if (events === 0 && this.#loop.groups.waitingEvents(this.fd) !== 0) return;
     if (this.#state === "connecting" && !this.#finishConnect(events)) return;
     if ((events & EPOLLOUT) !== 0 && this.#writing === "blocked") {
       this.#becomeWritable();
@@ -230,7 +233,7 @@ export class TcpStream implements MovableStream, SocketControl, Watcher, Receive
       this.#peerEnd = "announced";
     }
     if ((events & EPOLLERR) !== 0) this.#hasError = true;
-    if ((events & (EPOLLIN | EPOLLRDHUP | EPOLLHUP | EPOLLERR)) !== 0) this.#isReadable = true;
+    if ((events & INPUT_EVENTS) !== 0) this.#isReadable = true;
     if ((events & EPOLLPRI) !== 0) this.#rareState.hasReceivedUrgent = true;
     if (this.#isReadable && this.#reading !== "paused") this.#read((events & EPOLLIN) !== 0);
   }

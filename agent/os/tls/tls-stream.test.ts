@@ -1,7 +1,7 @@
 // Tests a TLS stream with an order of events that real sockets produce only at times.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { type CloseReason, IGNORE } from "#agent/base/net/net.ts";
-import { Loop } from "#agent/os/loop/loop.ts";
+import { Loop, RECEIVE_BYTES } from "#agent/os/loop/loop.ts";
 import { TestWindowBudget } from "#test/support/base/window-budget.ts";
 import { TlsStream } from "./tls-stream.ts";
 
@@ -78,6 +78,20 @@ test("data that waits for a slice precedes the end of its stream, and a reset", 
     ["a", "b", "end"],
     ["a", "b", "failed"],
   ]);
+});
+
+test("data that waits for a slice counts as unread, as does the rest of a chunk", async () => {
+  const waiting = waitingStream([]);
+  expect(waiting.hasUnread).toBe(true);
+  const afterParts: boolean[] = [];
+  const stream: TlsStream = new TlsStream(loop, Buffer.from(loop.arena.buffer), {
+    ...IGNORE,
+    onData: () => afterParts.push(stream.hasUnread),
+  });
+  stream.setOpen();
+  stream.received(new Uint8Array(RECEIVE_BYTES + 1));
+  while (stream.hasUnread) await new Promise((resolve) => setImmediate(resolve));
+  expect([waiting.hasUnread, afterParts.at(-2), afterParts.at(-1)]).toEqual([false, true, false]);
 });
 
 test("a revoked peer's data that waits for a slice is not delivered", async () => {

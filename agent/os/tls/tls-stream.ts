@@ -150,6 +150,8 @@ export class TlsStream implements Stream, TlsControl {
   /** The runtime's chunk, if the first of `#buffered` is its rest. */
   #wholeChunk: Uint8Array | undefined;
   #isDelivering = false;
+  /** True while the handler has a part that is not the last of its chunk. */
+  #hasFurtherPart = false;
   #isSocketPaused = false;
   #isCatchUpDue = false;
   #group: SchedulingGroup;
@@ -281,6 +283,10 @@ export class TlsStream implements Stream, TlsControl {
   get tlsControl(): TlsControl {
     return this;
   }
+  get hasUnread(): boolean {
+    const hasEnd = this.#hasPeerEnded && !this.#hasDeliveredEnd;
+    return this.#buffered.length > 0 || this.#hasFurtherPart || hasEnd;
+  }
   get isSilent(): boolean {
     return this.#watch?.isSilent === true;
   }
@@ -385,6 +391,7 @@ export class TlsStream implements Stream, TlsControl {
     this.#isDelivering = true;
     const count = this.#deliverParts(chunk, mayYield);
     this.#isDelivering = false;
+    this.#hasFurtherPart = false;
     if (count < chunk.length && !this.#isClosed) {
       const rest = chunk.subarray(count);
       // A copy at every pause would cost quadratic time.
@@ -416,6 +423,7 @@ export class TlsStream implements Stream, TlsControl {
   /** Delivers chunk[start..end) or a prefix, and returns the count. */
   #deliverPart(chunk: Uint8Array, start: number, end: number): number {
     if (this.handler.copiesInput === true) {
+      this.#hasFurtherPart = end < chunk.length;
       this.handler.onData(this, chunk, start, end);
       return end - start;
     }
@@ -428,6 +436,7 @@ export class TlsStream implements Stream, TlsControl {
       count === chunk.length ? chunk : chunk.subarray(start, start + count),
       RECEIVE_AT,
     );
+    this.#hasFurtherPart = start + count < chunk.length;
     this.handler.onData(this, arena.bytes, RECEIVE_AT, RECEIVE_AT + count);
     if (isPoisoned) arena.bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + count + EDIT_HEADROOM);
     return count;

@@ -12,6 +12,7 @@ import {
   AGENT_ALPN_PREFIX,
   type CloseReason,
   EDIT_HEADROOM,
+  hasUnread,
   type Stream,
 } from "#agent/base/net/net.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
@@ -505,12 +506,7 @@ export class HttpConnection
     this.#stream.agent?.clearMarks();
     this.#giveExchangeBack();
     // A response that began before a change has not announced the close.
-    if (
-      this.context.endsIdle ||
-      this.#handler.isUnusable === true ||
-      this.#clientChange === "edited"
-    )
-      this.drain(false);
+    if (this.context.endsIdle || !this.#mayServeMore) this.drain(false);
     if (this.#state === "head" && !this.#isTaking) this.#continue();
   }
 
@@ -637,7 +633,8 @@ export class HttpConnection
   }
 
   endIdle(nowMs: number): number {
-    const isIdle = this.#exchange === undefined && this.#state !== "paused";
+    const isIdle =
+      this.#exchange === undefined && this.#state !== "paused" && !hasUnread(this.#stream);
     const sinceMs = isIdle ? this.#activeMs : nowMs;
     const expiringMs = nowMs + (this.#stream.peerExpiry?.leftMs ?? Number.POSITIVE_INFINITY);
     const dueMs = Math.min(watchIdle(this.#connectionSettings, sinceMs, this.context), expiringMs);
@@ -708,8 +705,13 @@ export class HttpConnection
     return this.#state === "head" ? undefined : this.#handler.tunnelFacts?.();
   }
 
+  get #mayServeMore(): boolean {
+    return this.#handler.isUnusable !== true && this.#clientChange !== "edited";
+  }
+
   drain(isFinal: boolean): void {
     if (this.#state !== "head" || this.#buffered !== undefined) return;
+    if (hasUnread(this.#stream) && this.#mayServeMore) return;
     if (isFinal || (this.#requests > 0 && this.#stream.multiplexed?.isRetiring !== true))
       this.#closeGracefully();
   }

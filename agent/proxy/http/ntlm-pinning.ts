@@ -2,7 +2,7 @@
 // request (RFC 4559 6), so later requests on it run as that user. An upstream connection that
 // carried such a login therefore belongs to one client connection until either closes. Both agents
 // do this, so it holds end to end.
-import type { Stream } from "#agent/base/net/net.ts";
+import { hasUnread, type Stream } from "#agent/base/net/net.ts";
 import type { Head } from "#agent/protocol/http1/head.ts";
 import type { HttpUpstream } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
@@ -69,7 +69,8 @@ export class PinnedUpstreams {
     const upstream = this.#upstreams.get(client);
     if (upstream === undefined || upstream.cluster !== cluster) return undefined;
     this.#upstreams.delete(client);
-    if (upstream.stream.isOpen && !upstream.isEndpointGone) return upstream;
+    const { stream } = upstream;
+    if (stream.isOpen && !hasUnread(stream) && !upstream.isEndpointGone) return upstream;
     upstream.close();
     return undefined;
   }

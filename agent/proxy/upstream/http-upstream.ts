@@ -8,6 +8,7 @@ import {
   type DialTarget,
   EDIT_HEADROOM,
   fallbackTargetOf,
+  hasUnread,
   type PlainTarget,
   type Stream,
 } from "#agent/base/net/net.ts";
@@ -478,7 +479,7 @@ export class HttpUpstream extends ErrorBoundary {
    * own response (RFC 9112 6.3).
    */
   #endsAt(stop: number, end: number): boolean {
-    return stop === end && this.stream.socket?.hasUnread !== true;
+    return stop === end && !hasUnread(this.stream);
   }
 
   protected override writable(): void {

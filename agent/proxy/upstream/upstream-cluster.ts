@@ -1,7 +1,7 @@
 // One upstream cluster for one source identity: load balancer, outlier detection, circuit breaker
 // limits, and a pool of idle connections per endpoint. It outlives snapshots: it receives each new
 // view and keeps its connections.
-import { isUnfitForReuse } from "#agent/base/net/net.ts";
+import { hasUnread, isUnfitForReuse } from "#agent/base/net/net.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { isWaypoint } from "#agent/policy/clusters.ts";
 import { ACCEPT_QUEUE_POLL } from "#agent/proxy/connection/accept-queues.ts";
@@ -222,8 +222,10 @@ export class UpstreamCluster {
   takeIdle({ idle }: Target, source: string | undefined): HttpUpstream | undefined {
     for (;;) {
       const upstream = takeSettled(idle, source);
-      if (upstream !== undefined && isUnfitForReuse(upstream.stream)) upstream.close();
-      else if (upstream?.closeIfExpiring() !== true) return upstream;
+      if (upstream === undefined) return undefined;
+      // The next request would take unread bytes for its response.
+      if (isUnfitForReuse(upstream.stream) || hasUnread(upstream.stream)) upstream.close();
+      else if (!upstream.closeIfExpiring()) return upstream;
     }
   }
 

@@ -53,6 +53,10 @@ export class MemoryStream implements Stream {
     this.handler = handler;
   }
 
+  get peer(): MemoryStream | undefined {
+    return this.#peer;
+  }
+
   join(peer: MemoryStream): void {
     this.#peer = peer;
     peer.#peer = this;
