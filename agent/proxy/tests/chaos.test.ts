@@ -8,6 +8,7 @@ import { sampleSize } from "#test/support/base/full-tier.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
   cluster,
+  contentionOf,
   endpoint,
   forwardRoute,
   MeshFixture,
@@ -77,7 +78,11 @@ function misbehave(end: TextEnd, mesh: MeshFixture, random: SeededRandom): void 
 }
 
 function run(seed: number): void {
-  const mesh = new MeshFixture({ seed, network: { splits: true, windowBytes: 2048 } });
+  const mesh = new MeshFixture({
+    seed,
+    network: { splits: true, windowBytes: 2048 },
+    ...contentionOf(seed),
+  });
   const random = new SeededRandom(seed);
   mesh.swapClient(view(1, [0, 1]));
   mesh.server.network.listen(8080, (stream) => {

@@ -59,9 +59,10 @@ async function until(claim: () => boolean, describeState: () => string): Promise
 }
 
 describe.each([
-  ["epoll only", false],
-  ["io_uring, if the kernel supports it", true],
-] as const)("%s", (_name, usesUring) => {
+  ["epoll only", false, false],
+  ["io_uring, if the kernel supports it", true, false],
+  ["on a contended thread", true, true],
+] as const)("%s", (_name, usesUring, hasNeighbour) => {
   const loop = new Loop({ usesUring });
   const random = new SeededRandom(SEED);
   const bugs: unknown[] = [];
@@ -142,7 +143,15 @@ describe.each([
     const one = async (): Promise<void> => {
       while (left-- > 0) if (await requestRandomly(port, random)) served++;
     };
+    let wasContended = false;
+    const work = (): void => {
+      while (!loop.scheduler.isSliceUsed);
+      wasContended ||= loop.scheduler.isContended;
+      if (left > 0) loop.again({ onReady: work });
+    };
+    if (hasNeighbour) loop.again({ onReady: work }, loop.scheduler.groupNamed("shop/app"));
     await Promise.all(Array.from({ length: AT_ONCE }, one));
+    expect(wasContended).toBe(hasNeighbour);
     expect(bugs).toEqual([]);
     // Some well-behaved clients must have met a well-behaved app.
     expect(served).toBeGreaterThan(EXCHANGES / 10);

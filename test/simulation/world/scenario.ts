@@ -185,6 +185,7 @@ const anyScenario = fc.record({
   behaviors: anyBehaviors,
   clients: anyClients,
   steps: anySteps,
+  stepMsMax: fc.constantFrom(0, 0, 0.3, 1),
 });
 
 export const scenarioOf = (seed: number): Scenario => ({
@@ -219,7 +220,7 @@ export async function shrink(
   for (let size = 8; size >= 1; size /= 2)
     for (let i = (smallest.behaviors?.length ?? 0) - size; i >= 0; i -= size)
       await attempt({ behaviors: smallest.behaviors?.toSpliced(i, size) ?? [] });
-  for (const change of [{ v2Status: 200 }, { delayMs: 0.2 }, { endpoints: 1 }])
+  for (const change of [{ v2Status: 200 }, { delayMs: 0.2 }, { endpoints: 1 }, { stepMsMax: 0 }])
     await attempt(change);
   return smallest;
 }

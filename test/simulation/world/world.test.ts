@@ -3,6 +3,7 @@
 import { expect, test } from "bun:test";
 import { globSync } from "node:fs";
 import { fullTierTest, isFullTier } from "#test/support/base/full-tier.ts";
+import { scenarioOf } from "./scenario.ts";
 
 async function simulate(scenarios: readonly string[]): Promise<string[]> {
   const { stdout, stderr, exitCode } =
@@ -14,6 +15,7 @@ async function simulate(scenarios: readonly string[]): Promise<string[]> {
 }
 
 test("the invariants hold, and a seed gives the same trace after other seeds", async () => {
+  expect([1, 2].map((seed) => scenarioOf(seed).stepMsMax)).toEqual([1, 0]); // one is contended
   const regressions = isFullTier ? globSync(`${import.meta.dir}/regressions/*.json`) : [];
   const lines = await simulate(["1", "2", ...regressions, "1"]);
   const traces = lines.map((line) => line.split("trace ")[1]);

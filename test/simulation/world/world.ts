@@ -28,6 +28,8 @@ export interface Setup extends MeshOptions {
   readonly v2Status: number;
   /** One-way. */
   readonly delayMs: number;
+  /** Slows the hosts' data threads, so that their schedulers defer work. See Machine. Default: 0. */
+  readonly stepMsMax?: number;
   readonly features: readonly VariantName[];
   /** Default: none. */
   readonly behaviors?: readonly Behavior[];
@@ -74,7 +76,7 @@ export class World {
       },
     });
     this.mesh.network.delayMs = setup.delayMs;
-    for (let i = 0; i < setup.hosts; i++) this.mesh.addHost();
+    for (let i = 0; i < setup.hosts; i++) this.mesh.addHost().stepMsMax = setup.stepMsMax ?? 0;
     this.endpoints = this.mesh.hosts.slice(1, 1 + setup.endpoints);
     const defaults = [...VARIANTS.keys()].filter(isDefault);
     const chosen = [...defaults, ...setup.features.filter((name) => this.supports(name))];

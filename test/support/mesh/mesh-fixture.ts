@@ -196,10 +196,16 @@ export const snapshot = (host: string, changes: Partial<Snapshot> = {}): Snapsho
   ...changes,
 });
 
+/** Every second seed defers calls, on the shared sessions that make most of them. */
+export const contentionOf = (seed: number): FixtureOptions =>
+  seed % 2 === 0 ? {} : { deferMsMax: 8, sharesConnections: true };
+
 export interface FixtureOptions {
   /** The owner of every listener. */
   readonly listenerUid?: number;
   readonly seed?: number;
+  /** Deferred calls wait up to this long and overtake each other, as on a contended thread. Default: 0. */
+  readonly deferMsMax?: number;
   readonly network?: Partial<MemoryNetworkConfig>;
   readonly config?: Partial<DataPlaneConfig>;
   readonly accessLog?: AccessLogMode;
@@ -303,11 +309,14 @@ export class Host {
     this.recorder = new FlightRecorder(fabric.clock);
     this.#accessLog.recorder = this.recorder;
     const headersMax = options.config?.headersMax ?? DATA_PLANE_DEFAULTS.headersMax;
+    const { deferMsMax = 0 } = options;
+    const soon = (task: () => void): void =>
+      void fabric.clock.after(deferMsMax && fabric.random.unit() * deferMsMax, task);
     const http2 = sharedByThread(
       headersMax,
       {
         budget: this.proxyBudget,
-        soon: (task) => void fabric.clock.after(0, task),
+        soon,
         now: () => fabric.clock.nowMs(),
         arrivals: this.arrivals,
         timers: fabric.clock,
@@ -324,6 +333,7 @@ export class Host {
       { alpns, sessionAlpn: MESH_ALPN_STREAMS, meshPort: 15_008 },
       {
         ...muxDeps(process?.network ?? this.network, fabric.clock),
+        soon,
         budget: this.muxBudget,
         bug: (error) => bugs.push(error),
         refuse: (stream) => this.plane.refuse(stream, "connection_limit", {}),

@@ -4,7 +4,7 @@
 import { expect, test } from "bun:test";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
-import { MeshFixture, VIP } from "#test/support/mesh/mesh-fixture.ts";
+import { contentionOf, MeshFixture, VIP } from "#test/support/mesh/mesh-fixture.ts";
 
 const TO = { address: VIP, port: 80 };
 
@@ -78,7 +78,11 @@ function bodiesOf(text: string): string[] {
 }
 
 function run(seed: number, connections: number, requestsEach: number): void {
-  const mesh = new MeshFixture({ seed, network: { splits: true, windowBytes: 4096 } });
+  const mesh = new MeshFixture({
+    seed,
+    network: { splits: true, windowBytes: 4096 },
+    ...contentionOf(seed),
+  });
   const random = new SeededRandom(seed);
   const apps: TaggedApp[] = [];
   mesh.server.network.listen(8080, (stream) => {

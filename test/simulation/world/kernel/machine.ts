@@ -29,6 +29,8 @@ export class Machine {
   rejectedPort = 0;
   /** The CPU time that /proc reports for each thread. */
   threadTimeMs = 0;
+  /** A worker's code takes up to this long between two readings of the clock, and a fifth on average. */
+  stepMsMax = 0;
   clockAheadMs = 0;
   lastArrivalMs = 0;
   #bootedMs = 0;

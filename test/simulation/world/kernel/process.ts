@@ -116,12 +116,23 @@ export class Thread {
   #isScheduled = false;
   #wait: { readonly epoll: Epoll; readonly timeoutMs: number } | undefined;
   #timeout: Timer | undefined;
+  /** The thread's code has taken the time until then. */
+  #busyUntilMs = 0;
 
   constructor(process: Process) {
     this.process = process;
     this.machine = process.machine;
     this.tid = this.machine.nextId();
     process.threads.add(this);
+  }
+
+  /** The monotonic time, which includes the time that the running task has taken so far. */
+  readClockMs(): number {
+    const { scheduler, stepMsMax } = this.machine;
+    this.#busyUntilMs = Math.max(this.#busyUntilMs, scheduler.nowMs);
+    const isSlow = stepMsMax > 0 && this !== this.process.main;
+    if (isSlow) this.#busyUntilMs += stepMsMax * scheduler.random.unit() ** 4;
+    return this.#busyUntilMs;
   }
 
   /** Queues a task of the thread's event loop. */
@@ -172,7 +183,8 @@ export class Thread {
     const { scheduler } = this.machine;
     this.#isScheduled = true;
     this.#timeout?.cancel();
-    const pauseMs = Math.max(0, this.process.pausedUntilMs - scheduler.nowMs);
+    const untilMs = Math.max(this.process.pausedUntilMs, this.#busyUntilMs);
+    const pauseMs = Math.max(0, untilMs - scheduler.nowMs);
     scheduler.after(pauseMs + scheduler.between(...TASK_MS), this.#runTask);
   };
 

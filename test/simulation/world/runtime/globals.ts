@@ -208,7 +208,7 @@ export const GLOBALS = {
     parse: Date.parse,
     UTC: Date.UTC,
   }),
-  "performance.now": () => current().machine.scheduler.nowMs - current().process.startedMs,
+  "performance.now": () => current().readClockMs() - current().process.startedMs,
   "Math.random": () => current().process.random.unit(),
   setTimeout: timerWith(false),
   setInterval: timerWith(true),
