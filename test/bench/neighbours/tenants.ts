@@ -1,7 +1,8 @@
 // Two tenants, each with a client on host a and its own nginx on host b. `shop` causes load, and
 // `bank` measures its latency. They share only the agents and the two cores.
 import { execFileSync } from "node:child_process";
-import { readFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync } from "node:fs";
+import { setPriority } from "node:os";
 import {
   addressOf,
   BOTH_CORES,
@@ -115,6 +116,14 @@ spec:
   selector: { istio: ingressgateway }
   servers: [{ port: { number: ${GATEWAY_PORT}, name: http, protocol: HTTP }, hosts: ["*"] }]`;
 
+/** These agents compete with the tenants' programs for the cores, so they get the unit's `Nice=`. */
+function applyUnitPriority(pid: number): void {
+  const unit = new URL("../../../systemd/ironmesh-agent.service", import.meta.url);
+  const nice = Number(/^Nice=(.*)/m.exec(readFileSync(unit, "utf8"))?.[1] ?? 0);
+  for (const thread of readdirSync(`/proc/${pid}/task`))
+    if (existsSync(`/proc/${thread}`)) setPriority(Number(thread), nice);
+}
+
 /** Returns the routes through the mesh, and then those beside it. */
 export async function startTenants(mesh: Mesh): Promise<readonly [Routes, Routes]> {
   const { site, agents } = mesh;
@@ -131,8 +140,10 @@ export async function startTenants(mesh: Mesh): Promise<readonly [Routes, Routes
   start(site.a, serve(resolver, 53, UNCAPTURED_DNS_PORT), { core: BOTH_CORES });
   const udp = { core: BOTH_CORES, uid: TENANTS.shop.uid + 1 };
   start(site.b, serve("0.0.0.0", SHOP_UDP_PORT, SHOP_UDP_PORT + 1), udp);
-  pin(agents.a, BOTH_CORES);
-  pin(agents.b, BOTH_CORES);
+  for (const pid of [agents.a, agents.b]) {
+    pin(pid, BOTH_CORES);
+    applyUnitPriority(pid);
+  }
   const [shop, bank] = [await vipOf("app.shop.mesh", site.a), await vipOf("app.bank.mesh", site.a)];
   return [
     {
