@@ -95,8 +95,8 @@ const everyFeature = (workloads: number): Partial<RedirectInput> => ({
 });
 
 describe.skipIf(!canRun("base chains")).each([
-  [BACKENDS[0].name, BACKENDS[0], { chains: 32, rules: 95 }],
-  [BACKENDS[2].name, BACKENDS[2], { chains: 34, rules: 91 }],
+  [BACKENDS[0].name, BACKENDS[0], { chains: 32, rules: 91 }],
+  [BACKENDS[2].name, BACKENDS[2], { chains: 34, rules: 88 }],
 ])("undeclared traffic with every feature and %s", (_, backend: Backend, limits) => {
   let lab: Lab;
   const run = async (script: string): Promise<string> => {
@@ -137,14 +137,17 @@ describe.skipIf(!canRun("base chains")).each([
   });
 
   test("a packet of an established connection enters no called chain", async () => {
-    const [client, peer] = await Promise.all([
+    const [client, agent, peer] = await Promise.all([
       lab.actor("host", REVIEWS_UID),
+      lab.actor("host", AGENT_UID),
       lab.actor("peer", 0),
     ]);
     await client.send({ act: "listenPlain", address: "::", port: UNDECLARED_PORT });
     const calls = [
       [client, PEER.ip],
       [client, PEER.ip6],
+      [agent, PEER.ip],
+      [agent, PEER.ip6],
       [peer, HOST.ip],
       [peer, HOST.ip6],
     ] as const;
@@ -169,30 +172,39 @@ describe.skipIf(!canRun("base chains")).each([
     expect(trace.match(/.*verdict (jump|goto).*/g)).toBeNull();
   });
 
-  test("only the handshake of another program's direct connection exempts it from the checks", async () => {
-    const count = "type filter hook postrouting priority 0; ct label 103 counter;";
-    await run(`nft 'table inet exempt { chain packets { ${count} }; }'`);
+  test("only the handshake of a direct connection exempts it from the checks", async () => {
+    await run(
+      "nft 'table inet exempt { chain packets { type filter hook postrouting priority 0; }; }'",
+    );
     const [agent, client] = await Promise.all([
       lab.actor("host", AGENT_UID),
       lab.actor("host", REVIEWS_UID),
     ]);
     await agent.send({ act: "listenRedirected", address: "127.0.0.1", port: 14_481, echoes: true });
-    const isExempt = async (actor: typeof agent, port: number, losesEntry = false) => {
+    const counters = [103, 104].map((n) => `add rule inet exempt packets ct label ${n} counter`);
+    const labelsOf = async (actor: typeof agent, port: number, losesEntry = false) => {
       await actor.send({ act: "hold", name: "call", address: PEER.ip, port });
       if (losesEntry) await agent.send({ act: "flushConntrack" });
-      await run(
-        "nft 'flush chain inet exempt packets; add rule inet exempt packets ct label 103 counter'",
-      );
+      await run(`nft 'flush chain inet exempt packets; ${counters.join("; ")}'`);
       expect(await actor.send<string>({ act: "exchange", name: "call", text: "x" })).toStartWith(
         "x",
       );
-      return !(await run("nft list table inet exempt")).includes("packets 0 ");
+      return (await run("nft list table inet exempt")).match(/\d+(?= counter packets [1-9])/g);
     };
     expect({
-      redirected: await isExempt(client, 7_000),
-      ofAgent: await isExempt(agent, UNDECLARED_PORT),
-      withoutHandshake: await isExempt(client, UNDECLARED_PORT, true),
-      direct: await isExempt(client, UNDECLARED_PORT),
-    }).toEqual({ redirected: false, ofAgent: false, withoutHandshake: false, direct: true });
+      redirected: await labelsOf(client, 7_000),
+      ofAgent: await labelsOf(agent, UNDECLARED_PORT),
+      ofAgentToEndpoint: await labelsOf(agent, 7_000),
+      ofAgentWithoutHandshake: await labelsOf(agent, UNDECLARED_PORT, true),
+      withoutHandshake: await labelsOf(client, UNDECLARED_PORT, true),
+      direct: await labelsOf(client, UNDECLARED_PORT),
+    }).toEqual({
+      redirected: null,
+      ofAgent: ["104"],
+      ofAgentToEndpoint: null,
+      ofAgentWithoutHandshake: null,
+      withoutHandshake: null,
+      direct: ["103"],
+    });
   });
 });

@@ -185,8 +185,8 @@ function matchText(match: Match, family: Family): string {
       return portsText("s", match.ports);
     case "redirected_to":
       return `-m conntrack --ctreplsrc ${LOOPBACK[family]} --ctreplsrcport ${match.range.join(":")}`;
-    case "redirected_to_port":
-      return `-m conntrack --ctreplsrcport ${match.port}`;
+    case "redirected_to_ports":
+      return `-m conntrack --ctreplsrcport ${rangeText(match.range)}`;
     case "in_set":
       return `-m set --match-set ${setName(match.set, family)} ${match.side === "from" ? "src,src" : "dst,dst"}`;
     case "from_remembered":
@@ -207,6 +207,8 @@ function matchText(match: Match, family: Family): string {
       return "-m rpfilter";
     case "marked":
       return `-m mark --mark ${hex(match.mark)}${match.mask === undefined ? "" : `/${hex(match.mask)}`}`;
+    case "any_mark":
+      return "-m mark ! --mark 0x0";
     case "connection_marked":
       return `-m connmark --mark ${hex(match.mark)}`;
     case "new":
@@ -231,12 +233,11 @@ function ownerMatch(owner: Owner): string {
     : `-m owner --gid-owner ${owner.gid}`;
 }
 
-function portsText(side: "s" | "d", ports: readonly PortRange[]): string {
-  const text = ports
-    .map(([first, last]) => (first === last ? `${first}` : `${first}:${last}`))
-    .join(",");
-  return `-m multiport --${side}ports ${text}`;
-}
+const rangeText = ([first, last]: PortRange): string =>
+  first === last ? `${first}` : `${first}:${last}`;
+
+const portsText = (side: "s" | "d", ports: readonly PortRange[]): string =>
+  `-m multiport --${side}ports ${ports.map(rangeText).join(",")}`;
 
 function verdictText(verdict: Verdict, family: Family): string {
   switch (verdict.is) {

@@ -53,7 +53,8 @@ const LATE = 2;
  * The kernel evaluates aligned words without a function call, five times as fast as `tcp flags`.
  */
 export const SYN_BIT = "@th,96,32 & 0x20000 != 0";
-export const NO_SYN_BIT = "@th,96,32 & 0x20000 == 0";
+/** True for every TCP packet that cannot open a connection. */
+export const NOT_OPENING = "@th,96,32 & 0x120000 != 0x20000";
 const NEEDS_SYN: readonly Match["is"][] = ["syn", "any_syn", "synack", "handshake"];
 
 export interface NftChain {
@@ -169,8 +170,8 @@ function matchText(match: Match, family: Family): string {
       return `th sport ${portsText(match.ports)}`;
     case "redirected_to":
       return `ct reply ${family} saddr ${LOOPBACK[family]} ct reply proto-src ${portsText([match.range])}`;
-    case "redirected_to_port":
-      return `ct reply proto-src ${match.port}`;
+    case "redirected_to_ports":
+      return `ct reply proto-src ${portsText([match.range])}`;
     case "in_set":
       return `${endText(family, match.side ?? "to")} @${nftSet(match.set, family)}`;
     case "from_remembered":
@@ -191,6 +192,8 @@ function matchText(match: Match, family: Family): string {
       return "fib saddr . iif oif exists";
     case "marked":
       return `meta mark ${match.mask === undefined ? "" : `& ${hex(match.mask)} == `}${hex(match.mark)}`;
+    case "any_mark":
+      return "meta mark != 0";
     case "connection_marked":
       return `ct mark ${hex(match.mark)}`;
     case "new":

@@ -4,6 +4,7 @@
 // that other traffic fails, and all further work is in called chains (docs/design/redirect.md).
 import { REASSEMBLY_CHAIN } from "#agent/os/udp/loopback-mtu.ts";
 import { SYN_BIT } from "#agent/redirect/backends/nft.ts";
+import { hex, spanOf } from "#agent/redirect/plan/rules.ts";
 
 export interface GuardChain {
   readonly name: string;
@@ -67,9 +68,17 @@ export const connectionKey = (ip: string): string =>
 export const priority = (value: number): string =>
   `meta priority "${(value >> 16).toString(16)}:${value & 0xffff}"`;
 
-/** The smallest range that contains all these ports. Unlike a set, it needs no lookup. */
-export const spanText = (ports: readonly (readonly number[])[]): string =>
-  `${Math.min(...ports.flat())}-${Math.max(...ports.flat())}`;
+export const spanText = (ports: readonly (readonly number[])[]): string => spanOf(ports).join("-");
+
+/**
+ * Matches the leading bits that these source ports share, so an exact match must follow. Like
+ * SYN_BIT, it needs no function call.
+ */
+export function nearSourcePorts(ports: readonly (readonly number[])[]): string {
+  const [first, last] = spanOf(ports);
+  const mask = 2 ** 32 - 2 ** (48 - Math.clz32(first ^ last));
+  return `@th,0,32 & ${hex(mask)} == ${hex(((first << 16) & mask) >>> 0)}`;
+}
 
 /**
  * Builds the chain `name`, which passes a packet to `rules` only if it has one of `matches`. Each

@@ -6,10 +6,18 @@
 // the kernel cannot send a reset from `postrouting`.
 
 import { APP_MARK, BYPASS_MARK, REPLY_MARK } from "#agent/os/sys/marks.ts";
-import { NO_SYN_BIT, portsText, SYN_BIT } from "#agent/redirect/backends/nft.ts";
+import { NOT_OPENING, portsText, SYN_BIT } from "#agent/redirect/backends/nft.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex, LOOPBACK } from "#agent/redirect/plan/rules.ts";
-import { connectionKey, type GuardChain, type MakeRule, OPENS, SHARED, spanText } from "./chain.ts";
+import {
+  connectionKey,
+  type GuardChain,
+  type MakeRule,
+  nearSourcePorts,
+  OPENS,
+  SHARED,
+  spanText,
+} from "./chain.ts";
 import { addressedMark } from "./udp-replies.ts";
 
 const FAMILIES = ["ip", "ip6"] as const;
@@ -67,7 +75,14 @@ const UNDECLARED_LABEL = 103;
  * does a connection with a second label, because the kernel is much faster at `==` than at a bit test.
  */
 export const passUndeclared = (rule: MakeRule): string =>
-  rule(`ct label == ${UNDECLARED_LABEL} ${NO_SYN_BIT} return`, "undeclared connections");
+  rule(`ct label == ${UNDECLARED_LABEL} ${NOT_OPENING} return`, "undeclared connections");
+/**
+ * The same label for the agent's connections, such as those between agents. It differs, because
+ * anti-spoofing.ts must see their packets arrive.
+ */
+const AGENT_LABEL = 104;
+export const passAgent = (rule: MakeRule): string =>
+  rule(`${NOT_OPENING} ct label == ${AGENT_LABEL} return`, "the agent's connections");
 
 export const passOlder = (rule: MakeRule): string[] =>
   FAMILIES.map((ip) => rule(`${connectionKey(ip)} @older_${ip} return`, "older connections"));
@@ -83,7 +98,7 @@ export const checkLocal = (rule: MakeRule): string =>
 export const checkContainers = (rule: MakeRule): string =>
   rule("iifname @bridges oifname != @bridges goto egress_containers", "");
 
-/** `labels`: this table sets UNDECLARED_LABEL. One table suffices. */
+/** `labels`: this table sets UNDECLARED_LABEL and AGENT_LABEL. One table suffices. */
 export function egressChains(
   { guard }: RedirectPlan,
   rule: MakeRule,
@@ -110,13 +125,12 @@ export function egressChains(
     rule(`delete @older_${ip} { ${connectionKey(ip)} }`, "ports reused"),
   );
   const labelLocal = rule(`oif "lo" meta skuid ${guard.agentUid} ct label set ${LOCAL_LABEL}`, "");
-  const labelUndeclared = [
-    rule(`${SYN_BIT} ct label ${LOCAL_LABEL} return`, "the address has left this host"),
-    rule(
-      `${SYN_BIT} ct status & dnat == 0 meta skuid != ${guard.agentUid} ct label set ${UNDECLARED_LABEL}`,
-      "undeclared connections",
-    ),
-  ];
+  const labelHandshake = chain("label_handshake", [
+    rule(`ct label ${LOCAL_LABEL} return`, "the address has left this host"),
+    rule(`meta skuid != ${guard.agentUid} ct label set ${UNDECLARED_LABEL} return`, ""),
+    rule(`meta skuid ${guard.agentUid} ct label set ${AGENT_LABEL}`, ""),
+  ]);
+  const label = rule(`${SYN_BIT} ct status & dnat == 0 goto ${labelHandshake.name}`, "");
   return [
     unlistedChain(rule),
     chain("direct_local", [
@@ -132,7 +146,8 @@ export function egressChains(
       ...exceptions,
       rule("goto reject_packet", ""),
     ]),
-    chain("egress_local", [...toMesh("goto direct_local"), ...(labels ? labelUndeclared : [])]),
+    ...(labels ? [labelHandshake] : []),
+    chain("egress_local", [...toMesh("goto direct_local"), ...(labels ? [label] : [])]),
     chain("egress_containers", toMesh("goto direct_containers")),
     chain("unlist", unlist),
     { ...SHARED.newOut, rules: [rule(`${OPENS} jump unlist`, ""), labelLocal] },
@@ -197,7 +212,11 @@ export function misroutedChains({ guard }: RedirectPlan, rule: MakeRule): GuardC
   const datagrams = toEndpoints(rule, `meta skuid != ${guard.agentUid} drop`);
   const called = [
     ["misrouted_marked", "meta mark != 0", marked],
-    ["misrouted_tcp", `th sport ${spanText(listeners)}`, fromListeners],
+    [
+      "misrouted_tcp",
+      `${nearSourcePorts(listeners)} th sport ${spanText(listeners)}`,
+      fromListeners,
+    ],
     ...(guard.hasUdp ? [["misrouted_udp", "meta l4proto udp", datagrams] as const] : []),
   ] as const;
   return [

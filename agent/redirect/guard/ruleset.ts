@@ -43,6 +43,7 @@ import {
   connectionSets,
   egressChains,
   misroutedChains,
+  passAgent,
   passOlder,
   passUndeclared,
 } from "./egress.ts";
@@ -141,9 +142,6 @@ const HOOKS: Record<GuardForm, readonly [input: string, output: string]> = {
   copy: hooksOf("nat", { input: 99, output: -99 }),
 };
 
-/** Loopback traffic was already checked on output, where its sender is known. */
-const PASS_LOOPBACK = 'iif "lo" meta l4proto tcp return';
-
 const FORWARD_HOOK = "type filter hook forward priority -1; policy accept;";
 
 function hooksOf(type: string, priorities: typeof GUARD_PRIORITY): [string, string] {
@@ -176,7 +174,7 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
     ...conflictChain(plan, rule),
     ...dynamicChains(plan, rule),
     ...defaultDenyChains(plan, rule),
-    { name: "local", hook: "", rules: [...redirected, ...localRules(plan, form, rule)] },
+    ...localChains(plan, form, rule, redirected),
     ...(form === "copy" ? copyEgressChains(plan, rule) : unknownFlowChains(plan, rule)),
     ...(form === "copy" ? [] : misroutedChains(plan, rule)),
     // Before the UDP chains, which would discard a query that has no mark yet.
@@ -193,17 +191,13 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
         ]),
     ...(form === "copy" ? [] : bridgedChains(plan)),
     ...(form === "owned" ? sessionChains(plan, rule, conflictRules(plan, rule, "return")) : []),
+    ...inboundChains(plan, rule, redirected),
     {
-      name: "inbound",
+      name: "inbound_udp",
       hook: "",
       rules: [
-        ...redirected,
         ...conflictRules(plan, rule, "goto port_conflict"),
-        rule(PASS_LOOPBACK, ""),
         ...(form === "copy" ? [] : ANTI_SPOOFING.toAgent.map((text) => rule(text, ""))),
-        ...allowTproxied(rule),
-        rule(`tcp dport @tcp_ports iif != "lo" ${OPENS} goto refuse`, "workloads"),
-        ...refuseVirtualIps(plan, rule, (toVip) => `${toVip} ${OPENS}`),
         ...(plan.resolvers.length > 0 ? [rule(NAMES, "dns")] : []),
         ...(udp?.input ?? []),
       ],
@@ -211,10 +205,35 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
     {
       name: "udp_arrived",
       hook: "",
-      rules: arrivingDatagrams(plan).map((match) => rule(`${match} goto inbound`, "")),
+      rules: arrivingDatagrams(plan).map((match) => rule(`${match} goto inbound_udp`, "")),
     },
     ...baseChains(plan, form, rule, udp?.output ?? []),
   ]);
+}
+
+/** Checks the SYNs that arrive. */
+function inboundChains(plan: RedirectPlan, rule: MakeRule, first: readonly string[]): GuardChain[] {
+  const conflicts = conflictRules(plan, rule, "goto port_conflict");
+  const declared = ["th dport @tcp_ports", ...toVirtualIps(plan)];
+  return [
+    {
+      name: "inbound_declared",
+      hook: "",
+      rules: [...allowTproxied(rule), rule("goto refuse", "")],
+    },
+    {
+      name: "inbound",
+      hook: "",
+      rules: [
+        ...first,
+        // Only then do loopback's SYNs enter this chain.
+        ...(conflicts.length > 0
+          ? [...conflicts, rule('iif "lo" return', "checked on output")]
+          : []),
+        ...declared.map((match) => rule(`${match} goto inbound_declared`, "not redirected")),
+      ],
+    },
+  ];
 }
 
 /** The DNS capture and udp-discard.ts fill that chain. */
@@ -225,12 +244,10 @@ function callUdpBeforeNat(plan: RedirectPlan, form: GuardForm, rule: MakeRule): 
   return isFilled ? [{ ...SHARED.beforeNat, rules: [call] }] : [];
 }
 
-/** Matches of the datagrams that the chain `inbound` can reject or change. */
+/** Matches of the datagrams that the chain `inbound_udp` can reject or change. */
 const arrivingDatagrams = ({ guard }: RedirectPlan): string[] => [
   'iif "lo"',
-  ...(guard.hasUdp
-    ? ["udp dport @udp_ports", `ip daddr ${guard.vip4}`, `ip6 daddr ${guard.vip6}`]
-    : []),
+  ...(guard.hasUdp ? ["udp dport @udp_ports", ...toVirtualIps({ guard })] : []),
   ...(guard.portConflicts.length > 0 ? CONFLICTS : []),
 ];
 
@@ -259,7 +276,12 @@ function baseChains(
     ];
   }
   const anyDevice = [rule(UNKNOWN_FLOW, ""), rule(TO_ORIG_DST.output, "")];
-  outbound.push(rule('oif "lo" goto loopback_out', ""), checkLocal(rule), ...anyDevice);
+  outbound.push(
+    rule('oif "lo" goto loopback_out', ""),
+    passAgent(rule),
+    checkLocal(rule),
+    ...anyDevice,
+  );
   return [
     { name: "loopback_out", hook: "", rules: [...anyDevice, rule(ANTI_SPOOFING.output, "")] },
     { name: "hook_out", hook: output, rules: [passUndeclared(rule), ...outbound] },
@@ -364,13 +386,15 @@ const NAMES = `meta l4proto udp iif "lo" th dport 53 meta mark ${hex(DNS_MARK)} 
  * after a flush, and if a firewall drops their probe. `match` extends the address match.
  */
 const refuseVirtualIps = (
-  { guard }: RedirectPlan,
+  plan: RedirectPlan,
   rule: MakeRule,
   match = (toVip: string) => toVip,
 ): string[] =>
-  Object.entries({ ip: guard.vip4, ip6: guard.vip6 }).map(([ip, range]) =>
-    rule(`${match(`${ip} daddr ${range}`)} goto refuse`, "virtual IPs"),
-  );
+  toVirtualIps(plan).map((toVip) => rule(`${match(toVip)} goto refuse`, "virtual IPs"));
+const toVirtualIps = ({ guard }: Pick<RedirectPlan, "guard">): string[] => [
+  `ip daddr ${guard.vip4}`,
+  `ip6 daddr ${guard.vip6}`,
+];
 
 /** A container runtime translates such a packet too, if it publishes the same port. */
 const refuseForwardedVirtualIps = (plan: RedirectPlan, rule: MakeRule): string[] =>
@@ -496,11 +520,16 @@ const unknownFlowDropChain = (rule: MakeRule): GuardChain => ({
   ],
 });
 
-function localRules(plan: RedirectPlan, form: GuardForm, rule: MakeRule): string[] {
+/** Checks local programs' SYNs, and their packets that have no conntrack entry. */
+function localChains(
+  plan: RedirectPlan,
+  form: GuardForm,
+  rule: MakeRule,
+  first: readonly string[],
+): GuardChain[] {
   const { guard } = plan;
   const container = `ct label ${LABEL} tcp dport != ${portsText(guard.listenerPorts)} goto refuse`;
-  return [
-    rule(`meta skuid ${guard.agentUid} return`, "the agent itself"),
+  const marked = [
     rule(
       `meta mark ${hex(UNREACHABLE_MARK)} ${OPENS} reject with icmpx type host-unreachable`,
       "destination host is unreachable",
@@ -508,15 +537,37 @@ function localRules(plan: RedirectPlan, form: GuardForm, rule: MakeRule): string
     // An app's socket for a connection from the agent inherits the agent's mark. Once disconnected
     // (connect(2), AF_UNSPEC), it could reach any port of this host through a non-local address.
     rule(`meta mark ${hex(APP_MARK)} ${OPENS} goto refuse`, "reused app socket"),
-    ...conflictRules(plan, rule, "return"),
-    ...(form === "copy" ? [] : [rule(container, "containers"), ...allowForwarded(rule)]),
-    rule("tcp dport @tcp_ports fib daddr type local goto refuse", "workloads"),
-    rule("ip daddr . meta l4proto . th dport @endpoints_ip goto refuse", "mesh endpoints"),
-    rule("ip6 daddr . meta l4proto . th dport @endpoints_ip6 goto refuse", "mesh endpoints"),
-    rule(`ip daddr ${guard.vip4} goto refuse`, "virtual IPs"),
-    rule(`ip6 daddr ${guard.vip6} goto refuse`, "virtual IPs"),
+  ];
+  const declared = [
+    "th dport @tcp_ports fib daddr type local",
+    ...TO_ENDPOINTS,
+    ...toVirtualIps(plan),
+  ];
+  return [
+    { name: "local_marked", hook: "", rules: marked },
+    {
+      name: "local_declared",
+      hook: "",
+      rules: [...(form === "copy" ? [] : allowForwarded(rule)), rule("goto refuse", "")],
+    },
+    {
+      name: "local",
+      hook: "",
+      rules: [
+        ...first,
+        rule(`meta skuid ${guard.agentUid} return`, "the agent itself"),
+        rule("meta mark != 0 jump local_marked", ""),
+        ...conflictRules(plan, rule, "return"),
+        ...(form === "copy" ? [] : [rule(container, "containers")]),
+        ...declared.map((match) => rule(`${match} goto local_declared`, "not redirected")),
+      ],
+    },
   ];
 }
+
+const TO_ENDPOINTS = ["ip", "ip6"].map(
+  (ip) => `${ip} daddr . meta l4proto . th dport @endpoints_${ip}`,
+);
 
 /** Matches an app's reply to a client of the agent, if the redirect has not marked it. */
 const unmarkedReplies = ({ families }: RedirectPlan): string[] =>
@@ -542,8 +593,7 @@ const DECLARED_DATAGRAMS = [
   // Broadcast, multicast and anycast addresses are not of type local, but loopback delivers them
   // too.
   'udp dport @udp_ports oif "lo"',
-  "ip daddr . meta l4proto . th dport @endpoints_ip",
-  "ip6 daddr . meta l4proto . th dport @endpoints_ip6",
+  ...TO_ENDPOINTS,
 ];
 
 /**
@@ -566,6 +616,7 @@ const copyEgressChains = (plan: RedirectPlan, rule: MakeRule): GuardChain[] => [
       passUndeclared(rule),
       ...(plan.guard.hasUdp ? [rule("meta l4proto udp goto egress_udp", "")] : []),
       rule('oif "lo" return', ""),
+      passAgent(rule),
       checkLocal(rule),
     ],
   },

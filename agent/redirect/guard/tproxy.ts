@@ -10,7 +10,7 @@
 //              Conntrack translates a destination only once.
 
 import { APP_ZONE, REFUSED_MARK, UNREACHABLE_MARK } from "#agent/os/sys/marks.ts";
-import { tproxyPast } from "#agent/redirect/backends/nft.ts";
+import { SYN_BIT, tproxyPast } from "#agent/redirect/backends/nft.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
 import { type GuardChain, type MakeRule, OPENS, SHARED } from "./chain.ts";
@@ -58,9 +58,9 @@ const forwardedKey = (ip: string): string => `${ip} saddr . udp sport . udp dpor
 const SYN = "tcp flags & (fin | syn | rst | ack) == syn";
 
 /** Matches a SYN that another program's NAT has led to a declared port. Ours changes that port. */
-const FORWARDED = `ct status dnat ${SYN} tcp dport @tcp_ports`;
+const FORWARDED = `${SYN_BIT} ct status dnat ${SYN} tcp dport @tcp_ports`;
 /** For the NAT chain that precedes the redirect. The connect check has set its mark by then. */
-export const FIRST_OF_CLIENT = `tcp dport @tproxy_ports ${SYN} jump tproxy_first`;
+export const FIRST_OF_CLIENT = `th dport @tproxy_ports ${SYN} jump tproxy_first`;
 
 /**
  * Builds the TPROXY chains. `skipConflicts` are rules that return for connections to programs other
@@ -184,6 +184,6 @@ export const allowTproxied = (rule: MakeRule): string[] =>
   );
 
 /** For packets that have passed the host's firewall. */
-export const ADMIT = `ct label ${TPROXY_LABEL} ${OPENS} jump admit`;
+export const ADMIT = `${SYN_BIT} ct label ${TPROXY_LABEL} ${OPENS} jump admit`;
 export const admit = (rule: MakeRule): string[] =>
   FAMILIES.map(({ ip }) => rule(`add @admitted_${ip} { ${admittedKey(ip)} }`, "admitted"));

@@ -19,7 +19,7 @@ import {
   toVirtualIps,
   udp,
 } from "./parts.ts";
-import type { Chain, Match, Rule } from "./rules.ts";
+import { type Chain, type ChainName, type Match, type Rule, spanOf } from "./rules.ts";
 import { udpPorts } from "./udp.ts";
 
 /**
@@ -27,47 +27,60 @@ import { udpPorts } from "./udp.ts";
  * and must pass. On the wildcard ports a SYN-ACK without a socket (a SYN cookie) passes too, or a
  * SYN flood would cut the agent off.
  */
-export function planGuard(input: RedirectInput, withDns: boolean): Chain {
+export function planGuard(input: RedirectInput, withDns: boolean): Chain[] {
   const loopback = withDns
     ? [...listenerPorts(input), [input.dnsPort, input.dnsPort] as const]
     : listenerPorts(input);
   const open = rangesOf([input.inboundPort, input.containerPort, input.meshPort]);
-  return {
-    name: "guard",
-    table: "filter",
-    entry: { hook: "output", matches: [tcp, { is: "handshake" }] },
-    rules: [
-      exempt(input),
-      unreachable,
-      ...listenerPorts(input).map(
-        (range): Rule => ({
-          matches: [tcp, { is: "syn" }, { is: "redirected_to", range }],
-          verdict: { is: "call", chain: "clients" },
-          why: "redirected to a listener",
-        }),
-      ),
-      {
-        matches: [
-          tcp,
-          { is: "synack" },
-          { is: "out_loopback" },
-          { is: "from_ports", ports: loopback },
-        ],
-        verdict: { is: "reset" },
-        why: "another user on a listener port",
-      },
-      {
-        matches: [
-          tcp,
-          { is: "synack" },
-          { is: "from_ports", ports: open },
-          { is: "not_uid", uid: input.agentUid },
-        ],
-        verdict: { is: "reset" },
-        why: "another user on an agent port",
-      },
-    ],
-  };
+  const toAgent = listenerPorts(input).map(
+    (range): Rule => ({
+      matches: [tcp, { is: "syn" }, { is: "redirected_to", range }],
+      verdict: { is: "call", chain: "clients" },
+      why: "redirected to a listener",
+    }),
+  );
+  const fromAgent: Rule[] = [
+    {
+      matches: [
+        tcp,
+        { is: "synack" },
+        { is: "out_loopback" },
+        { is: "from_ports", ports: loopback },
+      ],
+      verdict: { is: "reset" },
+      why: "another user on a listener port",
+    },
+    {
+      matches: [
+        tcp,
+        { is: "synack" },
+        { is: "from_ports", ports: open },
+        { is: "not_uid", uid: input.agentUid },
+      ],
+      verdict: { is: "reset" },
+      why: "another user on an agent port",
+    },
+  ];
+  const call = (match: Match, chain: ChainName): Rule => ({
+    matches: [tcp, match],
+    verdict: { is: "call", chain },
+    why: "ports of the agent",
+  });
+  return [
+    { name: "guard_to_agent", table: "filter", entry: undefined, rules: toAgent },
+    { name: "guard_from_agent", table: "filter", entry: undefined, rules: fromAgent },
+    {
+      name: "guard",
+      table: "filter",
+      entry: { hook: "output", matches: [tcp, { is: "handshake" }] },
+      rules: [
+        exempt(input),
+        unreachable,
+        call({ is: "redirected_to_ports", range: spanOf(listenerPorts(input)) }, "guard_to_agent"),
+        call({ is: "from_ports", ports: [spanOf([...loopback, ...open])] }, "guard_from_agent"),
+      ],
+    },
+  ];
 }
 
 /**
@@ -76,7 +89,7 @@ export function planGuard(input: RedirectInput, withDns: boolean): Chain {
  * owner's listener.
  */
 export function planCallers(input: RedirectInput): Chain {
-  const to = (port: number): Match => ({ is: "redirected_to_port", port });
+  const to = (port: number): Match => ({ is: "redirected_to_ports", range: [port, port] });
   const leave = { is: "return" } as const;
   const others = "a listener of another workload";
   const owners = ownerRules(input, tcp, (port) => ({ is: "redirect", port }));

@@ -36,6 +36,7 @@ export function planHolds(
 ): Chain[] {
   const syn = { is: "syn" } as const;
   const [exempt, ...redirected] = out.rules;
+  const lastHeld = redirected.findLastIndex(({ verdict }) => verdict.is === "call");
   const apps = rangesOf(input.workloads.flatMap((one) => one.appPorts));
   return [
     planProbes(input),
@@ -54,7 +55,7 @@ export function planHolds(
         ...(exempt === undefined ? [] : [exempt]),
         retransmitted,
         ...more.outbound,
-        ...redirected.map((rule) => ({
+        ...redirected.slice(0, lastHeld + 1).map((rule) => ({
           ...rule,
           verdict: rule.verdict.is === "call" ? hold : leave,
         })),

@@ -10,12 +10,14 @@
 //   udp_owner       selects by owner, as above -> a mark that names the listener and routes them to this host
 //   udp_in          packets with such a mark -> the client's listener; other hosts' datagrams to a workload -> inbound listener
 //   udp_containers  containers' datagrams to declared UDP ports -> the container listener's mark, for udp_in
-//   guard           other users' SYN-ACKs from our ports -> reset, so that taking a dead agent's port gains nothing
+//   guard           handshakes on our ports -> guard_to_agent -> clients; or guard_from_agent
+//   guard_from_agent  other users' SYN-ACKs -> reset, so that taking a dead agent's port gains nothing
 //   app_zone        the agent's traffic to apps on behalf of clients -> a separate conntrack zone
 //   app_save_mark   the same traffic and its replies -> conntrack saves the mark
 //   published_*     the same traffic to containers' published ports -> their replies return to the agent
 //   nfqueue_out, nfqueue_in  see nfqueue.ts
 //   tasks_out, tasks_in      see new-tasks.ts
+//   if_*            see selectors.ts
 //   clients         connections that a stale conntrack entry sends to another workload's listener -> reset
 import { SELF_TEST_PORT } from "#agent/api/schema/constants.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
@@ -66,6 +68,7 @@ import {
 } from "./parts.ts";
 import { planPublished } from "./published-ports.ts";
 import type { Chain, Match, PortRange, Rule, Verdict } from "./rules.ts";
+import { withSelectors } from "./selectors.ts";
 import { broadcastPortsOf, planUdp, udpPorts } from "./udp.ts";
 
 export interface Route {
@@ -151,7 +154,7 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
     backend: input.backend,
     variant: input.variant ?? "default",
     families,
-    chains: [
+    chains: withSelectors(input, [
       ...planDials(),
       ...planNewTasks(input),
       // Of chains with the same hook and priority, the last one runs first. The chain
@@ -171,12 +174,12 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
         ? planUdp(input, { withDns, withUdp })
         : []),
       planCallers(input),
-      planGuard(input, withDns),
+      ...planGuard(input, withDns),
       ...(input.guardsByIptables === true ? planRefusals(input, { withDns, withUdp }) : []),
       ...(input.guardsByIptables === true
         ? [...planDefaultDeny(input), ...planDynamicRefusals(input)]
         : []),
-    ],
+    ]),
     endpoints,
     resolvers,
     routes: planRoutes(input, marks),

@@ -61,8 +61,8 @@ export type Match =
    * carry the dialled port (agent/redirect/guard/host-firewall.ts).
    */
   | { readonly is: "redirected_to"; readonly range: PortRange }
-  /** The same for one port, where a calling rule has matched the address. */
-  | { readonly is: "redirected_to_port"; readonly port: number }
+  /** The same without the address, which another rule must match. */
+  | { readonly is: "redirected_to_ports"; readonly range: PortRange }
   /** The destination is in the set; or the source, with `side`. */
   | { readonly is: "in_set"; readonly set: SetName; readonly side?: "from" }
   | { readonly is: "from_remembered" | "not_from_remembered"; readonly set: DynamicSetName }
@@ -74,6 +74,7 @@ export type Match =
   | { readonly is: "reverse_path" }
   /** The mark equals `mark` in the bits of `mask`. The default mask is all bits. */
   | { readonly is: "marked"; readonly mark: number; readonly mask?: number }
+  | { readonly is: "any_mark" }
   | { readonly is: "connection_marked"; readonly mark: number }
   /** Conntrack has seen no reply on this connection or flow. */
   | { readonly is: "new" }
@@ -184,7 +185,10 @@ export type ChainName =
   | "nfqueue_containers"
   | "unknown_flow_in"
   | "unknown_flow_out"
+  | `if_${string}`
   | "guard"
+  | "guard_to_agent"
+  | "guard_from_agent"
   | "clients"
   | "default_deny_in"
   | "default_deny_out"
@@ -238,6 +242,12 @@ export interface Chain {
  */
 export const CALLERS_SECONDS = 180;
 export const CALLERS_MAX = 262_144;
+
+/** The smallest range that contains all these ports. Unlike a list, it needs no lookup. */
+export const spanOf = (ranges: readonly (readonly number[])[]): PortRange => [
+  Math.min(...ranges.flat()),
+  Math.max(...ranges.flat()),
+];
 
 export const hex = (mark: number): string => `0x${mark.toString(16)}`;
 
