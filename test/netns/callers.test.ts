@@ -62,12 +62,35 @@ function suite(backend: Backend): void {
   const isSeen = (address: string, at: number): Promise<boolean> =>
     eventually(async () => (await arrived())[`${at} <- ${address}:80`] === 1, 1_000);
 
+  /** Two users, and their listeners. */
+  const pairs = () =>
+    [
+      [reviews, unmanaged, 14_481, 15_001],
+      [reviews, ratings, 14_481, 14_482],
+      [ratings, reviews, 14_482, 14_481],
+      [unmanaged, reviews, 15_001, 14_481],
+    ] as const;
+
   for (const address of [VIP4, VIP6, PEER.ip, PEER.ip6]) {
     test(`another user who reuses the source port of a reset connection does not inherit its identity (${address})`, async () => {
-      expect(await take(reviews, unmanaged, address, 14_481)).toContain("ECONNREFUSED");
-      expect(await take(reviews, ratings, address, 14_481)).toContain("ECONNREFUSED");
-      expect(await take(ratings, reviews, address, 14_482)).toContain("ECONNREFUSED");
-      expect(await take(unmanaged, reviews, address, 15_001)).toContain("ECONNREFUSED");
+      for (const [first, second, at, own] of pairs()) {
+        // Some kernels replace the entry. The SYN then reaches its own user's listener.
+        const isRefused = (await take(first, second, address, at)).includes("ECONNREFUSED");
+        if (!isRefused) expect(await isSeen(address, own)).toBe(true);
+        expect(await arrived()).toEqual(isRefused ? {} : { [`${own} <- ${address}:80`]: 1 });
+      }
+    });
+
+    test(`a connection that conntrack leads to another user's listener is refused (${address})`, async () => {
+      await agent.send({ act: "forget" });
+      for (const [, second, at] of pairs()) {
+        const from = ++lastPort;
+        const stale = `type nat hook output priority -110; tcp sport ${from} redirect to :${at};`;
+        const added = await lab.runner.run(["nft", `table inet stale { chain c { ${stale} }; }`]);
+        expect(added.stderr).toBe("");
+        const order = { act: "hold", name: "it", address, port: 80, from };
+        expect(await second.send<string>(order)).toContain("ECONNREFUSED");
+      }
       expect(await arrived()).toEqual({});
     });
 
