@@ -66,6 +66,8 @@ const COPY_BYTES = 128;
 /** Maximum reads per loop iteration, so that other sockets are served too. */
 const READS_MAX = 64;
 const MESSAGE_AT = ARGUMENTS_AT + 3_072;
+/** Verdicts per system call. Each has at most 40 bytes. */
+const VERDICTS_MAX = 16;
 /**
  * The previous agent owns the queue until it hands over. The kernel reports that as EPERM too, so
  * binding is retried.
@@ -91,6 +93,9 @@ export class ConnectQueue implements Watcher {
   readonly #evaluate: UntrackedPacketHandler;
   readonly #fail: (code: string) => void;
   readonly #waiting = new Set<OnVerdict>();
+  /** Sent together at the end of the loop iteration, so that their clients' requests share packets. */
+  readonly #verdicts: { readonly id: number; readonly result: SynVerdict }[] = [];
+  readonly #sender = { run: () => this.#sendVerdicts() };
   #fd = -1;
   #binds = 0;
   #isClosed = false;
@@ -143,15 +148,16 @@ export class ConnectQueue implements Watcher {
   }
 
   #configure(fd: number, attributes: readonly Attribute[]): number {
-    this.#send(fd, CONFIG, NLM_F_REQUEST | NLM_F_ACK, attributes);
+    this.#send(fd, this.#write(MESSAGE_AT, CONFIG, NLM_F_REQUEST | NLM_F_ACK, attributes));
     const { base, words } = this.#loop.arena;
     const count = this.#libc.recv(fd, base + RECEIVE_AT, RECEIVE_BYTES, MSG_DONTWAIT);
     return count < HEADER_BYTES ? this.#loop.errno() : -(words[(RECEIVE_AT + 16) >> 2] as number);
   }
 
-  #send(fd: number, type: number, flags: number, attributes: readonly Attribute[]): void {
+  /** Writes one message, and returns its end. */
+  #write(start: number, type: number, flags: number, attributes: readonly Attribute[]): number {
     const view = this.#view;
-    let at = MESSAGE_AT + HEADER_BYTES;
+    let at = start + HEADER_BYTES;
     for (const [name, values, bytes = values.length * 4] of attributes) {
       view.setUint16(at, 4 + bytes, true);
       view.setUint16(at + 2, name, true);
@@ -160,9 +166,13 @@ export class ConnectQueue implements Watcher {
       });
       at += 4 + values.length * 4;
     }
-    writeHeader(this.#loop.arena.bytes, MESSAGE_AT, at - MESSAGE_AT, type, flags);
-    view.setUint32(MESSAGE_AT + 16, HOLD_QUEUE);
-    this.#libc.send(fd, this.#loop.at(MESSAGE_AT), at - MESSAGE_AT, MSG_DONTWAIT);
+    writeHeader(this.#loop.arena.bytes, start, at - start, type, flags);
+    view.setUint32(start + 16, HOLD_QUEUE);
+    return at;
+  }
+
+  #send(fd: number, end: number): void {
+    this.#libc.send(fd, this.#loop.at(MESSAGE_AT), end - MESSAGE_AT, MSG_DONTWAIT);
   }
 
   #lazyView: DataView | undefined;
@@ -214,17 +224,27 @@ export class ConnectQueue implements Watcher {
 
   #decide(id: number, result: SynVerdict): void {
     if (this.#isClosed) return; // the kernel has dropped the queued packets
-    const verdict = result === "silent" ? DROP : ACCEPT;
-    const mark = MARKS[result];
-    const attributes: Attribute[] = [[VERDICT_HEAD, [verdict, id]]];
-    if (mark !== undefined) attributes.push([MARK, [mark]]);
-    this.#send(this.#fd, VERDICT, NLM_F_REQUEST, attributes);
+    const count = this.#verdicts.push({ id, result });
+    if (count === VERDICTS_MAX) this.#sendVerdicts();
+    else if (count === 1) this.#loop.sendSoon(this.#sender);
+  }
+
+  #sendVerdicts(): void {
+    let end = MESSAGE_AT;
+    for (const { id, result } of this.#verdicts.splice(0)) {
+      const mark = MARKS[result];
+      const attributes: Attribute[] = [[VERDICT_HEAD, [result === "silent" ? DROP : ACCEPT, id]]];
+      if (mark !== undefined) attributes.push([MARK, [mark]]);
+      end = this.#write(end, VERDICT, NLM_F_REQUEST, attributes);
+    }
+    if (end > MESSAGE_AT) this.#send(this.#fd, end);
   }
 
   /** Accepts all pending connects. Later ones pass unchecked, or are queued to the next agent. */
   close(): void {
     if (this.#isClosed) return;
     for (const resolve of [...this.#waiting]) resolve("up");
+    this.#sendVerdicts();
     this.#isClosed = true;
     if (this.#fd >= 0) this.#loop.closeLater(this.#fd);
   }
