@@ -369,8 +369,10 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, K
   // ---- for the receiver and the resumption
 
   sendFrame(kind: FrameKind, payload?: Uint8Array | number): void {
-    if (this.isAttached && this.#state !== "queued")
-      this.#session?.writer.writeControl(kind, this.id, payload);
+    if (!this.isAttached || this.#state === "queued") return;
+    this.#session?.writer.writeControl(kind, this.id, payload);
+    // A check is too small for a packet of its own while other streams are about to write.
+    if (this.type === "connectCheck") this.#session?.writer.postponeFlush();
   }
 
   /** Sends as much as credit and session allow, and returns the count. The stream must be attached. */
