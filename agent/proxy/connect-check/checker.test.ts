@@ -3,7 +3,7 @@
 import { expect, test } from "bun:test";
 import type { Stream } from "#agent/base/net/net.ts";
 import type { ConnectResult } from "#agent/base/net/pending-connect.ts";
-import type { ServicePort } from "#agent/policy/snapshot.ts";
+import type { ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import {
   cluster,
@@ -13,16 +13,17 @@ import {
   serverWorkload,
   service,
   VIP,
+  workload,
 } from "#test/support/mesh/mesh-fixture.ts";
 import { ConnectChecker } from "./checker.ts";
 
 const TO = { address: VIP, port: 80 };
 const FROM = { address: "10.0.0.1", port: 40_000 };
 
-function meshOf(port: Partial<ServicePort> = {}): MeshFixture {
+function meshOf(port: Partial<ServicePort> = {}, client: Partial<Snapshot> = {}): MeshFixture {
   const mesh = new MeshFixture({});
   const ports = service().ports.map((one) => ({ ...one, protocol: "tcp" as const, ...port }));
-  mesh.swapClient({ services: [service({ ports })] });
+  mesh.swapClient({ ...client, services: [service({ ports })] });
   mesh.swapServer({ workloads: [serverWorkload()] });
   return mesh;
 }
@@ -308,8 +309,8 @@ test("later checks probe only the endpoint that was up, until it is silent or re
 });
 
 /** The workload `client` has the uid 1000 and an open connection. Lists the identity of each check. */
-function connectedClient() {
-  const mesh = meshOf();
+function connectedClient(selector = workload("client").selector) {
+  const mesh = meshOf({}, { workloads: [workload("client", { selector })] });
   const { plane } = mesh.client;
   const rules = [{ key: "uid 1000", workload: "default/client", uid: 1_000 }];
   plane.clientChanges.update({ rules, definitions: new Map(), ports: [] });
@@ -342,6 +343,36 @@ test("a check uses the open session of its own client, and never that of another
   results.push(call(1_000, 500));
   expect(results).toEqual([["up"], ["up"], ["refused"]]);
   expect(state.identities).toEqual([client, host, client]);
+});
+
+test("a check of a cgroup's process uses the session of that workload", () => {
+  const { mesh, state, call, client, host } = connectedClient();
+  const { clientChanges, deps } = mesh.client.plane;
+  const rules = [{ key: "cgroup", workload: "default/client", cgroupIds: new Set([7]) }];
+  clientChanges.update({ rules, definitions: new Map(), ports: [] });
+  const results = [7, 8, undefined].map((cgroupId) => {
+    deps.ownerOf = (from, to) => (from === FROM && to === TO ? { uid: 0, cgroupId } : undefined);
+    return call(0);
+  });
+  expect(results).toEqual([["up"], ["up"], ["up"]]);
+  expect(state.identities).toEqual([client, host, host]);
+});
+
+test("a check of a container uses the session of its workload", () => {
+  const { mesh, state, client, host } = connectedClient({ is: "container", container: "jobs" });
+  const { plane } = mesh.client;
+  plane.containers.update({ containers: [["jobs", "172.18.0.2"]], isLive: true });
+  const checker = new ConnectChecker(plane);
+  const results: ConnectResult[] = [];
+  for (const address of ["172.18.0.2", "172.18.0.3"]) {
+    const from = { address, port: FROM.port };
+    checker.check({ from, to: TO, isLocal: false }, (result) => results.push(result));
+    mesh.clock.pass(20);
+  }
+  expect([results, state.identities]).toEqual([
+    ["up", "up"],
+    [client, host],
+  ]);
 });
 
 test("a check that is stuck in its client's session is repeated in the host's, and reports once", () => {
