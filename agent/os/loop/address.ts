@@ -34,8 +34,9 @@ export function addressBytes(address: string): Uint8Array {
 
 function writeIpv4(bytes: Uint8Array, at: number, text: string): boolean {
   const address = parseIpv4(text);
-  if (address !== undefined) bytes.set(address, at);
-  return address !== undefined;
+  if (address === undefined) return false;
+  for (let i = 0; i < 4; i++) bytes[at + i] = address[i] as number; // set() is slow for an array
+  return true;
 }
 
 function writeIpv6(bytes: Uint8Array, at: number, text: string): boolean {

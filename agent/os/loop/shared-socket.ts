@@ -37,7 +37,8 @@ export function moreLibc(): ReturnType<typeof open> {
  * would look like a complete stream.
  */
 export function setResetByDefault({ arena, at }: Scratch, fd: number, isOn: boolean): void {
-  arena.words.set([isOn ? 1 : 0, 0], at >> 2);
+  arena.words[at >> 2] = isOn ? 1 : 0;
+  arena.words[(at >> 2) + 1] = 0;
   openLibc().setsockopt(fd, SOL_SOCKET, SO_LINGER, arena.base + at, 8);
 }
 

@@ -44,12 +44,12 @@ export const reachedPort = (
 ): ReachedPort => ({
   port: appPort,
   address,
-  ...(trustedProxies === undefined ? {} : { trustedProxies }),
-  ...(isGateway ? { isGateway } : {}),
-  ...(isDynamic ? { isDynamic } : {}),
-  ...(protocol === "udp" ? { isUdp: true } : {}),
-  ...(service === undefined ? {} : { service }),
-  ...(services.some((other) => other.service !== services[0]?.service) ? { isShared: true } : {}),
+  trustedProxies,
+  isGateway,
+  isDynamic,
+  isUdp: protocol === "udp" || undefined,
+  service,
+  isShared: services.some((other) => other.service !== services[0]?.service) || undefined,
 });
 
 export type Action = "allow" | "deny";

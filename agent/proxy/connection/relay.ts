@@ -68,7 +68,7 @@ export interface RelayHooks {
    * Timeouts of the chosen route. If absent, the agent's idle timeout applies and the duration is
    * unlimited.
    */
-  readonly timeouts?: ConnectionTimeouts;
+  readonly timeouts?: ConnectionTimeouts | undefined;
 }
 
 /** A relay received from another thread or process, with its two streams. */
@@ -334,8 +334,9 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     const to = from === this.#down ? this.#up : this.#down;
     if (this.#isDone || to.isEnding || !to.isConnected || to.sendBuffer.unsentBytes > 0) return;
     to.isEnding = true;
-    to.stream?.endWrite();
-    if (from.isEnding && to.hasEnded) this.#closeBoth();
+    const isLast = from.isEnding && to.hasEnded;
+    if (!isLast || to.stream?.socket === undefined) to.stream?.endWrite(); // close(2) sends the FIN too
+    if (isLast) this.#closeBoth();
   }
 
   sideClosed(side: RelaySide, reason: CloseReason): void {

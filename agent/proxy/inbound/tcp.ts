@@ -299,8 +299,9 @@ class InboundTcp implements RelayHooks {
     return this.#claimed?.view.slots?.connections;
   }
 
-  get timeouts(): ConnectionTimeouts {
-    return { ...this.#settings, ...this.#at.port.pool?.limits };
+  get timeouts(): ConnectionTimeouts | undefined {
+    const limits = this.#at.port.pool?.limits;
+    return limits === undefined ? this.#settings : { ...this.#settings, ...limits };
   }
 
   #authorize(inbound: Inbound): Refusal | undefined {

@@ -205,19 +205,15 @@ export class TcpDialler {
       this.#timer = this.#context.deps.wheel.after(slowMs, () => {
         if (this.#failover.abandonSlowDial(cluster)) this.#connection.relay?.failDial("ETIMEDOUT");
       });
-    const facts = {
-      source: programSource(peerAddress, this.#connection.dialledAddress, this.#context.deps),
-      // A gateway's client must not appear as root on the gateway's host.
-      isPrivileged: !this.#connection.isOfGateway && isPrivilegedPort(peerPort),
-      isOnlyEndpoint: pinned !== undefined || cluster.view.targets.length <= 1,
-    };
-    this.#failover.startRace(
-      cluster,
-      target,
-      { context: this.#context, source: facts.source },
-      () => this.#connection.relay?.failDial(LOST_RACE),
+    const source = programSource(peerAddress, this.#connection.dialledAddress, this.#context.deps);
+    // A gateway's client must not appear as root on the gateway's host.
+    const isPrivileged = !this.#connection.isOfGateway && isPrivilegedPort(peerPort);
+    const isOnlyEndpoint = pinned !== undefined || cluster.view.targets.length <= 1;
+    this.#failover.startRace(cluster, target, { context: this.#context, source }, () =>
+      this.#connection.relay?.failDial(LOST_RACE),
     );
-    return { ...target.dialOpaque, ...facts };
+    const dial = { ...target.dialOpaque, source, isPrivileged, isOnlyEndpoint };
+    return dial;
   }
 
   #fail(flags: "UH" | "UO"): void {
