@@ -275,7 +275,7 @@ const withoutCounts = (text: string): string =>
   text
     .split("\n")
     .filter((line) => !line.startsWith("#"))
-    .map((line) => line.replace(/\[\d+:\d+\]/, "").replace(/ expires \S+/, ""))
+    .map((line) => line.replace(/\[\d+:\d+\]| expires \S+|(?<=counter) packets \d+ bytes \d+/g, ""))
     .join("\n");
 
 async function must(argv: readonly string[], input?: string): Promise<void> {
