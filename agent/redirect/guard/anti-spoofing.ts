@@ -90,8 +90,8 @@ export function antiSpoofingChains({ guard }: RedirectPlan, rule: MakeRule): Gua
     chain("to_loopback", [
       `${priority(SELF_TEST_PRIORITY.unchanged)} return`,
       ...eachProtocol(
-        (ip) =>
-          `${TRACKED} ${ip} saddr set ${LOOPBACK[ip]} ${ip} daddr set ${LOOPBACK[ip]} th sport set ${PORT} th dport set ${PORT} return`,
+        (ip, ports) =>
+          `${TRACKED} ${ip} saddr set ${LOOPBACK[ip]} ${ip} daddr set ${LOOPBACK[ip]} ${ports} sport set ${PORT} ${ports} dport set ${PORT} return`,
       ),
     ]),
     // On loopback all NAT is done, so a packet has the reverse of the other direction's addresses.
@@ -99,8 +99,8 @@ export function antiSpoofingChains({ guard }: RedirectPlan, rule: MakeRule): Gua
       "from_loopback",
       Object.entries({ reply: "original", original: "reply" }).flatMap(([direction, other]) =>
         eachProtocol(
-          (ip) =>
-            `ct direction ${direction} ${ip} saddr ${LOOPBACK[ip]} ${ip} saddr set ct ${other} ${ip} daddr ${ip} daddr set ct ${other} ${ip} saddr th sport set ct ${other} proto-dst th dport set ct ${other} proto-src return`,
+          (ip, ports) =>
+            `ct direction ${direction} ${ip} saddr ${LOOPBACK[ip]} ${ip} saddr set ct ${other} ${ip} daddr ${ip} daddr set ct ${other} ${ip} saddr ${ports} sport set ct ${other} proto-dst ${ports} dport set ct ${other} proto-src return`,
         ),
       ),
     ),
@@ -131,7 +131,11 @@ export function antiSpoofingChains({ guard }: RedirectPlan, rule: MakeRule): Gua
   ];
 }
 
-const eachProtocol = (text: (ip: (typeof FAMILIES)[number]) => string): string[] =>
-  ["tcp", "udp"].flatMap((protocol) =>
-    FAMILIES.map((ip) => `meta l4proto ${protocol} ${text(ip)}`),
+/**
+ * `ports` is the header by which a rule sets ports. nft updates no checksum for `th`. That suits a
+ * datagram, which may have none. But NFQUEUE completes a SYN's checksum, and NAT then updates it.
+ */
+const eachProtocol = (text: (ip: (typeof FAMILIES)[number], ports: string) => string): string[] =>
+  Object.entries({ tcp: "tcp", udp: "th" }).flatMap(([protocol, ports]) =>
+    FAMILIES.map((ip) => `meta l4proto ${protocol} ${text(ip, ports)}`),
   );

@@ -348,6 +348,15 @@ print(list(ThreadPoolExecutor(32).map(connect, range(5000))).count(errno.ECONNRE
       await server.remove();
     });
 
+    test("the rewrite for the runtime's anti-spoofing rules keeps checksums valid", async () => {
+      const run = async (...command: string[]): Promise<string> =>
+        (await mesh.hosts.run("a", command, { uid: UID.outside })).stdout;
+      expect(await run("curl", "-s", "http://web/status/201")).toBe("status 201\n");
+      const counters = await run("nstat", "-asz", "*InCsumErrors");
+      expect(counters).toMatch(/TcpInCsumErrors +0 /);
+      expect(counters).not.toMatch(/Errors +[1-9]/);
+    });
+
     test("a bridge that is created later is redirected too", async () => {
       const later = await addContainer(mesh.hosts, "a", 1);
       await eventually("the new container's requests are redirected", async () => {
