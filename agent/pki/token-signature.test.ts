@@ -75,3 +75,18 @@ test.each([
   await verify("e30.e30.AA", "RS256", key);
   expect(verify("e30.e30.AA", "RS256", key)).toBeInstanceOf(Promise);
 });
+
+test("a workload's check does not wait for another's backlog in the thread pool", async () => {
+  const pair = ec("P-384");
+  const [key, token] = [jwkOf(pair.publicKey), await signed("ES384", pair.privateKey)];
+  const current = { workload: "" };
+  const verify = signatureVerifier(true, { ...loop, scheduler: { current } }, 1);
+  const order: string[] = [];
+  const checks = [...Array(30).fill("shop"), "bank"].map(async (workload) => {
+    current.workload = workload;
+    expect(await verify(token, "ES384", key)).toBe(true);
+    order.push(workload);
+  });
+  await Promise.all(checks);
+  expect([order.indexOf("bank"), order.length]).toEqual([2, 31]);
+});

@@ -29,15 +29,47 @@ export async function verifyToken(
   }
 }
 
-/** Returns a function like verifyToken(). With `maySync`, it checks fast signatures synchronously. */
+export interface SignatureVerifierDeps {
+  waitFor(work: Promise<boolean>): Promise<boolean>;
+  /** Names the workload of the running code. Absent: there is only one. */
+  readonly scheduler?: { readonly current: { readonly workload: unknown } };
+}
+
+/**
+ * Returns a function like verifyToken(). With `maySync`, it checks fast signatures synchronously.
+ * At most `runningMax` others run at once, so that forgeries leave the data threads a core.
+ * Workloads take turns.
+ */
 export function signatureVerifier(
   maySync: boolean,
-  loop: { waitFor(work: Promise<boolean>): Promise<boolean> },
+  loop: SignatureVerifierDeps,
+  runningMax = Math.max(1, navigator.hardwareConcurrency >> 1),
 ) {
+  const waiting = new Map<unknown, (() => void)[]>();
+  let running = 0;
+  const startNext = (): void => {
+    const [workload, queue] = waiting.entries().next().value ?? [];
+    if (queue === undefined || running === runningMax) return;
+    running++;
+    queue.shift()?.();
+    waiting.delete(workload);
+    if (queue.length > 0) waiting.set(workload, queue);
+  };
+  const verifyInTurn = async (token: string, algorithm: string, key: PublicKey) => {
+    const workload = loop.scheduler?.current.workload;
+    await new Promise<void>((start) => {
+      if (waiting.get(workload)?.push(start) === undefined) waiting.set(workload, [start]);
+      startNext();
+    });
+    const isValid = await verifyToken(token, algorithm, key);
+    running--;
+    startNext();
+    return isValid;
+  };
   return (token: string, algorithm: string, key: PublicKey): boolean | Promise<boolean> => {
     const known = imported.get(key)?.get(algorithm);
     return known instanceof Promise || known?.isFast !== true || !maySync
-      ? loop.waitFor(verifyToken(token, algorithm, key))
+      ? loop.waitFor(verifyInTurn(token, algorithm, key))
       : verifySync(token, known);
   };
 }
