@@ -128,7 +128,7 @@ export class Scheduler {
     return previous;
   }
 
-  /** Call it before the thread sleeps, and around long work of the root. Returns the time. */
+  /** Call it before the thread sleeps, and before long work of the root. Returns the clock's time in ms. */
   charge(): number {
     this.#chargePayer(this.#elapsedMs());
     this.#payer = this.current;
