@@ -14,6 +14,8 @@ import type { Slots } from "#agent/base/slots.ts";
 
 /** A connection that may be dropped while it is silent. */
 export interface SilentConnection {
+  /** True if input has arrived, and waits for a time slice. The connection is then spared. */
+  readonly hasUnread?: boolean;
   /** Resets the connection and calls CallerShares.leave(). */
   cut(): void;
 }
@@ -64,7 +66,7 @@ export const SLOTS_PER_CALLER = 2;
  * limit.
  */
 const RESERVE = 1 / 8;
-/** Maximum number of callers compared to find the largest. */
+/** Maximum number of callers compared to find the largest, and of its connections to choose from. */
 const COMPARED_MAX = 64;
 /** Maximum number of cached callers without connections, per group. */
 const IDLE_CALLERS_MAX = 256;
@@ -311,7 +313,7 @@ export class CallerShares {
 
   /** Drops the oldest silent connection of `from`. Returns false if it has none. */
   #drop(from: Node | undefined): boolean {
-    const [oldest] = from?.silent ?? [];
+    const oldest = from && oldestSilent(from);
     if (from === undefined || oldest === undefined) return false;
     const { isFirst, connections } = this.#claimReport(from);
     this.unmarkSilent(from, oldest); // so that it is not chosen again, regardless of cut()
@@ -329,6 +331,15 @@ export class CallerShares {
     const isFirst = last !== minute && slots.exchange(caller.slot + 1, last, minute) === last;
     return { isFirst, connections: this.#connectionsOf(group) };
   }
+}
+
+function oldestSilent({ silent }: Node): SilentConnection | undefined {
+  let left = COMPARED_MAX;
+  for (const connection of silent) {
+    if (connection.hasUnread !== true) return connection;
+    if (--left === 0) break;
+  }
+  return undefined;
 }
 
 function removeFromDroppable(node: Node, parent: Node): void {

@@ -1,7 +1,7 @@
 // Base class for inspecting a connection's first bytes before choosing its handler. The bytes are
 // buffered and replayed unchanged as the next handler's first event. Inspection has a deadline,
 // because a silent client may be waiting for the server to send first.
-import { type CloseReason, EDIT_HEADROOM, type Stream } from "#agent/base/net/net.ts";
+import { type CloseReason, EDIT_HEADROOM, hasUnread, type Stream } from "#agent/base/net/net.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { ByteBuffer } from "#agent/proxy/buffers/byte-buffer.ts";
 import { ErrorBoundary } from "./error-boundary.ts";
@@ -33,6 +33,10 @@ export abstract class FirstBytes extends ErrorBoundary implements OpenConnection
     this.setDeadline(waitMs);
     context.admit(this);
     stream.handler = this;
+  }
+
+  get hasUnread(): boolean {
+    return hasUnread(this.stream);
   }
 
   /** Sets the deadline. onTimeout() is called unless a decision is made before it. */

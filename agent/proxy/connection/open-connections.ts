@@ -5,7 +5,7 @@
 import { MIRROR_EVERY_MS } from "#agent/base/net/liveness.ts";
 import type { MovedRelay } from "#agent/base/net/relay-state.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
-import type { Share } from "./caller-shares.ts";
+import type { Share, SilentConnection } from "./caller-shares.ts";
 
 /** The part of a relay that is needed to move it to another process. */
 export interface MovableConnection {
@@ -32,7 +32,7 @@ export type ClientChange = "edited" | "moved";
 export type ChangeOf = (key: object) => ClientChange | undefined;
 
 /** The data plane's view of an open downstream connection. */
-export interface OpenConnection {
+export interface OpenConnection extends SilentConnection {
   /** Index in OpenConnections, or -1 if not registered. */
   openIndex: number;
   readonly movable?: MovableConnection;

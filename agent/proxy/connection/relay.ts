@@ -7,6 +7,7 @@ import {
   type CloseReason,
   type DialTarget,
   fallbackTargetOf,
+  hasUnread,
   type Stream,
   UNPROCESSED,
 } from "#agent/base/net/net.ts";
@@ -130,6 +131,10 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
     context.admit(this);
     this.#down.take(downstream);
     context.moves?.opened();
+  }
+
+  get hasUnread(): boolean {
+    return [this.#down, this.#up].some(({ stream }) => stream !== undefined && hasUnread(stream));
   }
 
   get #maxDurationDueMs(): number {

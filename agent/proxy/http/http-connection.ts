@@ -98,6 +98,10 @@ export class HttpConnection
     stream.handler = this;
   }
 
+  get hasUnread(): boolean {
+    return hasUnread(this.#stream);
+  }
+
   /** Undefined for an HTTP/2 stream or an agent's, whose end the client would not notice. */
   get #connectionSettings(): ListenerSettings | undefined {
     const { settings } = this.#handler;

@@ -1,7 +1,7 @@
 // One downstream HTTP/2 connection. Each of its virtual connections is served like an HTTP/1.1
 // connection (http-connection.ts), so routes, policy, limits, retries and logging work the same.
 // This class handles the connection level: timeouts, draining and the connection limit.
-import type { Stream } from "#agent/base/net/net.ts";
+import { hasUnread, type Stream } from "#agent/base/net/net.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { CODE } from "#agent/protocol/http2/frames/frame.ts";
 import {
@@ -61,6 +61,10 @@ export class Http2Downstream implements OpenConnection, ServerEvents, Due {
     if (stream.peerExpiry !== undefined) context.open.scanWithin(stream.peerExpiry.leftMs);
     watchIdle(this.#handler.settings, this.#activeMs, this.#context);
     this.#await();
+  }
+
+  get hasUnread(): boolean {
+    return hasUnread(this.#stream);
   }
 
   // ---- connection events

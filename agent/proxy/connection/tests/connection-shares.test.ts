@@ -155,6 +155,23 @@ describe("silent connections beyond the limit", () => {
     });
   }
 
+  test.each([
+    ["HTTP", HTTP],
+    ["TCP", TCP],
+  ])("spare one whose first %s bytes have arrived and are still unread", (_, to) => {
+    const mesh = meshOf();
+    app(
+      mesh,
+      responding(() => ok()),
+    );
+    const dial = fromWorkload(1, to);
+    const [oldest, second] = many(mesh, dial, LIMIT);
+    oldest?.send(GET);
+    const newest = dial(mesh); // admitted before that event runs
+    settle(mesh);
+    expect([oldest?.text, second && isOpen(second), isOpen(newest)]).toEqual([ok(), false, true]);
+  });
+
   test("are counted, and logged with the caller's name", () => {
     const mesh = meshOf();
     many(mesh, fromHost("10.0.0.7"));
