@@ -70,10 +70,10 @@ const MESSAGE_AT = ARGUMENTS_AT + 3_072;
 const VERDICTS_MAX = 16;
 /**
  * The previous agent owns the queue until it hands over. The kernel reports that as EPERM too, so
- * binding is retried.
+ * binding is retried. Connects pass unchecked between the handover and the next attempt.
  */
-const BIND_AGAIN_MS = 250;
-const BINDS_MAX = 120;
+const BIND_AGAIN_MS = 16;
+const BINDS_MAX = 30_000 / BIND_AGAIN_MS;
 
 const MARKS: Partial<Record<SynVerdict, number>> = {
   refused: REFUSED_MARK,

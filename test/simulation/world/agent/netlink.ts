@@ -38,7 +38,7 @@ export const listensEverywhere: typeof Owner.listensEverywhere = (_, from, to) =
   udp(to, from)?.local.address === ANY;
 
 type Decide = (verdict: SynVerdict) => void;
-const BIND_AGAIN_MS = 250;
+const BIND_AGAIN_MS = 16;
 
 export class ConnectQueue {
   readonly #thread = current();
