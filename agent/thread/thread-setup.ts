@@ -1,5 +1,6 @@
 // Allocates the memory that the data threads share, and builds each thread's startup configuration.
 
+import { availableParallelism } from "node:os";
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { MESH_PORT } from "#agent/api/schema/constants.ts";
 import { flowFileOf } from "#agent/api/session/admin.ts";
@@ -16,6 +17,7 @@ import {
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import type { ThreadConfig, ThreadNamesConfig } from "#agent/control/supervisor/thread-messages.ts";
 import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
+import { spareCoreTimeMs } from "#agent/os/sys/thread-time.ts";
 import { endListeners, isOfThread, storedOfThread } from "#agent/os/tcp/listener-names.ts";
 import { openFlowFile } from "#agent/os/udp/flow-file.ts";
 import { SLOTS_PER_CALLER } from "#agent/proxy/connection/caller-shares.ts";
@@ -85,7 +87,7 @@ export class ThreadSetup {
     facts: () => Omit<ThreadFacts, "kept">,
     takenOver: Promise<void>,
   ): void {
-    const { workers, quietMs } = this.#options;
+    const { workers, quietMs, allowsTestFaults } = this.#options;
     const autoscales = workers === 0 && threadsMax > 1;
     const count = autoscales ? 1 : threadsMax;
     const configOf = (index: number, own: readonly NamedDescriptor[] = []) =>
@@ -93,7 +95,11 @@ export class ThreadSetup {
     const configs = Array.from({ length: count }, (_, index) =>
       configOf(index, storedOfThread(index, count, inherited)),
     );
-    threads.start(configs, autoscales ? { threadsMax, quietMs, configOf } : undefined);
+    // Tests add threads on machines that other tests keep busy.
+    const spare = allowsTestFaults ? () => undefined : spareCoreTimeMs;
+    const cores = availableParallelism();
+    const autoscaling = { threadsMax, cores, quietMs, configOf, spareCoreTimeMs: spare };
+    threads.start(configs, autoscales ? autoscaling : undefined);
     // Close the sockets that are not ours.
     // That ends a predecessor's copies too, which it needs if this start fails.
     void takenOver.then(() => endListeners(inherited.filter(({ name }) => !isOfThread(name))));

@@ -10,8 +10,8 @@ const QUIET_MS = 10_000;
 
 /** Returns the desired thread count after each poll, given each thread's load. */
 function wanted(most: number, samples: readonly (readonly number[])[]): readonly number[] {
-  const demand = new ThreadDemand({ threadsMax: most, quietMs: QUIET_MS }, 0);
-  return samples.map((busy, at) => demand.threadsFor(busy, (at + 1) * POLL_MS));
+  const demand = new ThreadDemand({ threadsMax: most, cores: most, quietMs: QUIET_MS }, 0);
+  return samples.map((busy, at) => demand.threadsFor(busy, most, (at + 1) * POLL_MS));
 }
 
 test("a thread busy for a second adds one thread and a saturated one adds three, up to the maximum", () => {
@@ -31,7 +31,7 @@ test("threads are removed only after fewer would have sufficed for the whole qui
 });
 
 /** Fakes the data threads. Records the messages that they receive, and sends their replies. */
-function world(most: number) {
+function world(most: number, spareCoreTimeMs = (): number | undefined => undefined) {
   const sent = new Map<number, RebalanceToThread[]>();
   const threads: ScaledThread[] = [];
   const times: number[] = [];
@@ -53,12 +53,13 @@ function world(most: number) {
     return thread;
   };
   const growth = new ThreadAutoscaler(
-    { threadsMax: most, quietMs: QUIET_MS },
+    { threadsMax: most, cores: most, quietMs: QUIET_MS },
     {
       clock,
       log: SILENT_LOG,
       threads: () => threads,
       timeMs: (tid) => times[tid] ?? 0,
+      spareCoreTimeMs,
       start,
       isCurrent: (thread) => current.has(thread),
     },
@@ -105,6 +106,32 @@ test("a new thread opens its listeners once it serves the newest version, and is
   on.serves(1);
   expect(on.all(1)).toEqual(["accept_listeners"]);
   expect(on.last(0)).toEqual({ type: "share", part: 0.5, to: [{ serial: 1, epoll: 101 }] });
+});
+
+test.each([
+  [2, 0.1, 1],
+  [2, 0.5, 2],
+  [3, 0, 1],
+  [6, 0, 3],
+  [6, 2, 4],
+])("a saturated thread on %d cores, of which %d are spare, grows to %d", (cores, spare, count) => {
+  let spareMs = 0;
+  const on = world(cores, () => spareMs);
+  for (const busy of [0, 0.5, 0.5, 0.9, 0.9]) {
+    spareMs += spare * POLL_MS;
+    on.poll(busy);
+  }
+  expect(on.threads).toHaveLength(count);
+});
+
+test("the host's idle time before and after a load does not count as a spare core", () => {
+  let spareMs = 0;
+  const on = world(2, () => spareMs);
+  for (const busy of [0, 0.5, 0, 0, 0.9, 0.9, 0.9, 0.9, 0.7]) {
+    spareMs += busy < 0.9 ? POLL_MS : 0;
+    on.poll(busy);
+  }
+  expect(on.threads).toHaveLength(1);
 });
 
 test("threads that start together cause one rebalance, when the last of them serves", () => {

@@ -27,6 +27,8 @@ export interface ThreadAutoscalerDeps {
   readonly threads: () => readonly ScaledThread[];
   /** Total time that the thread has run or waited for a core. */
   timeMs(tid: number): number;
+  /** Total unused time of the host's cores. Undefined: unknown, so a core counts as free. */
+  spareCoreTimeMs(): number | undefined;
   start(index: number): void;
   /** Whether the thread serves the latest version. */
   isCurrent(thread: ScaledThread): boolean;
@@ -60,6 +62,7 @@ export class ThreadAutoscaler {
   readonly #times = new WeakMap<ScaledThread, number>();
   readonly #busy = new WeakMap<ScaledThread, number>();
   #polledMs: number;
+  #spareCoreTimeMs: number | undefined;
   /** Departing threads that have not replied to `cancel_leave` yet. */
   readonly #staying = new WeakSet<ScaledThread>();
   #recalledMs = Number.NEGATIVE_INFINITY;
@@ -83,12 +86,13 @@ export class ThreadAutoscaler {
     const sinceMs = Math.max(1, nowMs - this.#polledMs);
     this.#polledMs = nowMs;
     const serving = this.#all("serving").filter((thread) => this.#measure(thread, sinceMs));
+    const spareCores = this.#measureSpareCores(sinceMs);
     if (this.#isPaused || serving.length === 0) return;
     for (const thread of this.#all("loading")) this.serves(thread);
     const isChanging = this.#moving.size + this.#all("loading").length > 0;
     if (isChanging || serving.length < this.#all("serving").length) return;
     const busy = serving.map((thread) => this.#busy.get(thread) ?? 0);
-    const wanted = this.#demand.threadsFor(busy, nowMs);
+    const wanted = this.#demand.threadsFor(busy, spareCores, nowMs);
     if (wanted > serving.length) this.#grow(wanted - serving.length);
     else if (wanted < serving.length) this.#shrink(serving.length - wanted);
     else if (nowMs >= this.#shareAtMs) this.#rebalance();
@@ -111,6 +115,14 @@ export class ThreadAutoscaler {
     this.#times.set(thread, now);
     if (before !== undefined) this.#busy.set(thread, (now - before) / sinceMs);
     return before !== undefined;
+  }
+
+  /** Only a busy agent reads the kernel's counter, so its first busy poll returns 0. */
+  #measureSpareCores(sinceMs: number): number {
+    const beforeMs = this.#spareCoreTimeMs;
+    this.#spareCoreTimeMs = this.isBusy ? this.#deps.spareCoreTimeMs() : undefined;
+    if (this.#spareCoreTimeMs === undefined) return Number.POSITIVE_INFINITY;
+    return beforeMs === undefined ? 0 : (this.#spareCoreTimeMs - beforeMs) / sinceMs;
   }
 
   get #first(): ScaledThread | undefined {

@@ -17,6 +17,7 @@ import type { ScaledThread } from "./autoscaler.ts";
 import type { HandoverFromThread } from "./handover-messages.ts";
 import { SnapshotFeed } from "./snapshot-feed.ts";
 import { StallDetector } from "./stall-detector.ts";
+import type { ThreadDemandConfig } from "./thread-demand.ts";
 import type {
   HeartbeatEvent,
   PluginUnavailable,
@@ -88,10 +89,9 @@ export interface ThreadSeries extends TableView {
 }
 
 /** Settings for thread autoscaling. */
-export interface Autoscaling {
-  readonly threadsMax: number;
-  /** See ThreadDemandConfig. */
-  readonly quietMs: number;
+export interface Autoscaling extends ThreadDemandConfig {
+  /** See ThreadAutoscalerDeps. */
+  spareCoreTimeMs(): number | undefined;
   configOf(index: number): ThreadConfig;
 }
 

@@ -498,7 +498,13 @@ test.each([
   ["drains", 1],
   ["drains while an upgrade fails", 1],
 ])("a saturated agent that %s has %d thread(s)", (state, count) => {
-  const growth = { threadsMax: 2, quietMs: 10_000, configOf: config };
+  const growth = {
+    threadsMax: 2,
+    cores: 2,
+    quietMs: 10_000,
+    configOf: config,
+    spareCoreTimeMs: () => undefined,
+  };
   using _saturated = spyOn(threadTime, "threadTimeMs").mockImplementation(() => clock.nowMs());
   const { threads, spawned, clock, thread } = start(1, NO_NAMES, growth);
   thread(0).events.onMessage({

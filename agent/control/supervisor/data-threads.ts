@@ -117,6 +117,7 @@ export class DataThreads {
         ...this.#deps,
         threads: () => this.#threads,
         timeMs: threadTimeMs,
+        spareCoreTimeMs: autoscaling.spareCoreTimeMs,
         start: (index) => this.#threads.push(this.#spawn(autoscaling.configOf(index))),
         isCurrent: ({ serial }) => this.#isCurrent(serial),
       });

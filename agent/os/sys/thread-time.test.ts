@@ -1,6 +1,7 @@
 // Tests reading a thread's CPU time and run state.
 import { expect, test } from "bun:test";
-import { ownThreadId, threadActivity, threadTimeMs } from "./thread-time.ts";
+import { cpus, uptime } from "node:os";
+import { ownThreadId, spareCoreTimeMs, threadActivity, threadTimeMs } from "./thread-time.ts";
 
 test("a thread's time grows while it works, and not while it sleeps", async () => {
   const tid = ownThreadId();
@@ -24,4 +25,10 @@ test("a working thread is runnable and uses CPU, and one that has ended is neith
   while (threadActivity(tid).ranMs === ranMs);
   expect(threadActivity(tid).isRunnable).toBe(true);
   expect(threadActivity(2 ** 30)).toEqual({ ranMs: 0, isRunnable: false });
+});
+
+test("the cores' spare time is their idle and nice time, with their waits for I/O", () => {
+  const withoutWaitsMs = cpus().reduce((sum, { times }) => sum + times.idle + times.nice, 0);
+  expect(spareCoreTimeMs()).toBeGreaterThanOrEqual(withoutWaitsMs);
+  expect(spareCoreTimeMs()).toBeLessThanOrEqual(cpus().length * (uptime() + 1) * 1_000);
 });

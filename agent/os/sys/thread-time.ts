@@ -17,6 +17,20 @@ export function threadTimeMs(tid: number): number {
   return threadActivity(tid).ranMs; // a kernel that does not count waits
 }
 
+/**
+ * Total time in which the host's cores were idle, or ran programs with a positive nice value
+ * (proc_stat(5)). In steps of 10 ms. Undefined if the kernel does not report it.
+ */
+export function spareCoreTimeMs(): number | undefined {
+  try {
+    const fields = readFileSync("/proc/stat", "latin1").split(/\s+/, 6);
+    const [, , nice = 0, , idle = 0, ioWait = 0] = fields.map(Number);
+    return (nice + idle + ioWait) * TICK_MS || undefined;
+  } catch {
+    return undefined;
+  }
+}
+
 export interface ThreadActivity {
   /** CPU time since its start, in steps of 10 ms. */
   readonly ranMs: number;
