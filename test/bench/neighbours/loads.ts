@@ -79,6 +79,14 @@ const inShop = (document: { spec?: object }): object => ({
 const LOOP =
   "function envoy_on_request(handle) local x = 0 for i = 1, 1e6 do x = x + i % 7 end end";
 
+const ONE_BYTE_CHUNKS = String.raw`local head = wrk.format("PUT", "/", { Host = "app", ["Transfer-Encoding"] = "chunked" })
+local text = head .. string.rep("1\r\nx\r\n", 1e4) .. "0\r\n\r\n"
+function request() return text end`;
+const LARGE_HEADERS = 'for i = 1, 90 do wrk.headers["x-" .. i] = string.rep("x", 600) end';
+
+/** nginx has no h2c on its undeclared port. */
+const withoutH2c = ({ gateway }: Routes) => (gateway === undefined ? ["--h1"] : []);
+
 /** Each token has another signature, so no cache helps. */
 function forgedTokens(): Load {
   let tokens: ReturnType<typeof userTokens> | undefined;
@@ -105,18 +113,52 @@ export const FURTHER_LOADS: readonly Load[] = [
     "connection: close",
     ...page(routes),
   ]),
-  {
-    ...h2Load("800 HTTP/2 streams", (routes) => [
-      ...(routes.gateway === undefined ? ["--h1"] : []), // nginx has no h2c on this port
-      ...["-c4", "-m200", ...page(routes)],
-    ]),
-  },
+  h2Load("800 HTTP/2 streams", (routes) => [
+    ...withoutH2c(routes),
+    ...["-c4", "-m200", ...page(routes)],
+  ]),
   h2Load("800 pipelined requests", (routes) => ["--h1", "-c16", "-m50", ...page(routes)]),
   wrkLoad("32 uploads of 1 MB", 32, (routes) => [
     ...["-s", write("upload.lua", 'wrk.method = "PUT" wrk.body = string.rep("x", 1e6)')],
     ...page(routes),
   ]),
+  wrkLoad("8 uploads in one-byte chunks", 8, (routes) => [
+    ...["-s", write("chunks.lua", ONE_BYTE_CHUNKS)],
+    ...page(routes),
+  ]),
+  wrkLoad("64 requests with 54 KB of headers", 64, (routes) => [
+    ...["-s", write("headers.lua", LARGE_HEADERS)],
+    ...page(routes),
+  ]),
+  {
+    title: "16 iperf3 streams (a request is 1 MB)",
+    command: ({ iperf: [address, port] }, seconds) => [
+      ...["iperf3", "-J", "-P16", "-c", address, "-p", port, "-t", `${Math.ceil(seconds)}`],
+    ],
+    rate: (output) => JSON.parse(output).end.sum_received.bits_per_second / 8e6,
+  },
   datagrams("30,000 datagrams/s", 30_000, "udp"),
+  {
+    ...h2Load("800 streams that retry 10 times", (routes) => [
+      ...withoutH2c(routes),
+      ...["-c4", "-m200", `${routes.apps.shop}/503`],
+    ]),
+    rate: (output, seconds) => Number(/(\d+) 5xx/.exec(output)?.[1]) / seconds,
+    resources: () => [
+      {
+        ...resource("networking.istio.io/v1", "VirtualService", "", {
+          hosts: ["app.shop.mesh"],
+          http: [
+            {
+              route: [{ destination: { host: "app.shop.mesh" } }],
+              retries: { attempts: 10, retryOn: "5xx", backoff: "1ms" },
+            },
+          ],
+        }),
+        metadata: { name: "retries", namespace: "shop" },
+      },
+    ],
+  },
   {
     ...wrkLoad("256 connections at a shared gateway", 256, (routes) =>
       viaGateway(routes, "shop", "Host"),

@@ -8,20 +8,20 @@ import {
   BOTH_CORES,
   DIRECTORY,
   listening,
-  pin,
   runToEnd,
   type Site,
   start,
 } from "#test/bench/hosts.ts";
-import { declare, type Mesh, meshctlOf, vipOf } from "#test/bench/mesh.ts";
+import { declare, type Mesh, meshctlOf, restart, vipOf } from "#test/bench/mesh.ts";
 import { write } from "#test/bench/peers.ts";
 import { program } from "#test/bench/programs.ts";
 
 /** nginx also listens on the next port, which is undeclared. The app's uid follows the client's. */
 export const TENANTS = { shop: { uid: 62_310, port: 9_100 }, bank: { uid: 62_312, port: 9_110 } };
 export type Tenant = keyof typeof TENANTS;
-/** Of shop's app. */
+/** Of shop's app. The next port of each is undeclared. */
 const SHOP_UDP_PORT = 9_104;
+const SHOP_IPERF_PORT = 9_106;
 const GATEWAY_PORT = 8_080;
 /** The agents capture only port 53. */
 const UNCAPTURED_DNS_PORT = 5_353;
@@ -33,6 +33,7 @@ export interface Routes {
   readonly apps: { readonly [tenant in Tenant]: string };
   readonly resolver: readonly [address: string, port: string];
   readonly udp: readonly [address: string, port: string];
+  readonly iperf: readonly [address: string, port: string];
   /** Undefined without a mesh. */
   readonly gateway: string | undefined;
 }
@@ -63,9 +64,11 @@ async function startApp({ b }: Site, tenant: Tenant): Promise<void> {
     `worker_processes 1; pid ${own}/pid; error_log /dev/null; daemon off;
 events { worker_connections 20000; }
 http { access_log off; keepalive_requests 1000000000; default_type application/json; client_max_body_size 0;
+  large_client_header_buffers 4 64k;
   ${paths.map((path) => `${path}_temp_path ${own}/${path};`).join(" ")}
   server { listen ${port} backlog=4096; listen ${port + 1} backlog=4096; root ${own};
-    location / { return 200 "${"x".repeat(100)}"; } location /1m { sendfile on; } } }`,
+    location / { return 200 "${"x".repeat(100)}"; } location /1m { sendfile on; }
+    location /503 { return 503; } } }`,
   );
   start(b, ["nginx", "-c", config], { core: BOTH_CORES, uid: uid + 1 });
   await listening(b, port + 1);
@@ -89,6 +92,7 @@ spec:
       ports:
         - { name: http, port: ${TENANTS[tenant].port}, protocol: HTTP }
         ${tenant === "shop" ? `- { name: udp, port: ${SHOP_UDP_PORT}, protocol: UDP }` : ""}
+        ${tenant === "shop" ? `- { name: iperf, port: ${SHOP_IPERF_PORT}, protocol: TCP }` : ""}
 ---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -138,11 +142,13 @@ export async function startTenants(mesh: Mesh): Promise<readonly [Routes, Routes
   const serve = (address: string, ...ports: number[]) =>
     program("dns", "serve", address, ...ports.map(String));
   start(site.a, serve(resolver, 53, UNCAPTURED_DNS_PORT), { core: BOTH_CORES });
-  const udp = { core: BOTH_CORES, uid: TENANTS.shop.uid + 1 };
-  start(site.b, serve("0.0.0.0", SHOP_UDP_PORT, SHOP_UDP_PORT + 1), udp);
-  for (const pid of [agents.a, agents.b]) {
-    pin(pid, BOTH_CORES);
-    applyUnitPriority(pid);
+  const asShop = { core: BOTH_CORES, uid: TENANTS.shop.uid + 1 };
+  start(site.b, serve("0.0.0.0", SHOP_UDP_PORT, SHOP_UDP_PORT + 1), asShop);
+  for (const port of [SHOP_IPERF_PORT, SHOP_IPERF_PORT + 1])
+    start(site.b, ["iperf3", "-s", "-p", `${port}`], asShop);
+  for (const role of ["a", "b"] as const) {
+    await restart(mesh, role, { workers: 0, core: BOTH_CORES });
+    applyUnitPriority(agents[role]);
   }
   const [shop, bank] = [await vipOf("app.shop.mesh", site.a), await vipOf("app.bank.mesh", site.a)];
   return [
@@ -155,6 +161,7 @@ export async function startTenants(mesh: Mesh): Promise<readonly [Routes, Routes
       },
       resolver: [resolver, "53"],
       udp: [shop, `${SHOP_UDP_PORT}`],
+      iperf: [shop, `${SHOP_IPERF_PORT}`],
       gateway: `http://${addressOf(site.a)}:${GATEWAY_PORT}`,
     },
     {
@@ -166,6 +173,7 @@ export async function startTenants(mesh: Mesh): Promise<readonly [Routes, Routes
       },
       resolver: [resolver, `${UNCAPTURED_DNS_PORT}`],
       udp: [b, `${SHOP_UDP_PORT + 1}`],
+      iperf: [b, `${SHOP_IPERF_PORT + 1}`],
       gateway: undefined,
     },
   ];
