@@ -311,8 +311,8 @@ export class Share {
   }
 
   /**
-   * Queues a request. `resume` is called once there is capacity, and must claim it within that call
-   * or not at all.
+   * Queues a request. `resume` is called once there is capacity, and must claim() or reserve() it
+   * within that call or not at all.
    */
   wait(resume: () => void): void {
     this.#slots.write(this.bucket + WEIGHT, Math.round(this.weight * WEIGHT_PARTS));
@@ -344,6 +344,16 @@ export class Share {
   claim(): void {
     this.#all.seen(this.bucket);
     this.#all.count(this.bucket, ACTIVE, 1);
+  }
+
+  /** Holds a permit for a request that will claim() it later. Call unreserve() just before that. */
+  reserve(): void {
+    this.#all.count(this.bucket, ACTIVE, 1);
+  }
+
+  unreserve(): void {
+    this.#all.count(this.bucket, ACTIVE, -1);
+    this.#all.freed();
   }
 
   /** `hasResponse`: the request's response has begun. */

@@ -8,6 +8,7 @@ import { TextEnd } from "#test/support/base/text-stream.ts";
 import { app, ok, settle } from "#test/support/http/http-conversation.ts";
 import {
   CLIENT_ID,
+  type FixtureOptions,
   MeshFixture,
   serverWith,
   serverWorkload,
@@ -33,8 +34,8 @@ const MANY_SLOTS = Array.from({ length: 61 }, (_, i) => 505 + 5 * i);
  * Starts an app that responds to each request after RESPONSE_MS, regardless of load. `most` is the
  * highest concurrency that it saw.
  */
-function serving(limit: Partial<FilterConfig<"concurrencyLimit">> = {}) {
-  const mesh = new MeshFixture();
+function serving(limit: Partial<FilterConfig<"concurrencyLimit">> = {}, options?: FixtureOptions) {
+  const mesh = new MeshFixture(options);
   mesh.swapServer({ workloads: [serverWorkload({ concurrencyLimit: { ...LIMIT, ...limit } })] });
   const seen = { most: 0, now: 0 };
   app(mesh, (end) => {
@@ -70,6 +71,21 @@ test("the app never exceeds its concurrency limit, and all requests are eventual
   settle(mesh, 4 * RESPONSE_MS);
   expect(ends.filter(isServed).length).toBeLessThan(10);
   settle(mesh, 3 * RESPONSE_MS);
+  expect([ends.every(isServed), seen.most]).toEqual([true, 2]);
+  expect([LIMIT.slot, LIMIT.slot + 1].map((slot) => mesh.server.slots.read(slot))).toEqual([0, 0]);
+});
+
+test("the limit holds while granted requests wait for a time slice, also if their clients leave", () => {
+  const { mesh, seen } = serving({}, { deferMsMax: 8 });
+  const ends = Array.from({ length: 20 }, () => send(mesh, "10.0.0.7"));
+  settle(mesh, RESPONSE_MS / 2);
+  // The app has responded, and the next requests have their permits but have not run.
+  for (let ms = 0; seen.now === 2 || mesh.server.slots.read(LIMIT.slot + 1) === 18; ms += 0.25) {
+    expect(ms).toBeLessThan(RESPONSE_MS);
+    settle(mesh, 0.25);
+  }
+  ends.splice(2, 1)[0]?.stream?.reset();
+  settle(mesh, 15 * RESPONSE_MS);
   expect([ends.every(isServed), seen.most]).toEqual([true, 2]);
   expect([LIMIT.slot, LIMIT.slot + 1].map((slot) => mesh.server.slots.read(slot))).toEqual([0, 0]);
 });

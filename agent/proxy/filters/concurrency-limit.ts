@@ -143,13 +143,15 @@ class QueueTicket implements Pause {
   start(resume: () => void): void {
     this.#resume = () => {
       this.isGranted = true;
+      this.#share.reserve(); // the request may still wait for a time slice
       resume();
     };
     this.#share.wait(this.#resume);
   }
 
   cancel(): void {
-    if (this.#resume !== undefined) this.#share.leave(this.#resume);
+    if (this.isGranted) this.#share.unreserve();
+    else if (this.#resume !== undefined) this.#share.leave(this.#resume);
   }
 }
 

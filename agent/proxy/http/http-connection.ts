@@ -292,7 +292,8 @@ export class HttpConnection
       exchange.filterState.pause = pause;
       exchange.filterState.add(pause);
     }
-    const isQueued = handler.mayQueue === true && this.#mustQueue;
+    // A resumed request has had its wait for a slice, and must use its result at once.
+    const isQueued = pause === undefined && handler.mayQueue === true && this.#mustQueue;
     return isQueued ? new QueuedRouting(this.#activeMs) : handler.decide(head, exchange);
   }
 

@@ -15,9 +15,12 @@ export interface Pause {
   readonly phase?: "plugins";
   /** Timeout, after which the request resumes without the result. */
   readonly withinMs: number;
-  /** Starts the asynchronous operation. `resume` is called once, when the result is available. */
+  /**
+   * Starts the asynchronous operation. `resume` is called once, when the result is available. The
+   * request may then still wait for a time slice, until cancel().
+   */
   start(resume: () => void): void;
-  /** Called when the result is no longer needed, including after `resume`. */
+  /** Called once: just before the request is decided again, or when it is dropped. */
   cancel(): void;
   /**
    * Receives body bytes, with the client's framing, if the decision needs the body. `hasRoom`:

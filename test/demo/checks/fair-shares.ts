@@ -41,7 +41,8 @@ export const fairShares: Step = {
     const [before, after] = [Math.round(atRest), Math.round(beside)];
     assertThat(
       !wasStarved,
-      () => `the greedy client finished first; productpage's p99 was ${after} ms`,
+      () =>
+        `the greedy client finished first (${formatOutcomes(outcomes)}); productpage's p99 was ${after} ms`,
     );
     return `productpage's p99 ${before} ms when idle, ${after} ms alongside 200 concurrent requests from another client (${formatOutcomes(outcomes)})`;
   },

@@ -204,7 +204,10 @@ export interface FixtureOptions {
   /** The owner of every listener. */
   readonly listenerUid?: number;
   readonly seed?: number;
-  /** Deferred calls wait up to this long and overtake each other, as on a contended thread. Default: 0. */
+  /**
+   * Deferred calls wait up to this long and overtake each other, and the scheduler runs no work at
+   * once, as on a contended thread. Default: 0.
+   */
   readonly deferMsMax?: number;
   readonly network?: Partial<MemoryNetworkConfig>;
   readonly config?: Partial<DataPlaneConfig>;
@@ -346,6 +349,11 @@ export class Host {
       },
     );
     this.tunnels = new HboneDialer(this.streams, http2);
+    const scheduler = standaloneScheduler({
+      nowMs: () => this.cpuMs(),
+      defer: (task) => void fabric.clock.after(1, task),
+    });
+    if (deferMsMax > 0) Object.defineProperty(scheduler, "mayRun", { value: false });
     this.plane = new DataPlane(
       { ...DATA_PLANE_DEFAULTS, poisonsBuffers: true, ...options.config },
       {
@@ -353,10 +361,7 @@ export class Host {
         http2,
         clock: fabric.clock,
         wheel,
-        scheduler: standaloneScheduler({
-          nowMs: () => this.cpuMs(),
-          defer: (task) => void fabric.clock.after(1, task),
-        }),
+        scheduler,
         random: new SeededRandom(options.seed ?? 1),
         slots: this.slots,
         buckets: options.buckets ?? new KeyedBuckets([1, 2], bucketMemory(64)),
