@@ -49,7 +49,8 @@ const kept = (machine: Machine): Promise<string> =>
 const isCalled = (): Promise<unknown> =>
   eventually(
     "b calls a",
-    () => b.sh(`runuser -u productpage -- curl -fsS -m 5 ${REVIEWS} && echo ok`),
+    async () =>
+      (await b.exec("sh", "-c", `runuser -u productpage -- curl -fsS -m 5 ${REVIEWS}`)).code === 0,
     60_000,
   );
 const canary = (more: string) => c.exec("sh", "-c", `${CANARY} ${more}`);
