@@ -1,5 +1,5 @@
 // Tests the event loop: its clock, poll delays, error handling and periodic upkeep.
-import { expect, spyOn, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { closeSync, openSync } from "node:fs";
 import { AF_UNIX, EPOLLOUT, SOCK_STREAM } from "#agent/os/sys/libc.ts";
 import { Loop, TASKS_PER_ITERATION_MAX } from "./loop.ts";
@@ -140,12 +140,13 @@ test("8,000 deferred calls run in order over several iterations, and each counts
   let progress = 0;
   const { promise, resolve } = Promise.withResolvers<void>();
   loop.onProgress = () => progress++;
-  const clock = spyOn(loop, "preciseMs").mockReturnValue(loop.nowMs()); // no slice ends by time
+  const nowMs = loop.nowMs();
+  loop.preciseMs = () => nowMs; // no slice ends by time
   loop.onIterationEnd = () => {
     perIteration.push(progress);
     progress = 0;
     if (order.length < 8_000) return;
-    clock.mockRestore();
+    loop.preciseMs = Loop.prototype.preciseMs;
     resolve();
   };
   for (let i = 0; i < 8_000; i++) loop.again({ onReady: () => order.push(i) });
