@@ -72,6 +72,14 @@ export function antiSpoofingChains({ guard }: RedirectPlan, rule: MakeRule): Gua
     hook,
     rules: rules.map((text) => rule(text, "")),
   });
+  const toLoopback = (name: string, addresses: readonly string[]): GuardChain =>
+    chain(name, [
+      `${priority(SELF_TEST_PRIORITY.unchanged)} return`,
+      ...eachProtocol((ip, ports) => {
+        const sets = addresses.map((address) => `${ip} ${address} set ${LOOPBACK[ip]}`).join(" ");
+        return `${TRACKED} ${sets} ${ports} sport set ${PORT} ${ports} dport set ${PORT} return`;
+      }),
+    ]);
   const ofApp = `meta mark ${hex(APP_MARK)}`;
   const redirected = [...guard.listenerPorts, [guard.dnsPort, guard.dnsPort]].map(
     ([first, last]) =>
@@ -87,12 +95,14 @@ export function antiSpoofingChains({ guard }: RedirectPlan, rule: MakeRule): Gua
     TO_LOOPBACK_APP,
   ];
   return [
-    chain("to_loopback", [
-      `${priority(SELF_TEST_PRIORITY.unchanged)} return`,
-      ...eachProtocol(
-        (ip, ports) =>
-          `${TRACKED} ${ip} saddr set ${LOOPBACK[ip]} ${ip} daddr set ${LOOPBACK[ip]} ${ports} sport set ${PORT} ${ports} dport set ${PORT} return`,
-      ),
+    toLoopback("to_loopback", ["saddr", "daddr"]),
+    toLoopback("source_to_loopback", ["saddr"]),
+    // NAT in prerouting sets these destinations again. After a change, the kernel would route the
+    // packet anew, and drop it for its loopback source.
+    chain("antispoof_rewrite", [
+      "ct status dnat ct direction original goto source_to_loopback",
+      "ct status snat ct direction reply goto source_to_loopback",
+      "goto to_loopback",
     ]),
     // On loopback all NAT is done, so a packet has the reverse of the other direction's addresses.
     chain(
@@ -110,7 +120,7 @@ export function antiSpoofingChains({ guard }: RedirectPlan, rule: MakeRule): Gua
     ),
     chain(
       "antispoof_select",
-      ours.map((match) => `${match} goto to_loopback`),
+      ours.map((match) => `${match} goto antispoof_rewrite`),
     ),
     chain("antispoof_out", [
       // A VPN's kill switch rejects packets for other hosts that do not leave by its tunnel.
@@ -121,7 +131,7 @@ export function antiSpoofingChains({ guard }: RedirectPlan, rule: MakeRule): Gua
       `iifname @${DEVICES} goto antispoof_select`,
       `${priority(SELF_TEST_PRIORITY.rewritten)} goto antispoof_select`,
       // These do not wait for the self-test, because a lost response delays a lookup by 5 s.
-      `meta mark ${hex(REPLY_MARK)} udp sport 53 goto to_loopback`,
+      `meta mark ${hex(REPLY_MARK)} udp sport 53 goto antispoof_rewrite`,
     ]),
     chain(
       "antispoof_in",

@@ -357,6 +357,20 @@ print(list(ThreadPoolExecutor(32).map(connect, range(5000))).count(errno.ECONNRE
       expect(counters).not.toMatch(/Errors +[1-9]/);
     });
 
+    test("a program can use one source port for two destinations, which NAT must translate", async () => {
+      const script = `import socket
+sockets = [socket.socket(), socket.socket()]
+for one, to in zip(sockets, [("web", 80), ("raw", 9000)]):
+    one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    one.bind(("", 31555))
+    one.settimeout(5)
+    one.connect(to)
+sockets[1].send(b"echo")
+print(sockets[1].recv(9).decode())`;
+      const run = await mesh.hosts.run("a", ["python3", "-c", script], { uid: UID.outside });
+      expect(run.stdout + run.stderr).toBe("echo\n");
+    });
+
     test("a bridge that is created later is redirected too", async () => {
       const later = await addContainer(mesh.hosts, "a", 1);
       await eventually("the new container's requests are redirected", async () => {
