@@ -34,6 +34,8 @@ metadata: { name: soak, namespace: default }
 spec: { host: web, trafficPolicy: { connectionPool: { http: { idleTimeout: 3s } } } }
 `;
 const KEPT_MAX = 4;
+/** A data thread opens netlink sockets for routes and for the socket table at their first use. */
+const KEPT_PER_THREAD = 2;
 const POOLS_END_MS = 150_000;
 const HOSTS = ["a", "b"] as const satisfies readonly Member[];
 
@@ -110,7 +112,8 @@ if (process.env["IRONMESH_TIER"] === "full" || secondsFromEnv !== undefined) {
         );
         expect(last.rss / first.rss).toBeLessThan(GROWTH_MAX);
         expect(last.fds / first.fds).toBeLessThan(GROWTH_MAX);
-        const kept = before[host].fds + KEPT_MAX;
+        const threads = (await mesh.status(host))?.workers ?? 0;
+        const kept = before[host].fds + KEPT_MAX + KEPT_PER_THREAD * threads;
         await eventually(
           `agent ${host} has its descriptors back`,
           () => mesh.descriptorsOf(host) <= kept,
