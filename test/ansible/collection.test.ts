@@ -221,7 +221,8 @@ describe.each([...ANSIBLE_VERSIONS])("%s Ansible", (version) => {
       chmodSync(logging, 0o755);
       for (const isNow of [false, true]) {
         const variables = { mesh_server_executable: logging, mesh_server_resources_now: isNow };
-        await ansible.play(...argsOf(both()), ...PRUNE, "-e", JSON.stringify(variables));
+        const changed = write("changed.yaml", policies(isNow ? "b2" : "b3"));
+        await ansible.play(...argsOf([changed]), ...PRUNE, "-e", JSON.stringify(variables));
         expect(readFileSync(log, "utf8").includes("--now")).toBe(isNow);
       }
     });
