@@ -13,7 +13,7 @@ fullTierTest(await canRun("generated changes"))(
   async () => {
     const documents = baseline("", "");
     const seed = Array.from({ length: 50_000 }, (_, i) => 2 * i).find((candidate) =>
-      mutate(documents, candidate).description.includes("targetPort: 5432 -> 543"),
+      mutate(documents, candidate).description.includes("services.0.ports.0.port: 5432 -> 543"),
     );
     const args = `test/bench/health/main.ts changes --seeds ${seed} --meshctl dist/meshctl`;
     const { code, stdout, stderr } = await run([process.execPath, ...args.split(" ")], {
