@@ -178,11 +178,11 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
           async () => {
             expect(await on.sendToLogs(on.client, { sizes: [200] })).toEqual([200]);
           },
-          (seen) => SEALED.test(seen),
+          // tcpdump's output can arrive in parts.
+          (seen) => payloadOf(seen, SEALED.exec(seen)).length === 2 * (200 + 28),
         );
         const found = SEALED.exec(wire);
         const sealed = payloadOf(wire, found);
-        expect(sealed).toHaveLength(2 * (200 + 28));
         const from = { address: ADDRESS.a, port: Number(found?.[1]) };
         const to = { address: ADDRESS.b, port: 15_008 };
         await on.forgetSeen();
