@@ -367,7 +367,9 @@ for one, to in zip(sockets, [("web", 80), ("raw", 9000)]):
     one.connect(to)
 sockets[1].send(b"echo")
 print(sockets[1].recv(9).decode())`;
-      const run = await mesh.hosts.run("a", ["python3", "-c", script], { uid: UID.outside });
+      const run = await mesh.hosts.run("a", ["/usr/bin/python3", "-c", script], {
+        uid: UID.outside,
+      });
       expect(run.stdout + run.stderr).toBe("echo\n");
     });
 
