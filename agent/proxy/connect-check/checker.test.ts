@@ -1,6 +1,6 @@
 // Tests the connect check, which finds out whether an app listens before a client's connect()
 // completes.
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import type { Stream } from "#agent/base/net/net.ts";
 import type { ConnectResult } from "#agent/base/net/pending-connect.ts";
 import type { ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
@@ -343,6 +343,22 @@ test("a check uses the open session of its own client, and never that of another
   results.push(call(1_000, 500));
   expect(results).toEqual([["up"], ["up"], ["refused"]]);
   expect(state.identities).toEqual([client, host, client]);
+});
+
+test("a check waits in the scheduling group of its client's workload", () => {
+  const { mesh, call } = connectedClient();
+  const { scheduler, http2 } = mesh.client.plane.deps;
+  const groups = [1_000, 1_001].map((uid) => {
+    using soon = spyOn(http2, "soon");
+    let group: unknown;
+    soon.mockImplementationOnce(() => {
+      group = scheduler.current;
+    });
+    call(uid, 0);
+    return group;
+  });
+  expect(groups[0]).toBe(scheduler.groupNamed("default/client"));
+  expect(groups[1]).toBe(scheduler.root);
 });
 
 test("a check of a cgroup's process uses the session of that workload", () => {

@@ -8,6 +8,7 @@ import type {
   OnConnectResult,
   PendingConnect,
 } from "#agent/base/net/pending-connect.ts";
+import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
 import { isIstioPeer } from "#agent/policy/clusters.ts";
 import type { InboundAt } from "#agent/policy/lookup/tables.ts";
 import type { Destination } from "#agent/policy/routing.ts";
@@ -20,6 +21,7 @@ import { goesToOriginal } from "#agent/proxy/context/cluster-view.ts";
 import { endpointPlan, resolveDestination } from "#agent/proxy/context/destination.ts";
 import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
+import { workloadOf } from "#agent/proxy/context/stream-groups.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import { ALPN_CONNECT_CHECK } from "#agent/proxy/upstream/mesh-alpn.ts";
 import { isDown } from "#agent/resilience/host-health.ts";
@@ -46,8 +48,10 @@ const LOOKUP_POLL_MS = 16;
 type Dials = readonly DialTarget[] | "unresolved" | undefined;
 
 interface Call extends Pick<PendingConnect, "from" | "to" | "isLocal"> {
-  /** See likelyClient(). */
+  /** The SPIFFE ID of likelyClient(). */
   readonly client: string;
+  /** The workload that pays for the check, if it is known. */
+  readonly group: SchedulingGroup | undefined;
 }
 
 /** The calls of one client that wait for one destination. They are numbered from 0, in order of arrival. */
@@ -80,10 +84,12 @@ export class ConnectChecker {
    * for one destination share a check.
    */
   check(pending: PendingConnect, report: OnConnectResult): void {
-    const { view } = this.#proxy;
+    const { view, deps } = this.#proxy;
     const { from, to, isLocal } = pending;
-    const client = view === undefined ? "" : likelyClient(this.#proxy, view, pending);
-    const call = { from, to, isLocal, client };
+    const likely = view && likelyClient(this.#proxy, view, pending);
+    const client = likely?.identity ?? "";
+    const workload = likely && workloadOf(likely);
+    const call = { from, to, isLocal, client, group: workload && deps.scheduler.groupOf(workload) };
     // Routing rules and firewalls may treat this host's addresses differently.
     const source = isLocal ? from.address : "";
     const key = `${client} ${source} ${to.address} ${to.port}`;
@@ -101,7 +107,10 @@ export class ConnectChecker {
   #serveSoon(key: string, queue: Queue, call: Call): void {
     queue.checkedMs = this.#proxy.context.nowMs();
     queue.checkedUpTo = Number.POSITIVE_INFINITY;
-    this.#proxy.deps.http2.soon(() => this.#serve(key, queue, call));
+    const { scheduler, http2 } = this.#proxy.deps;
+    const previous = scheduler.enter(call.group ?? scheduler.root);
+    http2.soon(() => this.#serve(key, queue, call));
+    scheduler.enter(previous);
   }
 
   #serve(key: string, queue: Queue, call: Call): void {

@@ -1,21 +1,25 @@
-// Predicts the identity that the redirect will give to a held SYN. The prediction only selects the
-// session of the connect check, and grants nothing.
+// Predicts the workload that the redirect will give to a held SYN. The prediction only selects the
+// session and the scheduling group of the connect check, and grants nothing.
 import type { PendingConnect } from "#agent/base/net/pending-connect.ts";
 import { possibleWorkloads } from "#agent/policy/lookup/applied-selectors.ts";
-import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
+import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 
 const NO_MATCHES: ReadonlyMap<string, boolean> = new Map();
 /** The index of each workload, by `NAMESPACE/NAME`. */
 const indexes = new WeakMap<MeshView, ReadonlyMap<string, number>>();
 
-/** Returns a SPIFFE ID. In doubt, as with a `gid` selector, it is that of all other processes. */
-export const likelyClient = (proxy: ProxyContext, view: MeshView, call: PendingConnect): string =>
+/** In doubt, as with a `gid` selector, it is the view of all other processes. */
+export const likelyClient = (
+  proxy: ProxyContext,
+  view: MeshView,
+  call: PendingConnect,
+): ClientView =>
   view.client(
     call.isLocal
       ? workloadOfProgram(proxy, view, call)
       : proxy.containers.workloadOf(view, call.from.address),
-  ).identity;
+  );
 
 function workloadOfProgram(
   { clientChanges: { rules }, deps }: ProxyContext,
