@@ -119,7 +119,8 @@ export class OsNetwork implements Network {
     );
     // The reserved address stands for all clients, so it carries no privilege of one.
     const keepsPrivilege = isPrivileged === true && seen.address === from;
-    return connectFrom(this.#loop, target, keepsPrivilege ? { ...seen, isPrivileged } : seen);
+    const to = { ...target, isLocal: true };
+    return connectFrom(this.#loop, to, keepsPrivilege ? { ...seen, isPrivileged } : seen);
   }
 }
 

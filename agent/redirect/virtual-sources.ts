@@ -9,7 +9,7 @@ import type { Runner } from "#agent/os/process/exec.ts";
 import { describeFailure } from "#agent/os/process/exec-error.ts";
 import { ROUTE_PROTOCOL } from "#agent/os/sys/marks.ts";
 import { FOREIGN_ADDRESS } from "#agent/os/tcp/transparent-dial.ts";
-import { FLAG, list } from "./backends/routes.ts";
+import { CONGESTION_CONTROL, FLAG, list } from "./backends/routes.ts";
 import type { Route } from "./plan/plan.ts";
 import { LOOPBACK } from "./plan/rules.ts";
 
@@ -97,6 +97,6 @@ async function listAddresses(runner: Runner) {
 /** Without a source, IPv6 selects one by itself (RFC 6724), and IPv4 would use the virtual IP. */
 function changeCommand({ family, to }: Route, chosen: string | undefined): string[] {
   const source = chosen ?? (family === "ip" ? LOOPBACK.ip : undefined);
-  const route = `local ${to} dev lo table local protocol ${ROUTE_PROTOCOL}`;
+  const route = `local ${to} dev lo table local protocol ${ROUTE_PROTOCOL} ${CONGESTION_CONTROL.join(" ")}`;
   return `ip ${FLAG[family]} route change ${route}${source ? ` src ${source}` : ""}`.split(" ");
 }

@@ -38,6 +38,7 @@ import {
   SOL_IPV6,
   SOL_SOCKET,
   SOL_TCP,
+  TCP_CONGESTION,
   TCP_KEEPCNT,
   TCP_KEEPIDLE,
   TCP_KEEPINTVL,
@@ -161,6 +162,21 @@ export function setProbes(loop: Loop, fd: number, own?: KeepaliveTimes): void {
   setOption(loop, fd, SOL_TCP, TCP_KEEPCNT, times.probes);
 }
 
+/** In bytes. With the kernel's overhead, a segment still counts as 8 KiB. */
+const LOCAL_MSS = 7_168;
+/** The bytes of "reno" as a little-endian integer. Every kernel has that algorithm. */
+const RENO = 0x6f6e_6572;
+
+/**
+ * For a socket whose peer is a local program. Linux sizes that program's send buffer by the segments,
+ * so loopback's 64 KiB would let each stalled transfer hold 4 MiB. BBR would pace the smaller segments
+ * with timers. The redirect's routes select Reno for the program's end.
+ */
+function tuneForLocalPeer(loop: Loop, fd: number): void {
+  setOption(loop, fd, SOL_TCP, TCP_MAXSEG, LOCAL_MSS);
+  setOption(loop, fd, SOL_TCP, TCP_CONGESTION, RENO);
+}
+
 /** Opens a listening TCP socket shared by all threads (SO_REUSEPORT). `::` also accepts IPv4. */
 export function listenTcp(loop: Loop, address: string, port: number): Result<number, string> {
   const length = writeSockaddr(loop.arena.bytes, SOCKADDR_AT, address, port);
@@ -171,6 +187,7 @@ export function listenTcp(loop: Loop, address: string, port: number): Result<num
   setOption(loop, fd, SOL_SOCKET, SO_REUSEPORT, 1);
   // Accepted sockets inherit this, so the defaults cost them no system call.
   setProbes(loop, fd, isLoopback(address) ? LOCAL_CLIENT_KEEPALIVE : KEEPALIVE_DEFAULTS);
+  if (isLoopback(address)) tuneForLocalPeer(loop, fd);
   if (length === 28) setOption(loop, fd, SOL_IPV6, IPV6_V6ONLY, address === "::" ? 0 : 1);
   const isUp =
     loop.libc.bind(fd, loop.at(SOCKADDR_AT), length) === 0 && loop.libc.listen(fd, BACKLOG) === 0;
@@ -202,6 +219,8 @@ export interface DialFrom {
 export interface DialOptions extends Pick<PlainTarget, "isProbe" | "keepalive"> {
   /** The maximum segment size in both directions, in bytes. */
   readonly mss?: number | undefined;
+  /** The server is a program of this host. */
+  readonly isLocal?: boolean;
 }
 
 const AF_UNIX = 1;
@@ -217,7 +236,7 @@ export function connectTcp(
   address: string,
   port: number,
   from: DialFrom | undefined,
-  { isProbe, keepalive, mss }: DialOptions = {},
+  { isProbe, keepalive, mss, isLocal }: DialOptions = {},
 ): Result<number, string> {
   const { libc } = loop;
   const family = address.includes(":") ? AF_INET6 : AF_INET;
@@ -226,6 +245,7 @@ export function connectTcp(
   setNoDelay(loop, fd);
   setUrgentInline(loop, fd);
   if (mss !== undefined) setOption(loop, fd, SOL_TCP, TCP_MAXSEG, mss);
+  if (isLocal) tuneForLocalPeer(loop, fd);
   if (keepalive !== undefined) setProbes(loop, fd, keepalive);
   if (from !== undefined) {
     bindLate(loop, fd, family === AF_INET6, from);

@@ -182,6 +182,8 @@ export async function reconcileRoutes(
 }
 
 const PROTOCOL = ["protocol", `${ROUTE_PROTOCOL}`];
+/** For programs' connections to the agent. See tuneForLocalPeer() in agent/os/loop/socket.ts. */
+export const CONGESTION_CONTROL = ["congctl", "reno"];
 
 function addition(line: string, priorities: KernelRoutes["priorities"]): string[] {
   const [name, kind, to = "", , table = ""] = line.split(" ");
@@ -207,6 +209,7 @@ function addition(line: string, priorities: KernelRoutes["priorities"]): string[
     table,
     ...PROTOCOL,
     ...source,
+    ...CONGESTION_CONTROL,
   ];
 }
 

@@ -218,6 +218,11 @@ def max_segment(port):
     return listener.accept()[0].getsockopt(IPPROTO_TCP, TCP_MAXSEG) <= 600
 
 
+def small_segments(port):
+    """Linux sizes the send buffer by the segments, and a stalled transfer fills it."""
+    return all(end.getsockopt(IPPROTO_TCP, TCP_MAXSEG) < 8000 for end in pair(port))
+
+
 def client_on_device(port):
     listener, client = listen(port), connect(port, (SOL_SOCKET, SO_BINDTODEVICE, b"eth0"))
     client.sendall(b"x")

@@ -22,6 +22,7 @@ const BARE = {
   dscp: "32",
   ttl: "255",
   max_segment: "True",
+  small_segments: "True",
   client_on_device: "x",
   listener_on_device: "x",
   urgent: "! abcd",
