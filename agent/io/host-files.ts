@@ -1,6 +1,9 @@
 // Reads small files of the kernel and the host. A missing or unreadable file gives undefined.
 import { readdirSync, readFileSync, readlinkSync } from "node:fs";
 
+/** Applied by systemd at boot, before the redirect. */
+export const SYSCTL_FILE = "/etc/sysctl.d/ironmesh-agent.conf";
+
 export function readText(path: string): string | undefined {
   try {
     return readFileSync(path, "utf8");

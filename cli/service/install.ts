@@ -4,6 +4,7 @@ import { existsSync, realpathSync, statSync } from "node:fs";
 import { basename } from "node:path";
 import { copyAtomicSync, createParent, writeAtomicSync } from "#agent/io/atomic-file.ts";
 import { installCommand } from "#agent/io/distribution.ts";
+import { SYSCTL_FILE } from "#agent/io/host-files.ts";
 import { OWN_FILE, programForm } from "#agent/io/own-command.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import { selinuxMode } from "#cli/host/selinux.ts";
@@ -22,7 +23,6 @@ import {
   JOIN_UNIT,
   REDIRECT_UNIT,
   RESOLVED_OPTIONS,
-  SYSCTLS,
   SYSUSERS,
   TMPFILES,
   type UnitFile,
@@ -89,7 +89,7 @@ export function installService(): void {
   if (isResolvedNew) restartResolved();
   runOrFail(AGAIN, "systemd-sysusers", basename(SYSUSERS));
   runOrFail(AGAIN, "systemd-tmpfiles", "--create", basename(TMPFILES));
-  runOrFail(AGAIN, "/lib/systemd/systemd-sysctl", SYSCTLS);
+  runOrFail(AGAIN, "/lib/systemd/systemd-sysctl", SYSCTL_FILE);
   runOrFail(AGAIN, "systemctl", "daemon-reload");
 }
 

@@ -3,6 +3,7 @@
 // same files. The bundler imports each file as text, which the type checker does not support; hence
 // the expected errors.
 
+import { SYSCTL_FILE } from "#agent/io/host-files.ts";
 // @ts-expect-error text, not module
 import agentUnit from "#systemd/ironmesh-agent.service" with { type: "text" };
 // @ts-expect-error text, not module
@@ -57,8 +58,6 @@ export const SERVER_SYSUSERS = "/etc/sysusers.d/ironmesh-server.conf";
 export const SERVER_TMPFILES = "/etc/tmpfiles.d/ironmesh-server.conf";
 export const AGENT_USER = "ironmesh";
 export const SYSUSERS = "/etc/sysusers.d/ironmesh-agent.conf";
-/** Applied by systemd at boot, before the redirect. */
-export const SYSCTLS = "/etc/sysctl.d/ironmesh-agent.conf";
 export const RESOLVED_OPTIONS = "/etc/systemd/resolved.conf.d/ironmesh.conf";
 export const TMPFILES = "/etc/tmpfiles.d/ironmesh-agent.conf";
 
@@ -87,7 +86,7 @@ export const AGENT_FILES: readonly UnitFile[] = [
   unitFile(UNDO_UNITS[0], undoPath),
   unitFile(UNDO_UNITS[1], undoUnit),
   { path: SYSUSERS, source: "ironmesh-agent.sysusers.conf", text: agentSysusers },
-  { path: SYSCTLS, source: "ironmesh-agent.sysctl.conf", text: agentSysctl },
+  { path: SYSCTL_FILE, source: "ironmesh-agent.sysctl.conf", text: agentSysctl },
   { path: TMPFILES, source: "ironmesh-agent.tmpfiles.conf", text: agentTmpfiles },
   { path: RESOLVED_OPTIONS, source: "ironmesh-resolved.conf", text: resolvedOptions },
 ];
@@ -135,7 +134,7 @@ const withDomain = (text: string): string =>
  * `join`.
  */
 export const PACKAGED_FILES: readonly UnitFile[] = [...AGENT_FILES, ...SERVER_FILES]
-  .filter(({ path }) => path !== SYSCTLS && path !== RESOLVED_OPTIONS)
+  .filter(({ path }) => path !== SYSCTL_FILE && path !== RESOLVED_OPTIONS)
   .map((file) => ({
     ...file,
     path: packagedPath(file.path),

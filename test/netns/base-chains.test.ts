@@ -16,8 +16,8 @@ import {
 } from "./support/redirect-plan.ts";
 
 const CASES = [
-  [BACKENDS[0], { output: 10, postrouting: 1, prerouting: 3, input: 2, forward: 2 }],
-  [BACKENDS[2], { output: 11, postrouting: 1, prerouting: 4, input: 2, forward: 2 }],
+  [BACKENDS[0], { output: 10, postrouting: 1, prerouting: 3, input: 3, forward: 2 }],
+  [BACKENDS[2], { output: 11, postrouting: 1, prerouting: 4, input: 3, forward: 2 }],
 ] as const;
 
 describe.skipIf(!canRun("base chains")).each(CASES.map((one) => [one[0].name, ...one] as const))(
@@ -95,8 +95,8 @@ const everyFeature = (workloads: number): Partial<RedirectInput> => ({
 });
 
 describe.skipIf(!canRun("base chains")).each([
-  [BACKENDS[0].name, BACKENDS[0], { chains: 32, rules: 91 }],
-  [BACKENDS[2].name, BACKENDS[2], { chains: 34, rules: 88 }],
+  [BACKENDS[0].name, BACKENDS[0], { chains: 34, rules: 93 }],
+  [BACKENDS[2].name, BACKENDS[2], { chains: 36, rules: 90 }],
 ])("undeclared traffic with every feature and %s", (_, backend: Backend, limits) => {
   let lab: Lab;
   const run = async (script: string): Promise<string> => {

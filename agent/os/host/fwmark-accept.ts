@@ -1,6 +1,6 @@
 // Enables the sysctls that let apps see their clients' addresses. The kernel must give an app's
 // replies the fwmark of the request, or they would leave the host.
-import { readText } from "#agent/io/host-files.ts";
+import { readText, SYSCTL_FILE } from "#agent/io/host-files.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 
 export const CALLER_SYSCTLS = [
@@ -31,7 +31,16 @@ export async function enableSourcePreservation(runner: Runner): Promise<string |
   const off = CALLER_SYSCTLS.filter((one) => stdout.includes(pathOf(one)));
   return off.length === 0
     ? undefined
-    : `apps see 240.240.255.254 instead of their callers' addresses: set ${off.join(", ")} to 1 (sysctl -w, and a file in /etc/sysctl.d)`;
+    : `apps see 240.240.255.254 instead of their callers' addresses: set ${off.join(", ")} to 1 (sysctl -w, and in ${SYSCTL_FILE})`;
+}
+
+/** Prints `FILE:LINE` for each setting. See sysctl.d(5). */
+const FIND = `grep -sE '^[^#;]*fwmark_(accept|reflect)[[:space:]]*=[[:space:]]*1' /etc/sysctl.conf /etc/sysctl.d/*.conf /run/sysctl.d/*.conf /usr/local/lib/sysctl.d/*.conf /usr/lib/sysctl.d/*.conf`;
+
+/** True if a file other than ours turns one of them on, so the host relies on inherited marks. */
+export async function isSetByOperator(runner: Runner): Promise<boolean> {
+  const { stdout } = await runner.run(["sh", "-c", FIND]);
+  return stdout.split("\n").some((line) => line !== "" && !line.startsWith(`${SYSCTL_FILE}:`));
 }
 
 const EARLY_DEMUX = "net.ipv4.tcp_early_demux";

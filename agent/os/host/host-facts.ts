@@ -80,3 +80,7 @@ export function gidOf(group: string): number | undefined {
   const gid = Number(line?.split(":")[2] ?? Number.NaN);
   return Number.isInteger(gid) ? gid : undefined;
 }
+
+/** False for a kernel without CONFIG_XFRM, which rejects nft's `meta ipsec`. */
+export const hasIpsec = (): boolean =>
+  readText("/proc/sys/net/core/xfrm_acq_expires") !== undefined;

@@ -9,7 +9,7 @@ export type Family = "ip" | "ip6";
  *   0xff0000 Tailscale, Weave and Calico
  * Each of ours has the bits of MESH_MARK, which set it apart from the numbers that operators choose.
  */
-const MESH_MARK = 0x4000_1000;
+export const MESH_MARK = 0x4000_1000;
 
 /** Set only on DNS packets of users other than the agent. */
 export const DNS_MARK = MESH_MARK | 0x04;

@@ -25,6 +25,8 @@ const plan = {
     dnsPort: 15_053,
     broadcastPorts: [],
     strictUdpPorts: [],
+    unpublishedUdpPorts: [],
+    keepsForeignMarks: false,
     tproxyPorts: [],
     containerBridges: [],
     hasBridges: false,

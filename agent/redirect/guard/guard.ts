@@ -2,6 +2,8 @@
 
 import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { isSetByOperator } from "#agent/os/host/fwmark-accept.ts";
+import { hasIpsec } from "#agent/os/host/host-facts.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { describeFailure, describeKill } from "#agent/os/process/exec-error.ts";
 import { failIfKilled } from "#agent/redirect/backends/killed-programs.ts";
@@ -220,10 +222,12 @@ export function restrictToSupported(
 async function withLoadableGuard(input: RedirectInput, runner: Runner): Promise<SupportedInput> {
   const { code } = await probeOwners(runner);
   const consultsFirewall = code !== 127 && (await hasFirewalld(runner));
-  if (code === 0) return { input: { ...input, consultsFirewall } };
+  const keepsForeignMarks = !hasIpsec() || (await isSetByOperator(runner));
+  const probed = { ...input, consultsFirewall, keepsForeignMarks };
+  if (code === 0) return { input: probed };
   const openPorts = input.workloads.flatMap((workload) => workload.openPorts ?? []);
   const workloads = input.workloads.map((workload) => ({ ...workload, openPorts: [] }));
-  const plain = { ...input, workloads, consultsFirewall };
+  const plain = { ...probed, workloads };
   const plan = planRedirect(plain);
   const guardsByIptables = code === 127 || (plan.ok && (await rejectsGuard(plan.value, runner)));
   const able = {

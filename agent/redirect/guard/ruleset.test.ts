@@ -31,6 +31,8 @@ const planOf = (endpoints: readonly AddressPort[], tcpPorts: readonly number[]):
     dnsPort: 15_053,
     broadcastPorts: [],
     strictUdpPorts: [],
+    unpublishedUdpPorts: [],
+    keepsForeignMarks: false,
     tproxyPorts: [],
     containerBridges: [],
     hasBridges: true,

@@ -47,6 +47,7 @@ import {
   passOlder,
   passUndeclared,
 } from "./egress.ts";
+import { foreignMarkChains } from "./foreign-marks.ts";
 import { GUARD_PRIORITY, origDstChains, TO_ORIG_DST, TO_REDIRECTED_DST } from "./host-firewall.ts";
 import { NOTIFY_QUOTA, rejectChain } from "./reject.ts";
 import {
@@ -59,6 +60,7 @@ import {
   tproxyClientSets,
 } from "./tproxy.ts";
 import { discardChains } from "./udp-discard.ts";
+import { MASQUERADED_SET, masqueradeChains } from "./udp-masquerade.ts";
 import {
   CHECK_OTHER_PORTS,
   CHECK_PUBLISHED,
@@ -98,6 +100,7 @@ export const GUARD_SETS = {
   udp_ports: "type inet_service;",
   strict_udp_ports: "type inet_service;",
   broadcast_ports: "type inet_service;",
+  unpublished_udp_ports: "type inet_service;",
   endpoints_ip: "type ipv4_addr . inet_proto . inet_service; size 65536;",
   endpoints_ip6: "type ipv6_addr . inet_proto . inet_service; size 65536;",
   conflicts_ip: "type ipv4_addr . inet_proto . inet_service;",
@@ -188,6 +191,8 @@ export function guardChains(plan: RedirectPlan, form: GuardForm): GuardChain[] {
           ...containerChains(plan, rule),
           ...tproxyChains(plan, rule, conflictRules(plan, rule, "return")),
           ...earlyDemuxChains(plan, rule),
+          ...masqueradeChains(plan, rule),
+          ...foreignMarkChains(plan, rule),
         ]),
     ...(form === "copy" ? [] : bridgedChains(plan)),
     ...(form === "owned" ? sessionChains(plan, rule, conflictRules(plan, rule, "return")) : []),
@@ -745,7 +750,7 @@ function skeleton(plan: RedirectPlan, form: GuardForm, exists: boolean): string[
         `set ${name} { ${type} size ${CALLERS_MAX}; flags dynamic,timeout; timeout ${CALLERS_SECONDS}s; }`,
     ),
     ...tproxyClientSets(),
-    ...(form === "copy" ? [] : antiSpoofingSets()),
+    ...(form === "copy" ? [] : [...antiSpoofingSets(), MASQUERADED_SET]),
     ...memberHostSets(),
     ...publishedSets(),
     ...connectionSets(),
@@ -780,6 +785,7 @@ function plannedElements(plan: RedirectPlan): Record<GuardSet, readonly string[]
     udp_ports: plan.guard.udpPorts.map((port) => `${port}`),
     strict_udp_ports: plan.guard.strictUdpPorts.map((port) => `${port}`),
     broadcast_ports: plan.guard.broadcastPorts.map((port) => `${port}`),
+    unpublished_udp_ports: plan.guard.unpublishedUdpPorts.map((port) => `${port}`),
     endpoints_ip: nftElements(plan.endpoints, false),
     endpoints_ip6: nftElements(plan.endpoints, true),
     conflicts_ip: nftElements(plan.guard.portConflicts, false),

@@ -34,7 +34,7 @@ export interface RedirectWorkload {
   /** The subset of `udpPorts` whose app listens on loopback only. */
   readonly loopbackUdpPorts?: readonly number[] | undefined;
   /**
-   * The subset of `appPorts` that may be forwarded to a container, bypassing the firewall's input
+   * The subset of both kinds of ports that may be forwarded to a container, bypassing the firewall's input
    * rules.
    */
   readonly publishedPorts?: readonly number[] | undefined;
@@ -65,6 +65,8 @@ export interface RedirectInput {
    * redirect. See agent/redirect/guard/tproxy.ts.
    */
   readonly consultsFirewall?: boolean | undefined;
+  /** Replies may inherit other programs' marks. See agent/redirect/guard/foreign-marks.ts. */
+  readonly keepsForeignMarks?: boolean | undefined;
   /** This host has no usable nft, so the guard consists of iptables rules. */
   readonly guardsByIptables?: boolean | undefined;
   readonly backend: "iptables" | "nft";

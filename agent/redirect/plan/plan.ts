@@ -69,7 +69,7 @@ import {
 import { planPublished } from "./published-ports.ts";
 import type { Chain, Match, PortRange, Rule, Verdict } from "./rules.ts";
 import { withSelectors } from "./selectors.ts";
-import { broadcastPortsOf, planUdp, udpPorts } from "./udp.ts";
+import { broadcastPortsOf, planUdp, udpPorts, unpublishedPortsOf } from "./udp.ts";
 
 export interface Route {
   readonly family: Family;
@@ -92,6 +92,8 @@ export interface GuardPlan {
   readonly broadcastPorts: readonly number[];
   /** The subset of `udpPorts` that accept only mTLS. */
   readonly strictUdpPorts: readonly number[];
+  /** The subset of `udpPorts` whose app cannot be a container. */
+  readonly unpublishedUdpPorts: readonly number[];
   readonly hasUdp: boolean;
   readonly defaultDeny: DefaultDeny;
   /** Absent: the mesh has no dynamic ports. Empty: only other hosts have some. */
@@ -109,6 +111,7 @@ export interface GuardPlan {
   readonly vip6: string;
   /** See RedirectInput. */
   readonly portConflicts: readonly AddressPort[];
+  readonly keepsForeignMarks: boolean;
 }
 
 export interface RedirectPlan {
@@ -196,6 +199,7 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       strictUdpPorts: [
         ...new Set(input.workloads.flatMap(({ strictUdpPorts = [] }) => strictUdpPorts)),
       ],
+      unpublishedUdpPorts: unpublishedPortsOf(input),
       hasUdp: withUdp,
       defaultDeny: defaultDenyOf(input),
       ...(hasDynamicPorts(input) && { dynamicListeners: dynamicListenersOf(input) }),
@@ -208,6 +212,7 @@ export function planRedirect(input: RedirectInput): Result<RedirectPlan, readonl
       vip4: input.vip4,
       vip6: input.vip6,
       portConflicts: input.portConflicts ?? [],
+      keepsForeignMarks: input.keepsForeignMarks === true,
     },
     open: planOpen(input),
   });

@@ -36,6 +36,12 @@ export function broadcastPortsOf({ workloads }: RedirectInput): number[] {
   return [...allowed];
 }
 
+export function unpublishedPortsOf({ workloads }: RedirectInput): number[] {
+  const published = new Set(workloads.flatMap(({ publishedPorts = [] }) => publishedPorts));
+  const declared = new Set(workloads.flatMap(({ udpPorts: ports = [] }) => ports));
+  return [...declared].filter((port) => !published.has(port));
+}
+
 /**
  * Uses a mark and TPROXY rather than REDIRECT, so that no conntrack translation outlives the agent,
  * and the socket learns each datagram's original destination. The owner is known only on output,

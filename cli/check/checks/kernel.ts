@@ -1,5 +1,6 @@
 // Checks the kernel's version, features and sysctls.
 
+import { SYSCTL_FILE } from "#agent/io/host-files.ts";
 import type { Facts } from "#cli/check/facts.ts";
 import { agentOf, hasJoined } from "#cli/check/facts.ts";
 import { LABELED_PATHS } from "#cli/check/reading/selinux.ts";
@@ -186,7 +187,7 @@ function callers(facts: Facts): readonly Finding[] {
     warning(
       "callers",
       `apps see 240.240.255.254 instead of their callers' addresses: ${off.join(", ")} is off`,
-      `sysctl -w ${off.map((name) => `${name}=1`).join(" ")} # and in /etc/sysctl.d`,
+      `sysctl -w ${off.map((name) => `${name}=1`).join(" ")} # and in ${SYSCTL_FILE}`,
     ),
   ];
 }

@@ -257,15 +257,15 @@ const awaitingReply = new Set<UdpSocket>();
 
 /**
  * An ordinary UDP server that counts and echoes datagrams. It replies to "who" with the sender's
- * address.
+ * address, and to "port" with its port.
  */
 function echoDatagrams({ port, address = "::" }: Command): Promise<unknown> {
   const socket = createSocket((address as string).includes(":") ? "udp6" : "udp4");
   socket.on("message", (bytes, from) => {
     if (awaitingReply.has(socket)) return;
     note(`udp ${port}`);
-    const wantsAddress = bytes.toString() === "who";
-    socket.send(wantsAddress ? from.address : bytes, from.port, from.address);
+    const facts: Record<string, string> = { who: from.address, port: `${from.port}` };
+    socket.send(facts[bytes.toString()] ?? bytes, from.port, from.address);
   });
   sockets.set(`udp ${port}`, socket);
   return new Promise((resolve) => {
