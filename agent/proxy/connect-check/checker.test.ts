@@ -411,3 +411,17 @@ test("a reset in the client's session does not let a connect pass unchecked", ()
   mesh.server.network.unlisten(8080);
   expect(call(1_000)).toEqual(["refused"]);
 });
+
+test("the verdicts of many connects leave time for other work", () => {
+  const mesh = meshOf();
+  const checker = new ConnectChecker(mesh.client.plane);
+  const timesMs: number[] = [];
+  mesh.client.cpuMs = () => timesMs.length; // each verdict takes 1 ms
+  for (let count = 0; count < 100; count++)
+    checker.check({ from: FROM, to: TO, isLocal: true }, () =>
+      timesMs.push(mesh.client.plane.context.nowMs()),
+    );
+  mesh.clock.pass(500);
+  expect([timesMs.length, mesh.bugs]).toEqual([100, []]);
+  expect(new Set(timesMs).size).toBeGreaterThanOrEqual(50);
+});

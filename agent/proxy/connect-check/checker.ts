@@ -122,8 +122,19 @@ export class ConnectChecker {
       queue.first = upTo;
       if (queue.waiting.length === 0) this.#queues.delete(key);
       else if (queue.checkedUpTo === upTo) this.#serveSoon(key, queue, call);
-      for (const report of reports) report(result);
+      this.#reportInSlices(reports, result, call);
     });
+  }
+
+  /** The kernel continues each handshake within its verdict, so many verdicts are long work. */
+  #reportInSlices(reports: OnConnectResult[], result: ConnectResult, call: Call): void {
+    const { scheduler } = this.#proxy.deps;
+    do reports.shift()?.(result);
+    while (reports.length > 0 && !scheduler.isSliceUsed);
+    if (reports.length > 0)
+      scheduler.enqueue(call.group ?? scheduler.root, () =>
+        this.#reportInSlices(reports, result, call),
+      );
   }
 
   /** May report twice. The first result counts. */

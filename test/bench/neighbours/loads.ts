@@ -12,8 +12,8 @@ export interface Load {
   command(routes: Routes, seconds: number): readonly string[];
   /** Reads the command's output. Returns the completed requests a second. */
   rate(output: string, seconds: number): number;
-  /** What bank calls meanwhile. Default: its app. */
-  readonly bankCalls?: "resolver" | "gateway";
+  /** What bank calls meanwhile. Default: its app, on one connection. */
+  readonly bankCalls?: "resolver" | "gateway" | "new connections";
   /** Policies of shop's app, which stay for the later loads. */
   resources?(): readonly object[];
 }
@@ -113,6 +113,12 @@ export const FURTHER_LOADS: readonly Load[] = [
     "connection: close",
     ...page(routes),
   ]),
+  {
+    title: "Refused connects, 256 at once",
+    command: ({ closed }, seconds) => program("refused", ...closed, "256", `${seconds}`),
+    rate: (output, seconds) => Number(output) / seconds,
+    bankCalls: "new connections",
+  },
   h2Load("800 HTTP/2 streams", (routes) => [
     ...withoutH2c(routes),
     ...["-c4", "-m200", ...page(routes)],

@@ -35,6 +35,14 @@ function callAsBank(routes: Routes, { bankCalls }: Load, seconds: number): numbe
       .map(Number)
       .sort((a, b) => a - b);
   }
+  if (bankCalls === "new connections") {
+    const urls = `${routes.apps.bank}/?[1-${Math.ceil(CALLS_PER_SECOND * seconds)}]`;
+    const options = ["--rate", `${CALLS_PER_SECOND}/s`, "-H", "connection: close"];
+    const output = run(["curl", "-s", ...options, "-w", " %{http_code} %{time_total}\\n", urls]);
+    return [...output.matchAll(/ (\d+) (\S+)$/gm)]
+      .map(([, status, time]) => (status === "200" ? Number(time) * 1_000 : Infinity))
+      .sort((a, b) => a - b);
+  }
   const log = `${DIRECTORY}/bank.tsv`;
   writeFileSync(log, "");
   chmodSync(log, 0o666);

@@ -22,6 +22,8 @@ export type Tenant = keyof typeof TENANTS;
 /** Of shop's app. The next port of each is undeclared. */
 const SHOP_UDP_PORT = 9_104;
 const SHOP_IPERF_PORT = 9_106;
+/** Nothing listens on it, or on the next one. */
+const SHOP_CLOSED_PORT = 9_108;
 const GATEWAY_PORT = 8_080;
 /** The agents capture only port 53. */
 const UNCAPTURED_DNS_PORT = 5_353;
@@ -34,6 +36,7 @@ export interface Routes {
   readonly resolver: readonly [address: string, port: string];
   readonly udp: readonly [address: string, port: string];
   readonly iperf: readonly [address: string, port: string];
+  readonly closed: readonly [address: string, port: string];
   /** Undefined without a mesh. */
   readonly gateway: string | undefined;
 }
@@ -93,6 +96,7 @@ spec:
         - { name: http, port: ${TENANTS[tenant].port}, protocol: HTTP }
         ${tenant === "shop" ? `- { name: udp, port: ${SHOP_UDP_PORT}, protocol: UDP }` : ""}
         ${tenant === "shop" ? `- { name: iperf, port: ${SHOP_IPERF_PORT}, protocol: TCP }` : ""}
+        ${tenant === "shop" ? `- { name: closed, port: ${SHOP_CLOSED_PORT}, protocol: TCP }` : ""}
 ---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
@@ -162,6 +166,7 @@ export async function startTenants(mesh: Mesh): Promise<readonly [Routes, Routes
       resolver: [resolver, "53"],
       udp: [shop, `${SHOP_UDP_PORT}`],
       iperf: [shop, `${SHOP_IPERF_PORT}`],
+      closed: [shop, `${SHOP_CLOSED_PORT}`],
       gateway: `http://${addressOf(site.a)}:${GATEWAY_PORT}`,
     },
     {
@@ -174,6 +179,7 @@ export async function startTenants(mesh: Mesh): Promise<readonly [Routes, Routes
       resolver: [resolver, `${UNCAPTURED_DNS_PORT}`],
       udp: [b, `${SHOP_UDP_PORT + 1}`],
       iperf: [b, `${SHOP_IPERF_PORT + 1}`],
+      closed: [b, `${SHOP_CLOSED_PORT + 1}`],
       gateway: undefined,
     },
   ];
