@@ -325,6 +325,15 @@ export class Loop implements Clock {
     this.#again.push(watcher);
     this.#againGroups.push(group);
   }
+  /** Like again(), but always through the scheduler's queue. See Scheduler.enqueue(). */
+  enqueue(watcher: Watcher, group: SchedulingGroup, isUrgent = false): void {
+    const waiting = this.#waiting.add(group);
+    const task = (): void => {
+      this.#waiting.delete(waiting);
+      this.#wake(watcher, 0);
+    };
+    this.scheduler.enqueue(group, task, isUrgent);
+  }
   /** Repeats a read event in the descriptor's next slice. Unlike again(), it merges with new events. */
   readAgain(fd: number): void {
     if (this.watches(fd)) this.groups.defer(fd, EPOLLIN);
@@ -579,20 +588,12 @@ export class Loop implements Clock {
       if (areFew && scheduler.mayRun) {
         scheduler.enter(group);
         this.#wake(watchers[i], 0);
-      } else this.#enqueue(group, watchers[i]);
+      } else this.enqueue(watchers[i] as Watcher, group);
     }
     clearArray(watchers);
     clearArray(groups);
     this.#spare = watchers;
     this.#spareGroups = groups;
-  }
-
-  #enqueue(group: SchedulingGroup, watcher: Watcher | undefined): void {
-    const waiting = this.#waiting.add(group);
-    this.scheduler.enqueue(group, () => {
-      this.#waiting.delete(waiting);
-      this.#wake(watcher, 0);
-    });
   }
 
   #noteQuiet(hadEvents: boolean): void {

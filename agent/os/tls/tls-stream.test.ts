@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { type CloseReason, IGNORE } from "#agent/base/net/net.ts";
 import { Loop, RECEIVE_BYTES } from "#agent/os/loop/loop.ts";
 import { TestWindowBudget } from "#test/support/base/window-budget.ts";
-import { TlsStream } from "./tls-stream.ts";
+import { type RawSocket, TlsStream } from "./tls-stream.ts";
 
 const loop = new Loop();
 beforeAll(() => loop.start());
@@ -99,4 +99,34 @@ test("a revoked peer's data that waits for a slice is not delivered", async () =
   waitingStream(events).fail("EKEYREVOKED");
   await new Promise<void>((resolve) => loop.again({ onReady: () => resolve() }));
   expect(events).toEqual(["failed"]);
+});
+
+test("bulk transfers take turns, and wait in the kernel instead of holding a chunk each", async () => {
+  const transfers = Array.from({ length: 8 }, () => {
+    const stream = new TlsStream(loop, Buffer.from(loop.arena.buffer), IGNORE, "external");
+    const transfer = { stream, isPaused: false, reads: 0 };
+    stream.opened({
+      remoteAddress: "10.0.0.1",
+      setNoDelay() {},
+      terminate() {},
+      pause: () => Object.assign(transfer, { isPaused: true }),
+      resume: () => Object.assign(transfer, { isPaused: false }),
+    } as unknown as RawSocket);
+    stream.setOpen();
+    return transfer;
+  });
+  const holding: number[] = [];
+  while (transfers.some(({ reads }) => reads < 10)) {
+    for (const transfer of transfers.filter(({ isPaused }) => !isPaused)) {
+      transfer.reads++;
+      loop.scheduler.endSlice();
+      transfer.stream.received(new Uint8Array(100_000));
+    }
+    if (transfers.every(({ reads }) => reads > 1))
+      holding.push(transfers.filter(({ stream }) => stream.hasUnread).length);
+    await new Promise((resolve) => setImmediate(resolve));
+  }
+  for (const { stream } of transfers) stream.reset();
+  expect(Math.max(...holding)).toBeLessThanOrEqual(2);
+  expect(transfers.map(({ reads }) => reads)).toEqual(Array(8).fill(10));
 });

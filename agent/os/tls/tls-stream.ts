@@ -374,12 +374,19 @@ export class TlsStream implements Stream, TlsControl {
     this.#loop.budget.addBacklog(-chunk.length);
     return chunk;
   }
+  /**
+   * A bulk transfer waits before its next read, and not after it. Otherwise each one would hold a
+   * large chunk, and chunks that survive a minor garbage collection soon cause a full one.
+   */
   #awaitSlice(): void {
     if (this.#isPaused || this.#isClosed) return;
-    if (this.#bufferedBytes > WAITING_BYTES_MAX) this.#pauseSocket();
+    const isBulk = this.#bufferedBytes > WAITING_BYTES_MAX;
+    if (isBulk) this.#pauseSocket();
     if (this.#isCatchUpDue) return;
     this.#isCatchUpDue = true;
-    this.#loop.again({ onReady: () => this.#catchUp() }, this.#group);
+    const watcher = { onReady: () => this.#catchUp() };
+    if (isBulk) this.#loop.enqueue(watcher, this.#group, true);
+    else this.#loop.again(watcher, this.#group);
   }
   /**
    * Delivers a chunk from the runtime and then releases it, so there must be no other reference to
@@ -538,17 +545,21 @@ export class TlsStream implements Stream, TlsControl {
     this.#awaitSlice();
   }
   #catchUp(): void {
+    const { scheduler } = this.#loop;
+    const hadChunks = this.#buffered.length > 0;
     this.#isCatchUpDue = false;
     while (this.#mayDeliver) {
       this.#deliver(this.#takeBuffered(), true);
-      if (this.#loop.scheduler.isSliceUsed) break;
+      if (scheduler.isSliceUsed) break;
     }
-    if (this.#buffered.length > 0) this.#awaitSlice();
-    if (this.#buffered.length > 0 || this.#isPaused || this.#isClosed) return;
+    const defersRead = hadChunks && this.#isSocketPaused && scheduler.waiting > 0;
+    if (this.#buffered.length > 0 || defersRead) this.#awaitSlice();
+    if (this.#isCatchUpDue || this.#isPaused || this.#isClosed) return;
     if (this.#isSocketPaused) {
       this.#isSocketPaused = false;
       this.#socket?.resume();
       this.#loop.yieldSoon();
+      scheduler.endSlice(); // the runtime reads this socket before another one resumes
     }
     this.#deliverEnd();
     if (this.#hasDeliveredEnd && this.#socket === undefined) this.closed(undefined);
