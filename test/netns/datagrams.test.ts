@@ -3,6 +3,7 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { hostRunner } from "#agent/os/process/exec.ts";
 import { DNS_MARK, RESERVED_CALLER, udpMark } from "#agent/os/sys/marks.ts";
+import { FLOW_PORTS } from "#agent/os/udp/flow-ports.ts";
 import { applyRedirect, redirectStatus, updateEndpoints } from "#agent/redirect/backends/apply.ts";
 import { removeGuarded } from "#agent/redirect/guard/apply.ts";
 import { applyGuard } from "#agent/redirect/guard/guard.ts";
@@ -288,7 +289,14 @@ function suite(backend: Backend): void {
   };
 
   test("an app's reply from another port does not leave the host", () =>
-    expectOtherPortsDiscarded(61_001));
+    expectOtherPortsDiscarded(60_001));
+
+  test("an app sees another host's flows above the ports that its programs get", async () => {
+    const call = { act: "callApp", address: HOST.ip, port: APP, from: PEER.ip, text: "port" };
+    const ports = [Number(await agent.send(call)), Number(await agent.send(call))];
+    expect(Math.min(...ports)).toBeGreaterThanOrEqual(FLOW_PORTS.first);
+    expect(ports[0]).not.toBe(ports[1]);
+  });
 
   test("a client whose port is in use on this host reaches the app, as in NTP and SIP", async () => {
     for (const family of ["ip", "ip6"] as const) {
@@ -344,6 +352,16 @@ function suite(backend: Backend): void {
       expect(await send(peer, address, UNDECLARED)).toBe(`to ${address} ${UNDECLARED}`);
     expect(await send(unmanaged, VIP4, 515)).toBe("ECONNREFUSED");
     expect(await seen(agent)).toEqual(was);
+  });
+
+  test("a local datagram that NAT sends to another host may have a declared port's number", async () => {
+    const rule = `udp dport ${UNDECLARED + 3} dnat ip to ${PEER.ip}:${HIDDEN}`;
+    const table = `table ip other { chain out { type nat hook output priority -100; ${rule}; }; }`;
+    await peer.send({ act: "echoDatagrams", port: HIDDEN });
+    expect((await lab.runner.run(["nft", table])).stderr).toBe("");
+    const reply = await send(unmanaged, HOST.ip, UNDECLARED + 3);
+    await lab.runner.run(["nft", "delete table ip other"]);
+    expect(reply).toBe(`to ${HOST.ip} ${UNDECLARED + 3}`);
   });
 
   test("an endpoint is added and removed as one set element, without changing a rule", async () => {
@@ -435,7 +453,7 @@ function suite(backend: Backend): void {
       "packets 0 ",
     );
     await ofPeer.run(["nft", "delete", "table", "inet", "probe"]);
-    await expectOtherPortsDiscarded(61_002);
+    await expectOtherPortsDiscarded(60_002);
     expect((await applyRedirect(plan, lab.runner)).ok).toBe(true);
     expect((await applyGuard(plan, NO_OLDER, lab.guard, lab.runner)).ok).toBe(true);
   });

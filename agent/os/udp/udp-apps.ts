@@ -2,7 +2,7 @@
 // (agent/os/tcp/transparent-dial.ts). The app replies to the client's address. Where the agent must
 // see those replies, the redirect routes them back to this host (`clients` in
 // agent/redirect/plan/udp.ts).
-import type { AppCall, AppSocket, DatagramEvents } from "#agent/base/net/datagrams.ts";
+import type { AppCall, AppSocket, DatagramEvents, FormerPort } from "#agent/base/net/datagrams.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
@@ -11,6 +11,7 @@ import { listensEverywhere } from "#agent/os/netlink/socket-owner.ts";
 import { APP_MARK, NEIGHBOUR_MARK, PUBLISHED_MARK } from "#agent/os/sys/marks.ts";
 import type { AppDials } from "#agent/os/tcp/transparent-dial.ts";
 import type { DatagramBatch } from "./datagram-batch.ts";
+import { withFlowPort } from "./flow-ports.ts";
 import { type UdpPath, UdpSocket } from "./udp-socket.ts";
 import { openUnconnected } from "./unconnected-socket.ts";
 
@@ -60,11 +61,12 @@ function openFlow(
   const replySource = repliesDirectly || isPublished ? to : replySourceOf(loop, seen.address, to);
   // An app could not reply to another host from a loopback address.
   const isOneSocket = replySource === to || isLoopback(address);
-  const sender = open({
-    to: isOneSocket ? replySource : to,
-    isExclusive: formerPort !== undefined,
-    takesOver: formerPort?.isShared,
-  });
+  const sender = openSender(
+    loop,
+    { ...path, to: isOneSocket ? replySource : to },
+    formerPort,
+    open,
+  );
   if (typeof sender === "string") return sender;
   const { localPort } = sender;
   const sharedEnd = (): OriginalDestination => {
@@ -88,6 +90,20 @@ function openFlow(
       receiver?.close();
     },
   };
+}
+
+function openSender(
+  loop: Loop,
+  path: UdpPath & { readonly from: OriginalDestination },
+  former: FormerPort | undefined,
+  open: (path: UdpPath) => UdpSocket | string,
+): UdpSocket | string {
+  const { address, port } = path.from;
+  if (port !== 0 || path.isForeign !== true)
+    return open({ ...path, isExclusive: former !== undefined, takesOver: former?.isShared });
+  return withFlowPort(loop, address, (chosen) =>
+    open({ ...path, from: { address, port: chosen }, isExclusive: true }),
+  );
 }
 
 /**

@@ -175,6 +175,8 @@ function matchText(match: Match, family: Family): string {
       return `-d ${match.cidr}`;
     case "confirmed":
       return "-m conntrack --ctstatus CONFIRMED";
+    case "dnat_to_unicast":
+      return "-m conntrack --ctstate DNAT -m addrtype --dst-type UNICAST";
     case "originally_to":
       return `-m conntrack --ctorigdst ${match.cidr}`;
     case "to_local":

@@ -160,6 +160,8 @@ function matchText(match: Match, family: Family): string {
       return `${match.cidr.includes(":") ? "ip6" : "ip"} daddr ${match.cidr}`;
     case "confirmed":
       return "ct status confirmed";
+    case "dnat_to_unicast":
+      return "ct status dnat fib daddr type unicast";
     case "originally_to":
       return `ct original ${match.cidr.includes(":") ? "ip6" : "ip"} daddr ${match.cidr}`;
     case "to_local":

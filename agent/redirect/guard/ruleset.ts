@@ -9,6 +9,7 @@ import {
   DNS_MARK,
   PUBLISHED_MARK,
   PUBLISHED_MASK,
+  REFUSED_MARK,
   REPLY_MARK,
   REPLY_PRIORITY,
   RESERVED_CALLER,
@@ -539,6 +540,8 @@ function localChains(
       `meta mark ${hex(UNREACHABLE_MARK)} ${OPENS} reject with icmpx type host-unreachable`,
       "destination host is unreachable",
     ),
+    // If the host's own rules rejected this SYN, the kernel would send no ICMP error for it.
+    rule(`meta mark ${hex(REFUSED_MARK)} ${OPENS} reject with tcp reset`, "no listener"),
     // An app's socket for a connection from the agent inherits the agent's mark. Once disconnected
     // (connect(2), AF_UNSPEC), it could reach any port of this host through a non-local address.
     rule(`meta mark ${hex(APP_MARK)} ${OPENS} goto refuse`, "reused app socket"),
@@ -593,13 +596,9 @@ function replyRules(plan: RedirectPlan, rule: MakeRule): string[] {
 }
 
 /** Matches datagrams to workloads of this host, and to mesh endpoints. */
-const DECLARED_DATAGRAMS = [
-  "udp dport @udp_ports fib daddr type local",
-  // Broadcast, multicast and anycast addresses are not of type local, but loopback delivers them
-  // too.
-  'udp dport @udp_ports oif "lo"',
-  ...TO_ENDPOINTS,
-];
+const DECLARED_DATAGRAMS = ["udp dport @udp_ports fib daddr type local", ...TO_ENDPOINTS];
+/** Broadcast, multicast and anycast addresses are not of type local, but loopback delivers them too. */
+const OVER_LOOPBACK = 'udp dport @udp_ports oif "lo"';
 
 /**
  * Filter chains are needed, because only first packets pass a NAT chain. `egress_out` runs after
@@ -668,9 +667,13 @@ function udpRules(
     ...allowed,
     ...(form === "copy" ? [] : [rule(LABELLED_DATAGRAM, "containers")]),
     ...DECLARED_DATAGRAMS.map((match) => rule(`${match} goto refuse`, "not redirected")),
+    // `oif` is still the device of the address before NAT.
+    rule("ct status dnat fib daddr type unicast return", "translated to another host"),
+    rule(`${OVER_LOOPBACK} goto refuse`, "not redirected"),
   ];
   // The copy does not see loopback datagrams arrive, so it cannot discard them there.
-  const discard = { allowed, replies: unmarkedReplies(plan), declared: DECLARED_DATAGRAMS };
+  const declared = [...DECLARED_DATAGRAMS, OVER_LOOPBACK];
+  const discard = { allowed, replies: unmarkedReplies(plan), declared };
   const arrived = [
     rule("socket transparent 1 return", "redirected"),
     rule(`iif "lo" ${priority(REPLY_PRIORITY)} return`, "replies to programs"),

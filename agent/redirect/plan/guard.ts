@@ -247,6 +247,7 @@ function planUdpRefusals(input: RedirectInput, withDns: boolean): Chain[] {
   if (ports.length > 0) {
     out.push(
       { matches: [...toPorts, local], verdict, why },
+      { matches: [...toPorts, { is: "dnat_to_unicast" }], verdict: leave, why: "another host" },
       // Loopback also delivers broadcast, multicast and anycast addresses.
       { matches: [...toPorts, { is: "out_loopback" }], verdict, why },
     );

@@ -80,6 +80,8 @@ export type Match =
   | { readonly is: "new" }
   /** An earlier packet created the conntrack entry, so NAT rules do not see this one. */
   | { readonly is: "confirmed" }
+  /** NAT has changed the destination to another host. The output device may still be the former one. */
+  | { readonly is: "dnat_to_unicast" }
   /** The packet is in conntrack's reply direction. */
   | { readonly is: "reply" }
   /** The packet is tracked, and in conntrack's original direction. */

@@ -138,7 +138,7 @@ async function listenDatagrams({ address, port }: Command): Promise<unknown> {
  * Sends a datagram to an app as the agent does for a client at `from`. Resolves with the app's
  * reply.
  */
-async function callApp({ address, port, from, fromPort }: Command): Promise<unknown> {
+async function callApp({ address, port, from, fromPort, text = "who" }: Command): Promise<unknown> {
   const own = await ourLoop();
   const datagrams = new OsDatagrams(own, new AppDials(own, true));
   const call = { address, port, from, fromPort } as AppCall;
@@ -155,7 +155,7 @@ async function callApp({ address, port, from, fromPort }: Command): Promise<unkn
       resolve(outcome);
     };
     if (typeof socket === "string") end(socket);
-    else socket.send(new TextEncoder().encode("who"), 0, 3);
+    else socket.send(Buffer.from(`${text}`), 0, `${text}`.length);
   });
 }
 
