@@ -15,13 +15,14 @@ import type { DataPlane } from "#agent/proxy/data-plane.ts";
 import { isToUndeclaredPort, makeNewTasks } from "./new-tasks.ts";
 
 export interface ThreadConnectCheck extends Pick<ConntrackRestorer, "onReply"> {
-  close(): void;
+  readonly queue: Pick<ConnectQueue, "fd" | "isClosed">;
+  end(how: "close" | "handOver"): void;
 }
 
 export function startConnectCheck(
   loop: Loop,
   plane: DataPlane,
-  containerPort: number,
+  { containerPort, queueFd }: { containerPort: number; queueFd: number | undefined },
   threads: ConntrackRestorerDeps,
 ): ThreadConnectCheck {
   void preloadUsers();
@@ -60,12 +61,14 @@ export function startConnectCheck(
       plane.deps.log.warn("connections to a server that is down are accepted and then closed", {
         reason: `the kernel does not let the agent queue them (NFQUEUE): ${code}`,
       }),
+    queueFd,
   );
   return {
+    queue: calls,
     onReply: (...reply) => forgotten.onReply(...reply),
-    close: () => {
+    end(how) {
       newTasks.close();
-      calls.close();
+      calls[how]();
       dropped.close();
     },
   };

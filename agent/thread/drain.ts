@@ -16,7 +16,7 @@ export class Drain {
   /** Closes the listeners. With `sparesMovable`, relays that can move to another process stay. */
   begin(sparesMovable = false): void {
     const { streams, plane, sets, datagrams, mover, send } = this.#deps;
-    this.#enterDraining();
+    this.#enterDraining("close");
     streams.drain(); // first, so that peers asked to close their streams do so themselves
     plane.drain(sparesMovable);
     sets.close();
@@ -30,7 +30,7 @@ export class Drain {
   /** Leaves the listeners to the successor. Connections may stay for `limitMs`. */
   handOver(limitMs: number): void {
     const { streams, plane, sets, datagrams, names } = this.#deps;
-    this.#enterDraining();
+    this.#enterDraining("handOver");
     plane.handOver(limitMs);
     streams.drain(Math.min(limitMs, OUTAGE_WAIT_MS));
     sets.handOver();
@@ -55,15 +55,16 @@ export class Drain {
     plane.pollDrained();
     if (!telemetry.finish() || plane.openConnections > 0) return;
     if (loop.lingeringStreams > 0 || !mover.isDrained || !streams.pollDrained()) return;
+    if (this.#deps.connectCheck.value?.queue.isClosed === false) return;
     if (meshTls.handshakes > 0 && !streams.hasWaited) return;
     this.#state = "drained";
     send({ type: "drained", resources: threadResources(), calls: plane.calls.take() });
   }
 
-  #enterDraining(): void {
+  #enterDraining(how: "close" | "handOver"): void {
     const { connectCheck, demoPorts, bug } = this.#deps;
     this.#state = "draining";
-    connectCheck.started?.then((check) => check.close()).catch(bug);
+    connectCheck.started?.then((check) => check.end(how)).catch(bug);
     demoPorts?.close();
   }
 }

@@ -4,7 +4,12 @@ import { Lazy } from "#agent/base/lazy.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { FIRST_RULES_SLOT } from "#agent/base/slots.ts";
 import { BACKLOG } from "#agent/os/loop/socket.ts";
-import { setsIn, storedTcpListeners, storedToAdopt } from "#agent/os/tcp/listener-names.ts";
+import {
+  CONNECT_QUEUE,
+  setsIn,
+  storedTcpListeners,
+  storedToAdopt,
+} from "#agent/os/tcp/listener-names.ts";
 import { ListenerRepair } from "#agent/os/tcp/listener-repair.ts";
 import { fdStoreQueueOf, ListenerStore } from "#agent/os/tcp/listener-store.ts";
 import type { Acceptors } from "#agent/os/thread-listeners.ts";
@@ -23,6 +28,11 @@ export type ListeningThread = ReturnType<typeof openListeners>;
 export function openListeners(path: DataPath) {
   const { config, loop, plane, network, meshTls, calls, send } = path;
   const { index, notifySocket } = config;
+  const queueFd = config.kept.find(({ name }) => name === CONNECT_QUEUE)?.fd;
+  if (queueFd !== undefined) {
+    if (config.checksConnects) loop.hold(queueFd);
+    else loop.closeLater(queueFd);
+  }
   // A further thread would refuse the clients that otherwise wait at the first one's stored sockets.
   const store = new ListenerStore(
     { thread: index, notifySocket, stored: storedToAdopt(index, config.kept), waits: index > 0 },
@@ -48,10 +58,15 @@ export function openListeners(path: DataPath) {
     if (set !== index) sets.take(set, storedTcpListeners(set, config.kept));
   const connectCheck = new Lazy(async () => {
     const { startConnectCheck } = await loop.waitFor(import("./connect-check.ts"));
-    return startConnectCheck(loop, plane, config.containerPort, {
-      onSent: (container) => send({ type: "unknown_flow", container }),
-      queryThreads: (requestId, call) => send({ type: "classify_call", requestId, call }),
-    });
+    return startConnectCheck(
+      loop,
+      plane,
+      { containerPort: config.containerPort, queueFd },
+      {
+        onSent: (container) => send({ type: "unknown_flow", container }),
+        queryThreads: (requestId, call) => send({ type: "classify_call", requestId, call }),
+      },
+    );
   });
   const { dns } = config;
   const names =

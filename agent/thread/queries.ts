@@ -3,6 +3,7 @@
 import type { CredentialState } from "#agent/base/net/tls-settings.ts";
 import type { Query } from "#agent/base/pending-queries.ts";
 import type { ThreadQueries, ThreadQueryName } from "#agent/control/supervisor/thread-queries.ts";
+import { CONNECT_QUEUE } from "#agent/os/tcp/listener-names.ts";
 import { findListeningPorts } from "#agent/proxy/connect-check/listening-apps.ts";
 import { countRemainingTraffic } from "#agent/proxy/handover/remaining-traffic.ts";
 import type { ListeningThread } from "./listeners.ts";
@@ -46,7 +47,9 @@ export function queryHandler(deps: QueryDeps): (query: Query<ThreadQueryName>) =
     sockets(reply) {
       rebalancer.pause();
       deps.repair.pause();
-      reply([...sets.sockets, ...datagrams.sockets(), ...(names?.sockets() ?? [])]);
+      const fd = deps.connectCheck.value?.queue.fd;
+      const queue = fd === undefined ? [] : [{ fd, name: CONNECT_QUEUE }];
+      reply([...sets.sockets, ...datagrams.sockets(), ...(names?.sockets() ?? []), ...queue]);
     },
     end(reply) {
       names?.handOver();

@@ -69,11 +69,13 @@ const MESSAGE_AT = ARGUMENTS_AT + 3_072;
 /** Verdicts per system call. Each has at most 40 bytes. */
 const VERDICTS_MAX = 16;
 /**
- * The previous agent owns the queue until it hands over. The kernel reports that as EPERM too, so
- * binding is retried. Connects pass unchecked between the handover and the next attempt.
+ * A previous agent that did not pass its socket may still own the queue. The kernel reports that as
+ * EPERM too, so binding is retried.
  */
-const BIND_AGAIN_MS = 16;
+const BIND_AGAIN_MS = 250;
 const BINDS_MAX = 30_000 / BIND_AGAIN_MS;
+/** After this time the client has repeated its SYN, which the successor checks. */
+const HANDOVER_MS = 1_000;
 
 const MARKS: Partial<Record<SynVerdict, number>> = {
   refused: REFUSED_MARK,
@@ -92,39 +94,59 @@ export class ConnectQueue implements Watcher {
   readonly #onCall: (call: PendingConnect, resolve: OnVerdict) => void;
   readonly #evaluate: UntrackedPacketHandler;
   readonly #fail: (code: string) => void;
-  readonly #waiting = new Set<OnVerdict>();
+  /** The ids of the SYNs without a verdict. */
+  readonly #waiting = new Set<number>();
   /** Sent together at the end of the loop iteration, so that their clients' requests share packets. */
   readonly #verdicts: { readonly id: number; readonly result: SynVerdict }[] = [];
   readonly #sender = { run: () => this.#sendVerdicts() };
   #fd = -1;
   #binds = 0;
-  #isClosed = false;
+  #state: "reading" | "handed_over" | "closed" = "reading";
 
   /**
    * `evaluate` handles mid-connection packets. `fail` is called if this host does not permit
-   * reading the queue; connections then proceed unchecked.
+   * reading the queue; connections then proceed unchecked. `inherited` is a predecessor's `fd`, which
+   * the loop holds.
    */
   constructor(
     loop: Loop,
     onCall: (call: PendingConnect, resolve: OnVerdict) => void,
     evaluate: UntrackedPacketHandler,
     fail: (code: string) => void,
+    inherited?: number,
   ) {
     this.#loop = loop;
     this.#libc = loop.libc;
     this.#onCall = onCall;
     this.#evaluate = evaluate;
     this.#fail = fail;
-    this.#open();
+    if (inherited === undefined) this.#open();
+    else {
+      loop.unwatch(inherited);
+      this.#use(inherited);
+    }
+  }
+
+  /** The socket that owns the queue, for a successor. Each process decides on the SYNs that it reads. */
+  get fd(): number | undefined {
+    return this.#fd < 0 ? undefined : this.#fd;
+  }
+
+  get isClosed(): boolean {
+    return this.#state === "closed";
+  }
+
+  #use(fd: number): void {
+    this.#fd = fd;
+    this.#loop.watch(fd, this, "level");
   }
 
   #open(): void {
-    if (this.#isClosed) return;
+    if (this.#state !== "reading") return;
     const fd = openNetlink(this.#libc, NETLINK_NETFILTER);
     const error = fd < 0 ? this.#loop.errno() : this.#bind(fd);
     if (error === 0) {
-      this.#fd = fd;
-      this.#loop.watch(fd, this, "level");
+      this.#use(fd);
       return;
     }
     if (fd >= 0) this.#libc.close(fd);
@@ -183,7 +205,7 @@ export class ConnectQueue implements Watcher {
 
   onReady(): void {
     const { base } = this.#loop.arena;
-    for (let reads = 0; reads < READS_MAX && !this.#isClosed; reads++) {
+    for (let reads = 0; reads < READS_MAX && this.#state === "reading"; reads++) {
       const count = this.#libc.recv(this.#fd, base + RECEIVE_AT, RECEIVE_BYTES, MSG_DONTWAIT);
       if (count <= 0) return;
       this.#read(RECEIVE_AT + count);
@@ -215,15 +237,16 @@ export class ConnectQueue implements Watcher {
 
   #hold(id: number, call: PendingConnect | undefined): void {
     const resolve = (result: SynVerdict): void => {
-      if (this.#waiting.delete(resolve)) this.#decide(id, result);
+      if (this.#waiting.delete(id)) this.#decide(id, result);
+      if (this.#state === "handed_over" && this.#waiting.size === 0) this.close();
     };
-    this.#waiting.add(resolve);
+    this.#waiting.add(id);
     if (call === undefined) resolve("up");
     else this.#onCall(call, resolve);
   }
 
   #decide(id: number, result: SynVerdict): void {
-    if (this.#isClosed) return; // the kernel has dropped the queued packets
+    if (this.isClosed) return;
     const count = this.#verdicts.push({ id, result });
     if (count === VERDICTS_MAX) this.#sendVerdicts();
     else if (count === 1) this.#loop.sendSoon(this.#sender);
@@ -240,13 +263,29 @@ export class ConnectQueue implements Watcher {
     if (end > MESSAGE_AT) this.#send(this.#fd, end);
   }
 
-  /** Accepts all pending connects. Later ones pass unchecked, or are queued to the next agent. */
-  close(): void {
-    if (this.#isClosed) return;
-    for (const resolve of [...this.#waiting]) resolve("up");
+  /** Leaves further SYNs to the successor, and closes when the running checks have ended. */
+  handOver(): void {
+    if (this.#state !== "reading") return;
+    if (this.#waiting.size === 0) {
+      this.close();
+      return;
+    }
+    this.#state = "handed_over";
+    this.#loop.unwatch(this.#fd);
+    this.#loop.hold(this.#fd);
+    this.#loop.wheel.after(HANDOVER_MS, () => this.close("silent"));
+  }
+
+  /** Gives all pending connects this verdict. Without a successor, later ones pass unchecked. */
+  close(verdict: SynVerdict = "up"): void {
+    if (this.isClosed) return;
+    for (const id of this.#waiting) this.#decide(id, verdict);
+    this.#waiting.clear();
     this.#sendVerdicts();
-    this.#isClosed = true;
-    if (this.#fd >= 0) this.#loop.closeLater(this.#fd);
+    this.#state = "closed";
+    if (this.#fd < 0) return;
+    this.#loop.unwatch(this.#fd); // a successor's copy would keep it in the epoll set
+    this.#loop.closeLater(this.#fd);
   }
 }
 

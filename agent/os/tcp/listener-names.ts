@@ -28,7 +28,9 @@ export const storedToAdopt = (
   thread: number,
   stored: readonly NamedDescriptor[],
 ): readonly NamedDescriptor[] =>
-  stored.filter(({ name }) => threadOf(name) === thread || isDatagrams(name));
+  stored.filter(
+    ({ name }) => name !== CONNECT_QUEUE && (threadOf(name) === thread || isDatagrams(name)),
+  );
 /** The stored TCP listeners of a thread, without its datagram sockets. */
 export const storedTcpListeners = (
   thread: number,
@@ -39,6 +41,8 @@ export const storedTcpListeners = (
 export const setsIn = (stored: readonly NamedDescriptor[]): ReadonlySet<number> =>
   new Set(stored.map(({ name }) => threadOf(name)));
 export const isOfThread = (name: string): boolean => threadOf(name) >= 0;
+/** The NFQUEUE socket. Only a successor gets it, because connects must not wait for a dead agent. */
+export const CONNECT_QUEUE = "t0.nfqueue";
 export const DATAGRAMS = ".udp";
 const isDatagrams = (name: string): boolean => name.endsWith(DATAGRAMS);
 export const threadOf = (name: string): number =>

@@ -16,6 +16,8 @@ export const CONNECT_RESULTS: readonly ConnectResult[] = ["up", "refused", "unre
 const RETRY_DELAY_MS = 50;
 /** A query waits this long in the client's own session, where a transfer may be ahead of it. */
 const SHARED_SESSION_MS = 50;
+/** Above most round trips. A needless probe costs three packets. */
+const SILENT_SESSION_MS = 200;
 
 /** The origin of a result. With `none`, it describes the agent's own port. */
 export type AgentReply = "app_checked" | "not_declared" | "none";
@@ -64,8 +66,11 @@ function queryWithRetry(context: ThreadContext, target: MeshTarget, report: OnRe
 }
 
 export function queryAgentOnce(context: ThreadContext, target: MeshTarget, report: OnReply): void {
+  let cancelProbe: (() => void) | undefined;
+  let pending = 1;
   const finish = (result: ConnectResult, reply: AgentReply = "none"): void => {
     deadline.cancel();
+    probeTimer?.cancel();
     cancelProbe?.();
     stream.reset();
     report(result, reply);
@@ -73,19 +78,20 @@ export function queryAgentOnce(context: ThreadContext, target: MeshTarget, repor
   const failed = (): void => {
     if (--pending === 0) finish("up");
   };
+  const startProbe = (): void => {
+    pending++;
+    cancelProbe = probe(context, target, (result) => (result === "up" ? failed() : finish(result)));
+  };
   const deadline = context.deadline(() => finish("silent"));
   deadline.set(context.nowMs() + PROBE_TIMEOUT_MS);
   const stream = context.deps.network.dial(
     target,
     new ReplyReader((result, reply) => (reply === "none" ? failed() : finish(result, reply))),
   );
-  // A new session also gets a plain TCP probe, because the runtime does not report why a TLS
-  // connection failed. It gives ECONNREFUSED for an unreachable host too.
-  const cancelProbe =
-    stream.mesh === undefined
-      ? probe(context, target, (result) => (result === "up" ? failed() : finish(result)))
-      : undefined;
-  let pending = cancelProbe === undefined ? 1 : 2;
+  // A plain TCP probe shows why the agent is silent. The runtime does not report why a TLS
+  // connection failed, and an established connection ignores ICMP errors (RFC 1122, 4.2.3.9).
+  const probeTimer = stream.mesh && context.deps.wheel.after(SILENT_SESSION_MS, startProbe);
+  if (probeTimer === undefined) startProbe();
 }
 
 /** Reports at the reset that follows the reply, so that this end need not send a reset of its own. */

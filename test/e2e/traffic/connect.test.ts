@@ -186,6 +186,40 @@ spec:
     process.kill(pid, "SIGCONT");
     expect((await call)[0]).toBe("hello");
   });
+  test("is refused if the client's firewall rejects the server's host, despite an open session", async () => {
+    await startApp();
+    expect((await dial("a", ADDRESS.b, PORT))[0]).toBe("hello");
+    const nft = (text: string) => mesh.hosts.run("a", ["nft", text], { uid: 0 });
+    const chain = `type filter hook output priority -1; ip daddr ${ADDRESS.b} reject;`;
+    expect((await nft(`table inet closed { chain out { ${chain} }; }`)).stderr).toBe("");
+    const [outcome] = await dial("a", ADDRESS.b, PORT);
+    await nft("delete table inet closed");
+    expect(outcome).toBe("Connection refused");
+    await eventually("it is open again", async () => (await dial("a", "shop", 80))[0] === "hello");
+    await stopApp();
+  });
+  test("stays exact while both agents upgrade", async () => {
+    const program = `const counts = {};
+      const count = (outcome) => { counts[outcome] = (counts[outcome] ?? 0) + 1; };
+      setInterval(() => {
+        const socket = require("node:net").connect(${PORT}, "${ADDRESS.b}", () => count("connected"));
+        socket.on("error", ({ code }) => count(code));
+      }, 2);
+      process.on("SIGTERM", () => process.exit(console.log("outcomes:", Object.keys(counts).join())));
+      console.log("calling")`;
+    const caller = mesh.hosts.spawn("a", ["node", "-e", program], {
+      uid: UID.outside,
+      log: "calls",
+    });
+    await eventually("the client calls", () => mesh.log("calls").includes("calling"));
+    for (const host of ["a", "b"] as const) {
+      expect((await mesh.upgrade(host)).code).toBe(0);
+      await mesh.untilServing(host);
+    }
+    caller.kill("SIGTERM");
+    await eventually("the client ends", () => mesh.log("calls").includes("outcomes:"));
+    expect(mesh.log("calls")).toContain("outcomes: ECONNREFUSED\n");
+  });
   test("waits through an outage of 12 s, and then succeeds", async () => {
     await startApp();
     expect((await dial("a", "shop", 80))[0]).toBe("hello");

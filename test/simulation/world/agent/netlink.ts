@@ -73,6 +73,15 @@ export class ConnectQueue {
     this.#waiting.clear();
   }
 
+  get isClosed(): boolean {
+    return this.#isClosed;
+  }
+
+  /** No descriptor is passed here, so the successor binds the queue again. */
+  handOver(): void {
+    this.close();
+  }
+
   close(): void {
     for (const decide of this.#waiting) decide("up");
     this.#unbind();
