@@ -40,6 +40,7 @@ import {
   IPV6_ORIGDSTADDR,
   receiveIpFields,
 } from "./control-messages.ts";
+import { LoadShedder, type SheddingKey } from "./load-shedder.ts";
 import { PktinfoSender, type ReplySocket } from "./pktinfo-sender.ts";
 import { setReceiveBuffer } from "./udp-socket.ts";
 
@@ -60,6 +61,8 @@ const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
 export interface UdpAcceptor {
   onDatagram(datagram: DirectDatagram): void;
+  /** Set if several workloads share the listener (load-shedder.ts). */
+  readonly shedsBy?: SheddingKey | undefined;
 }
 
 export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
@@ -67,6 +70,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   readonly fd: number;
   readonly #isIpv6: boolean;
   readonly #acceptor: UdpAcceptor;
+  readonly #shedder: LoadShedder | undefined;
   readonly #halves: Uint16Array;
   readonly #received = new ControlMessages();
   #state: "reading" | "throttled" | "closed" = "reading";
@@ -81,6 +85,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
     this.#loop = loop;
     this.#isIpv6 = isIpv6;
     this.#acceptor = acceptor;
+    this.#shedder = acceptor.shedsBy && new LoadShedder(loop, fd, isIpv6, acceptor.shedsBy);
     this.#halves = new Uint16Array(loop.arena.buffer);
     this.fd = fd;
     loop.watch(fd, this);
@@ -147,8 +152,9 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
       if (!this.#isReading) return;
       const count = this.#receive();
       if (count < 0) {
-        if (this.#loop.errno() === EAGAIN) return;
-        continue;
+        if (this.#loop.errno() !== EAGAIN) continue;
+        this.#shedder?.reset();
+        return;
       }
       this.#deliver(count);
       if (this.#loop.scheduler.isSliceUsed) break;
@@ -161,7 +167,10 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
     this.end = RECEIVE_AT + count;
     const controlBytes = this.#loop.arena.words[(MESSAGE_AT + 40) >> 2] as number;
     this.#received.read(this.#loop, CONTROL_AT, controlBytes);
-    if (this.#received.originalAt !== 0) this.#acceptor.onDatagram(this);
+    if (this.#received.originalAt !== 0) {
+      this.#shedder?.onDatagram(NAME_AT, this.#received.originalAt, count);
+      this.#acceptor.onDatagram(this);
+    }
     if (isPoisoned) this.bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + count);
   }
 
@@ -218,6 +227,7 @@ export class UdpListener implements Watcher, DirectDatagram, ReplySocket {
   stopReading(): void {
     if (this.#state !== "reading") return;
     this.#state = "throttled";
+    this.#shedder?.reset();
     this.#loop.unwatch(this.fd);
     this.#loop.libc.lockf(this.fd, F_ULOCK, 0);
   }

@@ -7,6 +7,7 @@ import type { Loop } from "#agent/os/loop/loop.ts";
 import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import type { ListenerStore } from "#agent/os/tcp/listener-store.ts";
 import type { ListenerPorts, WorkloadListener } from "#agent/os/thread-listeners.ts";
+import type { SheddingKey } from "./load-shedder.ts";
 import { openTransparent, UdpListener } from "./udp-listener.ts";
 
 export interface UdpAcceptors {
@@ -87,11 +88,17 @@ export class UdpListeners {
       return fds.map((fd) => {
         const listener: UdpListener = new UdpListener(this.#loop, fd, address.includes(":"), {
           onDatagram: (one) => (this.#to.isReady() ? take(one) : this.#takeLater(listener, take)),
+          shedsBy: this.#sheddingKeyOf(port),
         });
         this.#loop.groups.assign(fd, this.#loop.scheduler.groupNamed(workload));
         return listener;
       });
     });
+  }
+
+  #sheddingKeyOf(port: number): SheddingKey | undefined {
+    if (port === this.#ports.inboundPort) return "destination port";
+    return port === this.#ports.containerPort ? "source address" : undefined;
   }
 
   /** Keeps the listener's current datagram until the proxy is loaded. The kernel queues the rest. */

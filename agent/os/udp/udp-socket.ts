@@ -80,15 +80,15 @@ const SO_RCVBUFFORCE = 33;
  * Socket buffer size. The kernel doubles it to allow for its own overhead. Further datagrams are
  * dropped.
  */
-const WAITING_BYTES_MAX = 1_048_576;
+export const WAITING_BYTES_MAX = 1_048_576;
 const isPoisoned = process.env["IRONMESH_POISON"] === "1";
 
 /**
  * Overrides the host's default receive buffer size. Needs CAP_NET_ADMIN; without it the default
  * stays.
  */
-export const setReceiveBuffer = (loop: Loop, fd: number): void => {
-  setOption(loop, fd, SOL_SOCKET, SO_RCVBUFFORCE, WAITING_BYTES_MAX);
+export const setReceiveBuffer = (loop: Loop, fd: number, bytes = WAITING_BYTES_MAX): void => {
+  setOption(loop, fd, SOL_SOCKET, SO_RCVBUFFORCE, bytes);
 };
 
 /** The same for the send buffer. */
