@@ -10,10 +10,14 @@ import { TcpListener } from "#agent/os/tcp/tcp-listener.ts";
 import { ForwardSocket } from "#agent/os/udp/dns-sockets.ts";
 import { RawSockets } from "#agent/os/udp/raw-sender.ts";
 import { openTransparent, UdpListener } from "#agent/os/udp/udp-listener.ts";
+import { setReceiveBuffer } from "#agent/os/udp/udp-socket.ts";
 import type { Forwarders } from "#agent/proxy/dns/forwarder.ts";
 import { QueryQueue, type QueryQueueDeps } from "#agent/proxy/dns/query-queue.ts";
 import { DnsServer, type RealHostAt, type ResolveName } from "#agent/proxy/dns/server.ts";
 import { DnsTcpServer, forwardOverTcp } from "#agent/proxy/dns/tcp-server.ts";
+
+/** Holds half a second of queries at one sender's limit (agent/redirect/guard/dns.ts). */
+const RECEIVE_BUFFER_BYTES = 4 << 20;
 
 export const forwardersOf = (loop: Loop, network: Network): Forwarders => ({
   open: (resolver, transport, events) =>
@@ -34,6 +38,7 @@ export function serveDnsDatagrams(
   queries: QueryQueue,
 ): UdpListener {
   const replySockets = new RawSockets(loop);
+  setReceiveBuffer(loop, fd, RECEIVE_BUFFER_BYTES);
   loop.unwatch(fd);
   return new UdpListener(loop, fd, isIpv6, {
     onDatagram(datagram: CapturedDatagram) {

@@ -8,6 +8,7 @@ import { applyGuard } from "#agent/redirect/guard/guard.ts";
 import { MeshNameCapture } from "#agent/redirect/guard/mesh-names.ts";
 import { NO_OLDER } from "#agent/redirect/guard/ruleset.ts";
 import { service } from "#test/support/mesh/mesh-fixture.ts";
+import { expectLimitedFlood } from "./support/dns-flood.ts";
 import {
   type Actor,
   AGENT_UID,
@@ -188,6 +189,8 @@ function suite(backend: Backend): void {
     expect((await applyGuard(plan, NO_OLDER, lab.guard, lab.runner)).ok).toBe(true);
     expect(await resolveName("reviews")).toBe(VIP4);
     expect(await resolveName("example.org")).toBe(ORDINARY);
+    await expectLimitedFlood(lab, container, PEER.ip);
+    expect(await eventually(async () => (await resolveName("reviews")) === VIP4, 3_000)).toBe(true);
   });
 
   const nft = async (text: string): Promise<void> =>

@@ -6,11 +6,13 @@ import { removeGuarded } from "#agent/redirect/guard/apply.ts";
 import { applyGuard } from "#agent/redirect/guard/guard.ts";
 import { NO_OLDER } from "#agent/redirect/guard/ruleset.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { expectLimitedFlood } from "./support/dns-flood.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   BACKENDS_TRIED,
   type Backend,
   planned,
+  REVIEWS_UID,
   UNMANAGED_UID,
   VIP4,
   VIP6,
@@ -82,6 +84,12 @@ function suite(backend: Backend): void {
         ORDINARY,
       );
     }
+  });
+
+  test("one user's flood is limited before the shared socket, without an error for it", async () => {
+    await expectLimitedFlood(lab, await lab.actor("host", REVIEWS_UID), PEER.ip);
+    expect(await query({ server: PEER.ip, question: "reviews", withinMs: 3_000 })).toBe(VIP4);
+    expect(await world.send({ act: "seen" })).not.toHaveProperty("resolved reviews");
   });
 
   test("ordinary names resolve within 2 s of an agent crash and mesh names after its restart, also on a reused socket", async () => {

@@ -99,6 +99,9 @@ export const REPLY_MARK = MESH_MARK | 0x28;
 /** Their SO_PRIORITY. Unlike the mark, it survives wg-quick(8), which restores that of the request. */
 export const REPLY_PRIORITY = 0x494d_0004;
 
+/** The guard's SO_PRIORITY for a DNS query above its user's rate (agent/redirect/guard/dns.ts). */
+export const RATE_LIMITED_PRIORITY = 0x494d_0005;
+
 /** Set on the self-test's sockets, which the redirect then treats like a program's. */
 export const SELF_TEST_MARK = MESH_MARK | 0x2c;
 

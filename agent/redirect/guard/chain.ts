@@ -64,9 +64,11 @@ export const OPENS = `${SYN_BIT} tcp flags & (syn | ack) == syn`;
 export const connectionKey = (ip: string): string =>
   `${ip} saddr . ${ip} daddr . tcp sport . tcp dport`;
 
+export const priorityText = (value: number): string =>
+  `"${(value >> 16).toString(16)}:${value & 0xffff}"`;
+
 /** Matches a value of SO_PRIORITY. */
-export const priority = (value: number): string =>
-  `meta priority "${(value >> 16).toString(16)}:${value & 0xffff}"`;
+export const priority = (value: number): string => `meta priority ${priorityText(value)}`;
 
 export const spanText = (ports: readonly (readonly number[])[]): string => spanOf(ports).join("-");
 

@@ -478,6 +478,17 @@ function query({
   });
 }
 
+/** Sends `count` queries for a mesh name without a pause. The socket stays open for the responses. */
+async function floodQueries({ server, count }: Command): Promise<unknown> {
+  const socket = await Bun.udpSocket({ socket: { error() {} } });
+  const message = encode({ type: "query", id: 1, questions: [{ name: "reviews", type: "A" }] });
+  const startMs = performance.now();
+  let errors = 0;
+  for (let i = 0; i < (count as number); i++)
+    if (!socket.send(message, 53, server as string)) errors++;
+  return { errors, ms: performance.now() - startMs };
+}
+
 function queryTcp({ server, question, type = "A" }: Command): Promise<unknown> {
   return new Promise((resolve) => {
     const socket = connect(53, server as string);
@@ -766,6 +777,7 @@ const acts: Record<string, (command: Command) => Promise<unknown> | unknown> = {
   exchange,
   upload,
   query,
+  floodQueries,
   queryTcp,
   resolver,
   capture,
