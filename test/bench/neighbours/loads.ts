@@ -4,7 +4,7 @@ import { write } from "#test/bench/peers.ts";
 import { resource } from "#test/bench/production/scenario.ts";
 import { userTokens } from "#test/bench/production/tokens.ts";
 import { program } from "#test/bench/programs.ts";
-import type { Routes, Tenant } from "./tenants.ts";
+import { type Routes, TENANTS, type Tenant } from "./tenants.ts";
 
 export interface Load {
   readonly title: string;
@@ -144,6 +144,32 @@ export const FURTHER_LOADS: readonly Load[] = [
     rate: (output) => JSON.parse(output).end.sum_received.bits_per_second / 8e6,
   },
   datagrams("30,000 datagrams/s", 30_000, "udp"),
+  {
+    title: "DNS lookups without a pause",
+    command: ({ resolver }, seconds) => program("dns", "flood", ...resolver, "900", `${seconds}`),
+    rate: (output, seconds) => Number(output) / seconds,
+    bankCalls: "resolver",
+  },
+  {
+    title: "Datagrams from new ports, 64 at once",
+    command: ({ udp }, seconds) => program("new-ports", ...udp, "64", `${seconds}`),
+    rate: (output, seconds) => Number(output) / seconds,
+  },
+  {
+    ...h2Load("800 denied HTTP/2 streams", (routes) => [
+      ...withoutH2c(routes),
+      ...["-c4", "-m200", `${routes.apps.shop}/403`],
+    ]),
+    rate: (output, seconds) => Number(/(\d+) 4xx/.exec(output)?.[1]) / seconds,
+    resources: () => [
+      inShop(
+        resource("security.istio.io/v1", "AuthorizationPolicy", "", {
+          action: "DENY",
+          rules: [{ to: [{ operation: { paths: ["/403"], ports: [`${TENANTS.shop.port}`] } }] }],
+        }),
+      ),
+    ],
+  },
   {
     ...h2Load("800 streams that retry 10 times", (routes) => [
       ...withoutH2c(routes),

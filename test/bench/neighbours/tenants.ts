@@ -71,7 +71,7 @@ http { access_log off; keepalive_requests 1000000000; default_type application/j
   ${paths.map((path) => `${path}_temp_path ${own}/${path};`).join(" ")}
   server { listen ${port} backlog=4096; listen ${port + 1} backlog=4096; root ${own};
     location / { return 200 "${"x".repeat(100)}"; } location /1m { sendfile on; }
-    location /503 { return 503; } } }`,
+    location /403 { return 403; } location /503 { return 503; } } }`,
   );
   start(b, ["nginx", "-c", config], { core: BOTH_CORES, uid: uid + 1 });
   await listening(b, port + 1);

@@ -1,11 +1,14 @@
 // `bun dns.ts serve ADDRESS PORT...` responds to every query with an empty answer.
 // `bun dns.ts query ADDRESS PORT PER_SECOND SECONDS` sends queries for unique names, each of up to 16
 // sockets in turn. It prints the milliseconds of each, and `Infinity` for one that has failed.
+// `bun dns.ts flood ADDRESS PORT SOCKETS SECONDS` queries a mesh name without a pause, so that only
+// the agent is busy. It prints the number of responses.
 import { sleep, udpSocket } from "bun";
 
 const [mode, address = "", ...numbers] = process.argv.slice(2);
 const [port = 0, perSecond = 0, seconds = 0] = numbers.map(Number);
 const RESPONSE_WAIT_MS = 500;
+const HEADER = "\0\0\x01\0\0\x01\0\0\0\0\0\0";
 
 async function serve(own: number): Promise<void> {
   await udpSocket({
@@ -32,10 +35,7 @@ async function query(): Promise<void> {
   const sockets = await Promise.all(
     Array.from({ length: 16 }, () => udpSocket({ socket: { data, error() {} } })),
   );
-  const message = Buffer.from(
-    "\0\0\x01\0\0\x01\0\0\0\0\0\0\x0800000000\x04test\0\0\x01\0\x01",
-    "latin1",
-  );
+  const message = Buffer.from(`${HEADER}\x0800000000\x04test\0\0\x01\0\x01`, "latin1");
   const startMs = performance.now();
   for (let ms = 0; ms < seconds * 1_000; ms = performance.now() - startMs) {
     while (sentMs.length < (ms * perSecond) / 1_000) {
@@ -51,5 +51,22 @@ async function query(): Promise<void> {
   for (const socket of sockets) socket.close();
 }
 
+async function flood(socketCount: number): Promise<void> {
+  const message = Buffer.from(`${HEADER}\x03app\x04shop\x04mesh\0\0\x01\0\x01`, "latin1");
+  const batch = Array.from({ length: 16 }, () => [message, port, address]).flat();
+  let responses = 0;
+  const handlers = { data: () => void responses++, error() {} };
+  const sockets = await Promise.all(
+    Array.from({ length: socketCount }, () => udpSocket({ socket: handlers })),
+  );
+  for (const untilMs = performance.now() + seconds * 1_000; performance.now() < untilMs; ) {
+    for (const socket of sockets) socket.sendMany(batch);
+    await new Promise(setImmediate);
+  }
+  console.log(responses);
+  for (const socket of sockets) socket.close();
+}
+
 if (mode === "serve") await Promise.all(numbers.map(Number).map(serve));
+else if (mode === "flood") await flood(perSecond);
 else await query();
