@@ -15,6 +15,8 @@ export class DatagramBatch {
   readonly #loop: Loop;
   readonly #sockets: BatchedSocket[] = [];
   #end = DATAGRAMS_AT;
+  /** As many as a contended thread flushes in one time slice. */
+  #socketsMax = 1;
 
   constructor(loop: Loop) {
     this.#loop = loop;
@@ -40,12 +42,18 @@ export class DatagramBatch {
    */
   register(socket: BatchedSocket): void {
     if (this.#sockets.length === 0) this.#loop.sendSoon(this);
-    this.#sockets.push(socket);
+    const { scheduler } = this.#loop;
+    if (this.#sockets.push(socket) >= this.#socketsMax && scheduler.isContended)
+      scheduler.endSlice();
   }
 
   run(): void {
     const sockets = this.#sockets;
+    const { scheduler } = this.#loop;
+    const startMs = scheduler.isContended ? this.#loop.preciseMs() : undefined;
     for (let i = 0; i < sockets.length; i++) (sockets[i] as BatchedSocket).flush();
+    if (startMs !== undefined && sockets.length > 0)
+      this.#socketsMax = scheduler.unitsPerSlice(sockets.length, startMs);
     sockets.length = 0;
     if (isPoisoned) this.#loop.arena.bytes.fill(POISON, DATAGRAMS_AT, this.#end);
     this.#end = DATAGRAMS_AT;

@@ -271,3 +271,18 @@ test.each(["127.0.0.1", "::1"])(
     for (const socket of [holder, next]) socket.close();
   },
 );
+
+test("a contended thread delivers a coalesced read over several slices, whole and in order", () => {
+  const [sender, receiver] = pair(true);
+  const texts = [...numbered(5, 100), "the last is shorter"];
+  sendAll(sender.socket, texts);
+  batch.run();
+  loop.scheduler.isContended = true;
+  for (let slices = 1; slices <= texts.length; slices++) {
+    loop.scheduler.endSlice();
+    loop.arena.bytes.fill(0, RECEIVE_AT, RECEIVE_AT + RECEIVE_BYTES);
+    receiver.socket.onReady();
+    expect(receiver.texts).toEqual(texts.slice(0, slices));
+  }
+  for (const { socket } of [sender, receiver]) socket.close();
+});

@@ -136,6 +136,8 @@ export class UdpSocket implements RemoteSocket, Watcher, BatchedSocket {
   #ipFields: IpFields = 0;
   #pathBytes = 0;
   #pathExpiresMs = 0;
+  /** The rest of a coalesced read, which did not fit into its time slice. */
+  #undelivered: Uint8Array | undefined;
   #isClosed = false;
 
   private constructor(
@@ -196,7 +198,8 @@ export class UdpSocket implements RemoteSocket, Watcher, BatchedSocket {
     const { arena } = this.#loop;
     for (let reads = 0; reads < READS_MAX; ) {
       if (this.#isClosed) return;
-      const count = this.#receive();
+      const undelivered = this.#undelivered;
+      const count = undelivered?.length ?? this.#receive();
       if (count < 0) {
         const errno = this.#loop.errno();
         if (errno === EAGAIN) return;
@@ -204,7 +207,10 @@ export class UdpSocket implements RemoteSocket, Watcher, BatchedSocket {
         this.#onIcmpError(errno);
         continue;
       }
-      this.#received.read(this.#loop, CONTROL_AT, arena.words[(MESSAGE_AT + 40) >> 2] as number);
+      this.#undelivered = undefined;
+      if (undelivered !== undefined) arena.bytes.set(undelivered, RECEIVE_AT);
+      else
+        this.#received.read(this.#loop, CONTROL_AT, arena.words[(MESSAGE_AT + 40) >> 2] as number);
       reads += this.#deliver(RECEIVE_AT + count, this.#received.segmentBytes || count);
       if (isPoisoned) arena.bytes.fill(0xdb, RECEIVE_AT, RECEIVE_AT + count);
       if (this.#loop.scheduler.isSliceUsed) break;
@@ -220,13 +226,18 @@ export class UdpSocket implements RemoteSocket, Watcher, BatchedSocket {
 
   /**
    * Delivers the received bytes as datagrams of `segment` bytes; the last may be shorter. Returns
-   * their number.
+   * their number. A contended thread stops at the end of its slice.
    */
   #deliver(end: number, segment: number): number {
-    const { bytes } = this.#loop.arena;
+    const { arena, scheduler } = this.#loop;
+    const { bytes } = arena;
     let at = RECEIVE_AT;
     let count = 0;
     do {
+      if (count > 0 && scheduler.isContended && scheduler.isSliceUsed) {
+        this.#undelivered = bytes.slice(at, end);
+        break;
+      }
       const next = Math.min(at + segment, end);
       count++;
       this.#loop.messages++;
