@@ -49,11 +49,11 @@ function h2Load(title: string, args: (routes: Routes) => string[]): Load {
   };
 }
 
-function datagrams(title: string, perSecond: number, to: "resolver" | "udp"): Load {
+function datagrams(title: string, perSecond: number, to: "resolver" | "udp", sockets = 16): Load {
   return {
     title,
     command: (routes, seconds) =>
-      program("dns", "query", ...routes[to], `${perSecond}`, `${seconds}`),
+      program("dns", "query", ...routes[to], `${perSecond}`, `${seconds}`, `${sockets}`),
     rate: (output, seconds) => (output.match(/^\d/gm)?.length ?? 0) / seconds,
   };
 }
@@ -144,9 +144,11 @@ export const FURTHER_LOADS: readonly Load[] = [
     rate: (output) => JSON.parse(output).end.sum_received.bits_per_second / 8e6,
   },
   datagrams("30,000 datagrams/s", 30_000, "udp"),
+  datagrams("The same from 500 sockets", 30_000, "udp", 500),
   {
     title: "DNS lookups without a pause",
-    command: ({ resolver }, seconds) => program("dns", "flood", ...resolver, "900", `${seconds}`),
+    command: ({ resolver }, seconds) =>
+      program("dns", "flood", ...resolver, "0", `${seconds}`, "900"),
     rate: (output, seconds) => Number(output) / seconds,
     bankCalls: "resolver",
   },

@@ -1,12 +1,12 @@
 // `bun dns.ts serve ADDRESS PORT...` responds to every query with an empty answer.
-// `bun dns.ts query ADDRESS PORT PER_SECOND SECONDS` sends queries for unique names, each of up to 16
-// sockets in turn. It prints the milliseconds of each, and `Infinity` for one that has failed.
-// `bun dns.ts flood ADDRESS PORT SOCKETS SECONDS` queries a mesh name without a pause, so that only
+// `bun dns.ts query ADDRESS PORT PER_SECOND SECONDS SOCKETS` sends queries for unique names, from each
+// socket in turn. It prints the milliseconds of each, and `Infinity` for one that has failed.
+// `bun dns.ts flood ADDRESS PORT 0 SECONDS SOCKETS` queries a mesh name without a pause, so that only
 // the agent is busy. It prints the number of responses.
 import { sleep, udpSocket } from "bun";
 
 const [mode, address = "", ...numbers] = process.argv.slice(2);
-const [port = 0, perSecond = 0, seconds = 0] = numbers.map(Number);
+const [port = 0, perSecond = 0, seconds = 0, socketCount = 16] = numbers.map(Number);
 const RESPONSE_WAIT_MS = 500;
 const HEADER = "\0\0\x01\0\0\x01\0\0\0\0\0\0";
 
@@ -33,7 +33,7 @@ async function query(): Promise<void> {
       tookMs[index] = performance.now() - (sentMs[index] ?? Number.NaN);
   };
   const sockets = await Promise.all(
-    Array.from({ length: 16 }, () => udpSocket({ socket: { data, error() {} } })),
+    Array.from({ length: socketCount }, () => udpSocket({ socket: { data, error() {} } })),
   );
   const message = Buffer.from(`${HEADER}\x0800000000\x04test\0\0\x01\0\x01`, "latin1");
   const startMs = performance.now();
@@ -51,7 +51,7 @@ async function query(): Promise<void> {
   for (const socket of sockets) socket.close();
 }
 
-async function flood(socketCount: number): Promise<void> {
+async function flood(): Promise<void> {
   const message = Buffer.from(`${HEADER}\x03app\x04shop\x04mesh\0\0\x01\0\x01`, "latin1");
   const batch = Array.from({ length: 16 }, () => [message, port, address]).flat();
   let responses = 0;
@@ -68,5 +68,5 @@ async function flood(socketCount: number): Promise<void> {
 }
 
 if (mode === "serve") await Promise.all(numbers.map(Number).map(serve));
-else if (mode === "flood") await flood(perSecond);
+else if (mode === "flood") await flood();
 else await query();
