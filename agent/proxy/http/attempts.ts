@@ -252,9 +252,9 @@ export class Attempts implements Waiter {
   }
 
   /** Without the mesh, the client might have used a new connection, and reached another address. */
-  #racePooled(cluster: UpstreamCluster, { target, source, stream }: HttpUpstream): void {
+  #racePooled(cluster: UpstreamCluster, { dialledTarget, source, stream }: HttpUpstream): void {
     const deps = { context: this.#context, source, pooled: stream };
-    this.#failover.startRace(cluster, target, deps, () => this.silent());
+    this.#failover.startRace(cluster, dialledTarget, deps, () => this.silent());
   }
 
   #reuse(idle: HttpUpstream): void {

@@ -153,6 +153,8 @@ export class HttpUpstream extends ErrorBoundary {
   #dialled: DialTarget;
   readonly #preamble: PreambleBytes | undefined;
   target: Target;
+  /** `target` follows a name's first address (DNS_ROUND_ROBIN). This one has the connection's own. */
+  readonly dialledTarget: Target;
   exchange: UpstreamListener | undefined;
   isConnected = false;
   /** True once we have half-closed. */
@@ -192,6 +194,7 @@ export class HttpUpstream extends ErrorBoundary {
     this.#preamble = preamble;
     this.cluster = cluster;
     this.target = target;
+    this.dialledTarget = target;
     this.generation = cluster.generation;
     target.open.add(this);
     const { maxConnectionMs } = cluster.view.limits;

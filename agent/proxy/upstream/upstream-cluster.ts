@@ -171,9 +171,12 @@ export class UpstreamCluster {
   reportRace(winner: Target, losers: readonly Target[]): void {
     this.#slowUntilMs ??= new Map();
     this.#slowUntilMs.delete(winner.endpoint.id);
-    for (const { endpoint, idle } of losers) {
-      this.#slowUntilMs.set(endpoint.id, this.#context.nowMs() + SLOW_ADDRESS_MS);
-      closeAll(idle);
+    const slowIds = losers.map(({ endpoint }) => endpoint.id);
+    for (const id of slowIds) this.#slowUntilMs.set(id, this.#context.nowMs() + SLOW_ADDRESS_MS);
+    for (const upstream of this.view.targets.flatMap(({ idle }) => idle)) {
+      if (!slowIds.includes(upstream.dialledTarget.endpoint.id)) continue;
+      this.forget(upstream);
+      upstream.close();
     }
   }
 

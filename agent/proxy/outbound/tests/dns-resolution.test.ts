@@ -253,3 +253,28 @@ test("a name's use is reported periodically, not per request, and a dropped name
   settle(mesh);
   expect(client.text).toBe(ok(ONE));
 });
+
+test("a request leaves a silent pooled connection whose address is no longer the name's first", () => {
+  for (const later of [
+    [TWO, ONE],
+    [TWO, THREE],
+  ]) {
+    const mesh = meshOf("http", FIRST);
+    appsAt(mesh, TWO);
+    const pooled: TextEnd[] = [];
+    mesh.fabric.host(ONE).listen(8080, (stream) => void pooled.push(new TextEnd().attach(stream)));
+    resolveTo(mesh, ONE, TWO);
+    for (let i = 0; i < 8; i++) send(mesh);
+    settle(mesh, 50);
+    for (const end of pooled) end.send(ok(ONE));
+    settle(mesh, 50);
+    expect(pooled).toHaveLength(8);
+
+    resolveTo(mesh, ...later);
+    mesh.fabric.silent.add(`${ONE}:8080`);
+    for (const { stream } of pooled) stream?.pause();
+    const client = send(mesh);
+    settle(mesh, 700);
+    expect(client.text).toBe(ok(TWO));
+  }
+});
