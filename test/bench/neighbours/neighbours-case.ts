@@ -16,6 +16,8 @@ import { type Routes, startTenants, TENANTS } from "./tenants.ts";
 const CALLS_PER_SECOND = 47;
 /** Shop's load begins this long before bank's calls, and lasts as long after them. */
 const MARGIN_SECONDS = 0.25;
+/** Without a mesh, a flood can cost bank some DNS queries. Each counts as glibc's timeout. */
+const FAILED_CALL_MS = 5_000;
 
 /** Returns the sorted milliseconds of bank's calls. A failed call has Infinity. */
 function callAsBank(routes: Routes, { bankCalls }: Load, seconds: number): number[] {
@@ -74,10 +76,11 @@ async function besideShop(routes: Routes, load: Load, seconds: number): Promise<
   const aloneMs = median(callAsBank(routes, load, seconds / 2));
   const rate = loadAsShop(routes, load, seconds + 2 * MARGIN_SECONDS);
   Bun.sleepSync(MARGIN_SECONDS * 1_000);
-  const times = callAsBank(routes, load, seconds);
+  const calls = callAsBank(routes, load, seconds);
   const shopRate = await rate;
-  if (routes.name === "Ironmesh" && times.includes(Infinity))
+  if (routes.name === "Ironmesh" && calls.includes(Infinity))
     throw new Error(`${load.title}: a call of bank has failed`);
+  const times = calls.map((ms) => Math.min(ms, FAILED_CALL_MS));
   await Bun.sleep(MARGIN_SECONDS * 1_000); // the agents finish shop's last requests
   return {
     "bank's median ms alone": aloneMs,
