@@ -1,14 +1,14 @@
 // Keeps room in the receive queue of a UDP listener that several workloads share. The kernel drops
-// whatever arrives at a full queue, so one flood would cost every workload its datagrams.
+// every datagram at a full queue, so one flood would cost every workload its datagrams.
 //
 // Above a quarter of the buffer, a socket filter (socket(7)) drops the datagrams of the senders or
-// ports that fill the queue. The filter goes before the queue is empty, so they lose no throughput.
+// ports that fill the queue. The listener removes the filter when the queue has shrunk.
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { attachFilter, type BpfInstruction, getOption, setOption } from "#agent/os/loop/socket.ts";
 import { SO_DETACH_FILTER, SOL_SOCKET } from "#agent/os/sys/libc.ts";
 import { setReceiveBuffer, WAITING_BYTES_MAX } from "./udp-socket.ts";
 
-/** What tells the workloads of a listener apart. */
+/** The packet field that distinguishes the workloads of a listener. */
 export type SheddingKey = "source address" | "destination port";
 
 /** Its first word is the memory of the receive queue. */
@@ -19,7 +19,7 @@ const SHEDDING_BYTES = 2 * WAITING_BYTES_MAX;
 const BUFFER_BYTES = 4 * WAITING_BYTES_MAX;
 /** The kernel's memory for a datagram, besides its payload. */
 const OVERHEAD_BYTES = 768;
-/** The queue is measured after this many datagrams in a row, and these decide what is dropped. */
+/** The queue is measured after this many datagrams in a row, and these select the keys to drop. */
 const SAMPLE_DATAGRAMS = 64;
 const KEYS_MAX = 16;
 
