@@ -41,6 +41,7 @@ import { addStat } from "./commands/observe/stat.ts";
 import { addStatus } from "./commands/observe/status.ts";
 import { addLogs, addTap } from "./commands/observe/tap.ts";
 import { addTop } from "./commands/observe/top.ts";
+import { addPortForward } from "./commands/port-forward.ts";
 import { addAdopt } from "./commands/resources/adopt.ts";
 import { addApply } from "./commands/resources/apply.ts";
 import { addDelete } from "./commands/resources/delete.ts";
@@ -118,7 +119,13 @@ const GROUPS: Readonly<Record<string, Readonly<Record<string, AddCommand>>>> = {
     tap: addTap,
     logs: addLogs,
   },
-  Troubleshoot: { status: addStatus, check: addCheck, explain: addExplain, config: addConfig },
+  Troubleshoot: {
+    status: addStatus,
+    check: addCheck,
+    explain: addExplain,
+    config: addConfig,
+    "port-forward": addPortForward,
+  },
   "Operate the mesh": {
     auth: addAuth,
     host: addHost,

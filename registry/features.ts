@@ -26,6 +26,7 @@ import { type OperatorEnv, onlyOperators } from "./http/require-operator.ts";
 import { metricsRoutes } from "./metrics/routes.ts";
 import { peersFeature } from "./peers/feature.ts";
 import { moduleRoutes } from "./plugins/routes.ts";
+import { portForwardFeature } from "./port-forward/feature.ts";
 import { quotaFeature } from "./quota/feature.ts";
 import { revocationFeature } from "./revocation/feature.ts";
 import { rolloutFeature } from "./rollout/feature.ts";
@@ -68,6 +69,7 @@ export async function createFeatures(core: ServerCore) {
     rotation: rotationFeature(core),
     spiffe: spiffeFeature(core),
     auth: authFeature(core),
+    portForward: portForwardFeature(core),
     peers: peersFeature(core),
     staging: stagingFeature(core),
     rollout: rolloutFeature(core),
@@ -166,6 +168,7 @@ function operatorRoutes(core: ServerCore, features: Features) {
     .route("/", features.credentials.routes)
     .route("/", features.hosts.routes)
     .route("/", features.peers.routes)
+    .route("/", features.portForward.routes)
     .route("/", features.quota.routes)
     .route("/", features.revocation.routes)
     .route("/", features.rollout.routes)

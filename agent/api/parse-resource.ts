@@ -25,6 +25,7 @@ import { REGEX_SIZE_SUM_MAX, regexSizeIn } from "./schema/regex.ts";
 import { SYSTEM_NAMESPACE } from "./schema/spiffe.ts";
 import { withTargetList } from "./schema/target-refs.ts";
 import type { AuthorizationPolicySpec } from "./security/security.ts";
+import { userRuleErrors } from "./security/user-rules.ts";
 import { UNIT_BYTES_MAX } from "./session/session.ts";
 
 const TOO_MANY_REGEXES = `has regexes of more than ${REGEX_SIZE_SUM_MAX} instructions in total: use exact or prefix matches for some`;
@@ -101,7 +102,7 @@ function checkBoundedResource(document: unknown, location: SourceLocation): Chec
     report("error", ["spec", ...issue.path], issue.message);
   if (parsed.success) for (const w of warningsOf(found, parsed.data)) report("warning", ...w);
   const resource = parsed.success ? documentOf(found, parsed.data) : undefined;
-  for (const reason of exportErrors(resource)) report("error", ["spec", "exportTo"], reason);
+  for (const error of documentErrors(resource)) report("error", ...error);
   if (found.metadata?.namespace === SYSTEM_NAMESPACE)
     report(
       "error",
@@ -114,6 +115,14 @@ function checkBoundedResource(document: unknown, location: SourceLocation): Chec
     ? { resource: undefined, problems }
     : { resource, problems };
 }
+
+/** The errors that depend on both the metadata and the spec. */
+const documentErrors = (resource: ResourceDocument | undefined): Warning[] => [
+  ...exportErrors(resource).map((reason): Warning => [["spec", "exportTo"], reason]),
+  ...(resource?.kind === "AuthorizationPolicy"
+    ? userRuleErrors(resource.spec as AuthorizationPolicySpec, resource.metadata.annotations)
+    : []),
+];
 
 const YAML_1_1_TRUE = /^(?:y|Y|yes|Yes|YES|on|On|ON)$/;
 const YAML_1_1_FALSE = /^(?:n|N|no|No|NO|off|Off|OFF)$/;

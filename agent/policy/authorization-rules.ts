@@ -45,6 +45,8 @@ export interface AuthorizationRule {
   readonly from: readonly SourceMatch[];
   readonly to: readonly OperationMatch[];
   readonly when: readonly ConditionMatch[];
+  /** Unix milliseconds. From then on, the rule matches nothing. Only rules for users have it. */
+  readonly expiresAtMs?: number | undefined;
 }
 
 /**
@@ -54,7 +56,7 @@ export interface AuthorizationRule {
 export type Patterns = readonly string[];
 
 export interface SourceMatch {
-  /** `TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT`, without `spiffe://`. */
+  /** `TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT`, without `spiffe://`, or `user:NAME` or `group:NAME`. */
   readonly principals?: Patterns | undefined;
   readonly notPrincipals?: Patterns | undefined;
   readonly namespaces?: Patterns | undefined;

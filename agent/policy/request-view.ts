@@ -86,9 +86,13 @@ export function barePath(path: string): string {
 
 /** The authenticated peer of the connection. */
 export interface Caller {
-  /** SPIFFE ID from mTLS; undefined for plaintext. */
+  /** SPIFFE ID from mTLS, or `user:NAME` for `meshctl port-forward`; undefined for plaintext. */
   readonly identity: string | undefined;
   readonly address: string;
+  /** A user's groups, as `group:NAME`. */
+  readonly groups?: readonly string[] | undefined;
+  /** The time of a user's call, in Unix milliseconds. Absent: no rule with an expiry matches. */
+  readonly wallMs?: (() => number) | undefined;
   /** Of its mTLS connection. Only telemetry reads it. */
   readonly tls?: TlsParameters | undefined;
 }

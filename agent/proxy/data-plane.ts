@@ -356,8 +356,8 @@ export class DataPlane implements ProxyContext {
     const { mesh } = stream;
     if (mesh === undefined || this.#admit(stream, NO_DESTINATION) === undefined) return;
     // A cross-network gateway forwards traffic only for the port in the server name. Tunnels could
-    // reach other ports.
-    if (isViaGateway(mesh))
+    // reach other ports, unless they are a user's.
+    if (isViaGateway(mesh) && mesh.user === undefined)
       this.refuse(stream, "tunnels_by_gateway", { destination: NO_DESTINATION });
     else serve(mesh);
     this.context.dropClaim();

@@ -17,7 +17,7 @@ import {
   updateContext,
 } from "./contexts.ts";
 import { ServerClient } from "./server-client.ts";
-import { parseServerUrl } from "./server-connection.ts";
+import { parseServerUrl, serverUrlText } from "./server-connection.ts";
 
 export interface CommandContext {
   readonly terminal: Terminal;
@@ -54,21 +54,25 @@ export function contextOf({ terminal }: CommandContext, { context }: ServerOptio
 }
 
 /** The client stores the servers' URLs in its context, so it fails over and follows a planned move. */
-export function clientOf(cli: CommandContext, options: ServerOptions): ServerClient {
+export function clientOf(
+  cli: CommandContext,
+  options: ServerOptions,
+  timeoutMs?: number,
+): ServerClient {
   const { env } = cli.terminal;
   const context = contextOf(cli, options);
   const name = contextName(env, options.context) ?? "";
-  const client = new ServerClient(context, (text) => cli.terminal.err(text));
+  const client = new ServerClient(context, (text) => cli.terminal.err(text), timeoutMs);
   client.fallbacks = context.advertised ?? [];
   client.onServers = (url, advertised) => {
     client.fallbacks = advertised;
     // A server that the mesh still lists is only down, and stays the context's choice.
-    const own = parseServerUrl(context.server).origin;
-    const hasMoved = url.origin !== own && !advertised.includes(own);
+    const own = serverUrlText(parseServerUrl(context.server));
+    const hasMoved = serverUrlText(url) !== own && !advertised.includes(own);
     try {
       updateContext(contextsFile(env), name, {
         advertised,
-        ...(hasMoved && { server: url.origin }),
+        ...(hasMoved && { server: serverUrlText(url) }),
       });
     } catch (error) {
       if (codeOf(error) === undefined) throw error; // a read-only file must not fail the command

@@ -20,9 +20,14 @@ export function parseServerUrl(text: string): URL {
   const url = URL.canParse(text) ? new URL(text) : undefined;
   if (url === undefined || url.protocol !== "https:")
     throw usage(`${JSON.stringify(text)} is not an https URL`, "write it as https://HOST:15010");
-  if (url.port === "") url.port = "15010";
+  // The parser drops the port 443.
+  if (url.port === "" && !/:0*443(?:[/?#]|$)/.test(text)) url.port = "15010";
   return url;
 }
+
+/** The inverse of parseServerUrl(). */
+export const serverUrlText = ({ hostname, port }: URL): string =>
+  `https://${hostname}:${port || 443}`;
 
 /** The peer is not the config server of this CA. No secret was sent to it. */
 export class ServerNotTrusted extends CommandFailure {
@@ -165,7 +170,7 @@ async function handshake(
     const socket = connect(
       {
         host,
-        port: Number(url.port),
+        port: Number(url.port || 443),
         minVersion: "TLSv1.3",
         ca: caPem === undefined ? [] : [caPem],
         ...own,

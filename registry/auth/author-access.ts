@@ -17,5 +17,7 @@ export function isAuthorized(
 ): boolean {
   const operator = operators.find((one) => one.secretSha256 === sha256);
   const now: readonly Role[] = operator?.roles ?? userSessions.rolesOf(sha256, secrets);
-  return isAdmin(now) || roles.every((role) => now.includes(role));
+  const isIncluded = (role: Role) =>
+    now.includes(role) || (role === "port-forward" && now.length > 0);
+  return isAdmin(now) || roles.every(isIncluded);
 }

@@ -2,7 +2,7 @@
 // servers share them, and readers of Consul cannot see them.
 
 import type { Binding, ProviderRequest } from "#agent/api/operator/oidc.ts";
-import type { Role } from "#agent/api/operator/roles.ts";
+import { mayRead, type Role } from "#agent/api/operator/roles.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { hashOfSecret, makeSecret } from "#registry/ca/secrets.ts";
@@ -110,7 +110,7 @@ export class SessionStore {
       if (provider === undefined || !haveSameSubjects(provider, authenticatedBy))
         return err("changed");
       roles = boundRoles(user, provider.bindings);
-      if (roles.length === 0) return err("unbound");
+      if (roles.length === 0 || (isPage && !mayRead(roles))) return err("unbound");
       const all = this.sessionsIn(access.secrets);
       const own = all.filter((one) => one.subjects[0] === user.subjects[0]);
       const surplus = own.slice(0, 1 - SESSIONS_PER_USER_MAX);

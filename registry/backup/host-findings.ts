@@ -31,7 +31,11 @@ export function planHosts(evidence: Evidence, state: MeshState): HostPlan {
   for (const { host, account, reason, atMs, returnedBy } of state.revocations ?? []) {
     const found = `${account ?? "membership"} revoked (${reason}) at ${new Date(atMs).toISOString()}`;
     // An epoch is its start in Unix seconds. An older entry belongs to an earlier restore.
-    if (returnedBy !== undefined && atMs >= evidence.restored.epoch * 1_000)
+    if (
+      returnedBy !== undefined &&
+      reason !== "logged_out" &&
+      atMs >= evidence.restored.epoch * 1_000
+    )
       findings.push({ subject: `host ${host}`, found, effect: "it stays revoked" });
   }
   return { findings, change: { putHosts, actions } };

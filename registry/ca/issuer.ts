@@ -18,6 +18,7 @@ import { Serial } from "#agent/base/serial.ts";
 import { sha256OfAnchor } from "#agent/io/trust-anchor.ts";
 import { openSigningKey, signText } from "#agent/pki/signature.ts";
 import {
+  type CaKeyPair,
   type CsrRefusal,
   createCsr,
   createIntermediate,
@@ -98,6 +99,8 @@ export class Issuer {
   #isNextIssuing = false;
   /** The CA in use, until renew() has written it. */
   #unstored: MeshCa | undefined;
+  /** No peer trusts it, and no other server has it. */
+  #userCa: Promise<CaKeyPair> | undefined;
   readonly #changes = new Serial();
   readonly #listeners: (() => void)[] = [];
 
@@ -258,6 +261,26 @@ export class Issuer {
     return ok(
       await this.#sign(this.#issuing, identity, publicKey, { notBeforeMinMs, serial, dns }),
     );
+  }
+
+  /** Returns the PEM of a user's certificate: see agent/io/user-certificate.ts. `serial` is hex. */
+  async issueUser(
+    uri: string,
+    publicKey: Uint8Array,
+    serial: string,
+    notAfterMs: number,
+  ): Promise<string> {
+    const [{ trustDomain }, nowMs] = [this, this.#deps.nowMs()];
+    this.#userCa ??= createRoot({ trustDomain, nowMs, lifetimeMs: ROOT_LIFETIME_MS });
+    return issueCertificate(await this.#userCa, {
+      publicKey,
+      identity: uri,
+      serial,
+      endorsementKeyPem: this.#issuing.endorsementKeyPem,
+      isServer: false,
+      nowMs,
+      lifetimeMs: notAfterMs - nowMs,
+    });
   }
 
   /**

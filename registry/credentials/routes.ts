@@ -14,7 +14,6 @@ import {
   LETS_ENCRYPT,
 } from "#agent/api/session/credentials.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { isLoginSecret } from "#registry/auth/session-store.ts";
 import { checkCredential } from "#registry/ca/check-credential.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { confirmQuery, isConfirmed, refuseUnconfirmed } from "#registry/http/broken-calls.ts";
@@ -22,7 +21,13 @@ import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { type JsonInput, jsonBody } from "#registry/http/validation.ts";
-import { challengeOf, gatewayHostsOf, orderOf, secretOf } from "#registry/model/gateway-secrets.ts";
+import {
+  challengeOf,
+  gatewayHostsOf,
+  listCredentials,
+  orderOf,
+  secretOf,
+} from "#registry/model/gateway-secrets.ts";
 import { normalizedGateways } from "#registry/model/gateways.ts";
 import type { MeshState, SealedSecret } from "#registry/store/store.ts";
 import { termsOf } from "./acme-order.ts";
@@ -186,8 +191,7 @@ async function replace(
   const put = await mesh.changeAccess<"too_many">(({ secrets }) => {
     const before = allOf(name, secrets);
     isNew = before.length === 0;
-    if (isNew && secrets.filter((one) => !isLoginSecret(one)).length >= CREDENTIALS_MAX)
-      return err("too_many");
+    if (isNew && new Set(listCredentials(secrets)).size >= CREDENTIALS_MAX) return err("too_many");
     // An existing certificate stays in use until the ordered one arrives.
     const removeSecrets = before.filter((one) => one !== secretOf(name));
     const actions = [`${isNew ? "create" : "replace"} secret ${name}`];

@@ -7,6 +7,7 @@ import { etag } from "hono/etag";
 import { createMiddleware } from "hono/factory";
 import * as z from "zod";
 import type { ProposalPage } from "#agent/api/operator/proposal.ts";
+import { mayRead } from "#agent/api/operator/roles.ts";
 import type { SeriesPage } from "#agent/api/operator/series.ts";
 import { readWorkload } from "#agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
@@ -89,6 +90,8 @@ function sessionRoutes({ store, sessions, clock, log }: DashboardDeps) {
         return refuse(c, 401, "unauthorized", OPERATOR_REFUSALS[operator.error], {
           hint: NEW_OPERATOR_TOKEN,
         });
+      if (!mayRead(operator.value.roles))
+        return refuse(c, 403, "forbidden", "the dashboard needs the role read");
       // Token login must work while Consul is unavailable. The old session then simply expires.
       await sessions.close(getCookie(c, COOKIE, "host")).catch(() => undefined);
       const { secret, session } = sessions.open(operator.value);

@@ -4,7 +4,7 @@
 // (registry/auth/session-store.ts), so all servers share them.
 
 import { createHash } from "node:crypto";
-import type { Role } from "#agent/api/operator/roles.ts";
+import { mayRead, type Role } from "#agent/api/operator/roles.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { isExpired } from "#registry/auth/operator-token.ts";
 import type { SessionStore } from "#registry/auth/session-store.ts";
@@ -80,7 +80,8 @@ export class OperatorSessions {
    */
   async find(secret: string | undefined): Promise<FoundSession | undefined> {
     const session = secret === undefined ? undefined : await this.#find(secret);
-    if (session !== undefined) setQueryOwner(session.operator);
+    if (session === undefined || !mayRead(session.roles)) return undefined;
+    setQueryOwner(session.operator);
     return session;
   }
 

@@ -5,6 +5,7 @@ import * as z from "zod";
 import type { DecisionResponse, ExplainResponse } from "#agent/api/messages/decision.ts";
 import { sanitized } from "#agent/api/messages/failed-call.ts";
 import { mayTap, tapperOf } from "#agent/api/operator/roles.ts";
+import { GROUP_PREFIX, USER_PREFIX } from "#agent/api/security/user-principals.ts";
 import type { ExplainError, ExplainQuery } from "#agent/api/session/explain.ts";
 import { err, type Result } from "#agent/base/result.ts";
 import { explainQuery } from "#agent/policy/explain/query.ts";
@@ -104,10 +105,17 @@ export function explainBody(c: Context, deps: ServerCore, body: unknown): Explai
 
 type ExplainOutcome = Result<ExplainResponse, ErrorResponse>;
 
-function evaluate(c: Context, { hub, mesh }: ServerCore, query: ExplainQuery): ExplainOutcome {
+function evaluate(c: Context, deps: ServerCore, query: ExplainQuery): ExplainOutcome {
+  const { hub, mesh, userSessions, clock } = deps;
   const { latest } = hub;
   if (latest === undefined) return err(noVersion(c));
-  const result = explainQuery(meshDirectory(latest, mesh.settings), query);
+  const groupsOf = (identity: string) =>
+    userSessions
+      .sessionsIn(mesh.published?.state.secrets ?? [])
+      .findLast(({ name }) => USER_PREFIX + name === identity)
+      ?.subjects.filter((subject) => subject.startsWith(GROUP_PREFIX));
+  const directory = meshDirectory(latest, mesh.settings);
+  const result = explainQuery({ ...directory, groupsOf, wallMs: () => clock.wallMs() }, query);
   if (result.ok) return result;
   const { code, message, hint } = result.error;
   return err(refuse(c, STATUS[code], code, message, { hint }));

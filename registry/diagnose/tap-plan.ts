@@ -3,6 +3,7 @@
 
 import { accountOf } from "#agent/api/schema/spiffe.ts";
 import { suggest } from "#agent/api/schema/suggest.ts";
+import { GROUP_PREFIX, isUserPrincipal } from "#agent/api/security/user-principals.ts";
 import type { ExplainError } from "#agent/api/session/explain.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import type { Tap, TapFilter, TapRequest, TapSide } from "#agent/api/session/taps.ts";
@@ -100,7 +101,8 @@ function warningsOf({ from }: TapRequest, directory: Directory): string[] {
   const caller = from === undefined ? undefined : findCaller(directory, from);
   const identity = caller?.ok ? caller.value.identity : undefined;
   const known = [...directory.workloads, ...directory.hosts].map((one) => one.identity);
-  if (identity === undefined || known.includes(identity)) return [];
+  if (identity?.startsWith(GROUP_PREFIX)) return ["--from: calls record no groups: name a user"];
+  if (identity === undefined || known.includes(identity) || isUserPrincipal(identity)) return [];
   // Without the trust domain, so that the policies' alias `cluster.local` finds the real identity.
   const byAccount = new Map(known.map((one) => [accountOf(one) ?? one, one]));
   const account = accountOf(identity) ?? identity;

@@ -4,6 +4,7 @@ import type { Context } from "hono";
 import { matchedRoutes } from "hono/route";
 import {
   isAdmin,
+  mayRead,
   type Role,
   tappableNamespaces,
   writableNamespaces,
@@ -11,10 +12,13 @@ import {
 
 /** `write`: a writer of any namespace. The route must then check each resource with writerCheck().
  *  `tap`: a tap role of any namespace. The route must then check the target with mayTap(). */
-export type Need = "read" | "write" | "tap" | "admin";
+export type Need = "port-forward" | "read" | "write" | "tap" | "admin";
 
 const NEEDS: { readonly [route: string]: Need } = {
-  "POST /v1/login": "read",
+  "POST /v1/login": "port-forward",
+  "POST /v1/logout": "port-forward",
+  "POST /v1/port-forward/certificates": "port-forward",
+  "GET /v1/port-forward/endpoints": "port-forward",
   "GET /v1/openapi.json": "read",
   "GET /v1/resources": "read",
   "POST /v1/validate": "read",
@@ -49,7 +53,6 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/oidc": "read",
   "GET /v1/prometheus/targets": "read",
   "GET /metrics": "read",
-  "POST /v1/logout": "read",
   "POST /v1/taps": "tap",
   "POST /v1/taps/calls": "tap",
   "POST /v1/apply": "write",
@@ -73,7 +76,9 @@ export function needOf(c: Context): Need | undefined {
   const needs = matchedRoutes(c)
     .filter(({ method, path }) => method !== "ALL" || !path.endsWith("*"))
     .map(({ method, path }) => needAt(c, `${method} ${path}`));
-  return (["admin", "tap", "write", "read"] as const).find((need) => needs.includes(need));
+  return (["admin", "tap", "write", "read", "port-forward"] as const).find((need) =>
+    needs.includes(need),
+  );
 }
 
 function needAt({ req }: Context, route: string): Need {
@@ -90,7 +95,6 @@ export const roleOfRoute = (route: string): Need => NEEDS[route] ?? "admin";
 export function meets(roles: readonly Role[], need: Need): boolean {
   if (isAdmin(roles)) return true;
   if (need === "tap") return tappableNamespaces(roles).length > 0;
-  return need === "read"
-    ? roles.length > 0
-    : need === "write" && writableNamespaces(roles).length > 0;
+  if (need === "write") return writableNamespaces(roles).length > 0;
+  return need === "read" ? mayRead(roles) : need === "port-forward" && roles.length > 0;
 }

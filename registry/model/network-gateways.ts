@@ -9,14 +9,29 @@ import { exposedBy, needsGateway } from "#agent/policy/networks.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import { normalizedGateways } from "./gateways.ts";
 
-/** A host whose grant lacks the Workload's account is not a gateway. */
-export function networkGateways({
-  resources,
-  hosts,
-}: Pick<MeshState, "resources" | "hosts">): readonly NetworkGateway[] {
-  const documents = resources.map(({ document }) => document);
-  const networks = networksOfHosts(documents);
+export function networkGateways(
+  state: Pick<MeshState, "resources" | "hosts">,
+): readonly NetworkGateway[] {
+  const networks = networksOfHosts(state.resources.map(({ document }) => document));
   if (networks.size === 0) return [];
+  return passthroughGateways(state, networks)
+    .filter((gateway): gateway is NetworkGateway => gateway.network !== undefined)
+    .sort((a, b) => (keyOf(a) < keyOf(b) ? -1 : 1));
+}
+
+type PassthroughGateway = Omit<NetworkGateway, "network"> & { network: string | undefined };
+
+/**
+ * Includes gateways in no network, which only `meshctl port-forward` uses. A host whose grant lacks
+ * the Workload's account is not a gateway.
+ */
+export function passthroughGateways(
+  {
+    resources,
+    hosts,
+  }: Pick<MeshState, "hosts"> & { resources: Parameters<typeof normalizedGateways>[0] },
+  networks: ReadonlyMap<string, string>,
+): PassthroughGateway[] {
   const passing = normalizedGateways(resources).flatMap(({ servers, namespace, isFor }) =>
     servers
       .filter(({ tls }) => tls?.mode === "AUTO_PASSTHROUGH")
@@ -28,7 +43,7 @@ export function networkGateways({
   );
   if (passing.length === 0) return [];
   const records = new Map(hosts.map((host) => [host.name, host]));
-  const found = documents.flatMap((document): NetworkGateway[] => {
+  return resources.flatMap(({ document }): PassthroughGateway[] => {
     if (document.kind !== "Workload") return [];
     const { process, serviceAccount, hosts: names, publicAddress } = readWorkload(document);
     const { namespace, name, labels = {} } = document.metadata;
@@ -38,7 +53,7 @@ export function networkGateways({
       const network = networks.get(host);
       const address = publicAddress ?? record?.addresses[0];
       const isGranted = record?.serviceAccounts.includes(`${namespace}/${serviceAccount}`) === true;
-      if (network === undefined || address === undefined || !isGranted) return [];
+      if (address === undefined || !isGranted) return [];
       const isDrained = isDrainedBy(record?.drained, `${namespace}/${name}`);
       return passing
         .filter(({ isFor }) => isFor({ labels, namespace, name }))
@@ -52,7 +67,6 @@ export function networkGateways({
         }));
     });
   });
-  return found.sort((a, b) => (keyOf(a) < keyOf(b) ? -1 : 1));
 }
 
 const keyOf = ({ network, host, port }: NetworkGateway): string => `${network} ${host} ${port}`;

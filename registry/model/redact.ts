@@ -4,6 +4,7 @@ import { MODULE_DIGESTS } from "#agent/api/extensions/module-source.ts";
 import type { ExplainStep } from "#agent/api/messages/decision.ts";
 import { isMapping } from "#agent/api/schema/document.ts";
 import { DRY_RUN } from "#agent/api/schema/policy-values.ts";
+import { EXPIRES } from "#agent/api/security/user-principals.ts";
 import { HIDDEN_VALUE } from "#agent/api/telemetry/provider-headers.ts";
 
 export const HIDDEN = HIDDEN_VALUE;
@@ -69,7 +70,7 @@ export function withoutSecrets(
   return Object.fromEntries(
     Object.entries(value).map(([name, inner]) => {
       const hides =
-        name !== DRY_RUN && name !== MODULE_DIGESTS && (isHidden || isSecret(name, value));
+        ![DRY_RUN, EXPIRES, MODULE_DIGESTS].includes(name) && (isHidden || isSecret(name, value));
       const old = isMapping(earlier) ? earlier[name] : undefined;
       return [name, withoutSecrets(inner, old, hides, isRegex(name, value))];
     }),

@@ -18,6 +18,7 @@ export const AUDIT_PREFIX = {
   logOut: "log out",
   tap: "tap ",
   read: "read ",
+  portForward: "port-forward ",
 } as const;
 /** The words that follow the host's name in an audit line. Also a stored format. */
 export const AUDIT_INFIX = { group: " to group ", cameBack: " came back " } as const;
@@ -57,7 +58,7 @@ function classOfLine(user: string, line: string): AuditClass | undefined {
   }
   if (startsWith(discover, forget) || (user === ROLLOUT_AUTHOR && startsWith("Rollout ")))
     return undefined;
-  return startsWith(logIn, logOut, tap, read) ? "access" : "operators";
+  return startsWith(logIn, logOut, tap, read, AUDIT_PREFIX.portForward) ? "access" : "operators";
 }
 
 /** True if no operator made the change or the request. */

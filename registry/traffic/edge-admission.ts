@@ -4,6 +4,7 @@
 
 import type { EdgeEnd, EdgeSample } from "#agent/api/messages/edge-report.ts";
 import { namespaceOfIdentity } from "#agent/api/security/trusted-namespaces.ts";
+import { USER_IDENTITY } from "#agent/api/security/user-principals.ts";
 import { isIngress, UNKNOWN } from "#agent/api/session/edges.ts";
 import { taskWorkloadOf } from "#agent/base/task-mark.ts";
 import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";
@@ -101,10 +102,11 @@ function isDestination(
 
 /**
  * A client without an identity must be anonymous. One with an identity must be a workload or host
- * of the mesh, or be in a namespace that a cluster may use.
+ * of the mesh, a user, or be in a namespace that a cluster may use.
  */
 function isCaller({ workload, namespace, identity }: EdgeEnd, facts: MeshIndex): boolean {
   if (identity === UNKNOWN) return workload === UNKNOWN;
+  if (USER_IDENTITY.test(identity)) return workload === UNKNOWN && namespace === UNKNOWN;
   if (facts.pods.isTrusted(identity)) return true;
   if (workload !== UNKNOWN) return facts.workload(namespace, workload)?.identity === identity;
   return facts.hostOf(identity) !== undefined || facts.workloadsOf(identity).length > 0;

@@ -5,6 +5,7 @@
 // drawn as the first service that it backs, so that chains stay connected.
 
 import type { EdgeEnd, FailedResponse } from "#agent/api/messages/edge-report.ts";
+import { isUserPrincipal } from "#agent/api/security/user-principals.ts";
 import {
   EDGE_REPORT_INTERVAL_MS,
   type EdgeView,
@@ -449,6 +450,7 @@ class Naming {
   caller({ workload, namespace, identity }: EdgeEnd): Node {
     if (workload !== UNKNOWN) return this.#workload(namespace, workload);
     if (identity === UNKNOWN) return CLIENTS;
+    if (isUserPrincipal(identity)) return { ...CLIENTS, id: identity, name: identity };
     const host = this.#facts.hostOf(identity);
     if (host !== undefined) return { id: `host/${host}`, name: host, namespace: "", kind: "host" };
     const [known] = this.#facts.workloadsOf(identity);

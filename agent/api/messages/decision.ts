@@ -9,6 +9,7 @@ import {
   LISTED_POLICIES_MAX,
   LISTED_RULES_MAX,
   type PolicyChange,
+  RECORDED_GROUPS_MAX,
 } from "#agent/api/session/explain.ts";
 import type { Parsed } from "./parsed.ts";
 
@@ -134,8 +135,10 @@ export const decisionRecord = z.strictObject({
   epoch: count,
   version: count,
   from: z.strictObject({
-    /** SPIFFE ID by mTLS; absent: plaintext, or a process of this host. */
+    /** SPIFFE ID or `user:NAME`, by mTLS; absent: plaintext, or a process of this host. */
     identity: identity.optional(),
+    /** A user's first groups. */
+    groups: z.array(name).max(RECORDED_GROUPS_MAX).readonly().optional(),
     address: name,
   }),
   to: z.strictObject({

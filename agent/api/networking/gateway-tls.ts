@@ -49,7 +49,7 @@ const tlsShape = {
     ])
     .optional()
     .describe(
-      "SIMPLE: the agent terminates the client's TLS. MUTUAL: clients must present a certificate. OPTIONAL_MUTUAL: the certificate is optional. The app receives it in `x-forwarded-client-cert`. PASSTHROUGH (default): TLS is forwarded without decrypting, following the `tls` rules of VirtualServices. ISTIO_MUTUAL: for clients in the mesh, whose agents use mesh mTLS. AUTO_PASSTHROUGH: for agents in other networks, whose mTLS is forwarded to the target host without decrypting (docs/tasks/gateways.md, Two sites).",
+      "SIMPLE: the agent terminates the client's TLS. MUTUAL: clients must present a certificate. OPTIONAL_MUTUAL: the certificate is optional. The app receives it in `x-forwarded-client-cert`. PASSTHROUGH (default): TLS is forwarded without decrypting, following the `tls` rules of VirtualServices. ISTIO_MUTUAL: for clients in the mesh, whose agents use mesh mTLS. AUTO_PASSTHROUGH: for agents in other networks and for `meshctl port-forward`, whose mTLS is forwarded to the target host without decrypting (docs/tasks/gateways.md, Two sites; docs/tasks/port-forward.md).",
     ),
   credentialName: credential
     .optional()

@@ -14,7 +14,7 @@ export interface FieldChange {
  *
  *   operators     admins' changes, and restores
  *   writers       namespace writers' changes
- *   access        logins, taps and reads of individual requests, which need no right to write
+ *   access        logins, taps, port-forwards and reads of requests, which need no right to write
  *   hosts         joins with a single-host token, and returns with an expired certificate
  *   scaling       joins with a group token and removals for absence, which autoscaling repeats
  *   status        readiness, addresses, discovery, Rollout steps and ACME orders
@@ -50,6 +50,7 @@ export interface AuditRecord {
     | "certificate"
     | "epoch"
     | "call"
+    | "port-forward"
     | "checkpoint"
     | "loss";
   /** An operator, `host/NAME`, or a client's SPIFFE ID or address. */

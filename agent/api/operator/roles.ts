@@ -1,10 +1,10 @@
-// Validates and checks operator roles: read, write:NAMESPACE, tap:NAMESPACE and admin. Every role
-// reads the mesh's configuration, but only tap and admin see individual requests.
+// Validates and checks operator roles: port-forward, read, write:NAMESPACE, tap:NAMESPACE and admin.
+// Each role includes port-forward, and all others read the mesh's configuration. Only tap and admin see individual requests.
 // docs/operations/operators.md lists the changes that each role may make.
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 
-export type Role = "read" | `write:${string}` | `tap:${string}` | "admin";
+export type Role = "port-forward" | "read" | `write:${string}` | `tap:${string}` | "admin";
 
 /** Maximum number of roles per token or binding. */
 export const ROLES_MAX = 64;
@@ -15,12 +15,12 @@ const NAMESPACE = /^[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?$/;
 
 /** Returns why the text is not a role, as the end of a sentence, or undefined if it is valid. */
 export function roleProblem(text: string): string | undefined {
-  if (text === "read" || text === "admin") return undefined;
+  if (text === "port-forward" || text === "read" || text === "admin") return undefined;
   if (text === `${TAP}*` || (text.startsWith(TAP) && NAMESPACE.test(text.slice(TAP.length))))
     return undefined;
   const namespace = text.startsWith(WRITE) ? text.slice(WRITE.length) : "";
   if (!NAMESPACE.test(namespace))
-    return "must be read, write:NAMESPACE, tap:NAMESPACE, tap:* or admin";
+    return "must be port-forward, read, write:NAMESPACE, tap:NAMESPACE, tap:* or admin";
   if (namespace === ROOT_NAMESPACE || namespace === SYSTEM_NAMESPACE)
     return `names ${namespace}, whose resources apply to the whole mesh: use the role admin`;
   return undefined;
@@ -28,6 +28,8 @@ export function roleProblem(text: string): string | undefined {
 
 export const isRole = (text: string): text is Role => roleProblem(text) === undefined;
 export const isAdmin = (roles: readonly Role[]): boolean => roles.includes("admin");
+export const mayRead = (roles: readonly Role[]): boolean =>
+  roles.some((role) => role !== "port-forward");
 export const writerOf = (namespace: string): Role => `${WRITE}${namespace}`;
 
 /** The namespaces of the `write:` roles. */
@@ -50,6 +52,7 @@ export const mayTap = (roles: readonly Role[], namespace: string): boolean =>
  */
 export function normalizeRoles(roles: readonly Role[]): Role[] {
   if (isAdmin(roles)) return ["admin"];
-  const others = [...new Set(roles)].filter((role) => role !== "read").sort();
-  return others.length > 0 || roles.length === 0 ? others : ["read"];
+  const others = [...new Set(roles)].filter((role) => role.includes(":")).sort();
+  if (others.length > 0 || roles.length === 0) return others;
+  return [mayRead(roles) ? "read" : "port-forward"];
 }

@@ -3,6 +3,7 @@
 
 import { KINDS, type Kind, namespaceFor } from "#agent/api/kinds.ts";
 import { REGISTRY_SOURCE } from "#agent/api/operator/discovered.ts";
+import { EXPIRES, parseExpiry } from "#agent/api/security/user-principals.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { DEFAULT_NAMESPACE, MESH_CONFIG_NAME, ROOT_NAMESPACE } from "./constants.ts";
 import type { ResourceDocument } from "./document.ts";
@@ -82,6 +83,7 @@ export function readMetadata(
   const labels = readTexts(metadata, "labels", refuse);
   const annotations = readTexts(metadata, "annotations", refuse);
   if (annotations?.[DRY_RUN] !== undefined) checkDryRun(kind, annotations[DRY_RUN], findings);
+  if (annotations?.[EXPIRES] !== undefined) checkExpiry(kind, annotations[EXPIRES], refuse);
   if (annotations?.[TRACE_URL] !== undefined) {
     const problem =
       kind === "MeshConfig" ? traceUrlProblem(annotations[TRACE_URL]) : "belongs in the MeshConfig";
@@ -94,6 +96,13 @@ export function readMetadata(
     ...(labels === undefined ? {} : { labels }),
     ...(annotations === undefined ? {} : { annotations }),
   };
+}
+
+function checkExpiry(kind: Kind, text: string, refuse: Refuse): void {
+  const path = ["annotations", EXPIRES];
+  if (kind !== "AuthorizationPolicy") refuse(path, "is only for an AuthorizationPolicy");
+  else if (parseExpiry(text) === undefined)
+    refuse(path, 'must be a time with a zone, such as "2030-01-31T18:00:00Z"');
 }
 
 function checkDryRun(kind: Kind, text: string, findings: Finding[]): void {

@@ -102,7 +102,7 @@ const source = fields({
   principals: principals
     .optional()
     .describe(
-      "Identities without `spiffe://`: `TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT`, exact, `prefix*`, `*suffix` or `*` (any authenticated client).",
+      "Identities without `spiffe://`: `TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT`, exact, `prefix*`, `*suffix` or `*` (any authenticated client). For `meshctl port-forward`: `user:NAME` or `group:NAME`. In an ALLOW policy, no pattern matches a user. See docs/tasks/port-forward.md.",
     ),
   notPrincipals: principals.optional().describe("None of these identities."),
   namespaces: namespaces.optional().describe("Namespaces of the caller's identity."),

@@ -4,6 +4,7 @@
 
 import { AUTHORITY_KEY, hasBraces } from "#agent/api/schema/policy-values.ts";
 import type { Report } from "#agent/api/schema/schema-parts.ts";
+import { GROUP_PREFIX, USER_IDENTITY, USER_PREFIX } from "./user-principals.ts";
 
 /** Returns why no request can match the pattern, or undefined. */
 type Check = (pattern: string) => string | undefined;
@@ -75,9 +76,13 @@ const PRINCIPAL = /^[^/\s]+\/ns\/[^/\s]+\/sa\/[^/\s]+$/;
 
 const unmatchablePrincipal: Check = (given) => {
   const pattern = given.replace(/^spiffe:\/\//, "");
-  return pattern.includes("*") || PRINCIPAL.test(pattern)
-    ? wildcard(pattern)
-    : never("write TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT");
+  const isGroup = pattern.startsWith(GROUP_PREFIX) && pattern !== GROUP_PREFIX;
+  if (pattern.includes("*") || isGroup || USER_IDENTITY.test(pattern)) return wildcard(pattern);
+  if (pattern.startsWith(USER_PREFIX))
+    return never("write the name as `meshctl auth whoami` shows it");
+  return PRINCIPAL.test(pattern)
+    ? undefined
+    : never("write TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT, user:NAME or group:NAME");
 };
 
 const unmatchableNamespace: Check = (pattern) =>

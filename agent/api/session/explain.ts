@@ -69,3 +69,6 @@ export interface PolicyChange {
   /** The other traffic that this edit would also allow. Absent: it allows only the queried call. */
   readonly widens?: string | undefined;
 }
+
+/** The groups of a user that a recorded denial has. */
+export const RECORDED_GROUPS_MAX = 100;

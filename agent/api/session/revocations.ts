@@ -11,12 +11,14 @@ const SUMMARY_HOURS_MAX = 10_000;
 export interface Revocation {
   /** A prefix of serial numbers: see agent/base/net/revoked-serials.ts. */
   readonly id: string;
+  /** A host's name, or `user:NAME`. */
   readonly host: string;
   /**
    * Of a membership: an operator `removed` the host, or it `left` or was absent. Of a grant: an
    * operator has `withdrawn` it, its adoption step was `undone`, or it stays and is `reissued`.
+   * Of a user: its token or session has ended, so it is `logged_out`.
    */
-  readonly reason: "removed" | "left" | "withdrawn" | "undone" | "reissued";
+  readonly reason: "removed" | "left" | "withdrawn" | "undone" | "reissued" | "logged_out";
   /** `NAMESPACE/ACCOUNT`. Absent: all certificates of the host. */
   readonly account?: string | undefined;
   /** How often this grant was revoked before. */
@@ -33,7 +35,7 @@ export const statementOf = (one: Revocation): string =>
   `revoke ${one.id} ${one.expiresHour} ${one.atMs} ${one.reason} ${one.host} ${one.account ?? "*"} ${one.generation}`;
 
 const LINE =
-  /^[\w-]{86} revoke ([0-9a-f]{20,28}) (\d{1,9}) (\d{1,15}) (removed|left|withdrawn|undone|reissued) ([!-~]{1,253}) ([!-~]{1,320}) (\d{1,9})$/;
+  /^[\w-]{86} revoke ([0-9a-f]{20,28}) (\d{1,9}) (\d{1,15}) (removed|left|withdrawn|undone|reissued|logged_out) ([!-~]{1,253}) ([!-~]{1,320}) (\d{1,9})$/;
 
 /** `line` must have passed areLines(). Does not verify the signature. */
 export function revocationIn(line: string): Revocation {

@@ -198,8 +198,10 @@ export const isUnfitForReuse = ({ multiplexed }: Stream): boolean =>
   multiplexed !== undefined && (multiplexed.isRetiring || multiplexed.isAuthorizationOld);
 
 export interface MeshPeer {
-  /** The SPIFFE ID the peer proved, in TLS, on this connection. */
+  /** The SPIFFE ID, or the `user:NAME`, that the peer proved in TLS on this connection. */
   readonly identity: string;
+  /** Set only for a user of `meshctl port-forward`. See Caller. */
+  readonly user?: { readonly groups: readonly string[]; readonly wallMs: () => number } | undefined;
   /** The requested SNI: see agent/api/session/mesh-wire.ts. */
   readonly serverName: string;
   readonly alpn: string;

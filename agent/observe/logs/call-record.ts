@@ -1,7 +1,9 @@
-// Formats the audit record of a call that AUDIT policies match. It has no query, body or token, and
-// each value from the client is bounded, so that the line fits into a syslog message of 8 KiB.
+// Formats the audit records of calls that AUDIT policies match, and of users' tunnels. They have no
+// query, body or token, and each value from the client is bounded, so that the line fits into a syslog message of 8 KiB.
 import { asciiJson, auditJson } from "#agent/api/operator/audit.ts";
+import { USER_PREFIX } from "#agent/api/security/user-principals.ts";
 import type { AuthzInput } from "#agent/policy/authz/attributes.ts";
+import type { Caller } from "#agent/policy/request-view.ts";
 
 const POLICIES_MAX = 8;
 const PATH_CHARS_MAX = 2_048;
@@ -48,6 +50,46 @@ export function callRecord(
     },
   });
   return { owner: meshWide.length > 0 ? `${namespace}+mesh` : namespace, line };
+}
+
+export type TunnelEvent =
+  | { readonly action: "connect" }
+  | { readonly action: "deny"; readonly reason: string; readonly decision: string }
+  | {
+      readonly action: "disconnect";
+      /** Set if the agent ended it, because the user's access did. */
+      readonly reason: string | undefined;
+      readonly durationMs: number;
+      /** From the user; `sentBytes` went to the user. */
+      readonly receivedBytes: number;
+      readonly sentBytes: number;
+    };
+
+/**
+ * Like callRecord(), for a tunnel of `meshctl port-forward`. Neither workloads nor denied users
+ * share the `owner` of its records, so they cannot evict them from the buffer.
+ */
+export function tunnelRecord(
+  from: Pick<Caller, "identity" | "address"> & { readonly serial: string | undefined },
+  to: { readonly workload: string; readonly service: string | undefined; readonly port: number },
+  { action, ...details }: TunnelEvent,
+  wallMs: number,
+): { readonly owner: string; readonly line: string } {
+  const line = auditJson({
+    time: new Date(wallMs).toISOString(),
+    event: "port-forward",
+    user: from.identity?.slice(USER_PREFIX.length) ?? "",
+    action,
+    details: {
+      ...to,
+      address: from.address,
+      serial: from.serial?.toLowerCase(),
+      ...details,
+      reason: "reason" in details ? bounded(details.reason, PATH_CHARS_MAX) : undefined,
+    },
+  });
+  const [namespace] = to.workload.split("/");
+  return { owner: `${namespace}+${action === "deny" ? "denied" : "users"}`, line };
 }
 
 /** Bounds the length after escaping, which can turn one character into six. */

@@ -7,6 +7,7 @@
 
 import type { DecisionCause, DecisionRecord } from "#agent/api/messages/decision.ts";
 import { base32, hostTag } from "#agent/api/session/decisions.ts";
+import { RECORDED_GROUPS_MAX } from "#agent/api/session/explain.ts";
 import { bytesOf, readText } from "#agent/base/bytes.ts";
 import { interleave } from "#agent/base/interleave.ts";
 import type { Log } from "#agent/base/log.ts";
@@ -373,7 +374,11 @@ function recordOf({ id, denial, workload, request, version, ...rest }: Entry): D
     lastAtMs,
     times,
     ...version,
-    from: { identity: caller.identity, address: caller.address },
+    from: {
+      identity: caller.identity,
+      address: caller.address,
+      ...(caller.groups && { groups: caller.groups.slice(0, RECORDED_GROUPS_MAX) }),
+    },
     to: {
       workload,
       service,

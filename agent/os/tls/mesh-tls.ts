@@ -20,8 +20,10 @@ import {
   type TerminateMeshTls,
 } from "#agent/base/net/net.ts";
 import { isRevoked } from "#agent/base/net/revoked-serials.ts";
+import { USER_ALPN } from "#agent/base/net/user-tunnel.ts";
 import { ok } from "#agent/base/result.ts";
 import { isInNamespaces } from "#agent/io/trust-anchor.ts";
+import { readUser } from "#agent/io/user-certificate.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { isReservedFd } from "#agent/os/sys/reserved-fds.ts";
 import { BlackHoles } from "#agent/os/tcp/path-mtu.ts";
@@ -381,7 +383,8 @@ export class MeshTls {
     const certificate = socket.getPeerX509Certificate();
     const refusal = chainRefusal(error);
     if (refusal === "untrusted_issuer" && certificate === undefined) return "no_certificate";
-    if (refusal !== undefined) return refusal;
+    const user = this.#userOf(socket, certificate, refusal);
+    if (refusal !== undefined && user === undefined) return refusal;
     const serverName = socket.getServername?.() ?? "";
     const alpn = socket.alpnProtocol;
     if (serverName === "" && alpn !== acceptor.namelessAlpn) return "no_server_name";
@@ -389,7 +392,7 @@ export class MeshTls {
     if (certificate === undefined) return "no_certificate";
     if (this.#isExpired(socket, certificate)) return "expired";
     if (this.#isRevoked(socket, certificate)) return "revoked";
-    const identity = this.#identify(socket, certificate, fallback);
+    const identity = user ? ok(user.identity) : this.#identify(socket, certificate, fallback);
     if (!identity.ok) return identity.error;
     const as = serverName === "" ? fallback : acceptor.identityFor(serverName);
     return {
@@ -399,7 +402,17 @@ export class MeshTls {
       as,
       at: socket.data.localAddress,
       tls: tlsParametersOf(socket),
+      user: user?.facts,
     };
+  }
+
+  /** A user's certificate has no chain to the root, and is valid only for a tunnel to a named port. */
+  #userOf(socket: RawSocket, certificate: PeerCertificate | undefined, refusal?: MeshRefusal) {
+    const isTunnel = socket.alpnProtocol === USER_ALPN && Boolean(socket.getServername?.());
+    if (refusal !== "untrusted_issuer" || !isTunnel || certificate === undefined) return undefined;
+    const user = readUser(certificate, this.#trust);
+    const wallMs = () => this.#loop.wallMs();
+    return user && { identity: user.identity, facts: { groups: user.groups, wallMs } };
   }
 
   /** Every handshake ends here, also a resumed one. Also sets the stream's `foreignIdentity`. */

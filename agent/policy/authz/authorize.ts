@@ -1,8 +1,9 @@
 // Enforces AuthorizationPolicy with Istio's semantics: DENY first, then ALLOW. Without any ALLOW
-// policy, everything is allowed.
+// policy, everything is allowed, except for users: see sourcesFor().
 // https://istio.io/latest/docs/reference/config/security/authorization-policy/
 // For opaque TCP: https://istio.io/latest/docs/tasks/security/authorization/authz-tcp/
 
+import { isUserPrincipal } from "#agent/api/security/user-principals.ts";
 import {
   type Authorization,
   type ExtAuthzRules,
@@ -26,6 +27,16 @@ export type Verdict =
   | { readonly allowed: false; readonly policy: string; readonly reason: string };
 
 const OPEN: Verdict = { allowed: true };
+/** Stands for the policy in the denial of a user, if no ALLOW policy applies. */
+export const NO_ALLOW_POLICY = "none";
+const UNNAMED: Verdict = {
+  allowed: false,
+  policy: NO_ALLOW_POLICY,
+  reason: "no ALLOW policy applies, and a user needs one that names it",
+};
+
+const withoutAllowPolicy = ({ identity }: Caller): Verdict =>
+  isUserPrincipal(identity) ? UNNAMED : OPEN;
 
 /** True for plaintext to a port that requires mTLS. */
 export const violatesStrictMtls = (caller: Caller, port: InboundPort): boolean =>
@@ -67,7 +78,7 @@ export function authorizeRequest(
   request: RequestView,
   serverName?: string,
 ): Verdict {
-  if (isOpen(authorization)) return OPEN;
+  if (isOpen(authorization)) return withoutAllowPolicy(caller);
   return authorize(authorization, { caller, destination, request, serverName });
 }
 
@@ -81,7 +92,7 @@ export function authorizeConnection(
   destination: ReachedPort,
   serverName?: string,
 ): Verdict {
-  if (isOpen(authorization)) return OPEN;
+  if (isOpen(authorization)) return withoutAllowPolicy(caller);
   return authorize(authorization, { caller, destination, request: undefined, serverName });
 }
 
@@ -120,12 +131,12 @@ export function decide(
     return { allowed: false, policy: denying, reason: `denied by ${denying}` };
   const allowing = findPolicy(allow, input, "allow")?.policy;
   if (allowing !== undefined) return { allowed: true, policy: allowing };
-  return allow.length === 0 ? OPEN : verdictWithoutMatch(allow, input);
+  return allow.length === 0 ? withoutAllowPolicy(input.caller) : verdictWithoutMatch(allow, input);
 }
 
 function verdictWithoutMatch(allow: Authorization["allow"], input: AuthzInput): Verdict {
   const applicable = allow.filter((policy) => appliesTo(policy, input));
-  if (applicable.length === 0) return OPEN;
+  if (applicable.length === 0) return withoutAllowPolicy(input.caller);
   const names = applicable.map((policy) => policy.policy).join(", ");
   return { allowed: false, policy: names, reason: `not allowed by ${names}` };
 }

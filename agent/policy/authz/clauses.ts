@@ -2,6 +2,7 @@
 // Enforcement (authorize.ts) and partial-call.ts share this code, so they always agree.
 // Results need no allocation. A clause that accepts more values needs wider globs in rule-conditions.ts.
 // https://istio.io/latest/docs/reference/config/security/authorization-policy/
+import { isUserPrincipal } from "#agent/api/security/user-principals.ts";
 import { unreachable } from "#agent/base/assert.ts";
 import type {
   AuthorizationRule,
@@ -22,7 +23,12 @@ import { type AddressBlocks, addressBlocks } from "#agent/policy/match/address-b
 import { comparedHost } from "#agent/policy/match/hosts.ts";
 import { matchingSteps, stepsToRead } from "#agent/policy/match/matching-steps.ts";
 import { decodeEscapes } from "#agent/policy/match/path-readings.ts";
-import { barePath, otherValues, type RequestView } from "#agent/policy/request-view.ts";
+import {
+  barePath,
+  type Caller,
+  otherValues,
+  type RequestView,
+} from "#agent/policy/request-view.ts";
 import type { AuthzInput, ReachedPort } from "./attributes.ts";
 import { appendAddress, clientAddress, FORWARDED_FOR } from "./client-address.ts";
 import { accountOf, namespaceOf, principalOf, trustDomainOf } from "./identity-parts.ts";
@@ -59,15 +65,52 @@ export function ruleMatches(rule: AuthorizationRule, input: AuthzInput, action: 
   const { from, to, when } = rule;
   matchingSteps.total += 1 + from.length + when.length;
   if (isDropped(rule, input, action)) return false;
-  if (from.length > 0 && !isAnySource(from, input)) return false;
+  if (from.length > 0 && !isAnySource(sourcesFor(rule, input, action), input)) return false;
   if (to.length > 0 && !isAnyOperation(to, input, action)) return false;
   for (const condition of when) if (!conditionMatches(condition, input, action)) return false;
   return true;
 }
 
-/** Istio drops a whole ALLOW rule for TCP if any part of it needs HTTP. */
+/** Returns why an ALLOW rule cannot match the call, whatever its clauses yield. */
+export function whyDropped(
+  rule: AuthorizationRule,
+  input: AuthzInput,
+  action: Action,
+): "needs_http" | "unnamed_user" | "expired" | undefined {
+  if (action !== "allow") return undefined;
+  const { identity, wallMs } = input.caller;
+  if (isUserPrincipal(identity) && sourcesFor(rule, input, action).length === 0)
+    return "unnamed_user";
+  if (rule.expiresAtMs !== undefined && (wallMs === undefined || wallMs() >= rule.expiresAtMs))
+    return "expired";
+  // Istio drops a whole ALLOW rule for TCP if any part of it needs HTTP.
+  return input.request === undefined && needsHttp(rule) ? "needs_http" : undefined;
+}
+
 export const isDropped = (rule: AuthorizationRule, input: AuthzInput, action: Action): boolean =>
-  action === "allow" && input.request === undefined && needsHttp(rule);
+  whyDropped(rule, input, action) !== undefined;
+
+/** The sources that may match the caller. Only its exact name, or a group's, can admit a user. */
+export function sourcesFor(
+  { from }: AuthorizationRule,
+  { caller }: AuthzInput,
+  action: Action,
+): readonly SourceMatch[] {
+  if (action !== "allow" || !isUserPrincipal(caller.identity)) return from;
+  return from.filter(({ principals = [] }) => isAnyName(principals, caller, isSameName));
+}
+
+const isSameName: Matcher = (pattern, name) => pattern === name && !pattern.includes("*");
+
+/** A user has a principal for each of its groups too. */
+const isAnyName = (patterns: Patterns, { identity, groups = [] }: Caller, matches: Matcher) =>
+  [identity ?? "", ...groups].some((name) => matchesAny(patterns, name, matches));
+
+const principalMatches = (wanted: OptionalPatterns, unwanted: OptionalPatterns, caller: Caller) =>
+  caller.groups === undefined
+    ? isListed(wanted, unwanted, caller.identity, principalOf)
+    : (wanted === undefined || isAnyName(wanted, caller, matchesPattern)) &&
+      (unwanted === undefined || !isAnyName(unwanted, caller, matchesPattern));
 
 const needsHttp = (rule: AuthorizationRule): boolean =>
   needsUser(rule) ||
@@ -101,7 +144,7 @@ export function sourceMatches(source: SourceMatch, input: AuthzInput): boolean {
   const { identity, address } = input.caller;
   const { remoteIpBlocks, notRemoteIpBlocks } = source;
   return (
-    isListed(source.principals, source.notPrincipals, identity, principalOf) &&
+    principalMatches(source.principals, source.notPrincipals, input.caller) &&
     isListed(source.namespaces, source.notNamespaces, identity, namespaceOf, matchesAnywhere) &&
     isListed(
       source.serviceAccounts,
@@ -257,6 +300,8 @@ export function conditionMatches(
       return key.name === AUTHORITY
         ? hostMatches(values, notValues, input.request, input, action)
         : headerMatches(values, notValues, value, headerLines(key.name, input, value), action);
+    case "source.principal":
+      return principalMatches(values, notValues, input.caller);
     case "source.namespace":
       return valueMatches(values, notValues, value, matchesAnywhere);
     case "source.serviceAccount":

@@ -1,6 +1,7 @@
 // Extracts the parts that policies match from a SPIFFE ID,
 // `spiffe://TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT`. Each part is undefined for a client without an
 // identity, and for an identity of another form.
+import { isUserPrincipal } from "#agent/api/security/user-principals.ts";
 
 const SCHEME = "spiffe://";
 const NAMESPACE = "/ns/";
@@ -17,7 +18,7 @@ export function trustDomainOf(identity: string | undefined): string | undefined 
 }
 
 export function namespaceOf(identity: string | undefined): string | undefined {
-  if (identity === undefined) return undefined;
+  if (identity === undefined || isUserPrincipal(identity)) return undefined;
   const start = identity.indexOf(NAMESPACE);
   const end = identity.indexOf(ACCOUNT, start + NAMESPACE.length);
   return start < 0 || end < 0 ? undefined : identity.slice(start + NAMESPACE.length, end);

@@ -3,6 +3,7 @@
 // The enforcing decide() then runs on the best and the worst case of the other clauses. The verdict
 // is known if both agree.
 import type {
+  Authorization,
   AuthorizationRule,
   AuthorizationRules,
   ConditionMatch,
@@ -22,6 +23,7 @@ import {
   operationMatches,
   ruleMatches,
   sourceMatches,
+  sourcesFor,
 } from "./clauses.ts";
 import { and, every, not, some, type Truth } from "./truth.ts";
 
@@ -53,6 +55,18 @@ export interface EvaluatedPolicies {
     policies: readonly EvaluatedPolicy[];
   }[];
 }
+
+export const evaluateAuthorization = (
+  { deny, allow, extAuthz = [] }: Authorization,
+  call: PartialCall,
+): EvaluatedPolicies => ({
+  deny: evaluatePolicies(deny, call, "deny"),
+  allow: evaluatePolicies(allow, call, "allow"),
+  extAuthz: extAuthz.map(({ provider, policies }) => ({
+    provider,
+    policies: evaluatePolicies(policies, call, "deny"),
+  })),
+});
 
 /** Omits the policies that certainly do not apply. */
 export function evaluatePolicies(
@@ -120,7 +134,8 @@ export function scopeTruth(policy: PolicyScope, call: PartialCall): Truth {
 
 export function ruleTruth(rule: AuthorizationRule, call: PartialCall, action: Action): Truth {
   if (call.missing === undefined) return ruleMatches(rule, call, action);
-  const from = !isDropped(rule, call, action) && alternativesTruth(rule.from, call);
+  const from =
+    !isDropped(rule, call, action) && alternativesTruth(sourcesFor(rule, call, action), call);
   const to = from !== false && alternativesTruth(rule.to, call, action);
   if (to === false) return false;
   const when = every(rule.when, (condition) => conditionTruth(condition, call, action));

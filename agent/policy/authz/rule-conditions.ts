@@ -85,6 +85,14 @@ function attributeOf(key: ConditionMatch["key"]): RuleAttribute {
         const lines = headerLines(key.name, input, joined);
         return lines === undefined ? joined : [joined, ...lines];
       });
+    case "source.principal":
+      return {
+        name,
+        read: (input) => {
+          const { identity, groups } = input.caller;
+          return groups === undefined ? conditionValue(key, input) : [identity, ...groups];
+        },
+      };
     default:
       return { name, read: (input) => conditionValue(key, input) };
   }

@@ -4,6 +4,7 @@
 import { parseSpiffeId, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import { suggest } from "#agent/api/schema/suggest.ts";
 import { namespaceOfIdentity } from "#agent/api/security/trusted-namespaces.ts";
+import { GROUP_PREFIX, isUserPrincipal } from "#agent/api/security/user-principals.ts";
 import type { ExplainError } from "#agent/api/session/explain.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import type { GatewayAddress } from "#agent/base/net/net.ts";
@@ -60,6 +61,10 @@ export interface Directory {
   readonly trustedNamespaces?: readonly string[] | undefined;
   /** Only a view of the whole mesh has it. `service` is the canonical host. */
   podsBehind?(service: string): PodIdentities;
+  /** The groups of a user's latest login. Absent, or undefined: they are unknown. */
+  groupsOf?(identity: string): readonly string[] | undefined;
+  /** As in Caller. */
+  readonly wallMs?: (() => number) | undefined;
   /** The workloads behind a service, as `NAMESPACE/NAME`. `service` is the canonical host. */
   backing(service: string): ReadonlySet<string>;
   /** The gateways through which one host reaches another. Empty: it is reached directly. */
@@ -78,6 +83,7 @@ export interface KnownCaller {
   readonly workload?: KnownWorkload;
   /** A cluster issues the identity, and the client has no agent. */
   readonly isPod?: boolean;
+  readonly groups?: readonly string[] | undefined;
   readonly note?: string;
 }
 
@@ -96,6 +102,7 @@ export const PLAINTEXT = "plaintext";
 
 export function findCaller(directory: Directory, text: string): Result<KnownCaller, ExplainError> {
   if (text === PLAINTEXT) return ok({ identity: undefined, address: undefined });
+  if (isUserPrincipal(text)) return ok(userCaller(directory, text));
   const spelled = identityIn(text);
   if (spelled !== undefined) return ofIdentity(directory, spelled);
   const workloads = directory.workloads.filter((one) => isNamed(one, text));
@@ -117,7 +124,7 @@ export function findCaller(directory: Directory, text: string): Result<KnownCall
     unknown(
       directory,
       text,
-      "--from takes a workload, a service, a SPIFFE ID, a trusted pod's NAMESPACE/ACCOUNT, a host, or `plaintext`",
+      "--from takes a workload, a service, a SPIFFE ID, a trusted pod's NAMESPACE/ACCOUNT, a host, user:NAME, group:NAME, or `plaintext`",
       [...directory.hosts.map(({ name }) => name), PLAINTEXT],
     ),
   );
@@ -166,6 +173,13 @@ function ofIdentity(directory: Directory, identity: string): Result<KnownCaller,
   if (mayBeUntrustedPod || isTrustedPod(directory, identity)) return ok(podCaller(identity));
   const note = `no known workload or host has the identity ${identity}`;
   return ok({ identity, address: undefined, note });
+}
+
+function userCaller(directory: Directory, identity: string): KnownCaller {
+  const groups = identity.startsWith(GROUP_PREFIX) ? [] : directory.groupsOf?.(identity);
+  const note = `the groups of ${identity} are unknown, because it has no session: test one with --from group:NAME`;
+  const isUnknown = groups === undefined && identity.startsWith("user:oidc:");
+  return { identity, address: undefined, groups, ...(isUnknown && { note }) };
 }
 
 const podCaller = (identity: string): KnownCaller => ({
@@ -230,7 +244,7 @@ const isNamed = (one: KnownWorkload, text: string): boolean =>
   one.name === text || fullName(one) === text;
 
 /** Matches any of the service's DNS names, or `NAMESPACE/NAME`. */
-function isService(service: KnownService, text: string): boolean {
+export function isService(service: KnownService, text: string): boolean {
   const { host, name, namespace } = service;
   const written = text.toLowerCase().replace(/\.$/, "");
   const own = `${name}.${namespace}`;

@@ -77,10 +77,10 @@ export function explainRecord(
   return record.cause === "rate_limit" ? asRateLimited(explanation, record, workload) : explanation;
 }
 
-function inputOf({ from, to, request }: DecisionRecord, port: InboundPort): ExplainInput {
+function inputOf({ from, to, request, lastAtMs }: DecisionRecord, port: InboundPort): ExplainInput {
   const destination = reachedPort(port, to.address, to.service);
   return {
-    caller: { identity: from.identity, address: from.address },
+    caller: { ...from, identity: from.identity, wallMs: () => lastAtMs },
     destination,
     request: request && viewOf(request),
     service: to.service,

@@ -5,14 +5,14 @@
 import type { CallView, ExplainStep, Explanation } from "#agent/api/messages/decision.ts";
 import { LISTED_POLICIES_MAX, LISTED_RULES_MAX } from "#agent/api/session/explain.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
-import type { Authorization } from "#agent/policy/authorization-rules.ts";
-import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
+import { NO_ALLOW_POLICY, violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
 import type { Action } from "#agent/policy/authz/clauses.ts";
 import {
   anyMatches,
   decideCase,
   type EvaluatedPolicies,
   type EvaluatedPolicy,
+  evaluateAuthorization,
   evaluatePolicies,
   findUnknown,
   ruleTruth,
@@ -38,7 +38,8 @@ export function explain(
   if (asSent.verdict === "denied") return asSent;
   const findDenied = (which: "best" | "worst") =>
     otherReadings(sent).find(
-      (other) => !decideCase(evaluate(workload.authorization, other), other, which).allowed,
+      (other) =>
+        !decideCase(evaluateAuthorization(workload.authorization, other), other, which).allowed,
     );
   const denied =
     findDenied("best") ?? (asSent.verdict === "allowed" ? findDenied("worst") : undefined);
@@ -61,8 +62,9 @@ function explainReading(
   const { dryRun, extAuthz, audit = [] } = authorization;
   const isRequest = input.request !== undefined;
   const peer = peerStep(port, input);
-  const enforced = evaluate(authorization, input);
-  const withDryRuns = dryRun === undefined ? enforced : evaluate({ ...dryRun, extAuthz }, input);
+  const enforced = evaluateAuthorization(authorization, input);
+  const withDryRuns =
+    dryRun === undefined ? enforced : evaluateAuthorization({ ...dryRun, extAuthz }, input);
   const { verdict, reason } = describeVerdict(peer, enforced, input);
   const would = dryRun && describeVerdict(peer, withDryRuns, input);
   const dryRuns = (action: Action): EvaluatedPolicy[] => {
@@ -111,15 +113,6 @@ function explainReading(
     notes,
   };
 }
-
-const evaluate = ({ deny, allow, extAuthz = [] }: Authorization, input: ExplainInput) => ({
-  deny: evaluatePolicies(deny, input, "deny"),
-  allow: evaluatePolicies(allow, input, "allow"),
-  extAuthz: extAuthz.map(({ provider, policies }) => ({
-    provider,
-    policies: evaluatePolicies(policies, input, "deny"),
-  })),
-});
 
 function extAuthzNote({ name, failsOpen }: ExtAuthzProvider, { request }: ExplainInput): string {
   if (request === undefined)
@@ -185,6 +178,8 @@ function describeVerdict(
   const verdict = decided.allowed ? "allowed" : "denied";
   if (decided.policy === undefined)
     return { verdict, reason: "no DENY policy matches, and no ALLOW policy applies" };
+  if (!decided.allowed && decided.policy === NO_ALLOW_POLICY)
+    return { verdict, reason: decided.reason };
   const names = new Set(decided.policy.split(", "));
   const action = decided.allowed ? "allow" : "deny";
   const matched = [

@@ -76,8 +76,9 @@ function explainCallToWorkloads(
   if (candidates.length === 0) return err(notHere(query.to, target));
   const port = calledPort(candidates, target.service, query);
   if (!port.ok) return port;
-  const { identity, address, note } = caller;
-  const client: Caller = { identity, address: query.address ?? address ?? "" };
+  const { identity, address, groups, note } = caller;
+  const { wallMs } = directory;
+  const client: Caller = { identity, address: query.address ?? address ?? "", groups, wallMs };
   const namedService = serviceNamedBy(caller, target.service?.host);
   const sender = compiledCaller(directory, caller);
   const results: ExplainResult[] = [];

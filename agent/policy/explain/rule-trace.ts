@@ -2,13 +2,14 @@
 // value. The output is bounded, because policies may be of any size.
 
 import type { ClauseMiss, RuleTrace } from "#agent/api/messages/decision.ts";
+import { isUserPrincipal } from "#agent/api/security/user-principals.ts";
 import {
   DISPLAY_CHARS_MAX,
   LISTED_ALTERNATIVES_MAX,
   LISTED_PATTERNS_MAX,
 } from "#agent/api/session/explain.ts";
 import type { AuthorizationRule, ConditionMatch } from "#agent/policy/authorization-rules.ts";
-import { type Action, isDropped } from "#agent/policy/authz/clauses.ts";
+import { type Action, whyDropped } from "#agent/policy/authz/clauses.ts";
 import {
   type Alternative,
   type Attribute,
@@ -37,19 +38,26 @@ export function traceRule(
 ): RuleTrace {
   const outcome = outcomeOf(ruleTruth(rule, input, action));
   if (outcome === "match") return { path, outcome, clauses: [] };
-  if (isDropped(rule, input, action)) return { path, outcome, clauses: [HTTP_ONLY] };
+  const dropped = whyDropped(rule, input, action);
+  if (dropped !== undefined) return { path, outcome, clauses: [droppedMiss(dropped, rule, input)] };
   for (const part of ["from", "to"] as const)
     if (outcomeOf(alternativesTruth(rule[part], input, action)) === outcome)
       return { path, outcome, clauses: traceAlternatives(part, rule[part], input, action) };
   return { path, outcome, clauses: traceConditions(rule.when, outcome, input, action) };
 }
 
-const HTTP_ONLY: ClauseMiss = {
-  path: "",
-  patterns: ["HTTP conditions"],
-  omitted: 0,
-  actual: "no HTTP",
-};
+function droppedMiss(
+  why: ReturnType<typeof whyDropped>,
+  { from, expiresAtMs = 0 }: AuthorizationRule,
+  { caller }: ExplainInput,
+): ClauseMiss {
+  if (why === "needs_http") return clauseMiss("", ["HTTP conditions"], "no HTTP");
+  if (why === "expired")
+    return clauseMiss("", [`a user before ${new Date(expiresAtMs).toISOString()}`], "no such call");
+  const named = from.flatMap(({ principals = [] }) => principals.filter(isUserPrincipal));
+  const names = [caller.identity, ...(caller.groups ?? [])].join(", ");
+  return clauseMiss("from", named.length > 0 ? named : ["no user or group by name"], names);
+}
 
 /** For each source or operation, reports the first clause that fails, or else is unknown. */
 const traceAlternatives = (

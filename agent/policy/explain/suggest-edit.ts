@@ -3,6 +3,7 @@
 // the edits and evaluates the call again.
 
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { isUserPrincipal } from "#agent/api/security/user-principals.ts";
 import { CHANGES_MAX, type PolicyChange } from "#agent/api/session/explain.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
 import type {
@@ -169,8 +170,21 @@ function exclusions({ policy, rules }: AuthorizationRules, input: ExplainInput):
 
 // ALLOW edits: extend a rule that misses by one clause, or else add a new rule.
 
-function allowance(namespace: string, allow: Policies, input: ExplainInput): Part {
-  if (input.wantsOwnRule === true) return ownRule(namespace, allow, input);
+function allowance(namespace: string, all: Policies, input: ExplainInput): Part {
+  const { identity } = input.caller;
+  if (isUserPrincipal(identity))
+    return impossible(
+      `name ${identity} or one of its groups in the \`principals\` of an ALLOW policy: see docs/tasks/port-forward.md`,
+    );
+  // A policy with an expiry may name only users.
+  const allow = all.filter(({ rules }) => rules[0]?.expiresAtMs === undefined);
+  if (allow.length === 0 && all.length > 0)
+    return impossible("its ALLOW policies admit only users: write another one for this client");
+  const extended = input.wantsOwnRule === true ? undefined : extendedRule(allow, input);
+  return extended ?? ownRule(namespace, allow, input);
+}
+
+function extendedRule(allow: Policies, input: ExplainInput): Part | undefined {
   for (const find of [byCaller, byOperation, byCondition]) {
     for (const { policy, rules } of allow) {
       for (const [i, rule] of rules.entries()) {
@@ -185,7 +199,7 @@ function allowance(namespace: string, allow: Policies, input: ExplainInput): Par
       }
     }
   }
-  return ownRule(namespace, allow, input);
+  return undefined;
 }
 
 interface Found {

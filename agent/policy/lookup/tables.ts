@@ -445,7 +445,8 @@ export class Tables {
     const [target] = matching ?? [];
     if (port === undefined || target === undefined) return undefined;
     // Hosts that differ only in dots and dashes share a wire name, so the service can be ambiguous.
-    const namedService = matching?.length === 1 ? services[target.service]?.host : undefined;
+    const isOneService = matching?.every(({ service }) => service === target.service);
+    const namedService = isOneService ? services[target.service]?.host : undefined;
     return { workload, port, service: target.service, namedService };
   }
 

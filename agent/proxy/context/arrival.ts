@@ -298,6 +298,7 @@ export const callerOf = (arrival: Arrival, { mesh, peerAddress }: Stream): Calle
   identity: arrival.is === "plain" ? arrival.caller : mesh?.identity,
   address: peerAddress,
   tls: mesh?.tls,
+  ...mesh?.user,
 });
 
 /** A cache key for the result of inboundTraffic(). */
@@ -327,7 +328,7 @@ function callerParty({ tables }: MeshView, { identity, address }: Caller): Party
   if (known !== undefined) {
     return partyOf(known.workload, known.namespace, identity, known.labels);
   }
-  const namespace = /\/ns\/([^/]+)\//.exec(identity)?.[1] ?? "unknown";
+  const namespace = /^spiffe:.*?\/ns\/([^/]+)\//.exec(identity)?.[1] ?? "unknown";
   return { ...UNKNOWN_PARTY, namespace, principal: identity };
 }
 

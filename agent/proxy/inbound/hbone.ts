@@ -15,6 +15,7 @@ import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext, RefusalReason } from "#agent/proxy/context/proxy-context.ts";
 import { Http2Downstream } from "#agent/proxy/http/http2-downstream.ts";
 import { serveInbound } from "./inbound.ts";
+import { servePortForward } from "./port-forward.ts";
 import { relayInboundTcp } from "./tcp.ts";
 
 const BAD_REQUEST = 400;
@@ -29,6 +30,10 @@ const NO_DESTINATION = { address: "", port: 0 };
  * the peer.
  */
 export function serveHbone(proxy: ProxyContext, stream: Stream, peer: MeshPeer): void {
+  if (peer.user !== undefined) {
+    servePortForward(proxy, stream, peer);
+    return;
+  }
   const handler = {
     refresh() {}, // each tunnel is authorized separately
     /** Envoy pools by address, so it must reconnect to see another identity. */

@@ -101,7 +101,7 @@ function serveInboundHttp(
   caller: Caller,
   stream: Stream,
 ): void {
-  const key = `${arrivalKey(arrival)} ${caller.identity} ${caller.address} ${inbound.isSanitizedByPeer}`;
+  const key = `${arrivalKey(arrival)} ${caller.identity} ${caller.address} ${inbound.isSanitizedByPeer} ${caller.groups && JSON.stringify(caller.groups)}`;
   const handler = inbound.view.requestHandler(
     key,
     () => new InboundHandler(proxy, inbound, arrival, caller),

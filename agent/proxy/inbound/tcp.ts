@@ -152,6 +152,18 @@ export function relayInboundTcp(
   new InboundTcp(proxy, inbound, { arrival, caller, stream, ...hints }).begin();
 }
 
+/** Resets a connection that the caller has denied, and counts and logs it. */
+export function denyInboundTcp(
+  proxy: ProxyContext,
+  inbound: Inbound,
+  arrival: Arrival,
+  caller: Caller,
+  stream: Stream,
+  refusal: Refusal,
+): void {
+  new InboundTcp(proxy, inbound, { arrival, caller, stream }).deny(refusal);
+}
+
 export interface InboundTcpFacts extends InboundFacts {
   readonly is: "inbound";
   readonly sni: SniResult | undefined;
@@ -237,13 +249,18 @@ class InboundTcp implements RelayHooks {
     return this.#arrived.onFirstByte;
   }
 
+  deny(refusal: Refusal): void {
+    this.#refusal = refusal;
+    this.#family.denied();
+    this.#arrived.stream.reset();
+    this.ended({ flags: "-", receivedBytes: 0, sentBytes: 0 });
+  }
+
   begin(): void {
     const { stream } = this.#arrived;
-    this.#refusal = this.#authorize(this.#inbound);
-    if (this.#refusal !== undefined) {
-      this.#family.denied();
-      stream.reset();
-      this.ended({ flags: "-", receivedBytes: 0, sentBytes: 0 });
+    const refusal = this.#authorize(this.#inbound);
+    if (refusal !== undefined) {
+      this.deny(refusal);
       return;
     }
     const { arrival, caller } = this.#arrived;

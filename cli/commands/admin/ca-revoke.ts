@@ -45,7 +45,14 @@ export const addRevoke: AddCommand = (ca, cli) => {
       const { revocations } = await client.v1.revocations.$get();
       const hosts = await reportConfirmations(client, cli.terminal);
       await print(cli.terminal, options.output, { revocations, ...hosts }, () => ({
-        columns: ["host", "service account", "reason", "revoked", "listed until", "returned by"],
+        columns: [
+          "host or user",
+          "service account",
+          "reason",
+          "revoked",
+          "listed until",
+          "returned by",
+        ],
         rows: revocations.map(
           ({ host, account = "all", reason, atMs, expiresHour, returnedBy = "-" }) => [
             host,

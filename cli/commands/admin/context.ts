@@ -9,7 +9,7 @@ import {
   updateContext,
   writeContexts,
 } from "#cli/client/contexts.ts";
-import { dialServer, parseServerUrl } from "#cli/client/server-connection.ts";
+import { dialServer, parseServerUrl, serverUrlText } from "#cli/client/server-connection.ts";
 import { examples } from "#cli/help/help.ts";
 import { print } from "#cli/output/output.ts";
 
@@ -86,8 +86,8 @@ const addSetServer: AddCommand = (context, { terminal }) => {
       const { caPem } = chooseContext(env, options.context);
       (await dialServer(url, caPem, { mayUseProxy: true })).destroy();
       const name = contextName(env, options.context) ?? "";
-      updateContext(contextsFile(env), name, { server: url.origin });
-      terminal.out(`context ${name} now uses ${url.origin}`);
+      updateContext(contextsFile(env), name, { server: serverUrlText(url) });
+      terminal.out(`context ${name} now uses ${serverUrlText(url)}`);
     });
   examples(command, "meshctl auth context set-server https://mesh-2.example.com:15010");
 };

@@ -14,7 +14,7 @@ import {
 } from "#cli/client/contexts.ts";
 import { logInByProvider } from "#cli/client/provider-login.ts";
 import { ServerClient } from "#cli/client/server-client.ts";
-import { fetchRoot, parseServerUrl } from "#cli/client/server-connection.ts";
+import { fetchRoot, parseServerUrl, serverUrlText } from "#cli/client/server-connection.ts";
 import { examples } from "#cli/help/help.ts";
 
 /** The server to log in to, and the context's name. */
@@ -83,7 +83,7 @@ async function login(
     advertised = [],
   } = server === undefined ? knownTarget(terminal, options) : newTarget(server, options);
   const token = options.oidc === true ? "" : await readToken(terminal, options.tokenFile);
-  const context: Context = { server: url.href.replace(/\/$/, ""), caPem: await trust(), token };
+  const context: Context = { server: serverUrlText(url), caPem: await trust(), token };
   const client = new ServerClient(context);
   client.fallbacks = advertised;
   client.onServers = (_, servers) => {

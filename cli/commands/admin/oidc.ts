@@ -163,7 +163,7 @@ const addBindings: AddCommand = (oidc, cli) => {
       "group:NAME, sub:ID, or email:ADDRESS for an address that the provider has verified",
       parseSubject,
     )
-    .argument("<role...>", "read, write:NAMESPACE, tap:NAMESPACE or admin", addRole)
+    .argument("<role...>", "port-forward, read, write:NAMESPACE, tap:NAMESPACE or admin", addRole)
     .addOption(contextOption())
     .action(change);
   examples(

@@ -49,7 +49,7 @@ const addCreate: AddCommand = (operator, cli) => {
     .addOption(ttlOption("lifetime of the token, up to 366d"))
     .option(
       "--role <role>",
-      "read, write:NAMESPACE, tap:NAMESPACE or admin; repeatable (default: admin, or the current roles with --replace)",
+      "port-forward, read, write:NAMESPACE, tap:NAMESPACE or admin; repeatable (default: admin, or the current roles with --replace)",
       addRole,
     )
     .addOption(new Option("--read-only", "same as --role read").conflicts("role"))
@@ -121,7 +121,7 @@ const addRoles: AddCommand = (operator, cli) => {
     .command("roles")
     .summary("replace an operator's roles")
     .argument("<name>", "name of the operator")
-    .argument("<role...>", "read, write:NAMESPACE, tap:NAMESPACE or admin", addRole)
+    .argument("<role...>", "port-forward, read, write:NAMESPACE, tap:NAMESPACE or admin", addRole)
     .addOption(contextOption())
     .addOption(stateDirOption())
     .action(async (name, wanted, options) => {

@@ -102,7 +102,10 @@ const serve = (port: number, each: (socket: Socket) => void): void => {
 serve(BACKEND.echo, (socket) => socket.pipe(socket));
 serve(BACKEND.banner, (socket) => {
   socket.write("220 ready\r\n");
-  socket.on("data", (bytes) => socket.write(`250 ${bytes.toString().trim()}\r\n`));
+  socket.on("data", (bytes) => {
+    if (String(bytes) === "RESET") socket.resetAndDestroy();
+    else socket.write(`250 ${bytes.toString().trim()}\r\n`);
+  });
   socket.on("end", () => socket.end("221 bye\r\n"));
 });
 // Replies with the byte count only after the client's half-close, so a lost half-close makes the

@@ -311,6 +311,11 @@ export class Mesh {
     return this.hosts.run(host, [...this.#meshctl, ...args], { uid: UID.agent, env });
   }
 
+  /** The command line of `meshctl`, which every user can run. */
+  get command(): readonly string[] {
+    return this.#meshctl;
+  }
+
   /** The executable that the agents were started from, or undefined if they run from source. */
   get executable(): string | undefined {
     return this.#meshctl.length === 1 ? this.#meshctl[0] : undefined;

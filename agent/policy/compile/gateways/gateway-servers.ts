@@ -8,7 +8,6 @@ import {
   isHttps,
 } from "#agent/api/networking/gateway.ts";
 import type { GatewayTlsSpec } from "#agent/api/networking/gateway-tls.ts";
-import { NETWORK } from "#agent/api/networks.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import type { Credential, TlsSettings, TlsVersion } from "#agent/base/net/tls-settings.ts";
 import type { WholeVirtualService } from "#agent/policy/compile/inputs/delegates.ts";
@@ -201,12 +200,6 @@ function autoPassthroughOf(
   deps: GatewaysDeps,
 ): GatewayTlsServer {
   const path = `spec.servers[${at}].tls.mode`;
-  if (!deps.neighbours.hasNetwork)
-    deps.problems.warn(
-      gateway.title,
-      path,
-      `forwards nothing on ${deps.host.name}, which is in no network: give its Workload the label ${NETWORK}`,
-    );
   if (selector.is === "agent" && selector.hasProxyHeader === true)
     deps.problems.warn(
       gateway.title,

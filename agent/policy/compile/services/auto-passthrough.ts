@@ -1,5 +1,6 @@
-// Compiles Istio's AUTO_PASSTHROUGH: a gateway forwards mTLS from agents in other networks to hosts
-// in its own, without decrypting. Every permitted SNI is listed here and routes to the one host
+// Compiles Istio's AUTO_PASSTHROUGH: a gateway forwards mTLS from users, and from agents in other
+// networks, to hosts in its own, without decrypting. Hosts without a network count as one.
+// Every permitted SNI is listed here and routes to the one host
 // that it names. Nothing else is ever dialled.
 import { networkOf } from "#agent/api/networks.ts";
 import { NO_HEADERS } from "#agent/policy/default-route.ts";
@@ -22,10 +23,6 @@ export class AutoPassthrough {
 
   constructor(deps: AutoPassthroughDeps) {
     this.#deps = deps;
-  }
-
-  get hasNetwork(): boolean {
-    return this.#deps.network !== undefined;
   }
 
   /** `hosts` are the exposed services, as the Gateway's server lists them. */
@@ -58,8 +55,7 @@ export class AutoPassthrough {
   }
 
   #isInOwnNetwork({ hasAgent, labels }: EndpointSource): boolean {
-    const { network } = this.#deps;
-    return hasAgent && network !== undefined && networkOf(labels) === network;
+    return hasAgent && networkOf(labels) === this.#deps.network;
   }
 }
 

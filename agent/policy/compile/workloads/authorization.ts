@@ -6,6 +6,7 @@ import type {
   AuthorizationPolicySpec,
   AuthorizationRuleSpec,
 } from "#agent/api/security/security.ts";
+import { EXPIRES, parseExpiry } from "#agent/api/security/user-principals.ts";
 import type {
   Authorization,
   AuthorizationRule,
@@ -85,7 +86,9 @@ function rulesOf(
     trustDomain: mesh.trustDomain,
     ignoresTrailingSlash: mesh.ignoresTrailingSlash,
   };
-  const rules = (spec.rules ?? []).map((rule) => compileRule(rule, context));
+  const expires = (spec.action ?? "ALLOW") === "ALLOW" ? one.annotations?.[EXPIRES] : undefined;
+  const expiry = expires === undefined ? {} : { expiresAtMs: parseExpiry(expires) ?? 0 };
+  const rules = (spec.rules ?? []).map((rule) => ({ ...compileRule(rule, context), ...expiry }));
   return { policy: `${namespace}/${name}`, ...reach, rules };
 }
 

@@ -83,6 +83,14 @@ export class TunnelServer extends ServerConnection {
     }
   }
 
+  override onVconnClosed(tunnel: VirtualConnection): void {
+    super.onVconnClosed(tunnel);
+    if (!(tunnel instanceof AcceptedTunnel)) return;
+    const { onClosed } = tunnel;
+    tunnel.onClosed = undefined;
+    onClosed?.();
+  }
+
   /** The reset of a tunnel that has an owner is an ordinary end of a TCP connection. */
   protected override countsResetOf(tunnel: VirtualConnection): boolean {
     return tunnel.handler === IGNORE;

@@ -1,0 +1,76 @@
+import { describe, expect, test } from "bun:test";
+import { BrowserFilter } from "./browser-filter.ts";
+
+/** Returns the bytes that pass, and the error. */
+async function filter(chunks: readonly string[], isTls = false) {
+  const stream = new BrowserFilter({ allowedHosts: ["app.test"], isTls });
+  const result = { passed: "", error: "" };
+  stream.on("data", (bytes: Buffer) => {
+    result.passed += bytes.toString("latin1");
+  });
+  stream.on("error", ({ message }) => {
+    result.error = message;
+  });
+  for (const chunk of chunks) {
+    if (chunk !== "" && !stream.destroyed) stream.write(Buffer.from(chunk, "latin1"));
+    await new Promise(setImmediate);
+  }
+  return result;
+}
+
+const request = (fields = "", host = "localhost:8080", line = "GET /") =>
+  `${line} HTTP/1.1\r\nHost: ${host}\r\n${fields}\r\n`;
+const splits = (text: string) =>
+  Array.from({ length: text.length }, (_, at) => [text.slice(0, at), text.slice(at)]);
+const HELLO = "\x16\x03\x01\x00\x40\x01....\x02h2\x08http/1.1";
+
+describe("the browser filter", () => {
+  test.each([
+    ["PostgreSQL", "\0\0\0\x08\x04\xd2\x16\x2f"],
+    ["Redis", "*1\r\n$4\r\nPING\r\n"],
+    ["an inline command with a path", "GET /key\r\nPING\r\n"],
+    ["ZooKeeper's command without a line end", "ruok"],
+    ["HTTP/2 with prior knowledge", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"],
+    ["TLS without HTTP", "\x16\x03\x01\x00\x40\x01....\x0apostgresql"],
+    ["curl", request()],
+    ["an allowed host", request("", "APP.test")],
+    ["a typed URL", request("Sec-Fetch-Site: none\r\n", "[::1]:80")],
+    ["the app's own WebSocket", `${request("Origin: http://localhost:8080\r\nUpgrade: ws\r\n")}\x81`],
+    ["a body that looks like a request", request("Content-Length: 27\r\n") + request("", "x")],
+  ])("passes %s unchanged and at once, at every split", async (_, text) => {
+    for (const chunks of splits(text))
+      expect(await filter(chunks)).toEqual({ passed: text, error: "" });
+  });
+
+  test.each([
+    ["another site", request("Sec-Fetch-Site: cross-site\r\n")],
+    ["another local port", request("Sec-Fetch-Site: same-site\r\n")],
+    ["a WebSocket of another site", request("Origin: https://evil.test\r\nUpgrade: ws\r\n")],
+    ["an opaque origin", request("Origin: null\r\n")],
+    ["an old browser's image", request("Referer: http://localhost:8081/\r\n")],
+    ["a rebound name", request("Sec-Fetch-Site: same-origin\r\n", "evil.test:8080")],
+    ["the unspecified address", request("", "0.0.0.0:8080")],
+    ["a rebound name with a method of its choice", request("", "evil.test", "FLUSHALL /")],
+  ])("passes no line of a request from %s, at every split", async (_, text) => {
+    for (const chunks of splits(text)) {
+      const { passed, error } = await filter(chunks);
+      expect(error).toStartWith("blocked");
+      expect(passed).not.toContain("/");
+    }
+  });
+
+  test("checks each request of a connection that the user's own tab has opened", async () => {
+    const own = `${request("Sec-Fetch-Site: same-origin\r\nContent-Length: 2\r\n")}ok`;
+    const { passed, error } = await filter([own, request("Sec-Fetch-Site: cross-site\r\n")]);
+    expect([passed, error]).toEqual([own, expect.stringContaining("another site")]);
+  });
+
+  test("passes a browser's TLS only to a port that is declared as TLS", async () => {
+    expect(await filter([HELLO])).toEqual({ passed: "", error: expect.stringContaining("HTTPS") });
+    expect(await filter([HELLO], true)).toEqual({ passed: HELLO, error: "" });
+  });
+
+  test("blocks STUN", async () => {
+    expect((await filter(["\0\x03\0\0\x21\x12\xa4\x42............"])).error).toContain("WebRTC");
+  });
+});
