@@ -8,12 +8,12 @@ export const addPortForward: AddCommand = (program, cli) => {
     .command("port-forward")
     .summary("forward local ports to a service, through a gateway")
     .description(
-      "Listens on this machine's loopback addresses, and forwards each connection to the service until you interrupt it. It needs no agent and no root. An AuthorizationPolicy must name you or one of your groups. See docs/tasks/port-forward.md.",
+      "Listens on this machine's loopback addresses, and forwards each connection to the service until you interrupt it. It needs no agent and no root. An AuthorizationPolicy must name you or one of your groups.",
     )
     .argument("<service>", "name of the service, also as NAME.NAMESPACE or svc/NAME")
     .argument(
       "<port...>",
-      "PORT of the service, LOCAL:PORT for another local port, or :PORT for a free one",
+      "port of the service, LOCAL:PORT for another local port, or :PORT for a free one",
       (text, before: readonly PortPair[] = []) => [...before, parsePorts(text)],
     )
     .option("-n, --namespace <name>", "namespace of the service", "default")

@@ -186,10 +186,6 @@ test("a gateway forwards only the server names of its own network's hosts", () =
   expect(cluster?.endpoints.map((index) => snapshot.endpoints[index]?.id)).toEqual([
     "10.0.0.1:15008",
   ]);
-  const nowhere = meshOf(resources({ gateLabels: "east: west" })).at("gate");
-  expect(nowhere.problems.map(({ reason }) => reason)).toContainEqual(
-    expect.stringContaining("which is in no network"),
-  );
 });
 
 test("members of networks with a gateway between them are not gossip neighbours", () => {

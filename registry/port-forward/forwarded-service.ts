@@ -82,7 +82,7 @@ export function findForwardedService(
     return err({
       code: "no_gateway",
       message: `no gateway in the network of ${service.host} forwards to it`,
-      hint: "an admin lists it in the hosts of a Gateway with AUTO_PASSTHROUGH: see docs/tasks/port-forward.md",
+      hint: "an admin lists it in the hosts of a Gateway with AUTO_PASSTHROUGH: see /usr/share/doc/ironmesh/docs/tasks/port-forward.md",
     });
   const isTls = isTlsPort(declared);
   return ok({ service: service.host, isTls, endpoints: endpoints.slice(0, ENDPOINTS_MAX) });

@@ -1,7 +1,7 @@
 // Tests mesh mTLS on real sockets: authentication, rejections, session resumption and backpressure.
 
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { X509Certificate } from "node:crypto";
+import { generateKeyPairSync, X509Certificate } from "node:crypto";
 import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
 import tls from "node:tls";
@@ -19,13 +19,15 @@ import type {
   StreamHandler,
 } from "#agent/base/net/net.ts";
 import { rootOf, writeAnchor } from "#agent/io/trust-anchor.ts";
+import { writeUserUri } from "#agent/io/user-certificate.ts";
 import { Loop } from "#agent/os/loop/loop.ts";
 import { listenTcp, localEnd } from "#agent/os/loop/socket.ts";
 import { isBun } from "#agent/os/sys/runtime.ts";
 import { publicEndorsementKey } from "#agent/pki/leaf-der.ts";
 import { createStatementKey } from "#agent/pki/signed-statement.ts";
-import { createIntermediate, createRoot } from "#agent/pki/x509.ts";
+import { createIntermediate, createRoot, issueCertificate } from "#agent/pki/x509.ts";
 import { isRejectedByAgent } from "#agent/resilience/retry.ts";
+import { endorsementKeyPem } from "#test/support/security/endorsement.ts";
 import { issueBy } from "#test/support/security/other-issuer.ts";
 import {
   type TestCa,
@@ -196,6 +198,43 @@ test("both ends learn each other's SPIFFE ID, the server name and the protocol, 
     as: B,
     at: "127.0.0.1",
     tls: { version: "TLSv1.3", cipher: expect.stringMatching(/^TLS_/) },
+  });
+  server.stop();
+});
+
+test("a user's certificate needs the mesh's endorsement, its dates, a name and the ALPN h2", async () => {
+  const server = serve();
+  const uri = writeUserUri({ identity: "user:ann", groups: ["group:dba"] });
+  const issuer = await createRoot({ trustDomain: "x", nowMs: Date.now(), lifetimeMs: 3_600_000 });
+  const attempt = async (certificate: object, offer: tls.ConnectionOptions = {}) => {
+    const { publicKey, privateKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
+    const cert = await issueCertificate(issuer, {
+      publicKey: publicKey.export({ type: "spki", format: "der" }),
+      identity: uri,
+      endorsementKeyPem,
+      nowMs: Date.now(),
+      lifetimeMs: 60_000,
+      ...certificate,
+    });
+    const key = privateKey.export({ type: "pkcs8", format: "pem" });
+    const before = server.refused.length + server.accepted.length;
+    const options = { servername: NAME, ALPNProtocols: ["h2"], rejectUnauthorized: false };
+    const socket = tls.connect(server.port, "127.0.0.1", { ...options, cert, key, ...offer });
+    socket.on("error", () => {});
+    await until(() => server.refused.length + server.accepted.length > before);
+    socket.destroy();
+  };
+  await attempt({ endorsementKeyPem: undefined });
+  await attempt({ endorsementKeyPem: createStatementKey() });
+  await attempt({ identity: A });
+  await attempt({ lifetimeMs: -5_000 });
+  await attempt({}, { ALPNProtocols: [MESH_ALPN_STREAMS] });
+  await attempt({}, { servername: "" });
+  expect(server.accepted).toEqual([]);
+  await attempt({});
+  expect(server.accepted[0]?.mesh).toMatchObject({
+    identity: "user:ann",
+    user: { groups: ["group:dba"] },
   });
   server.stop();
 });

@@ -174,7 +174,7 @@ function allowance(namespace: string, all: Policies, input: ExplainInput): Part 
   const { identity } = input.caller;
   if (isUserPrincipal(identity))
     return impossible(
-      `name ${identity} or one of its groups in the \`principals\` of an ALLOW policy: see docs/tasks/port-forward.md`,
+      `name ${identity} or one of its groups in the \`principals\` of an ALLOW policy: see /usr/share/doc/ironmesh/docs/tasks/port-forward.md`,
     );
   // A policy with an expiry may name only users.
   const allow = all.filter(({ rules }) => rules[0]?.expiresAtMs === undefined);
