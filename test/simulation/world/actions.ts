@@ -3,6 +3,7 @@
 import fc from "fast-check";
 import type { Machine } from "./kernel/machine.ts";
 import { BUILDS, type CommandResult } from "./mesh.ts";
+import { ENDINGS, UserSession } from "./port-forward.ts";
 import {
   documentOf,
   isAbsent,
@@ -195,6 +196,17 @@ export const ACTIONS = {
           world.fail("revocation", `${server.name} accepts the revoked ${name}`);
     });
   }),
+
+  "port-forward": stepKind(
+    3,
+    { ending: fc.constantFrom(...ENDINGS), upgrades: fc.option(anyHost) },
+    (world, { ending, upgrades }) =>
+      new UserSession({
+        world,
+        insist: (...command) => insist(world, ...command),
+        meanwhile: async () => upgrades && upgrade(world, world.machine(upgrades)),
+      }).run(ending),
+  ),
 
   stage: stepKind(
     4,

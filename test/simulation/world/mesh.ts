@@ -13,7 +13,14 @@ import { OUTSIDE } from "./resources.ts";
 import { http, net } from "./runtime/net.ts";
 import { runMeshctl } from "./runtime/workers.ts";
 
-export const UIDS = { root: 0, ironmesh: 900, web: 1_000, alice: 1_001, bob: 1_002 };
+export const UIDS = {
+  root: 0,
+  ironmesh: 900,
+  web: 1_000,
+  alice: 1_001,
+  bob: 1_002,
+  console: 1_003,
+};
 export const RESOLVER = "198.18.0.53";
 export const SERVER_STATE = "/var/lib/ironmesh/server";
 export const BUILDS = "/usr/libexec/ironmesh";

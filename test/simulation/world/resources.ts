@@ -480,7 +480,7 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
   WorkloadGroup: "it compiles to Workloads",
   EnvoyFilter: "it translates to other kinds",
   WasmPlugin: "it runs in TrafficExtension's sandbox, and no registry is simulated",
-  TLSRoute: "the simulated TLS has no real ClientHello",
+  TLSRoute: "no simulated app speaks TLS",
   BackendTLSPolicy: "no simulated app speaks TLS",
   OIDCAuthentication: "no OpenID provider is simulated",
   KubernetesCluster: "no cluster is simulated",

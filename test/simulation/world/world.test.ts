@@ -24,7 +24,7 @@ test("the invariants hold, and a seed gives the same trace after other seeds", a
 }, 900_000);
 
 // A refused command breaks no invariant, so an action could stop testing anything.
-fullTierTest()("drains, rollbacks, undos and harmful stages take effect", async () => {
+fullTierTest()("drains, rollbacks, undos, harmful stages and grants take effect", async () => {
   const trace =
     await Bun.$`npm run --silent simulate -- --trace ${import.meta.dir}/actions.json`.text();
   for (const line of [
@@ -32,6 +32,7 @@ fullTierTest()("drains, rollbacks, undos and harmful stages take effect", async 
     /upgrade succeeded/,
     /AuthorizationPolicy +default +web +deleted/,
     /staged change \w+: rolled back/,
+    /"action":"disconnect".*expired at/,
   ])
     expect(trace).toMatch(line);
 });

@@ -1,11 +1,12 @@
 // The runtime's TCP and TLS sockets, with the interface of Bun.connect(). Real TLS would read the
 // real clock. This one has the same round trips and checks the same chains, but has no resumption,
-// and only inverts the bits of its records.
+// and only inverts the bits of its records. A real ClientHello precedes them, for gateways that route by SNI.
 import * as C from "#agent/os/sys/libc.ts";
 import { E, systemError } from "#test/simulation/world/kernel/open-file.ts";
 import { current } from "#test/simulation/world/kernel/process.ts";
 import type { Socket } from "#test/simulation/world/kernel/socket.ts";
 import type { TcpSocket } from "#test/simulation/world/kernel/tcp.ts";
+import * as clientHello from "#test/support/network/client-hello-bytes.ts";
 import { buildChain, type Certificate, chainError, parseCertificates } from "./certificates.ts";
 
 export interface TlsOptions {
@@ -39,6 +40,7 @@ interface Hello {
 }
 
 const RECORD_BYTES_MAX = 16_384;
+const HANDSHAKE_RECORD = 22;
 
 /** Calls `onReady` in the current thread now and whenever the socket changes. */
 export function watch(socket: Socket, onReady: () => void): { wake(): void; stop(): void } {
@@ -151,12 +153,17 @@ export class Connection {
     }
     this.#state = tls === undefined ? "open" : "hello";
     this.#handlers.open?.(this);
-    if (tls !== undefined && !tls.isServer)
-      this.#sendHello({ serverName: this.#serverName, alpn: protocolsOf(tls.ALPNProtocols) });
+    if (tls === undefined || tls.isServer) return;
+    const { record, message, sni, nameEntry } = clientHello;
+    const serverName = this.#serverName;
+    if (serverName)
+      this.#send(Buffer.from(record(message({ extensions: sni(nameEntry(serverName)) }))));
+    this.#sendHello({ serverName, alpn: protocolsOf(tls.ALPNProtocols) });
   }
 
   /** Returns whether to read again. */
   #read(): boolean {
+    if (this.#tls?.isServer && this.#state === "hello") this.#skipClientHello();
     const end = this.#input.length < 2 ? 2 : 2 + this.#input.readUInt16BE(0);
     if (this.#input.length >= end) {
       const record = new Uint8Array(end - 2);
@@ -173,6 +180,13 @@ export class Connection {
     else if (this.#tls === undefined) this.#handlers.data(this, message.bytes);
     else this.#input = Buffer.concat([this.#input, message.bytes]);
     return true;
+  }
+
+  #skipClientHello(): void {
+    const input = this.#input;
+    const isRecord = input.length >= 5 && input[0] === HANDSHAKE_RECORD;
+    const end = isRecord ? 5 + input.readUInt16BE(3) : 0;
+    if (input.length >= end) this.#input = input.subarray(end);
   }
 
   #onEnd(): void {
@@ -294,6 +308,13 @@ export class Connection {
 
   close(): void {
     this.#close();
+  }
+
+  /** Returns the open descriptor, for another connection that continues with it. */
+  release(): number {
+    this.#state = "closed";
+    this.#watch.stop();
+    return this.fd;
   }
 
   terminate(): void {

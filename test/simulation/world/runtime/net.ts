@@ -17,6 +17,8 @@ interface Options extends TlsOptions {
   readonly host?: string;
   readonly port?: number | string;
   readonly path?: string | null;
+  /** TLS continues on it. */
+  readonly socket?: Socket;
   readonly servername?: string;
   readonly allowHalfOpen?: boolean;
   readonly rejectUnauthorized?: boolean;
@@ -162,6 +164,10 @@ export class Socket extends Duplex {
     return this.connection.socket.local.address;
   }
 
+  get localPort(): number {
+    return this.connection.socket.local.port;
+  }
+
   get bytesRead(): number {
     const { received, unread } = this.connection.socket.info;
     return received - unread;
@@ -180,15 +186,19 @@ class TLSSocket extends Socket {
   readonly encrypted = true;
 }
 
-const connectWith = (isTls: boolean) => (target: Options | string, onConnect?: () => void) => {
-  const options = typeof target === "string" ? { path: target } : target;
-  const { path, host = "localhost", port } = options;
+function dial({ path, host = "localhost", port }: Options): number {
   const [socket, fd] = openSocket();
   const address = host === "localhost" ? "127.0.0.1" : host;
   const result = socket.connect(
     path ? { address: path, port: 0 } : { address, port: Number(port) },
   );
   if (result !== -E.EINPROGRESS) socket.error = -result;
+  return fd;
+}
+
+const connectWith = (isTls: boolean) => (target: Options | string, onConnect?: () => void) => {
+  const options: Options = typeof target === "string" ? { path: target } : target;
+  const fd = options.socket?.connection.release() ?? dial(options);
   const stream = new (isTls ? TLSSocket : Socket)(fd, options, isTls);
   return onConnect ? stream.once(isTls ? "secureConnect" : "connect", onConnect) : stream;
 };
@@ -205,7 +215,9 @@ class Server extends EventEmitter {
     this.#isTls = isTls;
   }
 
-  listen(where: number | string | { fd: number }, ...rest: unknown[]): this {
+  listen(where: number | string | { fd: number } | Options, ...rest: unknown[]): this {
+    if (typeof where === "object" && !("fd" in where))
+      return this.listen(Number(where.port), where.host, ...rest);
     const address = [where, ...rest].find((one) => typeof one === "string") ?? ANY;
     const fd =
       typeof where === "object" ? where.fd : this.#bind({ address, port: Number(where) || 0 });
