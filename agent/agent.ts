@@ -134,7 +134,7 @@ function controlDeps({ demo, adminSocket }: AgentOptions, agent: AgentComponents
       probe: async (services) =>
         (await queryThreads(threads.all.slice(0, 1), "probe", services)).replies.flat(),
       runProbe: host.runProbe,
-      isUnready: (workload) => host.probes.value?.resultOf(workload) === false,
+      isUnready: (probe) => host.probes.value?.resultOf(probe) === false,
       uidOf: (user) => host.owners.uidOf(user),
     },
     clearSlots: (reassigned) => {

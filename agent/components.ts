@@ -303,6 +303,7 @@ function addHost(options: AgentOptions, core: Traffic, agent: Later) {
     reportReadiness: async (request) =>
       (await control()?.client.post("/v1/readiness", request)) ??
       err({ is: "unreachable", reason: "this agent has just started" }),
+    announceReadiness: () => pool.announceReadiness(),
     reportTasks: (report) => control()?.session.report(report),
     isReplaced: () => upgrade.isReplaced,
     isServingAgent: () => !upgrade.isReplaced && !upgrade.isSuccessor,

@@ -222,6 +222,9 @@ export interface Endpoint {
   readonly isUnready?: true | undefined;
   /** See CatalogEndpoint.isProbed. */
   readonly isProbed?: true | undefined;
+  /** See CatalogEndpoint for these two. */
+  readonly probedService?: string | undefined;
+  readonly closeAfterDownMs?: number | undefined;
   /** It is unready only because of a drain. */
   readonly isDrained?: true | undefined;
   /** Accepts datagrams on that port, not connections. */

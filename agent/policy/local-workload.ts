@@ -1,5 +1,5 @@
 // The compiled form of a workload on this host: its processes, inbound ports and policies.
-import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
+import type { NamedProbe } from "#agent/api/ironmesh/workload-probes.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import { isInRanges, type PortRange } from "#agent/base/net/port-ranges.ts";
 import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
@@ -62,7 +62,7 @@ export interface LocalWorkload extends SidecarScope, FilterConfigs {
   /** An operator took it out of load balancing. It still serves all traffic that arrives. */
   readonly isDrained?: true | undefined;
   /** Absent: the app is always ready. */
-  readonly probe?: ReadinessProbe | undefined;
+  readonly probes?: readonly NamedProbe[] | undefined;
   /** Absent: no resource configures any. */
   readonly telemetry?: Telemetry | undefined;
 }

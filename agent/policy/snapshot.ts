@@ -56,6 +56,11 @@ export interface Snapshot {
   readonly released?: readonly ReleasedAddress[] | undefined;
   /** Set by withReadiness(), never by the compiler. */
   readonly readinessOverrides?: ReadinessByKey | undefined;
+  /**
+   * The results of this host's probes that close connections, by the probes' names. A probe without
+   * a result yet admits no connection, and closes none. Set by DataThreads, never by the compiler.
+   */
+  readonly ownReadiness?: ReadinessByKey | undefined;
   /** Rollouts in progress, which send requests to both versions. Absent: none. */
   readonly rollouts?: readonly Rollout[] | undefined;
   /** Handling of traffic to unknown destinations. Only `all` mode redirects such traffic. */

@@ -504,8 +504,8 @@ export class DataPlane implements ProxyContext {
       destination: what.destination ?? NO_DESTINATION,
       request: undefined,
     });
-    // The client's snapshot may still list an endpoint that was removed here.
-    if (reason === "not_declared") stream.agent?.mark(MARK.unprocessed);
+    // The client's snapshot may still list an endpoint that was removed here, or is unready.
+    if (reason === "not_declared" || reason === "not_ready") stream.agent?.mark(MARK.unprocessed);
     stream.reset();
   }
 

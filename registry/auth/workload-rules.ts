@@ -61,7 +61,10 @@ export function* workloadViolations(
     ];
   if (!isSame(appPortsOf(old), appPortsOf(now)))
     yield ["spec.services", "add or remove a port of the host (targetPort)"];
-  if (!isSame(old.probe, now.probe)) yield* probeViolations(now);
+  if (!isSame(old.probe, now.probe)) yield* probeViolations(now, now.probe, "spec.probe");
+  for (const [i, { name, probe }] of (now.services ?? []).entries())
+    if (!isSame(old.services?.find((service) => service.name === name)?.probe, probe))
+      yield* probeViolations(now, probe, `spec.services[${i}].probe`);
   if (portCountOf(now) > Math.max(PORTS_MAX, portCountOf(old)))
     yield ["spec.services", `have more than ${PORTS_MAX} ports`];
   if (labelCharsOf(after) > Math.max(LABEL_CHARS_MAX, labelCharsOf(before)))
@@ -93,13 +96,17 @@ const portCountOf = ({ services = [] }: WorkloadSpec): number =>
 const labelCharsOf = ({ metadata }: ResourceDocument): number =>
   JSON.stringify(metadata.labels ?? {}).length;
 
-function* probeViolations(spec: WorkloadSpec): Iterable<Violation> {
-  if (spec.probe === undefined) return;
-  const { httpGet, tcpSocket, grpc } = spec.probe;
+function* probeViolations(
+  spec: WorkloadSpec,
+  probe: WorkloadSpec["probe"],
+  path: string,
+): Iterable<Violation> {
+  if (probe === undefined) return;
+  const { httpGet, tcpSocket, grpc } = probe;
   const target = httpGet ?? tcpSocket ?? grpc;
-  if (target === undefined) yield ["spec.probe.exec", "runs a program on the hosts"];
+  if (target === undefined) yield [`${path}.exec`, "runs a program on the hosts"];
   else if ("host" in target || !appPortsOf(spec).includes(`${target.port}`))
-    yield ["spec.probe", "must probe a port of the workload's own services, and name no host"];
+    yield [path, "must probe a port of the workload's own services, and name no host"];
 }
 
 const isSame = (a: unknown, b: unknown): boolean => canonicalJson(a) === canonicalJson(b);

@@ -15,7 +15,7 @@ const REVIEWED = `
 abort accessLogging action add address aggression allowCredentials allowHeaders allowMethods allowOrigin allowOrigins
 attempts attributes audiences authority backendRef backendRefs backendRequest backoff baseEjectionTime bind body
 budgetInterval burst by bytes caCertCredentialName caCertCredentialNames caCertificateRefs caCertificates caCrl
-captureMode cases cipherSuites claim clientCertificate codes command connectTimeout connectionPool consecutive5xxErrors
+captureMode cases cipherSuites claim clientCertificate closeConnectionsWhenUnready codes command connectTimeout connectionPool consecutive5xxErrors
 consecutiveErrors consecutiveGatewayErrors consecutiveLocalOriginFailures consistentHash contentType contentTypes cookie cors corsPolicy cost
 credentialName credentialNames customTags defaultEndpoint defaultValue delay delegate denialHeaders denominator derivePort descriptors destination
 destinationSubnets directResponse disableSpanReporting disabled distribute domain dryRun duration egress enableIstioTags enabled encodings
@@ -33,7 +33,7 @@ mirror_percent mirrors mode mtls name namespace namespaces notHosts notIpBlocks 
 notPorts notPrincipals notRemoteIpBlocks notRequestPrincipals notServiceAccounts notTrustDomains notValues number
 numerator operation outbound outboundTrafficPolicy outlierDetection outlierDetectionHttpErrorCodes outputClaimToHeaders
 outputPayloadToHeader overrides pages parentRefs path paths per perTryTimeout percent percentage periodSeconds port
-portLevelMtls portLevelSettings ports prefix prefixRewrite principals privateKey probes protocol provider providers
+portLevelMtls portLevelSettings ports prefix prefixRewrite principals privateKey probe probes protocol provider providers
 proxyProtocol queryParams queue randomSamplingPercentage redirect redirectCode regex remoteIpBlocks remove
 replaceFullPath replacePrefixMatch reportingInterval request requestBodyTimeout requestHeaderModifier requestHeadersTimeout requestMirror requestPrincipals
 requestRedirect requests response responseHeader responseHeaderModifier responseHeaders retries retry retryBudget retryIgnorePreviousHosts retryOn

@@ -313,6 +313,8 @@ test("a writer can tune a Workload, but cannot move it to another process, host,
     ["services:", "probe: {exec: {command: [id]}}, services:", "spec.probe.exec"],
     ["services:", "probe: {httpGet: {port: 8500}}, services:", "spec.probe"],
     ["services:", "probe: {httpGet: {port: 8080, host: 10.0.0.9}}, services:", "spec.probe"],
+    ["name: web", "name: web, probe: {exec: {command: [id]}}", "spec.services[0].probe.exec"],
+    ["name: web", "name: web, probe: {httpGet: {port: 8500}}", "spec.services[0].probe"],
     ["services:", "ports: {http: 22}, services:", "spec.ports"],
   ] as const)
     expect([by, edited(whole.replace(from, by))]).toEqual([by, [path]]);

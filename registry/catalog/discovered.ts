@@ -6,6 +6,7 @@
 //   name. A source cannot add endpoints to a declared service.
 
 import ipaddr from "ipaddr.js";
+import { hasServiceReadiness } from "#agent/api/ironmesh/workload-probes.ts";
 import {
   type DiscoveredEndpoint,
   type DiscoveredPort,
@@ -131,7 +132,7 @@ function declaredAddresses(
   const addressesOf = new Map(hosts.map(({ name, addresses }) => [name, addresses]));
   const found = new Map<string, Declared>();
   for (const { name, endpoints } of drafts) {
-    for (const endpoint of endpoints) {
+    for (const endpoint of endpoints.map(withoutServiceReadiness)) {
       const addresses = new Set([endpoint.address, ...(addressesOf.get(endpoint.host) ?? [])]);
       const listenAddresses = [...addresses].flatMap((address) =>
         endpoint.ports.flatMap(({ targetPort: port, isUdp }) => [
@@ -150,6 +151,14 @@ function declaredAddresses(
     }
   }
   return found;
+}
+
+/** A discovered service on the same port has another role, which its source checks. */
+function withoutServiceReadiness(endpoint: CatalogEndpoint): CatalogEndpoint {
+  if (!hasServiceReadiness(endpoint)) return endpoint;
+  const { probedService, closeAfterDownMs: _, ...common } = endpoint;
+  const { isUnready: _unready, isProbed: _probed, ...ready } = common;
+  return probedService === undefined ? common : ready;
 }
 
 function draftOf(host: string, service: DiscoveredService, contested: ReadonlySet<string>): Draft {

@@ -3,6 +3,7 @@
 // host nor a Workload alone can put an address behind a service.
 
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import { failureTimeMs, probeNameOf } from "#agent/api/ironmesh/workload-probes.ts";
 import { NETWORK, networksOfHosts } from "#agent/api/networks.ts";
 import { readServiceEntry, readWorkload, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
@@ -297,13 +298,13 @@ function placementOf(
     return false;
   });
   // The members of a headless service must find each other before any of them is ready.
-  const endpoints = (spec.services ?? []).map(({ ports, headless }) =>
+  const endpoints = (spec.services ?? []).map((service) =>
     endpointsOn(
       document,
       placed,
       hosts,
-      ports.map((port) => ({ ...port, number: port.port })),
-      (host) => (headless === true ? {} : readinessOf(document, spec, host, gathered)),
+      service.ports.map((port) => ({ ...port, number: port.port })),
+      (host) => (service.headless ? {} : readinessOf(document, spec, host, gathered, service)),
     ),
   );
   const placement = {
@@ -316,20 +317,30 @@ function placementOf(
   return placement;
 }
 
-type EndpointReadiness = Pick<CatalogEndpoint, "isUnready" | "isProbed">;
+type EndpointReadiness = Pick<
+  CatalogEndpoint,
+  "isUnready" | "isProbed" | "probedService" | "closeAfterDownMs"
+>;
 
 /** A Workload with a probe is ready if its host's record says so, and a task if its platform does. */
 function readinessOf(
   { metadata: { namespace, name } }: ResourceDocument,
-  { probe }: WorkloadSpec,
+  spec: WorkloadSpec,
   host: CatalogHost | undefined,
   { unready }: Gathered,
+  service?: NonNullable<WorkloadSpec["services"]>[number],
 ): EndpointReadiness {
   if (unready.has(`${namespace}/${name}`)) return { isUnready: true };
+  const probe = service?.probe ?? spec.probe;
   if (probe === undefined) return {};
-  return host?.ready?.includes(`${namespace}/${name}`)
-    ? { isProbed: true }
-    : { isProbed: true, isUnready: true };
+  const probedService = service?.probe && service.name;
+  const isReady = host?.ready?.includes(probeNameOf(`${namespace}/${name}`, probedService));
+  return {
+    isProbed: true,
+    ...(!isReady && { isUnready: true }),
+    ...(probedService !== undefined && { probedService }),
+    ...(service?.closeConnectionsWhenUnready && { closeAfterDownMs: failureTimeMs(probe) }),
+  };
 }
 
 interface ListenedPort {
@@ -373,8 +384,8 @@ function endpointsOn(
 }
 
 /**
- * Adds endpoints for the Workloads that a ServiceEntry selects, if they back no service of their
- * own or set `ports`. Agents find the other Workloads through their existing endpoints.
+ * Adds endpoints for the Workloads that a ServiceEntry selects, if they set `ports` or back no service
+ * with the workload's own readiness. Agents find the other Workloads through their existing endpoints.
  */
 function addSelected(
   gathered: Gathered,
@@ -387,7 +398,9 @@ function addSelected(
   for (const document of workloads) {
     const { metadata } = document;
     const spec = readWorkload(document);
-    const isDiscovered = (spec.services ?? []).length > 0 && spec.ports === undefined;
+    const isDiscovered =
+      spec.ports === undefined &&
+      spec.services?.some((one) => !one.probe && !one.closeConnectionsWhenUnready);
     const isPicked =
       metadata.namespace === entry.metadata.namespace &&
       Object.entries(workloadSelector.labels).every(

@@ -2,7 +2,7 @@
 // transaction. A result of undefined means that the host does not exist; no audit line means no
 // change.
 
-import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
+import { PROBES_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import { WHOLE_HOST } from "#agent/api/session/drain.ts";
 import { generationOf } from "#registry/ca/membership-serial.ts";
 import { withNextGeneration } from "#registry/revocation/ended-identities.ts";
@@ -99,17 +99,16 @@ export const setDrained = ({ name, entry, isDrained, isForced }: DrainRequest): 
     };
   });
 
-/** Applies the results of a host's probes. Unlisted workloads keep their state. */
+/** Applies the results of a host's probes. Unlisted probes keep their state. */
 export const reportReadiness = (
   name: string,
   report: Readonly<Record<"ready" | "unready", readonly string[]>>,
 ): ComputeHosts =>
   changing(name, (host) => {
     const before = host.ready ?? [];
-    const ready = [...new Set([...before, ...report.ready])]
-      .filter((one) => !report.unready.includes(one))
+    const ready = [...new Set([...before, ...report.ready]).difference(new Set(report.unready))]
       .sort()
-      .slice(0, WORKLOADS_PER_HOST_MAX);
+      .slice(0, PROBES_PER_HOST_MAX);
     const actions = [
       ...ready
         .filter((one) => !before.includes(one))

@@ -41,6 +41,7 @@ const TRAFFIC_WINDOW_SECONDS = 15;
 /** A gateway has no port here, because the agent itself listens. */
 type Member = EndpointOwner & {
   readonly service?: string;
+  readonly probedService?: string | undefined;
   readonly port?: number;
   readonly isUdp?: boolean | undefined;
 };
@@ -230,9 +231,13 @@ const withAllGateways = ({ publication }: Candidate, hosts: readonly HostRecord[
     return isRemoved ? { ...host, drained: [...drained, ...gateways] } : host;
   });
 
-const serves = ({ workload, problem, closedPorts }: AppHealth, member: Member): boolean =>
+const serves = (
+  { workload, problem, closedPorts, unreadyServices = [] }: AppHealth,
+  member: Member,
+): boolean =>
   workload === `${member.namespace}/${member.workload}` &&
   problem === undefined &&
+  !unreadyServices.includes(member.probedService ?? "") &&
   !closedPorts.some(({ port, isUdp }) => port === member.port && isUdp === (member.isUdp === true));
 
 /** One host for each distinct view of the routes. */

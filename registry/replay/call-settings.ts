@@ -13,6 +13,7 @@ import { matchesListener } from "#agent/policy/plugins.ts";
 import type { PolicyScope } from "#agent/policy/policy-scope.ts";
 import type { CorsPolicy, Destination, HttpRoute } from "#agent/policy/routing.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
+import { serviceHostOf } from "#registry/catalog/draft.ts";
 import type { HostReplay } from "./host-replay.ts";
 import { type KnownConnection, KnownRequest } from "./known-call.ts";
 import { inputOf } from "./replay-access.ts";
@@ -27,6 +28,8 @@ export interface Setting extends Pick<ChangedSettings, "evidence" | "reason" | "
   readonly kind: string;
   /** Such as `route default/web:api`. Any call with the same owner and change is evidence. */
   readonly owner: string;
+  /** For a probe, its name. */
+  readonly probe?: string;
   /** An upper bound has a name such as `maxX`, `xMax` or `xTimeoutMs`, and a Set lists what is allowed. */
   readonly fields: Readonly<Record<string, unknown>>;
 }
@@ -310,7 +313,7 @@ function workloadSettings(
     setting("calls", "process", owner, { process: workload.selector }),
     ...limits.map(rateLimitSetting),
     ...(called ? portSettings(called.port, owner) : []),
-    ...(called && workload.probe ? [setting("probe", "probe", owner, workload.probe)] : []),
+    ...(called ? probeSettings(workload, service) : []),
   ];
   if (connection.protocol !== "http")
     return [...common, lifetime(owner, listener?.tcpIdleTimeoutMs, listener?.connectionMsMax)];
@@ -322,6 +325,17 @@ function workloadSettings(
     setting("calls", "listener", owner, omit(listener ?? {}, "tcpIdleTimeoutMs")),
     setting("calls", "plug-ins", owner, { plugins }),
     ...(called ? filterSettings(workload, owner, request, applies) : []),
+  ];
+}
+
+/** The probe that decides the called service's endpoint. */
+function probeSettings({ probes = [], namespace }: LocalWorkload, called: string): Setting[] {
+  const probe = probes.findLast(
+    ({ service }) => service === undefined || serviceHostOf(service, namespace) === called,
+  );
+  if (probe === undefined) return [];
+  return [
+    { ...setting("probe", "probe", `workload ${probe.name}`, probe.spec), probe: probe.name },
   ];
 }
 
@@ -360,7 +374,7 @@ function filterSettings(
     rest,
     ...(["name", "namespace", "identity", "serviceAccount", "labels", "selector", "task"] as const),
     ...(["outboundPort", "ports", "dynamicPorts", "mtlsByPort", "listeners", "hides"] as const),
-    ...(["outboundPolicy", "workloadApi", "isDrained", "probe", "telemetry"] as const),
+    ...(["outboundPolicy", "workloadApi", "isDrained", "probes", "telemetry"] as const),
     ...(["tokenRules", "rateLimits", "plugins", "listenerPolicies"] as const),
   );
   const active = Object.entries(filters).flatMap(([kind, items = []]) => {

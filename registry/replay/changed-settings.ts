@@ -166,7 +166,7 @@ export class SettingSums {
       reason,
       limit,
       probe: isProbe
-        ? { workload: edges[0]?.workload ?? "", spec: fields as ReadinessProbe, hosts: [...hosts] }
+        ? { name: setting.probe ?? "", spec: fields as ReadinessProbe, hosts: [...hosts] }
         : undefined,
       edges,
       idleMs,

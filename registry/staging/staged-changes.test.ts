@@ -174,7 +174,7 @@ test("a new probe that fails is rolled back before any host has it", async () =>
   const web = onHost("web", "default", 8_080);
   const probe = { httpGet: { path: "/redy", port: 8_080 } };
   const { staged } = (await apply("", { ...web, spec: { ...web.spec, probe } })).body;
-  report(staged?.id, { probes: [{ workload: "default/web", failure: "status 404" }] });
+  report(staged?.id, { probes: [{ name: "default/web", failure: "status 404" }] });
   await until("rolled_back");
   expect((await latest()).notes).toEqual([
     "the new probe of workload default/web fails on a: status 404",

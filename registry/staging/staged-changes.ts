@@ -99,7 +99,7 @@ export function pendingStage(state: MeshState, record: StagedRecord): PendingCha
 /** A probe's headers may be secret, so only its own hosts receive it. */
 const probesFor = (host: string, { changed }: StageChecks): NewProbe[] =>
   changed.flatMap(({ probe }) =>
-    probe?.hosts.includes(host) ? { workload: probe.workload, spec: probe.spec } : [],
+    probe?.hosts.includes(host) ? { name: probe.name, spec: probe.spec } : [],
   );
 
 export const stagedViewOf = (record: StagedRecord, leftMs: number): StagedView => ({

@@ -270,21 +270,26 @@ test("calls to another service are no evidence", () => {
   );
 });
 
-test.each<[Record<string, string | undefined>, string]>([
+test.each<[Record<string, string | undefined>, string, string?]>([
+  [
+    { d1: undefined, d2: "status 503" },
+    "proceed: the new probe passed on d1",
+    "default/v1/primary",
+  ],
+  [{ d2: "status 404" }, "roll_back: the new probe fails on d2: status 404", "default/v1/primary"],
   [{ d1: undefined }, "proceed: the new probe passed on d1"],
   [{ d1: undefined, d2: "status 404" }, "roll_back: the new probe fails on d2: status 404"],
   [{}, "roll_back: not verified: probe: it passed on no host"],
   [{ d1: undefined, c1: "forged" }, "proceed: the new probe passed on d1"],
   [{ c1: undefined }, "roll_back: not verified: probe: it passed on no host"],
-])("a new probe with the results %j", (failures, text) => {
-  const workload = "default/v1";
-  const probe = { workload, spec: {}, hosts: ["d1", "d2"] };
+])("a new probe with the results %j", (...[failures, text, name = "default/v1"]) => {
+  const probe = { name, spec: {}, hosts: ["d1", "d2"] };
   const changed = [{ ...TIMEOUT, title: "probe", evidence: "probe" as const, probe }];
   const reports = Object.entries(failures).map(
     ([host, failure]): HostReport => ({
       ...{ type: "stage", id: "", overMs: {}, edges: [] },
       host,
-      probes: [{ workload, failure }],
+      probes: [{ name, failure }],
     }),
   );
   const { is, notes } = probeVerdict({ ...ROUTE, changed }, reports);

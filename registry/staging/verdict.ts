@@ -1,4 +1,5 @@
 // Decides whether a staged change waits, proceeds or is rolled back. Pure.
+import { workloadOfProbe } from "#agent/api/ironmesh/workload-probes.ts";
 import type { StageOutage } from "#agent/api/messages/stage-report.ts";
 import { isBreaking } from "#agent/api/operator/prediction.ts";
 import { SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
@@ -53,10 +54,13 @@ export function probeVerdict(checks: StageChecks, reports: readonly HostReport[]
   const probes = checks.changed.flatMap(({ probe, title }) => {
     if (probe === undefined) return [];
     const results = reports.flatMap(({ host, probes: own = [] }) => {
-      const result = own.find(({ workload }) => workload === probe.workload);
+      const result = own.find(({ name }) => name === probe.name);
       return result && probe.hosts.includes(host) ? { host, ...result } : [];
     });
-    return { title, results };
+    // A service's own probe selects hosts by their role, so it need pass on only one.
+    const passed = results.filter(({ failure }) => failure === undefined);
+    const isOfService = workloadOfProbe(probe.name) !== probe.name;
+    return { title, results: isOfService && passed.length > 0 ? passed : results };
   });
   const failures = probes.flatMap(({ title, results }) =>
     results.flatMap(({ host, failure }) =>

@@ -1,7 +1,9 @@
 // Schema of ironmesh.dev Workload, which gives local processes an identity and declares the
 // services that they back. Istio has no such kind.
+
 import * as z from "zod";
-import { isUdpPort, portProtocolName } from "#agent/api/schema/port-protocol.ts";
+import { SERVICE_PROBES_MAX } from "#agent/api/schema/constants.ts";
+import { isOpaquePort, isUdpPort, portProtocolName } from "#agent/api/schema/port-protocol.ts";
 import { readinessProbe } from "#agent/api/schema/probe.ts";
 import {
   across,
@@ -121,6 +123,19 @@ const headless = z
     "The service's names resolve to the addresses of its hosts, ready or not, and HOST.NAME.NAMESPACE.mesh to that of one host. For programs that bind to their own name or connect to each peer, such as ZooKeeper. Connections get mTLS and policies, but no routes or load balancing. Default false: the names resolve to a virtual IP.",
   );
 
+const serviceProbe = readinessProbe
+  .optional()
+  .describe(
+    "Readiness probe for this service alone, instead of the Workload's `probe`. Services on one port can then have different endpoints, such as a database's primary and its replicas. See docs/tasks/databases.md. Default: the Workload's `probe`.",
+  );
+
+const closeConnectionsWhenUnready = z
+  .boolean()
+  .optional()
+  .describe(
+    "Resets the service's connections to an endpoint when its probe fails, or when its host is down for `periodSeconds` times `failureThreshold`. Drains reset nothing, and connections to a host's own address stay open. Needs a probe, and ports with an opaque protocol such as TCP. Default false: open connections continue.",
+  );
+
 export const workloadApi = z
   .enum(["JWT", "X509_AND_JWT"])
   .optional()
@@ -168,7 +183,11 @@ export const workloadSpec = fields({
     .describe(
       "Where the app listens: on the host's addresses (`host`, the default) or only on 127.0.0.1 or ::1 (`loopback`). A port on loopback is STRICT, unless a PeerAuthentication's `portLevelMtls` names it.",
     ),
-  services: servicesWith(servicePort, { headless })
+  services: servicesWith(servicePort, {
+    headless,
+    probe: serviceProbe,
+    closeConnectionsWhenUnready,
+  })
     .check(
       across((services, report) => {
         for (const [i, { headless: isHeadless, ports }] of services.entries())
@@ -244,16 +263,41 @@ export const workloadSpec = fields({
         report("needs a virtual IP: export a second service that is not headless", ...path);
     }
   }),
+  across(({ services = [], probe: common }, report) => {
+    if (services.filter(({ probe }) => probe !== undefined).length > SERVICE_PROBES_MAX)
+      report(`must have at most ${SERVICE_PROBES_MAX} probes: split the Workload`, "services");
+    for (const [i, service] of services.entries()) {
+      const reject = (field: string, reason: string) => report(reason, "services", i, field);
+      const { probe = common, headless: isHeadless, ports } = service;
+      if (isHeadless === true && service.probe !== undefined)
+        reject("probe", "has no effect in a headless service, whose names list all hosts");
+      if (service.closeConnectionsWhenUnready !== true) continue;
+      const field = "closeConnectionsWhenUnready";
+      if (isHeadless === true) reject(field, "needs a virtual IP: remove `headless`");
+      else if (probe === undefined) reject(field, "needs a `probe` in the service or the Workload");
+      else if (probe.initialDelaySeconds)
+        reject(
+          field,
+          "would reject connections after each start of the agent: remove the probe's `initialDelaySeconds`",
+        );
+      if (!ports.every(isOpaquePort))
+        reject(field, "applies only to opaque connections: write `protocol: TCP` in each port");
+    }
+  }),
   across(({ dynamicPorts, process: { user, uid }, probe, services = [] }, report) => {
     if (dynamicPorts === undefined) return;
     if (user === undefined && uid === undefined)
       report("needs `user` or `uid` in `process`: give the app a user of its own", "dynamicPorts");
-    const probed = (probe?.httpGet ?? probe?.tcpSocket ?? probe?.grpc)?.port ?? 0;
-    const isDeclared = services.some(({ ports }) =>
-      ports.some((one) => (one.targetPort ?? one.port) === probed && !isUdpPort(one)),
-    );
-    if (!isDeclared && isInRanges(dynamicRangesOf(dynamicPorts), probed))
-      report(`cannot reach the dynamic port ${probed}: declare it in \`services\``, "probe");
+    const check = (one: typeof probe, ...path: (string | number)[]): void => {
+      const probed = (one?.httpGet ?? one?.tcpSocket ?? one?.grpc)?.port ?? 0;
+      const isDeclared = services.some(({ ports }) =>
+        ports.some((own) => (own.targetPort ?? own.port) === probed && !isUdpPort(own)),
+      );
+      if (!isDeclared && isInRanges(dynamicRangesOf(dynamicPorts), probed))
+        report(`cannot reach the dynamic port ${probed}: declare it in \`services\``, ...path);
+    };
+    check(probe, "probe");
+    for (const [i, service] of services.entries()) check(service.probe, "services", i, "probe");
   }),
   across(({ publicAddress, hosts, hostSelector, process: served, workloadApi: api }, report) => {
     if (hosts === undefined && hostSelector === undefined)

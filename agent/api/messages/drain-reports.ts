@@ -1,7 +1,7 @@
 // Schemas of an agent's replies for `meshctl host drain` and `undrain`.
 
 import * as z from "zod";
-import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
+import { SERVICE_PROBES_MAX, WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import { EDGES_PER_REPORT_MAX } from "#agent/api/session/edges.ts";
 import { REPORT_TEXT_CHARS_MAX } from "#agent/api/session/host-report.ts";
 import type { Parsed } from "./parsed.ts";
@@ -51,6 +51,8 @@ const appHealth = z.object({
   problem: z.string().max(REPORT_TEXT_CHARS_MAX).optional(),
   /** The declared ports on which no app listens. */
   closedPorts: z.array(z.object({ port: count, isUdp: z.boolean() })).max(65_536),
+  /** The services whose own probe does not pass. Absent: none. */
+  unreadyServices: z.array(z.string().max(63)).max(SERVICE_PROBES_MAX).optional(),
   /** By TCP port, the unread bytes plus the unaccepted connections. Absent: none. */
   unread: z
     .array(z.object({ port: count, count }))

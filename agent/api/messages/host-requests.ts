@@ -1,7 +1,7 @@
 // Schemas of the hosts' HTTP requests. Unknown fields are dropped, because the agent may be newer.
 
 import * as z from "zod";
-import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
+import { PROBES_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import { port } from "#agent/api/schema/schema-parts.ts";
 import { AUDIENCES_RULE, areAudiences } from "#agent/api/security/svid.ts";
 import { NOTE_CHARS_MAX, NOTES_MAX, PROBES_MAX, STEP_EVENTS } from "#agent/api/session/adoption.ts";
@@ -53,18 +53,18 @@ export const addressesBody = z.object({
 /** POST /v1/addresses, from each address of the host that others may dial. */
 export type AddressesRequest = Parsed<typeof addressesBody>;
 
-const workloadNames = z
-  .array(z.string().regex(/^[a-z0-9-]{1,63}\/[a-z0-9-]{1,63}$/))
-  .max(WORKLOADS_PER_HOST_MAX);
+const probeNames = z
+  .array(z.string().regex(/^[a-z0-9-]{1,63}(?:\/[a-z0-9-]{1,63}){1,2}$/))
+  .max(PROBES_PER_HOST_MAX);
 
 export const readinessBody = z.object({
-  ready: workloadNames,
-  unready: workloadNames,
+  ready: probeNames,
+  unready: probeNames,
   /** All addresses of the host, so that the server can distinguish it from a clone. */
   addresses: ownAddresses,
 });
 /**
- * POST /v1/readiness, sent on every change. Lists Workloads with a probe, as `NAMESPACE/NAME`.
+ * POST /v1/readiness, sent on every change. Lists probes by their names (probeNameOf).
  * Unlisted ones keep their state.
  */
 export type ReadinessRequest = Parsed<typeof readinessBody>;

@@ -61,7 +61,7 @@ const outage = z.strictObject({
 export type StageOutage = Parsed<typeof outage>;
 
 const probeResult = z.strictObject({
-  workload: name,
+  name,
   /** Absent: it passed. */
   failure: sentence.optional(),
 });

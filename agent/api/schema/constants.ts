@@ -9,6 +9,9 @@ export const OUTBOUND_PORT_FIRST = 14481;
 export const OUTBOUND_PORT_LAST = 14992;
 
 export const WORKLOADS_PER_HOST_MAX = OUTBOUND_PORT_LAST - OUTBOUND_PORT_FIRST + 1;
+/** The services of one Workload that may have their own probe. */
+export const SERVICE_PROBES_MAX = 8;
+export const PROBES_PER_HOST_MAX = WORKLOADS_PER_HOST_MAX * (1 + SERVICE_PROBES_MAX);
 
 /** The agent listens here only during its self-test. */
 export const SELF_TEST_PORT = OUTBOUND_PORT_LAST + 1;

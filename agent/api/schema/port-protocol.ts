@@ -31,6 +31,10 @@ export const isHttpPort = ({ name, protocol }: PortDeclaration): boolean =>
 export const isUdpPort = ({ name, protocol }: PortDeclaration): boolean =>
   /^udp(?:-|$)/i.test((protocol || name) ?? "");
 
+/** True if the port's protocol, or else its name, declares opaque TCP. */
+export const isOpaquePort = ({ name, protocol }: PortDeclaration): boolean =>
+  OPAQUE.has((protocol || name?.split("-")[0])?.toUpperCase() ?? "");
+
 /** Groups of protocol names that the proxy treats alike. */
 const SAME: readonly (readonly string[])[] = [
   ["TCP", "MONGO", "MYSQL", "REDIS"],

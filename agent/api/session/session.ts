@@ -210,6 +210,13 @@ export interface CatalogEndpoint {
   readonly isUnready?: true;
   /** Only its probe decides its readiness, so its host may report that to clients directly. */
   readonly isProbed?: true | undefined;
+  /** The service whose own probe decides its readiness. Absent: the workload's probe, if any. */
+  readonly probedService?: string | undefined;
+  /**
+   * Set by `closeConnectionsWhenUnready`. Its load-balanced connections close when its probe fails,
+   * or when its host has been down for this long.
+   */
+  readonly closeAfterDownMs?: number | undefined;
   /** It is unready only because of a drain. */
   readonly isDrained?: true;
   /** Further addresses that the host has or had. */

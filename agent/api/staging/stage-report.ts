@@ -32,8 +32,8 @@ export interface PendingStage extends Pick<PendingStep, "id" | "phase" | "within
 }
 
 export interface NewProbe {
-  /** `NAMESPACE/NAME` */
-  readonly workload: string;
+  /** See probeNameOf(). */
+  readonly name: string;
   readonly spec: ReadinessProbe;
 }
 

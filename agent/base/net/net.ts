@@ -402,6 +402,8 @@ export interface MeshTarget {
   readonly keepalive?: KeepaliveTimes | undefined;
   /** The client cannot fail over, so the peer keeps waiting for an app that is slow to accept. */
   readonly isOnlyEndpoint?: boolean;
+  /** Load balancing chose the endpoint, so the peer serves the stream only while it is ready. */
+  readonly requiresReady?: boolean;
   /** For a connect check: fails unless `as` has an open session with traffic to this target. */
   readonly needsOpenSession?: true;
   /** The id of a bulk transfer that shares its connection with no other stream. */

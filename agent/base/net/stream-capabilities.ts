@@ -30,8 +30,9 @@ export interface AgentChannel {
   readonly marks: number;
   /** Clears one mark, or all of them. The owner clears all for each request. */
   clearMarks(mark?: Mark): void;
-  /** See MeshTarget. */
+  /** See MeshTarget for these two. */
   readonly isOnlyEndpoint: boolean;
+  readonly requiresReady: boolean;
   /** The stream ended only because its session did, together with all other streams. */
   readonly isSessionGone: boolean;
   /** Dialled: makes close() deliver the written bytes even if the session is lost. */

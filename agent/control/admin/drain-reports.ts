@@ -1,6 +1,7 @@
 // Builds the agent's replies for `meshctl host drain` and `undrain`: the traffic that remains, and
 // the evidence that each app can serve.
 
+import { blockingProbes } from "#agent/api/ironmesh/workload-probes.ts";
 import type { AppHealth, DrainReport, RecentCalls } from "#agent/api/messages/drain-reports.ts";
 import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
 import { REPORT_TEXT_CHARS_MAX } from "#agent/api/session/host-report.ts";
@@ -80,6 +81,9 @@ export async function reportApps(deps: DrainReportDeps): Promise<Result<AppHealt
       isTask: local.task !== undefined,
       problem,
       closedPorts,
+      unreadyServices: local.probes?.flatMap(({ name, service }) =>
+        service === undefined || deps.host.probes.value?.isPassing(name) ? [] : service,
+      ),
       unread,
       recentCalls,
     };
@@ -101,13 +105,13 @@ export function sumRecentCalls(service: string, edges: readonly EdgeSample[]): R
 }
 
 function findProblem(
-  { namespace, name, identity, probe }: LocalWorkload,
+  { identity, probes = [] }: LocalWorkload,
   { identities, clock, host }: DrainReportDeps,
 ): string | undefined {
   const invalid = identityProblem(identity, identities(), clock.wallMs());
   if (invalid !== undefined) return invalid.message.slice(0, REPORT_TEXT_CHARS_MAX);
   // The server's record of the probe may predate a reboot.
-  if (probe !== undefined && host.probes.value?.isPassing(`${namespace}/${name}`) !== true)
+  if (blockingProbes(probes, (name) => host.probes.value?.isPassing(name) !== true).length > 0)
     return "its readiness probe does not pass";
   return undefined;
 }

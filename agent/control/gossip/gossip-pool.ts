@@ -12,7 +12,7 @@ import type { StateFiles } from "#agent/io/state-files.ts";
 import type { HeartbeatPlan } from "#agent/membership/heartbeats.ts";
 import type { HeartbeatEndpoint } from "#agent/membership/neighbours.ts";
 import type { HeartbeatPorts } from "#agent/os/udp/heartbeat-sockets.ts";
-import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { ReadinessByKey, Snapshot } from "#agent/policy/snapshot.ts";
 import { CrossNetworkHosts } from "./cross-network-hosts.ts";
 import type { GossipDeps, GossipSession } from "./gossip-session.ts";
 import { type HostHealth, HostHealthTable } from "./host-health.ts";
@@ -43,6 +43,12 @@ export interface GossipPoolDeps
   onMembers?(): void;
 }
 
+export interface PoolHealth {
+  readonly overrides: ReadinessByKey;
+  /** The hosts that are down. */
+  readonly down: readonly string[];
+}
+
 export class GossipPool implements Subsystem {
   readonly list: PoolList;
   readonly readiness: ReadinessOverrides;
@@ -52,7 +58,6 @@ export class GossipPool implements Subsystem {
   readonly #crossNetworkHosts: CrossNetworkHosts;
   #session: GossipSession | undefined;
   #hasLeft = false;
-  #isReplaced = false;
   #ports: HeartbeatPorts | undefined;
   readonly #heartbeats: HeartbeatEndpoint = {
     portFor: (address) => (address.includes(":") ? this.#ports?.ipv6 : this.#ports?.ipv4),
@@ -94,10 +99,23 @@ export class GossipPool implements Subsystem {
 
   apply(snapshot: Snapshot): void {
     this.#hosts.useSnapshot(snapshot);
-    if (this.#isReplaced)
-      this.readiness.clear(); // an old process cannot query hosts
-    else this.readiness.useSnapshot(snapshot);
+    this.readiness.useSnapshot(snapshot);
     this.#session?.callsChanged();
+  }
+
+  announceReadiness(): void {
+    this.#session?.announceReadiness();
+  }
+
+  get health(): PoolHealth {
+    return { overrides: this.readiness.all, down: this.#hosts.down };
+  }
+
+  /** An old process has left gossip, so it follows the serving agent's view. */
+  useHealth({ overrides, down }: PoolHealth): void {
+    this.readiness.replace(overrides);
+    for (const host of new Set([...this.#hosts.down, ...down]))
+      this.#hosts.set(host, down.includes(host) ? "silent" : "up");
   }
 
   /**
@@ -173,7 +191,6 @@ export class GossipPool implements Subsystem {
    * Stops gossiping without announcing a leave, because a successor continues as the same member.
    */
   handOver(): void {
-    this.#isReplaced = true;
     this.#deps.sendHeartbeats(undefined);
     this.#ports = undefined;
     this.#session?.stop();

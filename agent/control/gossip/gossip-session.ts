@@ -282,6 +282,10 @@ export class GossipSession {
     this.#swim.leave();
   }
 
+  announceReadiness(): void {
+    this.#readiness?.announce();
+  }
+
   stop(): void {
     this.#isStopped = true;
     this.#retry?.cancel();

@@ -54,8 +54,9 @@ export class ReadinessOverrides {
     return true;
   }
 
-  clear(): void {
+  replace(overrides: ReadinessByKey): void {
     this.#overrides.clear();
+    for (const [key, isReady] of Object.entries(overrides)) this.#overrides.set(key, isReady);
   }
 
   /** Writes only after a change. */

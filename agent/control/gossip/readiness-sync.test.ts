@@ -59,7 +59,7 @@ function poolOf(version: Snapshot, others = 0) {
     sync.start();
     const forge = (text: string) =>
       sync.receive(Buffer.of(5, ...(keyring.seal(Buffer.from(text)) ?? [])), "hostile");
-    return { deps, overrides, published, forge };
+    return { deps, overrides, published, forge, sync };
   };
   const pass = async (seconds: number) => {
     for (let i = 0; i < seconds * 10; i++) {
@@ -131,4 +131,11 @@ test("an override survives a restart, but not a drain", async () => {
   expect(restarted.all).toEqual({ [KEY]: true });
   restarted.useSnapshot(versionWith({ isUnready: true }));
   expect(restarted.all).toEqual({});
+});
+
+test("an announcement reaches a connected client before any round", () => {
+  const { a, b, state } = poolOf(UNREADY);
+  state.hasServer = true;
+  b.sync.announce();
+  expect(a.published).toEqual([{ [KEY]: true }]);
 });

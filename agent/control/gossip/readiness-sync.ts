@@ -1,9 +1,9 @@
-// Queries hosts for their probe results while the config server cannot pass them on
+// Queries hosts for their probe results until the config server has passed them on
 // (docs/design/gossip.md). Each datagram is 0x05 and one of these, sealed with the gossip key:
 //
-//   hint  HOST                          HOST has results that no server has accepted
-//   query HOST WORKLOAD NONCE CLIENT    to the address that the server lists for HOST
-//   reply HOST WORKLOAD NONCE 0|1       to the address that the server lists for CLIENT
+//   hint  HOST                       HOST has results that no server has accepted
+//   query HOST PROBE NONCE CLIENT    to the address that the server lists for HOST
+//   reply HOST PROBE NONCE 0|1       to the address that the server lists for CLIENT
 //
 // Any member can forge a hint, so it only causes queries. Only HOST learns the nonce.
 import { SERVER_MEMBER } from "#agent/api/session/gossip.ts";
@@ -22,14 +22,16 @@ const ROUND_MS = 1_000;
 const PER_ROUND_MAX = 64;
 /** For the hints of a sender, and each of its queries. A member must not flood another through this host. */
 const RECEIVED: Budget = { burst: 4, refillMs: 400 };
+/** A failover changes two services on each of two hosts. Further changes wait for the round's end. */
+const PROMPT_CHANGES_MAX = 4;
 /** After this many queries without a reply, a connected host returns to its server's view. */
 const MISSES_MAX = 10;
 
 export interface OwnReadiness {
   /** True while no server has accepted the latest results. */
   readonly isUnreported: boolean;
-  /** `workload` is `NAMESPACE/NAME`. Undefined: clients keep their last state. */
-  resultOf(workload: string): boolean | undefined;
+  /** See probeNameOf(). Undefined: clients keep their last state. */
+  resultOf(probe: string): boolean | undefined;
 }
 
 export interface ReadinessSyncDeps extends TaskDeps {
@@ -40,7 +42,7 @@ export interface ReadinessSyncDeps extends TaskDeps {
   hasServer(): boolean;
   /** Undefined on a host without probes. */
   ownReadiness(): OwnReadiness | undefined;
-  /** The overrides have changed. Called at most twice in a round. */
+  /** The overrides have changed. Called at most five times in a round. */
   onReadiness(): void;
 }
 
@@ -57,8 +59,9 @@ export class ReadinessSync {
   readonly #queries = new Map<string, { readonly nonce: string; misses: number }>();
   readonly #task: PeriodicTask;
   #round: number;
-  /** A round's first change applies at once, and the others at its end. */
+  /** In this round. */
   #changes = 0;
+  #announcements = 0;
 
   constructor(name: string, transport: Transport, deps: ReadinessSyncDeps) {
     this.#name = name;
@@ -91,8 +94,9 @@ export class ReadinessSync {
     const deps = this.#deps;
     const { overrides } = deps;
     this.#round++;
-    if (this.#changes > 1) deps.onReadiness();
+    if (this.#changes > PROMPT_CHANGES_MAX) deps.onReadiness();
     this.#changes = 0;
+    this.#announcements = 0;
     overrides.store();
     for (const key of this.#queries.keys())
       if (!overrides.listed.has(key)) this.#queries.delete(key);
@@ -100,8 +104,17 @@ export class ReadinessSync {
     const keys = deps.hasServer() ? Object.keys(overrides.all) : [...overrides.listed.keys()];
     // A larger pool queries less often, so that an endpoint's load stays the same.
     for (const key of this.#dueOf(keys, members.length)) this.#query(key);
-    if (deps.ownReadiness()?.isUnreported)
-      for (const { name } of this.#dueOf(members)) this.#send(name, `hint ${this.#name}`);
+    if (deps.ownReadiness()?.isUnreported) this.#sendHints();
+  }
+
+  /** Call it when a result has changed, so that clients need not wait for a server or a round. */
+  announce(): void {
+    if (++this.#announcements <= PROMPT_CHANGES_MAX) this.#sendHints();
+  }
+
+  #sendHints(): void {
+    for (const { name } of this.#dueOf(this.#deps.roster()?.entries ?? []))
+      this.#send(name, `hint ${this.#name}`);
   }
 
   /** This round's share of the items. */
@@ -118,15 +131,15 @@ export class ReadinessSync {
   }
 
   #onMessage(text: string, sender: string): void {
-    const [kind, host, workload = "", nonce = "", last = ""] = text.split(" ");
-    const key = `${host} ${workload}`;
+    const [kind, host, probe = "", nonce = "", last = ""] = text.split(" ");
+    const key = `${host} ${probe}`;
     if (kind === "hint" && this.#received.take(sender) === 0) {
       const keys = [...this.#deps.overrides.listed.keys()];
       for (const one of this.#dueOf(keys.filter((one) => one.startsWith(`${host} `))))
         this.#query(one);
     } else if (kind === "query" && host === this.#name && this.#deps.roster()?.get(last)) {
-      const isReady = this.#deps.ownReadiness()?.resultOf(workload);
-      if (isReady !== undefined && this.#received.take(`${sender} ${last} ${workload}`) === 0)
+      const isReady = this.#deps.ownReadiness()?.resultOf(probe);
+      if (isReady !== undefined && this.#received.take(`${sender} ${last} ${probe}`) === 0)
         this.#send(last, `reply ${key} ${nonce} ${Number(isReady)}`);
     } else if (kind === "reply" && this.#queries.get(key)?.nonce === nonce) {
       this.#queries.delete(key);
@@ -141,7 +154,7 @@ export class ReadinessSync {
       endpoint: key,
       isReady: isReady ?? overrides.listed.get(key),
     });
-    if (++this.#changes === 1) this.#deps.onReadiness();
+    if (++this.#changes <= PROMPT_CHANGES_MAX) this.#deps.onReadiness();
   }
 
   #send(name: string, text: string): void {

@@ -17,7 +17,7 @@ import { ownersOfHost } from "#agent/os/host/host-users.ts";
 import { NetworkNamespaces } from "#agent/os/host/network-namespaces.ts";
 import { hostRunner } from "#agent/os/process/exec.ts";
 import type { AppliedSelectors } from "#agent/policy/lookup/applied-selectors.ts";
-import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { ReadinessByKey, Snapshot } from "#agent/policy/snapshot.ts";
 import { PortConflictWatcher, thisHost } from "#agent/redirect/port-conflict-watcher.ts";
 import type { HostOwners } from "#agent/redirect/redirect-input.ts";
 import { ContainerWatch } from "./container-watch.ts";
@@ -38,6 +38,7 @@ export interface HostDeps extends RuntimeDeps {
   readonly isSupervised: boolean;
   readonly threads: {
     setSnapshot(snapshot: Snapshot): void;
+    setOwnReadiness(own: ReadinessByKey): void;
     publishSelectors(selectors: AppliedSelectors): void;
     readonly publishContainers: ConstructorParameters<typeof TaskNetworks>[0]["publish"];
   };
@@ -47,6 +48,7 @@ export interface HostDeps extends RuntimeDeps {
   meshAddress(): string | undefined;
   onResolvers(names: HostDns): void;
   reportReadiness(request: ReadinessRequest): ReturnType<ReadinessDeps["report"]>;
+  readonly announceReadiness: ReadinessDeps["announce"];
   /** The snapshot that the data threads serve. */
   snapshot(): Snapshot | undefined;
   readonly reportTasks: TaskProblemsDeps["send"];
@@ -186,12 +188,14 @@ const probeRunner =
 
 function lazyProbes(runProbe: RunProbe, deps: HostDeps): LazySubsystem<Readiness> {
   return new LazySubsystem(
-    ({ workloads }) => workloads.some(({ probe }) => probe !== undefined),
+    ({ workloads }) => workloads.some(({ probes }) => probes !== undefined),
     async () =>
       new (await import("./readiness.ts")).Readiness({
         ...deps,
         report: (request) =>
           deps.reportReadiness({ ...request, addresses: hostAddresses().slice(0, ADDRESSES_MAX) }),
+        announce: deps.announceReadiness,
+        publish: (own) => deps.threads.setOwnReadiness(own),
         runProbe,
       }),
   );

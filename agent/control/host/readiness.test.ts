@@ -1,5 +1,8 @@
 // Tests the scheduling of readiness probes and their reports to the server.
+
 import { expect, test } from "bun:test";
+import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import { namedProbesOf } from "#agent/api/ironmesh/workload-probes.ts";
 import type { ReadinessRequest } from "#agent/api/messages/host-requests.ts";
 import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
@@ -11,15 +14,19 @@ import { REPEAT_MS, RETRY_MS, Readiness } from "./readiness.ts";
 function appWith(probe: ReadinessProbe) {
   const clock = new VirtualClock();
   const reports: Omit<ReadinessRequest, "addresses">[] = [];
-  const app = { isReady: true, probes: 0, timeoutMs: 0 };
+  const app = { isReady: true, probes: 0, timeoutMs: 0, role: "/replica" };
   const server = { isReachable: true, stall: Promise.resolve() };
+  const published: object[] = [];
+  const gossip = { announcements: 0 };
   const readiness = new Readiness({
+    announce: () => void gossip.announcements++,
+    publish: (own) => void published.push(own),
     timers: clock,
     log: SILENT_LOG,
-    runProbe: async (_, timeoutMs) => {
+    runProbe: async ({ httpGet }, timeoutMs) => {
       app.probes++;
       app.timeoutMs = timeoutMs;
-      return app.isReady ? undefined : "down";
+      return app.isReady && (httpGet?.path ?? app.role) === app.role ? undefined : "down";
     },
     report: async (request) => {
       await server.stall;
@@ -28,8 +35,15 @@ function appWith(probe: ReadinessProbe) {
       return ok({});
     },
   });
-  const update = (...workloads: object[]) =>
+  const update = (
+    ...specs: (Partial<WorkloadSpec> & { namespace: string; name: string; isDrained?: true })[]
+  ) => {
+    const workloads = specs.map((spec) => ({
+      ...spec,
+      probes: namedProbesOf(`${spec.namespace}/${spec.name}`, spec),
+    }));
     readiness.activated({ workloads: workloads as unknown as Snapshot["workloads"] });
+  };
   /** Advances the clock and lets promises settle in between. */
   const pass = async (seconds: number) => {
     for (let i = 0; i < seconds * 10; i++) {
@@ -38,7 +52,7 @@ function appWith(probe: ReadinessProbe) {
     }
   };
   update({ namespace: "default", name: "web", probe });
-  return { app, server, reports, update, pass, readiness };
+  return { app, server, reports, update, pass, readiness, published, gossip };
 }
 const READY = { ready: ["default/web"], unready: [] };
 const UNREADY = { ready: [], unready: ["default/web"] };
@@ -142,4 +156,42 @@ test("a drained workload does not tell clients that it is ready", async () => {
   update({ namespace: "default", name: "web", probe: { tcpSocket }, isDrained: true });
   await pass(1);
   expect(readiness.resultOf("default/web")).toBeUndefined();
+});
+
+const roleOf = (name: string, more = {}) => ({
+  name,
+  ports: [],
+  probe: { httpGet: { port: 8008, path: `/${name}` }, periodSeconds: 1, ...more },
+  closeConnectionsWhenUnready: name === "primary",
+});
+
+test("each service has its own result, and only an app without a role gets a warning", async () => {
+  const { app, reports, update, pass, readiness, gossip } = appWith({ tcpSocket });
+  update({ namespace: "default", name: "web", services: [roleOf("primary"), roleOf("replica")] });
+  await pass(4);
+  expect(reports.at(-1)).toEqual({
+    ready: ["default/web/replica"],
+    unready: ["default/web/primary"],
+  });
+  expect([readiness.warnings, gossip.announcements]).toEqual([[], 2]);
+  app.isReady = false;
+  await pass(4);
+  expect(readiness.warnings).toHaveLength(2);
+});
+
+test("a probe that closes connections admits them from its first success, and closes them at its threshold", async () => {
+  const { app, update, pass, published } = appWith({ tcpSocket });
+  const services = [roleOf("primary", { successThreshold: 5 }), roleOf("replica")];
+  update({ namespace: "default", name: "web", services });
+  await pass(1.5);
+  expect(published).toEqual([]);
+  app.role = "/primary";
+  await pass(1);
+  expect(published).toEqual([{ "default/web/primary": true }]);
+  await pass(5);
+  app.role = "/replica";
+  await pass(2);
+  expect(published).toHaveLength(1);
+  await pass(1);
+  expect(published.slice(1)).toEqual([{ "default/web/primary": false }]);
 });

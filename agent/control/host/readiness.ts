@@ -1,6 +1,11 @@
 // Runs the readiness probes of this host's workloads, and reports changes to the config server.
-// Clients then skip endpoints that are not ready.
+// Clients then skip endpoints that are not ready. All maps are keyed by probeNameOf().
 
+import {
+  blockingProbes,
+  type NamedProbe,
+  workloadOfProbe,
+} from "#agent/api/ironmesh/workload-probes.ts";
 import type { ReadinessRequest } from "#agent/api/messages/host-requests.ts";
 import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
@@ -10,7 +15,7 @@ import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Result } from "#agent/base/result.ts";
 import type { RequestFailure } from "#agent/control/client/server-client.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
-import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { ReadinessByKey, Snapshot } from "#agent/policy/snapshot.ts";
 import type { RunProbe } from "./run-probe.ts";
 
 export const RETRY_MS = 5_000;
@@ -22,17 +27,24 @@ export interface ReadinessDeps {
   readonly log: Log;
   readonly runProbe: RunProbe;
   report(request: Omit<ReadinessRequest, "addresses">): Promise<Result<unknown, RequestFailure>>;
+  /** A probe has reached a threshold, and clients should query the result. */
+  announce(): void;
+  /** Receives each new value of Snapshot.ownReadiness. */
+  publish(own: ReadinessByKey): void;
 }
 
 export class Readiness implements Subsystem {
   readonly #deps: ReadinessDeps;
   readonly #probers = new Map<string, AppProber>();
-  /** Workloads that left this host and are not yet reported to the server. */
+  /** The probes of workloads that left this host, which are not yet reported to the server. */
   readonly #gone = new Set<string>();
   readonly #task: PeriodicTask;
   #workloads: Snapshot["workloads"] = [];
   #isReporting = false;
   #hasChanges = false;
+  /** The server delays this host's reports, because an app is flapping. */
+  #isDamped = false;
+  #published = "{}";
   /** See OwnReadiness. A report that the server delays does not count, so that flapping stays damped. */
   isUnreported = false;
 
@@ -42,27 +54,29 @@ export class Readiness implements Subsystem {
   }
 
   get warnings(): readonly AgentWarning[] {
-    return [...this.#probers].flatMap(([name, { isReady, reason }]) =>
-      isReady === true || reason === undefined
-        ? []
-        : {
-            code: "app_not_ready",
-            message: `the app of ${name} is not ready: ${reason}`,
-            hint: "find out why its probe fails; clients skip this host until it passes",
-          },
-    );
+    const failureOf = (name: string): string | undefined => {
+      const prober = this.#probers.get(name);
+      return prober?.isReady === true ? undefined : prober?.reason;
+    };
+    return this.#workloads
+      .flatMap(({ probes = [] }) => blockingProbes(probes, (name) => failureOf(name) !== undefined))
+      .map(({ name }) => ({
+        code: "app_not_ready",
+        message: `the app of ${name} is not ready: ${failureOf(name)}`,
+        hint: "find out why its probe fails; clients skip this host until it passes",
+      }));
   }
 
-  /** True if the workload is ready, and its latest probe passed. */
-  isPassing(workload: string): boolean {
-    const prober = this.#probers.get(workload);
+  /** True if the probe is ready, and its latest run passed. */
+  isPassing(probe: string): boolean {
+    const prober = this.#probers.get(probe);
     return prober?.isReady === true && prober.reason === undefined;
   }
 
   /** See OwnReadiness. A client may have missed a drain, so a drained workload is never ready. */
-  resultOf(workload: string): boolean | undefined {
-    const isReady = this.#probers.get(workload)?.isReady;
-    const own = this.#workloads.find(({ namespace, name }) => `${namespace}/${name}` === workload);
+  resultOf(probe: string): boolean | undefined {
+    const isReady = this.#probers.get(probe)?.isReady;
+    const own = this.#workloads.find(({ probes }) => probes?.some(({ name }) => name === probe));
     return isReady && own?.isDrained ? undefined : isReady;
   }
 
@@ -73,27 +87,48 @@ export class Readiness implements Subsystem {
   /** A ready app attracts requests, and the agent cannot reach it before the rules are applied. */
   activated({ workloads }: Pick<Snapshot, "workloads">): void {
     this.#workloads = workloads;
-    const wanted = new Map(
-      workloads.flatMap(({ namespace, name, probe }) =>
-        probe === undefined ? [] : [[`${namespace}/${name}`, probe]],
-      ),
-    );
+    const wanted = new Map(this.#probes.map((probe) => [probe.name, probe]));
     const present = new Set(workloads.map(({ namespace, name }) => `${namespace}/${name}`));
-    for (const name of present) this.#gone.delete(name);
+    for (const name of this.#gone) if (present.has(workloadOfProbe(name))) this.#gone.delete(name);
     for (const [name, prober] of this.#probers) {
       const probe = wanted.get(name);
-      if (probe !== undefined && prober.isOf(probe)) continue;
+      if (probe !== undefined && prober.isOf(probe.spec)) continue;
       prober.stop();
       this.#probers.delete(name);
       // Without its probe the app still serves, and other hosts may have a version with the probe.
-      if (present.has(name)) continue;
+      if (present.has(workloadOfProbe(name))) continue;
       this.#gone.add(name);
       this.#onChange();
     }
     for (const [name, probe] of wanted) {
       if (this.#probers.has(name)) continue;
-      this.#probers.set(name, new AppProber(name, probe, this.#deps, () => this.#onChange()));
+      this.#probers.set(name, new AppProber(probe, this.#deps, (isNew) => this.#onResult(isNew)));
     }
+    this.#publish();
+  }
+
+  get #probes(): readonly NamedProbe[] {
+    return this.#workloads.flatMap(({ probes = [] }) => probes);
+  }
+
+  #onResult(isChange: boolean): void {
+    this.#publish();
+    if (!isChange) return;
+    this.#onChange();
+    if (!this.#isDamped) this.#deps.announce();
+  }
+
+  /** A first success counts before `successThreshold`, so that a new agent process soon admits clients. */
+  #publish(): void {
+    const own: Record<string, boolean> = {};
+    for (const { name, closes } of this.#probes) {
+      const prober = closes && this.#probers.get(name);
+      const isReady = prober?.isReady ?? (prober?.hasPassed || undefined);
+      if (isReady !== undefined) own[name] = isReady;
+    }
+    const text = JSON.stringify(own);
+    if (text !== this.#published) this.#deps.publish(own);
+    this.#published = text;
   }
 
   stop(): void {
@@ -121,7 +156,8 @@ export class Readiness implements Subsystem {
       unready: [...named(false), ...gone],
     });
     this.#isReporting = false;
-    this.isUnreported = !result.ok && result.error.is !== "too_soon";
+    this.#isDamped = !result.ok && result.error.is === "too_soon";
+    this.isUnreported = !result.ok && !this.#isDamped;
     if (result.ok) for (const name of gone) this.#gone.delete(name);
     else this.#deps.log.debug("cannot report readiness to the config server", { ...result.error });
     if (result.ok && this.#hasChanges) void this.#task.request();
@@ -136,13 +172,14 @@ function waitAfter(result: Result<unknown, RequestFailure>): number {
 
 const positive = (given: number | undefined, otherwise: number): number => given || otherwise;
 
-/** Probes one workload's app periodically. */
+/** Runs one probe periodically. */
 class AppProber {
   readonly #name: string;
+  readonly #isOfService: boolean;
   readonly #probe: ReadinessProbe;
   readonly #text: string;
   readonly #deps: ReadinessDeps;
-  readonly #changed: () => void;
+  readonly #onRun: (isChange: boolean) => void;
   readonly #task: PeriodicTask;
   /** Consecutive results of each kind. */
   #successes = 0;
@@ -152,18 +189,28 @@ class AppProber {
   /** Why the last probe failed. */
   reason: string | undefined;
 
-  constructor(name: string, probe: ReadinessProbe, deps: ReadinessDeps, changed: () => void) {
+  constructor(
+    { name, service, spec: probe }: NamedProbe,
+    deps: ReadinessDeps,
+    onRun: (isChange: boolean) => void,
+  ) {
     this.#name = name;
+    this.#isOfService = service !== undefined;
     this.#probe = probe;
     this.#text = JSON.stringify(probe);
     this.#deps = deps;
-    this.#changed = changed;
+    this.#onRun = onRun;
     const delayMs = (probe.initialDelaySeconds ?? 0) * 1_000;
     this.#task = new PeriodicTask(
       { everyMs: positive(probe.periodSeconds, 10) * 1_000 },
       deps,
       () => this.#runProbe(),
     ).start(delayMs);
+  }
+
+  /** True if the latest run passed. */
+  get hasPassed(): boolean {
+    return this.#successes > 0;
   }
 
   isOf(probe: ReadinessProbe): boolean {
@@ -178,10 +225,11 @@ class AppProber {
     const { timeoutSeconds } = this.#probe;
     const reason = await this.#deps.runProbe(this.#probe, positive(timeoutSeconds, 1) * 1_000);
     if (this.#task.isStopped) return;
-    this.#onResult(reason);
+    this.#onRun(this.#count(reason));
   }
 
-  #onResult(reason: string | undefined): void {
+  /** Returns true if the readiness has changed. */
+  #count(reason: string | undefined): boolean {
     this.reason = reason;
     const { successThreshold, failureThreshold } = this.#probe;
     this.#successes = reason === undefined ? this.#successes + 1 : 0;
@@ -192,11 +240,12 @@ class AppProber {
         : this.#failures >= positive(failureThreshold, 3)
           ? false
           : this.isReady;
-    if (isReady === this.isReady) return;
+    if (isReady === this.isReady) return false;
     this.isReady = isReady;
-    const about = { workload: this.#name, ...(reason === undefined ? {} : { reason }) };
+    const about = { probe: this.#name, ...(reason === undefined ? {} : { reason }) };
     if (isReady === true) this.#deps.log.info("app is ready", about);
+    else if (this.#isOfService) this.#deps.log.info("app is not ready for a service", about);
     else this.#deps.log.warn("app is not ready; clients skip this host", about);
-    this.#changed();
+    return true;
   }
 }

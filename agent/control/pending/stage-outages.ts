@@ -23,8 +23,8 @@ export interface HostChecks {
   /** Probes each TCP port of these services, without their apps noticing. */
   probe(services: readonly string[]): Promise<readonly PortProbe[]>;
   readonly runProbe: RunProbe;
-  /** True if the workload is unready by its current probe. */
-  isUnready(workload: string): boolean;
+  /** True if the current probe of this name has failed. */
+  isUnready(probe: string): boolean;
   uidOf(user: string): number | undefined;
 }
 

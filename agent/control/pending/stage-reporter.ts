@@ -59,11 +59,11 @@ async function runProbes(
   host: HostChecks | undefined,
 ): Promise<ProbeResult[]> {
   if (host === undefined) return [];
-  const results = probes.map(async ({ workload, spec }): Promise<ProbeResult | []> => {
+  const results = probes.map(async ({ name, spec }): Promise<ProbeResult | []> => {
     const run = () => host.runProbe(spec, (spec.timeoutSeconds || 1) * 1_000).catch(String);
     const failure = (await run()) && (await run());
-    if (failure === undefined) return { workload };
-    return host.isUnready(workload) ? [] : { workload, failure: printable(failure) };
+    if (failure === undefined) return { name };
+    return host.isUnready(name) ? [] : { name, failure: printable(failure) };
   });
   return (await Promise.all(results)).flat();
 }

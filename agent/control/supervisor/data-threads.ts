@@ -23,7 +23,7 @@ import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts"
 import { withReadiness } from "#agent/policy/lookup/readiness.ts";
 import type { OidcQuery } from "#agent/policy/oidc/session.ts";
 import type { ResolvedHost } from "#agent/policy/resolved-hosts.ts";
-import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { ReadinessByKey, Snapshot } from "#agent/policy/snapshot.ts";
 import { ThreadAutoscaler } from "./autoscaler.ts";
 import { CrashLoopDetector, tooManyDeaths } from "./crash-loop.ts";
 import {
@@ -63,6 +63,7 @@ const CANNOT_TERMINATE =
 const activityOf = ({ tid }: Thread) => threadActivity(tid ?? 0);
 
 export class DataThreads {
+  ownReadiness: ReadinessByKey | undefined;
   readonly blackHoles: PathReport;
   readonly blockedUdp: PathReport;
   readonly records: ThreadRecords;
@@ -403,10 +404,17 @@ export class DataThreads {
     this.#snapshot = this.#deps.plugins?.value?.resolve(compiled) ?? compiled;
     this.sendSnapshot();
   }
-  /** Sends the snapshot with the current readiness overrides. */
+  /** See Snapshot.ownReadiness. */
+  setOwnReadiness(own: ReadinessByKey): void {
+    this.ownReadiness = own;
+    this.sendSnapshot();
+  }
+  /** Sends the snapshot with the current readiness. */
   sendSnapshot(threads: readonly Thread[] = this.#threads): void {
     if (this.#snapshot === undefined) return;
-    const snapshot = withReadiness(this.#snapshot, this.#deps.readinessOverrides());
+    const overridden = withReadiness(this.#snapshot, this.#deps.readinessOverrides());
+    const { ownReadiness } = this;
+    const snapshot = ownReadiness ? { ...overridden, ownReadiness } : overridden;
     for (const thread of threads) thread.feed.offer(snapshot);
   }
   get #first(): Thread | undefined {

@@ -6,6 +6,7 @@ import { err, ok } from "#agent/base/result.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { reasonsOf } from "#agent/control/config/applier.ts";
 import type { Control } from "#agent/control/control.ts";
+import type { GossipPool } from "#agent/control/gossip/gossip-pool.ts";
 import type { CallStore } from "#agent/control/supervisor/call-store.ts";
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import { namesIn } from "#agent/io/host-files.ts";
@@ -20,6 +21,7 @@ export interface GenerationsDeps
   extends Pick<LimitCountersDeps, "slots" | "callerSlots">,
     RuntimeDeps {
   readonly threads: DataThreads;
+  readonly pool: Pick<GossipPool, "health" | "useHealth">;
   readonly callStore: Pick<CallStore, "add" | "take">;
   /** Undefined while the agent starts. */
   control(): Control | undefined;
@@ -54,6 +56,7 @@ export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): G
         revoked: threads.revoked,
         sources: control()?.applier.sources,
         accessLog: threads.accessLog ?? options.accessLog,
+        health: { ...deps.pool.health, own: threads.ownReadiness },
       }),
     },
   );
@@ -73,6 +76,10 @@ export function makeGenerations(options: AgentOptions, deps: GenerationsDeps): G
       },
       useRevoked: (ids) => void threads.setRevoked(ids),
       useAccessLog: (mode) => threads.setAccessLog(mode),
+      useHealth: (health) => {
+        deps.pool.useHealth(health);
+        threads.setOwnReadiness(health.own ?? {});
+      },
       cut: () => threads.cut(),
       redirectedCalls: () => threads.redirectedCalls(),
       series: () => threads.growingSeries,

@@ -1,12 +1,15 @@
 // Messages between the serving agent and an old process (ADR 80). The two are different builds,
 // perhaps years apart. Readers therefore ignore unknown messages and fields, and any other change
 // needs a new FORMAT.
+
 import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { ConfigUnit, SignedManifest } from "#agent/api/session/session.ts";
+import type { PoolHealth } from "#agent/control/gossip/gossip-pool.ts";
 import type { ThreadKeys } from "#agent/control/supervisor/thread-messages.ts";
 import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";
 import type { GrownSeries } from "#agent/observe/metrics/series-growth.ts";
 import type { ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
+import type { ReadinessByKey } from "#agent/policy/snapshot.ts";
 import type { LimitUsage } from "./limit-usage.ts";
 
 const FORMAT = 1;
@@ -20,7 +23,14 @@ export const socketPath = (adminSocket: string, pid: number): string =>
 export const pidOfSocket = (name: string): number | undefined =>
   Number(new RegExp(`^([1-9][0-9]{0,9})\\.${FORMAT}$`).exec(name)?.[1]) || undefined;
 
+/** An old process runs neither gossip nor probes. */
+export interface SharedHealth extends PoolHealth {
+  /** See Snapshot.ownReadiness. */
+  readonly own: ReadinessByKey | undefined;
+}
+
 export type ToOldProcess =
+  | ({ readonly type: "health" } & SharedHealth)
   | { readonly type: "keys"; readonly keys: ThreadKeys }
   /**
    * A bare hash refers to a unit of the previous `version` on this connection. The reply is

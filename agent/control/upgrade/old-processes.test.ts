@@ -79,6 +79,7 @@ class World {
           this.events.push(units.map(({ body }) => body).join());
           return this.compiler === "works" ? ok(undefined) : err("unknown kind");
         },
+        useHealth: ({ down }) => void this.events.push(`down ${down}`),
         useAccessLog() {},
         cut: () => void this.events.push("cut"),
         redirectedCalls: async () => ({ calls: [callFrom(2)], isWhole: true }),
@@ -297,4 +298,14 @@ test.each([
   const all = agent.withRedirectedCalls(Promise.resolve({ calls: [callFrom(1)], isWhole: true }));
   await world.pass(2_000);
   expect(await all).toEqual({ calls: ports.map(callFrom), isWhole });
+});
+
+test("an old process gets each change of health, after the version that it belongs to", async () => {
+  const world = new World();
+  const { agent } = world.startAgent();
+  const health = { overrides: {}, own: undefined, down: ["b"] };
+  world.state = { ...world.state, sources: sourcesOf("c"), health };
+  agent.publish();
+  await world.pass(5_000);
+  expect(world.events.slice(-2)).toEqual(["body of c", "down b"]);
 });

@@ -19,6 +19,7 @@ import {
   type FromOldProcess,
   type OldProcessReport,
   REPORT_EVERY_MS,
+  type SharedHealth,
   type ToOldProcess,
 } from "./old-process-messages.ts";
 
@@ -28,6 +29,8 @@ export interface SharedState {
   readonly revoked?: readonly string[] | undefined;
   readonly sources: Sources | undefined;
   readonly accessLog: AccessLogMode;
+  /** Compared by value. */
+  readonly health?: SharedHealth | undefined;
 }
 
 export interface OldProcessesDeps {
@@ -141,21 +144,30 @@ export class OldProcesses {
    */
   publish(): void {
     if (this.#all.size === 0) return;
-    const { keys, revoked, sources, accessLog } = this.#deps.state();
+    const { keys, revoked, sources, accessLog, health } = this.#deps.state();
     for (const old of this.#all) {
       const { channel, sent } = old;
       if (revoked && revoked !== sent.revoked) channel.send({ type: "revoked", ids: revoked });
       if (keys !== undefined && keys !== sent.keys) channel.send({ type: "keys", keys });
       if (accessLog !== sent.accessLog) channel.send({ type: "access_log", mode: accessLog });
       old.sent = { ...sent, keys, revoked, accessLog };
-      if (sources === undefined || sources === sent.sources || old.behindPolls !== undefined)
-        continue;
-      const known = new Set(sent.sources?.units.map(({ hash }) => hash));
-      const units = sources.units.map((unit) => (known.has(unit.hash) ? unit.hash : unit));
-      channel.send({ type: "version", manifest: sources.manifest, units });
-      old.sent.sources = sources;
-      old.behindPolls = 0;
+      this.#sendVersion(old, sources);
+      // Readiness overrides fit only the version that this process runs.
+      const isNew = JSON.stringify(health) !== JSON.stringify(sent.health);
+      if (health === undefined || !isNew || old.sent.sources !== sources) continue;
+      channel.send({ type: "health", ...health });
+      old.sent.health = health;
     }
+  }
+
+  #sendVersion(old: Old, sources: Sources | undefined): void {
+    const { channel, sent } = old;
+    if (sources === undefined || sources === sent.sources || old.behindPolls !== undefined) return;
+    const known = new Set(sent.sources?.units.map(({ hash }) => hash));
+    const units = sources.units.map((unit) => (known.has(unit.hash) ? unit.hash : unit));
+    channel.send({ type: "version", manifest: sources.manifest, units });
+    sent.sources = sources;
+    old.behindPolls = 0;
   }
 
   /**

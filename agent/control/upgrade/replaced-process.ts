@@ -19,7 +19,12 @@ import { SeriesGrowth } from "#agent/observe/metrics/series-growth.ts";
 import type { LineChannel, LineEvents } from "#agent/os/files/line-socket.ts";
 import type { ReportedCalls } from "#agent/os/tcp/original-destinations.ts";
 import type { LimitCounters } from "./limit-usage.ts";
-import { type FromOldProcess, REPORT_EVERY_MS, type ToOldProcess } from "./old-process-messages.ts";
+import {
+  type FromOldProcess,
+  REPORT_EVERY_MS,
+  type SharedHealth,
+  type ToOldProcess,
+} from "./old-process-messages.ts";
 
 export interface ReplacedProcessConfig {
   /** True if a service manager restarts the agent when it dies. */
@@ -36,6 +41,7 @@ export interface ReplacedProcessDeps {
   /** Compiles and serves a version. The error is the compiler's reason. */
   useVersion(sources: Sources): Promise<Result<unknown, string>>;
   useAccessLog(mode: AccessLogMode): void;
+  useHealth(health: SharedHealth): void;
   /** Resets all connections now. */
   cut(): void;
   redirectedCalls(): Promise<ReportedCalls>;
@@ -141,6 +147,7 @@ export class ReplacedProcess {
       if (!isCurrent()) return;
       if (message.type === "keys") this.#deps.useKeys(message.keys);
       else if (message.type === "access_log") this.#deps.useAccessLog(message.mode);
+      else if (message.type === "health") this.#deps.useHealth(message);
       else if (message.type === "version") {
         const all = message.units.map((unit) => unitOf(unit, units));
         units = new Map(all.map((unit) => [unit.hash, unit]));

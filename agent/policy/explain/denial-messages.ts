@@ -214,6 +214,14 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     },
   ],
   [
+    "not_ready",
+    {
+      reason:
+        "the service's readiness probe does not pass on that host, which the client did not know yet",
+      hint: "the client's agent tries another endpoint; the log of the destination's agent shows why the probe fails",
+    },
+  ],
+  [
     "tunnels_by_gateway",
     {
       reason:

@@ -1,11 +1,12 @@
 // Applies readiness that hosts have reported directly to a snapshot (docs/design/gossip.md). It only
 // moves endpoints that the server has marked as probed between the two lists of their clusters.
+import { probeNameOf } from "#agent/api/ironmesh/workload-probes.ts";
 import { allEndpointsOf, type Endpoint } from "#agent/policy/clusters.ts";
 import type { ReadinessByKey, Snapshot } from "#agent/policy/snapshot.ts";
 
-/** `HOST NAMESPACE/WORKLOAD` */
-export const readinessKeyOf = ({ host, namespace, workload }: Endpoint): string =>
-  `${host} ${namespace}/${workload}`;
+/** `HOST PROBE` */
+export const readinessKeyOf = ({ host, namespace, workload, probedService }: Endpoint): string =>
+  `${host} ${probeNameOf(`${namespace}/${workload}`, probedService)}`;
 
 /** The server's view of all probed endpoints. It unpacks no part. */
 export function listedReadiness({ endpoints, parts }: Snapshot): Map<string, boolean> {

@@ -418,17 +418,26 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
 
   /** Fails a dial to a host that is down without waiting for its timeout. */
   hostsChanged(): void {
-    const isDialling = this.#connectDueMs < Number.POSITIVE_INFINITY && !this.#up.isConnected;
     if (!this.#isDone && this.#hooks.isLost?.() === true) {
       this.flags = "UF";
       this.cut();
     }
-    if (this.#isDone || !isDialling || this.#hooks.isTargetDown?.() !== true) return;
+    if (this.#isDone || !this.#isDialling || this.#hooks.isTargetDown?.() !== true) return;
     this.failDial("host_down");
+  }
+
+  get #isDialling(): boolean {
+    return this.#connectDueMs < Number.POSITIVE_INFINITY && !this.#up.isConnected;
   }
 
   mirrorSilence(nowMs: number): void {
     mirrorSilence(this.#down.stream?.liveness, this.#up.stream?.liveness, true, nowMs);
+  }
+
+  /** Ends a pending dial without a failure. The owner then calls dial() or cut(). */
+  cancelDial(): void {
+    if (this.#isDialling) this.#up.stream?.close();
+    this.#connectDueMs = Number.POSITIVE_INFINITY;
   }
 
   /** Abandons the pending dial, and continues with the next endpoint. */

@@ -111,6 +111,9 @@ export function clusterView(
     variant,
     warmup,
     groups,
+    closing: cluster.unreadyEndpoints
+      ?.flatMap((at) => snapshot.endpoints[at] ?? [])
+      .filter(({ closeAfterDownMs }) => closeAfterDownMs !== undefined),
     endsWithHost,
     serverName: by.plain.tls?.serverName,
     greetings: preamble && new UpstreamPreamble(preamble, hostAddress),

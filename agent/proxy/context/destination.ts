@@ -145,9 +145,9 @@ export function entersDirectly(client: ClientView, original: OriginalDestination
   const own = view.ownPortAt(original);
   if (own === undefined) return false;
   if (own.port.endsTls !== undefined) return true;
-  const { selector, probe } = view.snapshot.workloads[own.workload] ?? {};
+  const { selector, probes } = view.snapshot.workloads[own.workload] ?? {};
   const mayBeUnready =
-    probe !== undefined || selector?.is === "cgroups" || selector?.is === "container";
+    probes !== undefined || selector?.is === "cgroups" || selector?.is === "container";
   if (!mayBeUnready) return false;
   const endpoint = view.snapshot.endpoints[ownEndpointAt(view, original) ?? -1];
   if (endpoint !== undefined && !endpoint.isUnready) return false;

@@ -30,6 +30,7 @@ export type RefusalReason =
   | "no_snapshot"
   | "connection_limit"
   | "not_declared"
+  | "not_ready"
   | "no_service"
   | "revoked"
   | "authority_invalid"

@@ -149,7 +149,10 @@ export function relayInboundTcp(
   stream: Stream,
   hints: ConnectionHints = {},
 ): void {
-  new InboundTcp(proxy, inbound, { arrival, caller, stream, ...hints }).begin();
+  const requiresReady = stream.agent?.requiresReady;
+  if (requiresReady && readinessOf(inbound) !== true)
+    proxy.refuse(stream, "not_ready", deniedAt(inbound));
+  else new InboundTcp(proxy, inbound, { arrival, caller, stream, requiresReady, ...hints }).begin();
 }
 
 /** Resets a connection that the caller has denied, and counts and logs it. */
@@ -167,17 +170,26 @@ export function denyInboundTcp(
 export interface InboundTcpFacts extends InboundFacts {
   readonly is: "inbound";
   readonly sni: SniResult | undefined;
+  /** See MeshTarget. */
+  readonly requiresReady?: boolean | undefined;
+}
+
+/** See Snapshot.ownReadiness. True if the called service closes no connections. */
+function readinessOf({ view: { snapshot }, workload, at }: Inbound): boolean | undefined {
+  const service = snapshot.services[at.service ?? -1]?.name ?? "";
+  const probe = workload.probes?.find(({ closes }) => closes?.includes(service));
+  return probe === undefined || snapshot.ownReadiness?.[probe.name];
 }
 
 /** Authorizes a restored connection again. Returns why it cannot continue, or undefined. */
 export function restoreInboundTcp(
   proxy: ProxyContext,
   inbound: Inbound,
-  { arrival, sni }: InboundTcpFacts,
+  { arrival, sni, requiresReady }: InboundTcpFacts,
   caller: Caller,
   restored: RestoredRelay,
 ): "denied" | "overflow" | undefined {
-  const arrived = { arrival, caller, stream: restored.down, sni };
+  const arrived = { arrival, caller, stream: restored.down, sni, requiresReady };
   return new InboundTcp(proxy, inbound, arrived).restore(restored);
 }
 
@@ -195,6 +207,7 @@ interface Arrived extends ConnectionHints {
   readonly arrival: Arrival;
   readonly caller: Caller;
   readonly stream: Stream;
+  readonly requiresReady?: boolean | undefined;
 }
 
 /**
@@ -288,7 +301,7 @@ class InboundTcp implements RelayHooks {
   restore(restored: RestoredRelay): "denied" | "overflow" | undefined {
     this.#startMs -= restored.moved.ageMs;
     this.#refusal = this.#authorize(this.#inbound);
-    if (this.#refusal !== undefined) {
+    if (this.#refusal !== undefined || this.#isUnready) {
       this.ended(relayStatsOf(restored.moved));
       return "denied";
     }
@@ -308,8 +321,13 @@ class InboundTcp implements RelayHooks {
   }
 
   facts(): InboundTcpFacts {
-    const { arrival, sni } = this.#arrived;
-    return { is: "inbound", arrival, identity: this.#identity, sni };
+    const { arrival, sni, requiresReady } = this.#arrived;
+    const facts = { is: "inbound", arrival, identity: this.#identity, sni } as const;
+    return requiresReady ? { ...facts, requiresReady } : facts;
+  }
+
+  get #isUnready(): boolean {
+    return this.#arrived.requiresReady === true && readinessOf(this.#inbound) === false;
   }
 
   get limitSlot(): number | undefined {
@@ -343,7 +361,7 @@ class InboundTcp implements RelayHooks {
     const now = view && refreshInbound(view, this.#inbound, this.#arrived.arrival);
     this.#inbound = now ?? this.#inbound;
     this.#refusal = now && this.#authorize(now);
-    return now !== undefined && this.#refusal === undefined;
+    return now !== undefined && this.#refusal === undefined && !this.#isUnready;
   }
 
   ended(stats: RelayStats): void {

@@ -17,6 +17,7 @@ import { vouchFor } from "#agent/resilience/host-health.ts";
 import { type AttemptFault, type Next, nextAttempt } from "#agent/resilience/next-attempt.ts";
 import type { Verdict } from "#agent/resilience/outlier.ts";
 import type { RetryRules } from "#agent/resilience/retry.ts";
+import { EndpointWatch } from "./endpoint-watch.ts";
 import type { TcpPlan } from "./tcp-plan.ts";
 
 /** A TCP route has no retry policy, so failed dials get that of an HTTP route's default. */
@@ -50,6 +51,8 @@ export class TcpDialler {
   #timer: Timer | undefined;
   /** Cancels the wait for DNS resolution. */
   #stopWaiting: (() => void) | undefined;
+  /** Set while the connection is open, if it ends with its endpoint's readiness. */
+  #watch: EndpointWatch | undefined;
 
   constructor(
     connection: DialledConnection,
@@ -67,7 +70,28 @@ export class TcpDialler {
 
   /** True if the endpoint's host is down, and its cluster then closes connections. */
   get isLost(): boolean {
+    if (this.#watch?.poll() === "down") return true;
     return this.target !== undefined && this.#plan.cluster.hasLost(this.target);
+  }
+
+  /** The endpoint with whose readiness the connection ends. */
+  get watchedId(): string | undefined {
+    return this.#watch?.id;
+  }
+
+  watch(id: string): void {
+    const onTimeout = () => this.#connection.relay?.hostsChanged();
+    this.#watch = new EndpointWatch(id, this.#plan.cluster, this.#context, onTimeout);
+    this.#watch.poll();
+  }
+
+  #unwatch(): void {
+    this.#watch?.stop();
+    this.#watch = undefined;
+  }
+
+  #requiresReady({ endpoint }: Target): boolean {
+    return endpoint.closeAfterDownMs !== undefined && this.#plan.pinned === undefined;
   }
 
   /** Selects among all endpoints. Returns undefined if none is healthy. */
@@ -86,7 +110,8 @@ export class TcpDialler {
       if (this.#stopWaiting === undefined) this.#fail("UO");
       return;
     }
-    if (first.is === "mesh" && first.isOnlyEndpoint !== true) relay.retainForFailover();
+    if (first.is === "mesh" && (first.isOnlyEndpoint !== true || first.requiresReady))
+      relay.retainForFailover();
     const { connectTimeoutMs } = cluster.view.limits;
     // The host may be up after all, but its clients have other endpoints to try.
     relay.dial(first, this.isLost ? Math.min(LOST_TIMEOUT_MS, connectTimeoutMs) : connectTimeoutMs);
@@ -96,6 +121,7 @@ export class TcpDialler {
     this.#failover.endRace();
     this.#timer?.cancel();
     const { target } = this;
+    if (target !== undefined && this.#requiresReady(target)) this.watch(target.endpoint.id);
     if (target?.dialOpaque.is !== "mesh") {
       this.#report("success");
       return;
@@ -122,6 +148,7 @@ export class TcpDialler {
         attempt: this.#failover.count + 1,
       });
     this.#timer?.cancel();
+    this.#unwatch();
     this.#failover.endRace();
     const fault = dialFault(target, code, this.#context.nowMs() - this.#dialledMs);
     for (const next of this.#nextSteps(fault)) {
@@ -155,11 +182,25 @@ export class TcpDialler {
 
   onSnapshotChanged(): void {
     const { target } = this;
-    if (this.#awaitsApp && target !== undefined && target.current === undefined)
+    if (this.#watch?.poll() !== undefined) this.#connection.relay?.cut();
+    else if (this.#awaitsApp && target !== undefined && target.current === undefined)
       this.#watchTunnel(target);
+    else if (target !== undefined && this.#watch === undefined && this.#requiresReady(target))
+      this.#followFailover(target);
+  }
+
+  /** A client that waits for an unready endpoint or a dead host takes a replacement at once. */
+  #followFailover({ current }: Target): void {
+    const { cluster } = this.#plan;
+    const isReplaced = current ? cluster.shouldFailOver(current) : cluster.view.targets.length > 0;
+    if (!isReplaced) return;
+    this.#timer?.cancel();
+    this.#connection.relay?.cancelDial();
+    this.#startOver();
   }
 
   end(relay: Relay): void {
+    this.#unwatch();
     this.#stopWaiting?.();
     this.#failover.endRace();
     this.#timer?.cancel();
@@ -212,7 +253,8 @@ export class TcpDialler {
     this.#failover.startRace(cluster, target, { context: this.#context, source }, () =>
       this.#connection.relay?.failDial(LOST_RACE),
     );
-    const dial = { ...target.dialOpaque, source, isPrivileged, isOnlyEndpoint };
+    const requiresReady = this.#requiresReady(target);
+    const dial = { ...target.dialOpaque, source, isPrivileged, isOnlyEndpoint, requiresReady };
     return dial;
   }
 

@@ -66,6 +66,8 @@ export interface OutboundTcpFacts {
   readonly original: TcpDestination;
   readonly cluster: { readonly name: string; readonly key: string };
   readonly endpoint: string | undefined;
+  /** The endpoint with whose readiness the connection ends. It may be no target any more. */
+  readonly watched?: string | undefined;
   readonly route: string;
   readonly gateway: GatewayFacts | undefined;
 }
@@ -89,7 +91,7 @@ export function restoreOutboundTcp(
     return "denied";
   }
   if (!tcpPlan.cluster.claimRestored()) return "overflow";
-  connection.restore(restored);
+  connection.restore(restored, facts.watched);
   return undefined;
 }
 
@@ -263,11 +265,14 @@ class OutboundTcp implements RelayHooks, DialledConnection {
     family.closed(flags);
   }
 
-  restore(restored: RestoredRelay): void {
+  restore(restored: RestoredRelay, watched: string | undefined): void {
     this.#startMs -= restored.moved.ageMs;
     this.#family = this.#familyOf(this.#dialler.target);
     this.relay = new Relay(this.#stream, this.#proxy.context, this);
     this.relay.restore(restored);
+    if (watched === undefined || !this.#stream.isOpen) return;
+    this.#dialler.watch(watched);
+    this.#dialler.onSnapshotChanged();
   }
 
   recordLost(moved: RestoredRelay["moved"]): void {
@@ -288,6 +293,7 @@ class OutboundTcp implements RelayHooks, DialledConnection {
       original: this.#original,
       cluster: { name: view.name, key: clusterKeyOf(view) },
       endpoint: this.#dialler.target?.endpoint.id,
+      watched: this.#dialler.watchedId,
       route: this.#tcpPlan.route,
       gateway: this.#gateway,
     };

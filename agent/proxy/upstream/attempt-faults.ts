@@ -53,11 +53,13 @@ export function dialFault(
     (isRejected && dialMs >= OVERLOADED_DIAL_MS);
   // A host without its agent fails its whole share of the calls, which may exceed the retry budget.
   const isAgentDown = code === "host_down" || (dialOpaque.is === "mesh" && code === "ECONNREFUSED");
+  // The peer may await its probe's first result, or know of a failover before this agent does.
+  const isUnready = code === UNPROCESSED && endpoint.closeAfterDownMs !== undefined;
   const fault: AttemptFault = {
     cause: "connect_failure",
     reachedApp: "no",
     unusable: isRejected || isAgentDown || code === UNPROCESSED ? "endpoint" : undefined,
-    transient: isOutage ? "outage" : undefined,
+    transient: isOutage ? "outage" : isUnready ? "update" : undefined,
     verdict: verdictOfDial(code),
     dialMs,
   };

@@ -1,7 +1,7 @@
 // The configuration of an upstream cluster: its endpoints, load balancing settings and limits.
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import type { Traffic } from "#agent/observe/metrics/request-metrics.ts";
-import type { Cluster, ClusterLimits, ClusterSlots } from "#agent/policy/clusters.ts";
+import type { Cluster, ClusterLimits, ClusterSlots, Endpoint } from "#agent/policy/clusters.ts";
 import type { UpstreamPreamble } from "#agent/proxy/connection/upstream-preamble.ts";
 import type { Group } from "#agent/resilience/localities.ts";
 import type { HashKey } from "./hash-key.ts";
@@ -49,6 +49,8 @@ export interface ClusterView {
   /** For a local app, the limits that it was created with. Other limits need a new cluster. */
   readonly settings?: string | undefined;
   readonly targets: readonly Target[];
+  /** The unready and drained endpoints that have `closeAfterDownMs`. */
+  readonly closing?: readonly Endpoint[] | undefined;
   readonly endsWithHost?: Cluster["endsWithHost"];
   /** Restricts the cluster to one endpoint, at another of its addresses. */
   readonly only?: { readonly id: string; readonly address: string } | undefined;

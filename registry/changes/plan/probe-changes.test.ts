@@ -127,3 +127,17 @@ test("the members of a WorkloadGroup stay when it gets a probe", async () => {
   });
   expect(await istio("WorkloadGroup", { ...group, ...PROBE })).toBe("abc");
 });
+
+test("a service's new probe keeps only that service's ready endpoints", async () => {
+  const { apply, fail, stored } = await threeHosts();
+  const web = { name: "web", ports: [{ port: 80 }] };
+  await apply(workload());
+  await apply(workload(PROBE));
+  expect(await fail("a")).toBe("b");
+  const services = [web, { ...web, name: "primary" }].map((service) => ({ ...service, ...PROBE }));
+  expect([await apply(workload({ services })), await stored()]).toEqual(["b", "b"]);
+  expect([await fail("b", "default/web/primary"), await fail("b", "default/web/web")]).toEqual([
+    "b",
+    "",
+  ]);
+});

@@ -1,5 +1,6 @@
 // Sets the hosts' readiness in the transaction that adds or removes a probe. An endpoint that was
 // serving stays until its probe fails, and a new one waits for its first success. Pure.
+import { namedProbesOf, probeNameOf } from "#agent/api/ironmesh/workload-probes.ts";
 import { kindOf } from "#agent/api/kinds.ts";
 import { qualifiedNameOf, readWorkload, readWorkloadGroup } from "#agent/api/resource.ts";
 import { addTo } from "#agent/base/add-to.ts";
@@ -19,7 +20,7 @@ export function hostsAfterProbeChanges(
   const isSamePending = pendingIds(before) === pendingIds(after);
   if (before.resources === after.resources && isSamePending) return [];
   const [had, has] = [probesOf(before), probesOf(after)];
-  const changed = new Set([...has].flatMap(([name, is]) => (had.get(name) === !is ? name : [])));
+  const changed = had.symmetricDifference(has);
   if (changed.size === 0) return [];
   const staying = stayingEndpoints(after, changed, catalogs());
   return after.hosts.flatMap((host) => {
@@ -30,44 +31,54 @@ export function hostsAfterProbeChanges(
   });
 }
 
-/** By host, those of `names` that have a probe there, and an endpoint in one of the catalogs. */
+/** By host, the probes among `names` that run there, for an endpoint of one of the catalogs. */
 function stayingEndpoints(
   state: MeshState,
   names: ReadonlySet<string>,
   catalogs: readonly CatalogView[],
 ): ReadonlyMap<string, readonly string[]> {
-  const all = catalogs.flatMap(({ endpoints }) => [...endpoints.values()].flat());
-  const served = new Set(all.map((one) => `${one.host} ${one.namespace}/${one.workload}`));
+  const served = new Set(catalogs.flatMap(servedProbes));
   const views = [...viewsOf(state)].map((view) => withGroupMembers(withSelectedHosts(view)));
   const staying = new Map<string, string[]>();
   for (const { document } of views.flatMap(({ resources }) => resources)) {
-    const name = qualifiedNameOf(document);
-    if (document.kind !== "Workload" || !names.has(name)) continue;
-    const { hosts, probe } = readWorkload(document);
-    if (probe === undefined) continue;
-    for (const host of hosts) if (served.has(`${host} ${name}`)) addTo(staying, host, name);
+    if (document.kind !== "Workload") continue;
+    const spec = readWorkload(document);
+    const probes = namedProbesOf(qualifiedNameOf(document), spec);
+    for (const { name } of probes.filter((probe) => names.has(probe.name)))
+      for (const host of spec.hosts) if (served.has(`${host} ${name}`)) addTo(staying, host, name);
   }
   return staying;
 }
+
+/** `HOST PROBE` for each probe that could decide an endpoint that is ready, or only drained. */
+const servedProbes = ({ services, endpoints }: CatalogView): string[] =>
+  services.flatMap(({ host: service, name }) =>
+    (endpoints.get(service) ?? [])
+      .filter(({ isUnready, isDrained }) => !isUnready || isDrained)
+      .flatMap(({ host, namespace, workload }) =>
+        [undefined, name].map((own) => `${host} ${probeNameOf(`${namespace}/${workload}`, own)}`),
+      ),
+  );
 
 const pendingIds = (state: MeshState) => `${pendingOf(state).map(({ record }) => record.id)}`;
 
 /** Some hosts run a pending change and others do not. Each Workload is in at most one change. */
 const viewsOf = (state: MeshState) => new Set([state, withOverlay(state, pendingOf(state))]);
 
-/** For each Workload and group, by `NAMESPACE/NAME`: true if it has a probe in any view. */
-function probesOf(state: MeshState): ReadonlyMap<string, boolean> {
-  const all = new Map<string, boolean>();
+/** The names of the probes of all Workloads and groups, in any view. */
+function probesOf(state: MeshState): ReadonlySet<string> {
+  const all = new Set<string>();
   for (const { resources } of viewsOf(state)) {
-    const probes = new Map<string, unknown>();
+    const specs = new Map<string, Parameters<typeof namedProbesOf>[1]>();
     for (const { document } of resources) {
       const name = qualifiedNameOf(document);
       // A Workload hides a group of the same name.
-      if (document.kind === "Workload") probes.set(name, readWorkload(document).probe);
-      else if (kindOf(document) === "WorkloadGroup" && !probes.has(name))
-        probes.set(name, readWorkloadGroup(document).probe);
+      if (document.kind === "Workload") specs.set(name, readWorkload(document));
+      else if (kindOf(document) === "WorkloadGroup" && !specs.has(name))
+        specs.set(name, readWorkloadGroup(document));
     }
-    for (const [name, probe] of probes) all.set(name, all.get(name) || probe !== undefined);
+    for (const [workload, spec] of specs)
+      for (const { name } of namedProbesOf(workload, spec)) all.add(name);
   }
   return all;
 }

@@ -12,6 +12,7 @@ export const INERT_SOCKET: SocketControl = {
 export const INERT_AGENT: AgentChannel = {
   marks: 0,
   isOnlyEndpoint: false,
+  requiresReady: false,
   isSessionGone: false,
   awaitsPong: false,
   wantsTiming: false,

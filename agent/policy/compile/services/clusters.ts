@@ -653,7 +653,15 @@ function conflictsOf(
     : { conflictAddresses: conflicts.map(({ address }) => address) };
 }
 
-const readinessOf = ({ isUnready, isProbed, isDrained }: EndpointSource) => ({
+const readinessOf = ({
+  isUnready,
+  isProbed,
+  isDrained,
+  probedService,
+  closeAfterDownMs,
+}: EndpointSource) => ({
+  ...(probedService !== undefined && { probedService }),
+  ...(closeAfterDownMs !== undefined && { closeAfterDownMs }),
   ...(isUnready && { isUnready }),
   ...(isProbed && { isProbed }),
   ...(isDrained && { isDrained }),

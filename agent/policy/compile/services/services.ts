@@ -1,6 +1,7 @@
 // Collects the services and endpoints that the rest of the compiler uses, from the catalog and from
 // ServiceEntries.
 
+import { hasServiceReadiness } from "#agent/api/ironmesh/workload-probes.ts";
 import type { ServiceEntrySpec } from "#agent/api/networking/service-entry.ts";
 import { isOneAddress, isUnixSocket } from "#agent/api/schema/policy-values.ts";
 import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
@@ -479,7 +480,7 @@ function selectedWorkloads(
   for (const endpoints of catalog.endpoints.values())
     for (const endpoint of endpoints) {
       if (endpoint.namespace !== namespace || endpoint.workload === "") continue;
-      if (!labelsMatch(wanted, endpoint.labels)) continue;
+      if (!labelsMatch(wanted, endpoint.labels) || hasServiceReadiness(endpoint)) continue;
       const ports = spec.ports.map((p) => endpointPort(p));
       const key = `${endpoint.workload} ${endpoint.host} ${endpoint.address}`;
       if (!(endpoint.isUnready && found.has(key))) found.set(key, { ...endpoint, ports });

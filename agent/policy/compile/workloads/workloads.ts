@@ -1,6 +1,7 @@
 // Compiles this host's workloads: their process selectors, inbound ports and access policies.
 
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
+import { namedProbesOf } from "#agent/api/ironmesh/workload-probes.ts";
 import type { ServiceEntrySpec } from "#agent/api/networking/service-entry.ts";
 import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
@@ -166,7 +167,7 @@ export function compileWorkloads(deps: WorkloadsDeps): LocalWorkload[] {
       authorization,
       ...(tokenRules.length === 0 ? {} : { tokenRules }),
       ...filters,
-      ...probeOf(spec),
+      ...probesOf(`${namespace}/${name}`, spec),
       ...workloadApiOf(spec),
       ...compileOtherPorts(workload, deps.peerAuthentications),
     });
@@ -196,8 +197,10 @@ function taskOf(workload: Workload): Pick<LocalWorkload, "task"> {
 const workloadApiOf = ({ workloadApi }: WorkloadSpec): Pick<LocalWorkload, "workloadApi"> =>
   workloadApi === undefined ? {} : { workloadApi };
 
-const probeOf = ({ probe }: WorkloadSpec): Pick<LocalWorkload, "probe"> =>
-  probe === undefined ? {} : { probe };
+function probesOf(workload: string, spec: WorkloadSpec): Pick<LocalWorkload, "probes"> {
+  const probes = namedProbesOf(workload, spec);
+  return probes.length === 0 ? {} : { probes };
+}
 
 /** True if a trailing slash in a path is not significant. */
 const ignoresSlashIn = ({ MeshConfig }: Sources): boolean =>

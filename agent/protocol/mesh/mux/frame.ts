@@ -100,6 +100,8 @@ export type StreamType = (typeof STREAM_TYPES)[number];
 export const ONLY_ENDPOINT = 0x100;
 /** A flag of `open`. The dialling end of this TCP stream does not wait for `accept`, and gets none. */
 export const NO_ACCEPT = 0x200;
+/** A flag of `open`. See MeshTarget.requiresReady. */
+export const REQUIRES_READY = 0x400;
 
 export const FRAME_HEADER_BYTES = 8;
 export const PAYLOAD_BYTES_MAX = 65_536;

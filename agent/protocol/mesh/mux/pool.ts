@@ -145,6 +145,7 @@ export class MuxPool implements Network {
     const stream = new MuxStream(type, this.#deps, handler, false);
     stream.resumeRequest = resume;
     stream.isOnlyEndpoint = target.isOnlyEndpoint === true;
+    stream.requiresReady = target.requiresReady === true;
     if (target.needsOpenSession !== true)
       stream.mayRedial = !this.#dialler.add(stream, target).isConnecting;
     else if (!this.#dialler.addToOpen(stream, target))

@@ -22,6 +22,7 @@ import {
   type FrameKind,
   NO_ACCEPT,
   ONLY_ENDPOINT,
+  REQUIRES_READY,
   type Resume,
   readResume,
   readSecret,
@@ -231,7 +232,8 @@ export class MuxSession implements StreamHandler, FrameEvents {
    * `accept` shows that the peer had this session half a round trip ago, and so does the reply to a
    * connect check. A stream that could fail over still waits, so that no endpoint is faster than others.
    */
-  #maySkipAccept({ isOnlyEndpoint, resumeRequest }: MuxStream): boolean {
+  #maySkipAccept({ isOnlyEndpoint, requiresReady, resumeRequest }: MuxStream): boolean {
+    if (requiresReady) return false; // a resumption would lose the flag
     if (!isOnlyEndpoint || resumeRequest !== undefined || !this.isSecretAcked) return false;
     return this.#deps.clock.nowMs() - this.#checkedMs <= CHECK_VALID_MS;
   }
@@ -513,7 +515,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
   }
 
   #onPeerOpen(id: number, word: number, resume?: Resume): boolean {
-    const type = STREAM_TYPES[word & ~(ONLY_ENDPOINT | NO_ACCEPT)];
+    const type = STREAM_TYPES[word & ~(ONLY_ENDPOINT | NO_ACCEPT | REQUIRES_READY)];
     if (type === undefined || id <= this.lastId || this.retirement === "retired") return false;
     this.lastId = id;
     if (this.#streams.size >= STREAMS_MAX || ++this.#opensInRead > STREAMS_MAX) {
@@ -524,6 +526,7 @@ export class MuxSession implements StreamHandler, FrameEvents {
     stream.attach(this, id);
     stream.resumeRequest = resume;
     stream.isOnlyEndpoint = (word & ONLY_ENDPOINT) !== 0;
+    stream.requiresReady = (word & REQUIRES_READY) !== 0;
     this.#streams.set(id, stream);
     if (resume !== undefined) stream.receiver.credit = 0;
     else if (type === "tcp" && (word & NO_ACCEPT) === 0) stream.sendFrame(FRAME.accept);

@@ -29,6 +29,7 @@ import {
   MARKS_FROM,
   NO_ACCEPT,
   ONLY_ENDPOINT,
+  REQUIRES_READY,
   type Resume,
   resumeIdOf,
   STREAM_TYPES,
@@ -100,6 +101,7 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, K
   isSessionGone = false;
   marks = 0;
   isOnlyEndpoint = false;
+  requiresReady = false;
   /** Set by the session of a dialled stream. */
   awaitsAccept = false;
   awaitsPong = false;
@@ -486,7 +488,10 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, K
     this.#state = "awaiting";
     this.#copyPeer(session);
     const skipsAccept = this.type === "tcp" && !this.awaitsAccept;
-    const flags = (this.isOnlyEndpoint ? ONLY_ENDPOINT : 0) | (skipsAccept ? NO_ACCEPT : 0);
+    const flags =
+      (this.isOnlyEndpoint ? ONLY_ENDPOINT : 0) |
+      (this.requiresReady ? REQUIRES_READY : 0) |
+      (skipsAccept ? NO_ACCEPT : 0);
     const request = this.resumeRequest;
     if (request === undefined) this.sendFrame(FRAME.open, STREAM_TYPES.indexOf(this.type) | flags);
     else if (request.id !== undefined) this.sendFrame(FRAME.resume, writeResume(request));
