@@ -57,8 +57,8 @@ export interface Snapshot {
   /** Set by withReadiness(), never by the compiler. */
   readonly readinessOverrides?: ReadinessByKey | undefined;
   /**
-   * The results of this host's probes that close connections, by the probes' names. A probe without
-   * a result yet admits no connection, and closes none. Set by DataThreads, never by the compiler.
+   * The results of this host's probes, by their names. Where connections need a ready app, a probe
+   * without a result yet admits none, and closes none. Set by DataThreads, never by the compiler.
    */
   readonly ownReadiness?: ReadinessByKey | undefined;
   /** Rollouts in progress, which send requests to both versions. Absent: none. */

@@ -14,6 +14,7 @@ import { isLoggedOut, type UserIdentity } from "./user-identity.ts";
 /** After a sleep or a change of network, a session is dead without a sign. */
 const REUSE_TIMEOUT_MS = 2_000;
 const OPEN_TIMEOUT_MS = 10_000;
+const RESOLVE_TIMEOUT_MS = 1_500;
 const ATTEMPTS_MAX = 32;
 const FAILURES_LISTED_MAX = 4;
 
@@ -157,8 +158,18 @@ export class TunnelClient implements Disposable {
     return this.#session;
   }
 
-  /** Uses the last endpoints while the server cannot be reached. */
-  async #resolve(): Promise<ForwardedService> {
+  /** Uses the last endpoints while the server is slow or cannot be reached. */
+  #resolve(): Promise<ForwardedService> {
+    const last = this.#service;
+    const fetched = this.#fetch();
+    if (last === undefined) return fetched;
+    return new Promise((resolve, reject) => {
+      const timer = setTimeout(() => resolve(last), RESOLVE_TIMEOUT_MS);
+      void fetched.then(resolve, reject).finally(() => clearTimeout(timer));
+    });
+  }
+
+  async #fetch(): Promise<ForwardedService> {
     const { service, namespace, port } = this.#config;
     const query = { service, namespace, port };
     try {

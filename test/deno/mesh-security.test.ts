@@ -41,6 +41,10 @@ if (suite !== undefined) {
     expect(suite("security/plugins", "^plug-ins (are installed|restart|that loop)")).toBe(3);
   });
 
+  test("a user forwards a port, and loses it when the grant expires", () => {
+    expect(suite("security/port-forward", "not named|exchanges|a reset on|grant expires")).toBe(6);
+  });
+
   test("a dry run replays the calls that agents recorded", () => {
     expect(suite("security/replay")).toBe(4);
   });

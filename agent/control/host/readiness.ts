@@ -121,9 +121,8 @@ export class Readiness implements Subsystem {
   /** A first success counts before `successThreshold`, so that a new agent process soon admits clients. */
   #publish(): void {
     const own: Record<string, boolean> = {};
-    for (const { name, closes } of this.#probes) {
-      const prober = closes && this.#probers.get(name);
-      const isReady = prober?.isReady ?? (prober?.hasPassed || undefined);
+    for (const [name, prober] of this.#probers) {
+      const isReady = prober.isReady ?? (prober.hasPassed || undefined);
       if (isReady !== undefined) own[name] = isReady;
     }
     const text = JSON.stringify(own);

@@ -76,6 +76,12 @@ class UserSession {
     return isOfApp && workload.identity === this.#stream.mesh?.as ? inbound : undefined;
   }
 
+  /** The client then asks for the endpoints again, and prefers a ready one. */
+  get isObsolete(): boolean {
+    const inbound = this.#findPort();
+    return inbound === undefined || readinessOf(inbound).isAvoided;
+  }
+
   #authorize({ workload, at, reached }: Inbound) {
     const call = { caller: this.#caller, destination: reached };
     return authorizeUser(workload.authorization, at.port, call);
@@ -98,6 +104,7 @@ class UserSession {
     }
     const access = this.#authorize(inbound);
     if (!access.allowed) this.#deny(tunnel, inbound, access);
+    else if (readinessOf(inbound).rejects) reject(tunnel, UNAVAILABLE, "it is not ready");
     else if (isCheck) {
       tunnel.open();
       tunnel.close();
@@ -176,14 +183,34 @@ class UserSession {
     const isExpired = this.#stream.peerExpiry?.isExpired !== false;
     for (const [tunnel, open] of this.#tunnels) {
       if (isExpired) open.reason = "the certificate has expired";
-      else if (access === undefined) open.reason = "the port is no longer declared";
+      else if (inbound === undefined || access === undefined)
+        open.reason = "the port is no longer declared";
       else if (!access.allowed) open.reason = access.reason;
       else if (isNarrower(access.conditions, open.conditions))
         open.reason = "a rule that allowed it has ended";
+      else if (readinessOf(inbound).closes) open.reason = "the endpoint is not ready";
       else continue;
       tunnel.abort();
     }
   }
+}
+
+/**
+ * A service's own probe selects a role, so a grant on a database's replicas must not reach its
+ * primary. Otherwise a user may connect to an app that is not ready, to repair it.
+ */
+function readinessOf({ view: { snapshot }, workload, at }: Inbound) {
+  const service = snapshot.services[at.service ?? -1]?.name ?? "";
+  const probe =
+    workload.probes?.find((one) => one.service === service) ??
+    workload.probes?.find((one) => one.service === undefined);
+  const isReady = probe === undefined || snapshot.ownReadiness?.[probe.name];
+  const closes = probe?.closes?.includes(service) === true;
+  return {
+    isAvoided: isReady === false || workload.isDrained === true,
+    rejects: isReady !== true && (closes || probe?.service !== undefined),
+    closes: isReady === false && closes,
+  };
 }
 
 function reject(tunnel: AcceptedTunnel, status: number, reason: string): void {

@@ -305,6 +305,56 @@ describe("a person who is named", () => {
     }
   });
 
+  fullTierTest("follows a service's own probe to another host, without a server", async () => {
+    const serve = (host: "a" | "b", port: number) => {
+      const app = `net.createServer((s) => s.on("error", () => {}).on("data", () => s.write("${host}")))`;
+      return mesh.hosts.spawn(host, ["node", "-e", `${app}.listen(${port})`], { uid: 5_432 });
+    };
+    for (const host of ["a", "b"] as const) {
+      await mesh.meshctl("host", "grant", "add", host, "default/db");
+      serve(host, 7_000);
+    }
+    const role = serve("b", 7_001);
+    await mesh.apply(`
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: pair }
+spec:
+  hosts: [a, b]
+  serviceAccount: db
+  process: { uid: 5432 }
+  services:
+    - name: primary
+      ports: [{ port: 7000, protocol: TCP }]
+      probe: { tcpSocket: { port: 7001 }, periodSeconds: 1, failureThreshold: 1 }
+      closeConnectionsWhenUnready: true
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: primary }
+spec: { targetRefs: [{ kind: Service, name: primary }], rules: [${naming("user:ann")}] }`);
+    const forward = await ann.forward("primary", ":7000");
+    expect(await talk(forward.ports[0], "say", "x")).toBe("bend");
+    const ended = await hold(forward);
+    mesh.signalServer("SIGSTOP");
+    try {
+      role.kill();
+      expect((await ended()).how).toBe("reset");
+      serve("a", 7_001);
+      await eventually(
+        "the other host replies",
+        async () => {
+          const reply = await talk(forward.ports[0], "say", "x");
+          expect(reply).not.toStartWith("b");
+          return reply === "aend";
+        },
+        30_000,
+      );
+    } finally {
+      mesh.signalServer("SIGCONT");
+    }
+  });
+
   fullTierTest("connects again after its path to the gateway has silently died", async () => {
     expect(await talk(raw.ports[0], "say", "x")).toBe("xend");
     const sockets = await ann.run(["ss", "-Htn", "dport = :443"]);
