@@ -35,7 +35,16 @@ describe("the browser filter", () => {
     ["curl", request()],
     ["an allowed host", request("", "APP.test")],
     ["a typed URL", request("Sec-Fetch-Site: none\r\n", "[::1]:80")],
-    ["the app's own WebSocket", `${request("Origin: http://localhost:8080\r\nUpgrade: ws\r\n")}\x81`],
+    [
+      "the app's own WebSocket",
+      `${request("Origin: http://localhost:8080\r\nUpgrade: ws\r\n")}\x81`,
+    ],
+    [
+      "the app's own prefetch",
+      request(
+        "Sec-Fetch-Site: none\r\nSec-Purpose: prefetch\r\nReferer: http://localhost:8080/\r\n",
+      ),
+    ],
     ["a body that looks like a request", request("Content-Length: 27\r\n") + request("", "x")],
   ])("passes %s unchanged and at once, at every split", async (_, text) => {
     for (const chunks of splits(text))
@@ -46,6 +55,13 @@ describe("the browser filter", () => {
     ["another site", request("Sec-Fetch-Site: cross-site\r\n")],
     ["another local port", request("Sec-Fetch-Site: same-site\r\n")],
     ["a WebSocket of another site", request("Origin: https://evil.test\r\nUpgrade: ws\r\n")],
+    ["a page's speculation rules", request("Sec-Fetch-Site: none\r\nSec-Purpose: prefetch\r\n")],
+    [
+      "another site's prerender",
+      request(
+        "Sec-Fetch-Site: none\r\nSec-Purpose: prefetch;prerender\r\nReferer: https://a.test/\r\n",
+      ),
+    ],
     ["an opaque origin", request("Origin: null\r\n")],
     ["an old browser's image", request("Referer: http://localhost:8081/\r\n")],
     ["a rebound name", request("Sec-Fetch-Site: same-origin\r\n", "evil.test:8080")],
@@ -68,6 +84,13 @@ describe("the browser filter", () => {
   test("passes a browser's TLS only to a port that is declared as TLS", async () => {
     expect(await filter([HELLO])).toEqual({ passed: "", error: expect.stringContaining("HTTPS") });
     expect(await filter([HELLO], true)).toEqual({ passed: HELLO, error: "" });
+  });
+
+  test("blocks Chromium's TURN over TLS, which has no ALPN", async () => {
+    const hello = (suite: string) =>
+      `\x16\x03\x01\x00\x60\x01\0\0\x5c\x03\x03${".".repeat(32)}\x20${".".repeat(32)}\0\x02${suite}`;
+    expect((await filter([hello("\x3a\x3a")])).error).toContain("HTTPS");
+    expect((await filter([hello("\x13\x01")])).error).toBe("");
   });
 
   test("blocks STUN", async () => {

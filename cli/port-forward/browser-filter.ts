@@ -17,6 +17,8 @@ const HEAD_BYTES_MAX = 1 << 20;
 /** After DNS rebinding, a page can use any token as its method (RFC 9110 5.6.2). */
 const METHOD = /^[!#$%&'*+.^_`|~\w-]+/;
 const STUN_COOKIE = "\x21\x12\xa4\x42";
+/** The offset of a ClientHello's legacy_session_id in its record (RFC 8446 4.1.2). */
+const SESSION_ID_AT = 43;
 
 export class BrowserFilter extends Transform {
   readonly #config: BrowserFilterConfig;
@@ -61,8 +63,8 @@ export class BrowserFilter extends Transform {
   #checkBinary(text: string): void {
     // TURN has the cookie at 4, and ICE over TCP at 6 (RFC 8489 5, RFC 4571 2).
     if ([4, 6].some((at) => text.startsWith(STUN_COOKIE, at))) throw blocked("WebRTC", "");
-    // Every browser offers this in ALPN. A page can choose other bytes of the ClientHello.
-    if (text.startsWith("\x16\x03") && text.includes("\x08http/1.1") && !this.#config.isTls)
+    // A page can choose some bytes of the ClientHello, which an app without TLS may execute.
+    if (isBrowserHello(text) && !this.#config.isTls)
       throw blocked("HTTPS", ": declare the service's port as HTTPS if its app expects that");
   }
 
@@ -97,8 +99,11 @@ export class BrowserFilter extends Transform {
         ": if it is yours, add --allow-host",
       );
     // Fetch Metadata marks a request that the user typed as `none`. Older browsers lack it.
-    const site = fields.get("sec-fetch-site");
-    const source = fields.get("origin") ?? fields.get("referer");
+    // Chromium also marks a page's prefetch and prerender so, which must therefore name their source.
+    const isSpeculative = fields.has("sec-purpose");
+    const site = isSpeculative ? undefined : fields.get("sec-fetch-site");
+    const source =
+      fields.get("origin") ?? fields.get("referer") ?? (isSpeculative ? "" : undefined);
     const isOwn =
       site === undefined
         ? source === undefined || URL.parse(source)?.host === URL.parse(`http://${host}`)?.host
@@ -118,6 +123,17 @@ export class BrowserFilter extends Transform {
     if (this.#bodyBytesLeft <= 0) this.#state = "head";
     return chunk.subarray(count);
   }
+}
+
+/**
+ * Browsers offer HTTP/1.1 in ALPN, but not for TURN over TLS. Chromium's first cipher suite is always
+ * a GREASE value (RFC 8701).
+ */
+function isBrowserHello(text: string): boolean {
+  if (!text.startsWith("\x16\x03")) return false;
+  const suiteAt = SESSION_ID_AT + 1 + text.charCodeAt(SESSION_ID_AT) + 2;
+  const [high, low] = [text.charCodeAt(suiteAt), text.charCodeAt(suiteAt + 1)];
+  return (high === low && (low & 0x0f) === 0x0a) || text.includes("\x08http/1.1");
 }
 
 /** Names and values are in lower case. A page cannot set the fields that the filter reads. */
