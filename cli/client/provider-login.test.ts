@@ -3,7 +3,14 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { decodeJwt, generateKeyPair, type JWTPayload, SignJWT, UnsecuredJWT } from "jose";
+import {
+  decodeJwt,
+  exportJWK,
+  generateKeyPair,
+  type JWTPayload,
+  SignJWT,
+  UnsecuredJWT,
+} from "jose";
 import type { FinishResponse, StartResponse } from "#agent/api/operator/oidc.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
 import {
@@ -22,6 +29,8 @@ const as = (name: string, ...words: string[]) => meshctl(words, { env: envOf(nam
 const USERS = {
   ann: { email: "ann@example.com", email_verified: true, groups: ["shop-team"] },
   bob: { preferred_username: "bob", realm_access: { roles: ["platform"] } },
+  cy: { email: "cy@example.com", email_verified: true, groups: ["contractors"] },
+  di: { groups: Array.from({ length: 501 }, (_, i) => `team-${i}`) },
   eve: { email: "boss@example.com", email_verified: false },
 };
 let mesh: ReportingMesh;
@@ -125,6 +134,22 @@ test("a user without a binding is denied and sees the received claims; an unveri
   const refused = await logIn("eve", ...known, "--paste");
   expect(refused.exitCode).toBe(1);
   expect(refused.err).toContain('The provider sent sub:eve, and no groups in the claim "groups"');
+});
+
+test("a login that lacks some groups, and so could escape a DENY policy, gets no certificate", async () => {
+  const { x, y } = await exportJWK((await generateKeyPair("ES256")).publicKey);
+  const refusalOf = async (name: string) => {
+    await as("admin", "auth", "oidc", "bind", `sub:${name}`, "port-forward");
+    const { token = "" } = (await finish(await startLogin(name))).body as { token?: string };
+    const path = "/v1/port-forward/certificates";
+    const body = { publicKey: { x, y } };
+    const response = await apiRequest(mesh.registry, "POST", path, body, { operator: token });
+    await apiRequest(mesh.registry, "POST", "/v1/logout", {}, { operator: token });
+    await as("admin", "auth", "oidc", "unbind", `sub:${name}`);
+    return response.body.error?.code;
+  };
+  expect(await refusalOf("cy")).toBeUndefined();
+  expect(await refusalOf("di")).toBe("partial_login");
 });
 
 test("an authorization response works once, and only with the handle of its own login", async () => {

@@ -35,6 +35,14 @@ test("groups are read from a list or a string, in a claim named plainly, by URL 
   expect(groupsOf({}, "constructor.name")).toEqual([]);
 });
 
+test("a user is partial if one of its groups is no subject, or the provider only refers to them", () => {
+  const isPartial = (claims: object, name = "groups") =>
+    userFromClaims({ sub: "1", ...claims }, name).isPartial;
+  const overage = { _claim_names: { groups: "src1" } };
+  expect([isPartial({ groups: ["x".repeat(257)] }), isPartial(overage)]).toEqual([true, true]);
+  expect([isPartial({ groups: ["x", ""] }), isPartial(overage, "roles")]).not.toContain(true);
+});
+
 test("bindings match exactly and by type, and their roles add up", () => {
   const person = userFromClaims({ sub: "platform", groups: ["team-ab", "b", "c"] }, "groups");
   const rolesBy = (...bindings: [string, "admin" | `write:${string}`][]) =>

@@ -7,7 +7,7 @@ import { hashOfSecret } from "#registry/ca/secrets.ts";
 
 /**
  * Limit on groups, because each session stores its subjects. Further groups are ignored, which can
- * only remove roles.
+ * only remove roles, and makes the user partial.
  */
 export const GROUPS_MAX = 500;
 const PLAIN_NAME = /^[A-Za-z0-9._@+-]{1,128}$/;
@@ -17,6 +17,8 @@ export interface OidcUser {
   readonly name: string;
   /** Subjects in the form that bindings use, with `sub:` first. */
   readonly subjects: readonly string[];
+  /** The user has groups that `subjects` lacks, and that a DENY policy may name. */
+  readonly isPartial?: true;
 }
 
 /**
@@ -40,13 +42,17 @@ export function userFromClaims(
     ...(address === undefined ? [] : [`email:${address}`]),
     ...groups.slice(0, GROUPS_MAX).map((group) => `group:${group}`),
   ].filter(isSubject);
+  const isPartial =
+    groups.some((group) => group !== "" && !subjects.includes(`group:${group}`)) ||
+    claimAt(claims, `_claim_names.${groupsClaim}`) !== undefined; // OpenID Connect Core 5.6.2
+  const known = { subjects, ...(isPartial && { isPartial }) };
   if (address !== undefined && PLAIN_NAME.test(address))
-    return { name: `oidc:${address}`, subjects };
+    return { name: `oidc:${address}`, ...known };
   // Users can often choose these claims, so a hash of `sub` is appended to prevent impersonation.
   const label = [username, email, sub].find(
     (one) => typeof one === "string" && PLAIN_NAME.test(one),
   );
-  return { name: `oidc:${label ?? "user"}~${hashOfSecret(sub).slice(0, 12)}`, subjects };
+  return { name: `oidc:${label ?? "user"}~${hashOfSecret(sub).slice(0, 12)}`, ...known };
 }
 
 /**

@@ -8,7 +8,7 @@ import { USER_URI_CHARS_MAX, writeUserUri } from "#agent/io/user-certificate.ts"
 import type { ServerCore } from "#registry/core/core.ts";
 import { noVersion, refuse, tooSoon } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
-import { credentialOf, type OperatorEnv } from "#registry/http/require-operator.ts";
+import { bearerOf, credentialOf, type OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody, queryNumber, queryParams } from "#registry/http/validation.ts";
 import { findForwardedService } from "./forwarded-service.ts";
 import type { UserCertificates } from "./user-certificates.ts";
@@ -26,7 +26,7 @@ const serviceQuery = z.strictObject({
 });
 
 export function portForwardRoutes(deps: ServerCore & { userCertificates: UserCertificates }) {
-  const { limits, hub, issuer, userCertificates } = deps;
+  const { limits, hub, issuer, userCertificates, userSessions } = deps;
   return new Hono<OperatorEnv>()
     .post("/v1/port-forward/certificates", jsonBody(certificateBody), async (c) => {
       const { operator, subjects = [], expiresAtMs = 0 } = c.get("self");
@@ -37,6 +37,11 @@ export function portForwardRoutes(deps: ServerCore & { userCertificates: UserCer
       const groups = subjects.filter((subject) => subject.startsWith(GROUP_PREFIX));
       const user = { identity: USER_PREFIX + operator, groups };
       // Without some of its groups, a user could escape a DENY policy.
+      const session = await userSessions.find(bearerOf(c) ?? "", false);
+      if (session.ok && session.value.isPartial === true)
+        return refuse(c, 403, "partial_login", "your login lacks some of your groups", {
+          hint: "an admin makes the provider send fewer or shorter groups, or creates an operator for you",
+        });
       if (!USER_IDENTITY.test(user.identity) || writeUserUri(user).length > USER_URI_CHARS_MAX)
         return refuse(
           c,
