@@ -5,8 +5,7 @@ import type { ForwardedEndpoint, ForwardedService } from "#agent/api/operator/po
 import { isTlsPort, isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import { hostLabel, writeServerName } from "#agent/api/session/mesh-wire.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { isService } from "#agent/policy/explain/directory.ts";
-import { wireName } from "#agent/policy/match/hosts.ts";
+import { HostResolver, wireName } from "#agent/policy/match/hosts.ts";
 import { isExposed } from "#agent/policy/networks.ts";
 import { grantIdOf } from "#registry/ca/membership-serial.ts";
 import { passthroughGateways } from "#registry/model/network-gateways.ts";
@@ -34,11 +33,12 @@ export function findForwardedService(
   { facts, hosts }: Pick<Publication, "facts" | "hosts">,
   { service: name, namespace, port }: ServiceQuery,
 ): Result<Omit<ForwardedService, "trustBundle">, ForwardError> {
-  const written = /[./]/.test(name) ? name : `${namespace}/${name}`;
-  const service = [...facts.services.values()].find((known) => isService(known, written));
+  // As in a rule of that namespace, so that a writer of another one cannot take the name.
+  const canonical = new HostResolver([...facts.services.values()]).resolve(name, namespace);
+  const service = facts.services.get(canonical);
   if (service === undefined) {
     const hint = "check its name, and its namespace (-n)";
-    return err({ code: "no_such_service", message: `no service named ${written}`, hint });
+    return err({ code: "no_such_service", message: `no service named ${canonical}`, hint });
   }
   const declared = service.ports.find((known) => known.port === port && !isUdpPort(known));
   if (declared === undefined) {

@@ -138,6 +138,14 @@ test("a service's endpoints come with the gateways of their network that expose 
   expect((await find("db", 443, "other")).error.code).toBe("no_such_service");
   expect((await find("db", 53)).error.code).toBe("no_such_port");
   expect((await find("hidden")).error.code).toBe("no_gateway");
+  // A writer of another namespace can declare a service of the same name.
+  const ports2 = [{ port: 443, targetPort: 9443 }];
+  const twin = workload("db", "web-1", {
+    process: { user: "x" },
+    services: [{ name: "db", ports: ports2 }],
+  });
+  await apply({ ...twin, metadata: { name: "db", namespace: "a" } });
+  expect((await find("db.service.consul")).service).toBe("db.default.mesh");
   await apply(gateway({ "topology.istio.io/network": "north" }));
   expect((await find("db")).error.code).toBe("no_gateway");
 });

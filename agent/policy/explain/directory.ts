@@ -244,7 +244,7 @@ const isNamed = (one: KnownWorkload, text: string): boolean =>
   one.name === text || fullName(one) === text;
 
 /** Matches any of the service's DNS names, or `NAMESPACE/NAME`. */
-export function isService(service: KnownService, text: string): boolean {
+function isService(service: KnownService, text: string): boolean {
   const { host, name, namespace } = service;
   const written = text.toLowerCase().replace(/\.$/, "");
   const own = `${name}.${namespace}`;
