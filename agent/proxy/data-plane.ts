@@ -2,6 +2,7 @@
 // outbound or gateway path. Each connection starts with the snapshot that is current at that time.
 // Also implements draining.
 
+import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import type { MeshPeer, OriginalDestination, Stream } from "#agent/base/net/net.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
@@ -71,6 +72,8 @@ const FINAL_GRACE_MS = 1_000;
 const IDLE_GRACE_MS = 900_000;
 /** Time allowed for the round trip between the two GOAWAY frames. */
 const GOAWAY_MS = 10_000;
+/** Every operator can cause denials, which must not fill a disk or evict other audit records. */
+const USER_DENIALS: Budget = { burst: 20, refillMs: 1_000 };
 
 export class DataPlane implements ProxyContext {
   readonly config: DataPlaneConfig;
@@ -83,6 +86,7 @@ export class DataPlane implements ProxyContext {
   readonly clientChanges: ClientChanges;
   readonly localCallers = new LocalCallers();
   readonly policyLog: PolicyLog;
+  readonly userDenials: KeyedRateLimiter;
   readonly calls: CallRecorder;
   view: MeshView | undefined;
   viewSinceMs = 0;
@@ -108,6 +112,7 @@ export class DataPlane implements ProxyContext {
     this.containers = new ContainerCallers(deps.wheel);
     this.clientChanges = new ClientChanges(this);
     this.policyLog = new PolicyLog(deps);
+    this.userDenials = new KeyedRateLimiter(USER_DENIALS, deps.clock);
     this.calls = new CallRecorder(deps.clock);
     this.#filterChains = new FilterChains(this, filters);
     this.directConnections = deps.metrics.counter("ironmesh_listener_direct_connections_total");

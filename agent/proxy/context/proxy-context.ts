@@ -1,4 +1,5 @@
 // The interface of a thread's data plane (agent/proxy/data-plane.ts) that connections use.
+import type { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import type { MeshRefusal, OriginalDestination, Stream } from "#agent/base/net/net.ts";
 import type { TlsOffer, TlsSettings } from "#agent/base/net/tls-settings.ts";
 import type { CallRecorder } from "#agent/observe/calls/call-recorder.ts";
@@ -99,6 +100,8 @@ export interface ProxyContext {
   readonly clientChanges: ClientChanges;
   readonly localCallers: LocalCallers;
   readonly policyLog: PolicyLog;
+  /** Limits the audit records of each user's denials. */
+  readonly userDenials: KeyedRateLimiter;
   readonly calls: CallRecorder;
   readonly directConnections: Counter;
   /** The current view. Undefined until the first snapshot. */

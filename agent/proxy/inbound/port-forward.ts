@@ -119,7 +119,8 @@ class UserSession {
     const denial = { cause: "authorization", by: verdict.policy, request: undefined } as const;
     const about = { ...deniedAt(inbound), caller: this.#caller };
     const decision = this.#proxy.deps.decisions.record({ ...denial, ...about });
-    this.#auditor(inbound)({ action: "deny", reason: verdict.reason, decision });
+    if (this.#proxy.userDenials.take(this.#caller.identity ?? "") === 0)
+      this.#auditor(inbound)({ action: "deny", reason: verdict.reason, decision });
     tunnel.refusal = USER_DENIED;
     tunnel.refusalReason = `${verdict.reason} (decision ${decision})`;
     const details = `rbac_access_denied_matched_policy[${verdict.policy}]`;

@@ -111,6 +111,20 @@ describe("a person who is not named", () => {
     );
   });
 
+  fullTierTest("cannot flood the audit log with its denials", async () => {
+    const gus = await new Laptop(mesh, "gus").logIn("gus");
+    await allow("gus", "user:gus");
+    const { child, ports, output } = await gus.forward("raw", ":9000");
+    await remove("gus");
+    const startMs = Date.now();
+    await curl(`http://127.0.0.1:${ports[0]}/[1-300]`);
+    await eventually("the denials", () => output().split("may not connect").length > 300);
+    child.kill();
+    const records = auditRecords().filter(({ user }) => user === "gus").length;
+    expect(records).toBeGreaterThan(0);
+    expect(records).toBeLessThanOrEqual(21 + (Date.now() - startMs) / 1_000);
+  });
+
   meshTest("reads nothing of the mesh", async () => {
     expect((await ann.meshctl("get", "workloads")).stderr).toContain("needs the role read");
     expect((await ann.meshctl("auth", "whoami")).stdout).toContain("port-forward");
