@@ -118,7 +118,7 @@ function checkBoundedResource(document: unknown, location: SourceLocation): Chec
 
 /** The errors that depend on both the metadata and the spec. */
 const documentErrors = (resource: ResourceDocument | undefined): Warning[] => [
-  ...exportErrors(resource).map((reason): Warning => [["spec", "exportTo"], reason]),
+  ...[...exportErrors(resource)].map((reason): Warning => [["spec", "exportTo"], reason]),
   ...(resource?.kind === "AuthorizationPolicy"
     ? userRuleErrors(resource.spec as AuthorizationPolicySpec, resource.metadata.annotations)
     : []),

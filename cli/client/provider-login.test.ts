@@ -70,11 +70,12 @@ function logIn(name: string, ...words: string[]) {
   });
 }
 
-async function startLogin(name: string): Promise<{ handle: string; redirectUrl: string }> {
+async function startLogin(name: string, removedScope = "") {
   const { body } = await apiRequest<StartResponse>(mesh.registry, "POST", "/v1/oidc/start", {
     isPasted: true,
   });
-  return { handle: body.handle, redirectUrl: await browse(body.url, name, issuer.settings.caPem) };
+  const url = removedScope === "" ? body.url : body.url.replace(`+${removedScope}`, "");
+  return { handle: body.handle, redirectUrl: await browse(url, name, issuer.settings.caPem) };
 }
 const finish = (request: object) =>
   apiRequest<FinishResponse>(mesh.registry, "POST", "/v1/oidc/finish", request);
@@ -138,9 +139,10 @@ test("a user without a binding is denied and sees the received claims; an unveri
 
 test("a login that lacks some groups, and so could escape a DENY policy, gets no certificate", async () => {
   const { x, y } = await exportJWK((await generateKeyPair("ES256")).publicKey);
-  const refusalOf = async (name: string) => {
+  const refusalOf = async (name: string, removedScope?: string) => {
     await as("admin", "auth", "oidc", "bind", `sub:${name}`, "port-forward");
-    const { token = "" } = (await finish(await startLogin(name))).body as { token?: string };
+    const login = await startLogin(name, removedScope);
+    const { token = "" } = (await finish(login)).body as { token?: string };
     const path = "/v1/port-forward/certificates";
     const body = { publicKey: { x, y } };
     const response = await apiRequest(mesh.registry, "POST", path, body, { operator: token });
@@ -150,6 +152,8 @@ test("a login that lacks some groups, and so could escape a DENY policy, gets no
   };
   expect(await refusalOf("cy")).toBeUndefined();
   expect(await refusalOf("di")).toBe("partial_login");
+  for (const scope of ["email", "profile"])
+    expect(await refusalOf("cy", scope)).toBe("partial_login");
 });
 
 test("an authorization response works once, and only with the handle of its own login", async () => {

@@ -17,7 +17,7 @@ export interface OidcUser {
   readonly name: string;
   /** Subjects in the form that bindings use, with `sub:` first. */
   readonly subjects: readonly string[];
-  /** The user has groups that `subjects` lacks, and that a DENY policy may name. */
+  /** `subjects` may lack groups or the address, which a DENY policy may name. */
   readonly isPartial?: true;
 }
 

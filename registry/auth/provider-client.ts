@@ -61,7 +61,7 @@ export class ProviderClient {
       expectedState: checks.state,
       expectedNonce: checks.nonce,
     });
-    return this.#verifiedLoginOf(tokens);
+    return this.#verifiedLoginOf(tokens, true);
   }
 
   /** Starts the device flow. Undefined: the provider does not support it. */
@@ -95,11 +95,24 @@ export class ProviderClient {
     return [...new Set(["openid", ...this.#settings.scopes])].join(" ");
   }
 
+  /** True if no claim shows that a scope was granted. A provider does not report a removed scope. */
+  #lacksScope(claims: Record<string, unknown>): boolean {
+    const { scopes, groupsClaim } = this.#settings;
+    const claimsOf = (scope: string): readonly string[] => {
+      if (scope === "email") return ["email"];
+      return scope === "profile" ? [groupsClaim, "name", "preferred_username"] : [groupsClaim];
+    };
+    return scopes.some(
+      (scope) =>
+        scope !== "openid" && claimsOf(scope).every((one) => claimAt(claims, one) === undefined),
+    );
+  }
+
   /**
    * Some providers omit groups and email from the ID token, so UserInfo is queried too. If that
-   * fails, the user has fewer subjects.
+   * fails, the user has fewer subjects. `isEditable`: the user could remove scopes from the request.
    */
-  async #verifiedLoginOf(tokens: Tokens): Promise<VerifiedLogin> {
+  async #verifiedLoginOf(tokens: Tokens, isEditable = false): Promise<VerifiedLogin> {
     const verified = tokens.claims();
     if (verified === undefined) throw new Error("the provider sent no ID token");
     // A null claim must not hide the value from UserInfo.
@@ -113,8 +126,11 @@ export class ProviderClient {
           .catch(() => undefined);
     // `email` and `email_verified` must come from the same response.
     const { email, email_verified } = info?.email_verified === undefined ? claims : info;
+    const all = { ...info, ...claims, email, email_verified };
+    const hasFailed = !isWhole && !info && "userinfo_endpoint" in this.#config.serverMetadata();
+    const isPartial = (hasFailed || isEditable) && this.#lacksScope(all);
     return {
-      user: userFromClaims({ ...info, ...claims, email, email_verified }, groupsClaim),
+      user: { ...userFromClaims(all, groupsClaim), ...(isPartial && { isPartial }) },
       hasGroupsElsewhere: claimAt(claims, "_claim_names.groups") !== undefined,
     };
   }

@@ -39,8 +39,8 @@ export function portForwardRoutes(deps: ServerCore & { userCertificates: UserCer
       // Without some of its groups, a user could escape a DENY policy.
       const session = await userSessions.find(bearerOf(c) ?? "", false);
       if (session.ok && session.value.isPartial === true)
-        return refuse(c, 403, "partial_login", "your login lacks some of your groups", {
-          hint: "an admin makes the provider send fewer or shorter groups, or creates an operator for you",
+        return refuse(c, 403, "partial_login", "your login may lack groups or your address", {
+          hint: "log in again, and grant all scopes. Or an admin makes the provider send fewer or shorter groups, or sets only scopes for which you have claims",
         });
       if (!USER_IDENTITY.test(user.identity) || writeUserUri(user).length > USER_URI_CHARS_MAX)
         return refuse(

@@ -322,7 +322,10 @@ describe("a person who is named", () => {
   fullTierTest("follows a service's own probe to another host, without a server", async () => {
     const serve = (host: "a" | "b", port: number) => {
       const app = `net.createServer((s) => s.on("error", () => {}).on("data", () => s.write("${host}")))`;
-      return mesh.hosts.spawn(host, ["node", "-e", `${app}.listen(${port})`], { uid: 5_432 });
+      return mesh.hosts.spawn(host, ["node", "-e", `${app}.listen(${port})`], {
+        uid: 5_432,
+        log: "db",
+      });
     };
     for (const host of ["a", "b"] as const) {
       await mesh.meshctl("host", "grant", "add", host, "default/db");
