@@ -17,6 +17,7 @@ import { adminSource, unpackedSnapshot } from "./control/admin/status.ts";
 import { SystemdStatus } from "./control/admin/systemd-status.ts";
 import type { Control } from "./control/control.ts";
 import { GossipPool } from "./control/gossip/gossip-pool.ts";
+import type { HealthChecks } from "./control/health-checks/health-checks.ts";
 import { DnsCache } from "./control/host/dns-cache.ts";
 import { type HostComponents, makeHostComponents } from "./control/host/host-components.ts";
 import { MemoryLock } from "./control/host/memory-lock.ts";
@@ -58,6 +59,7 @@ export type AgentComponents = ReturnType<typeof addAdmin>;
 
 /** The components that receive events from an earlier layer. */
 type Later = () => Pick<Components, "threads" | "pool" | "host" | "upgrade" | "adminListeners"> & {
+  readonly healthChecks: LazySubsystem<HealthChecks>;
   readonly activator: SnapshotActivator;
   readonly metrics: MetricsExport;
   readonly source: AdminSource;
@@ -187,6 +189,7 @@ function addTraffic(core: Core, agent: Later) {
     writeAudit: (owner, lines) => core.audit.write(owner, lines),
     onLoadEnded: () => core.memoryTrimmer.soon(), // frees the thread's leftovers on this heap
     readinessOverrides: () => agent().pool.readiness.all,
+    failingEndpoints: () => agent().healthChecks.value?.failing,
     onHostLost: (lost) => agent().pool.markUnreachable(lost),
     onNewCall: () => callStore.storeSoon(),
     onHeartbeatEvent: (event) => agent().pool.onHeartbeatEvent(event),
@@ -291,6 +294,7 @@ function addHost(options: AgentOptions, core: Traffic, agent: Later) {
       onMembers: () => host.redirect.onMembersChanged(),
       ownReadiness: () => host.probes.value,
       onReadiness: () => threads.sendSnapshot(),
+      onCheckMessage: (text, sender) => healthChecks.value?.receive(text, sender),
       onAnnouncement: (...args) => control()?.announcements.receive(...args),
     },
   );
@@ -325,8 +329,30 @@ function addHost(options: AgentOptions, core: Traffic, agent: Later) {
     adminListeners: () => agent().adminListeners,
     status: () => agent().source.status(),
   });
-  return { ...core, revocations, pool, host, workloadApi, upgrade };
+  const healthChecks = lazyHealthChecks(core, pool, upgrade);
+  return { ...core, revocations, pool, host, workloadApi, upgrade, healthChecks };
 }
+
+const lazyHealthChecks = (core: Traffic, pool: GossipPool, upgrade: UpgradeCoordinator) =>
+  new LazySubsystem(
+    ({ healthChecks }) => healthChecks !== undefined,
+    async () => {
+      const { HealthChecks } = await import("./control/health-checks/health-checks.ts");
+      const { probeAt } = await import("./control/host/run-probe.ts");
+      const checks = new HealthChecks({
+        ...core,
+        probeAt,
+        resolve: (name) => core.names.resolve(name),
+        roster: () => pool.list.pool?.roster,
+        canSend: () => pool.isRunning,
+        send: (host, text) => pool.sendCheckMessage(host, text),
+        isReplaced: () => upgrade.isReplaced,
+        onChange: () => core.threads.sendSnapshot(),
+      });
+      await Promise.all([checks.load(), pool.list.load()]);
+      return checks;
+    },
+  );
 
 /** The activation of snapshots, and everything that reports to operators and to systemd. */
 function addAdmin(options: AgentOptions, core: Host) {

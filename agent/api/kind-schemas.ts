@@ -19,6 +19,7 @@ import { bodyLimitSchema } from "./ironmesh/body-limit.ts";
 import { compressionSchema } from "./ironmesh/compression.ts";
 import { concurrencyLimitSchema } from "./ironmesh/concurrency-limit.ts";
 import { errorPageSchema } from "./ironmesh/error-page.ts";
+import { healthCheckSchema } from "./ironmesh/health-check.ts";
 import { kubernetesClusterSchema } from "./ironmesh/kubernetes-cluster.ts";
 import { listenerPolicySchema } from "./ironmesh/listener-policy.ts";
 import { meshConfigSchema } from "./ironmesh/mesh-config.ts";
@@ -73,6 +74,7 @@ export const KIND_SCHEMAS = {
   ListenerPolicy: listenerPolicySchema,
   ConcurrencyLimit: concurrencyLimitSchema,
   Rollout: rolloutSchema,
+  HealthCheck: healthCheckSchema,
   MeshConfig: meshConfigSchema,
   KubernetesCluster: kubernetesClusterSchema,
   Workload: workloadSchema,

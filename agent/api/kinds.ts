@@ -405,6 +405,18 @@ const TABLE = {
     ifUnsupported: "ignore",
     ifFieldUnsupported: "drop",
   },
+  HealthCheck: {
+    ...IRONMESH,
+    plural: "healthchecks",
+    shortNames: ["hc"],
+    appliesTo: "services",
+    isReferenced: false,
+    sentTo: "all",
+    role: "admin", // it makes the agents of any host send requests
+    recompiles: "named",
+    ifUnsupported: "ignore",
+    ifFieldUnsupported: "drop",
+  },
   MeshConfig: {
     ...IRONMESH,
     plural: "meshconfigs",

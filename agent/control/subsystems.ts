@@ -35,6 +35,7 @@ export interface Components {
   readonly gateways: Lazy<Subsystem>;
   readonly credentials: Subsystem;
   readonly names: Subsystem;
+  readonly healthChecks: Lazy<Subsystem>;
   readonly quotas: Lazy<Subsystem>;
   readonly relyingParty: Lazy<Subsystem>;
   readonly workloadApi: Subsystem;
@@ -90,6 +91,7 @@ export function listSubsystems(
     agent.issuerKeys,
     agent.metrics,
     host.probes,
+    agent.healthChecks,
     host.listenerWarnings,
     agent.logs,
     agent.audit,

@@ -6,6 +6,7 @@ import type {
   KeepaliveTimes,
   TlsOrigination,
 } from "#agent/base/net/net.ts";
+import type { EndpointCheck } from "./health-checks.ts";
 import type { Labels } from "./match/labels.ts";
 
 /** Bytes sent to an endpoint on a new connection, before the client's data. */
@@ -227,6 +228,8 @@ export interface Endpoint {
   readonly closeAfterDownMs?: number | undefined;
   /** It is unready only because of a drain. */
   readonly isDrained?: true | undefined;
+  /** Absent: no HealthCheck covers it. */
+  readonly healthCheck?: EndpointCheck | undefined;
   /** Accepts datagrams on that port, not connections. */
   readonly isUdp?: true | undefined;
   /**

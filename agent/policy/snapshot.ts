@@ -12,6 +12,7 @@ import type { PortRange } from "#agent/base/net/port-ranges.ts";
 import type { TaskHost } from "#agent/base/task-host.ts";
 import type { Cluster, Endpoint } from "./clusters.ts";
 import type { GatewayDatagrams, GatewayPort } from "./gateway-ports.ts";
+import type { FailingByCheck, HealthCheck } from "./health-checks.ts";
 import type { LocalWorkload, OutboundPolicy, Protocol, SidecarScope } from "./local-workload.ts";
 import type { PackedTable } from "./packed-table.ts";
 import type { HttpRoute, Rollout, TcpRoute } from "./routing.ts";
@@ -61,6 +62,10 @@ export interface Snapshot {
    * without a result yet admits none, and closes none. Set by DataThreads, never by the compiler.
    */
   readonly ownReadiness?: ReadinessByKey | undefined;
+  /** Absent: none. */
+  readonly healthChecks?: readonly HealthCheck[] | undefined;
+  /** Their current results. Set by the agent, never by the compiler. Absent: no endpoint fails. */
+  readonly failing?: FailingByCheck | undefined;
   /** Rollouts in progress, which send requests to both versions. Absent: none. */
   readonly rollouts?: readonly Rollout[] | undefined;
   /** Handling of traffic to unknown destinations. Only `all` mode redirects such traffic. */

@@ -1,4 +1,5 @@
 // Formats a snapshot (agent/policy/snapshot.ts) as the tables of `meshctl config`.
+
 import type { DnsNameStatus } from "#agent/api/session/admin.ts";
 import type {
   Authorization,
@@ -6,6 +7,7 @@ import type {
   AuthorizationRules,
 } from "#agent/policy/authorization-rules.ts";
 import type { GatewayHttp, GatewayTcp } from "#agent/policy/gateway-ports.ts";
+import { type FailingByCheck, failsCheck } from "#agent/policy/health-checks.ts";
 import type { FilterConfig, LocalWorkload, RateLimit } from "#agent/policy/local-workload.ts";
 import { rateText } from "#agent/policy/lookup/rate-limits.ts";
 import type {
@@ -113,7 +115,7 @@ function servedRows(
 }
 
 export function endpointsTable(
-  { clusters, endpoints }: Snapshot,
+  { clusters, endpoints, failing = {} }: Snapshot,
   names: readonly DnsNameStatus[],
 ): Table {
   const rows = clusters.flatMap((cluster) =>
@@ -124,7 +126,7 @@ export function endpointsTable(
           if (endpoint === undefined) return [[cluster.name, cluster.balancer, "?", "", ""]];
           const by = transportText(endpoint.mesh);
           const known = names.find(({ name }) => name === endpoint.address);
-          return addressesOf(endpoint, known).map((address) => [
+          return addressesOf(endpoint, known, failing).map((address) => [
             cluster.name,
             cluster.balancer,
             address,
@@ -149,10 +151,15 @@ function transportText(mesh: Snapshot["endpoints"][number]["mesh"]): string {
 
 /** The endpoint's address. For a host name, each resolved address with its age and resolver. */
 function addressesOf(
-  { id, port, lookup }: Snapshot["endpoints"][number],
+  { id, address, port, lookup, healthCheck }: Snapshot["endpoints"][number],
   known: DnsNameStatus | undefined,
+  failing: FailingByCheck,
 ): string[] {
-  if (lookup === undefined) return [id];
+  const health = (ip: string): string =>
+    failsCheck({ address: ip, healthCheck }, failing)
+      ? ` fails HealthCheck ${healthCheck?.name}`
+      : "";
+  if (lookup === undefined) return [`${id}${health(address)}`];
   if (known?.isUsed !== true) return [`${id} (not looked up: unused on this host)`];
   const { addresses, first, failure, ageSeconds, ttlSeconds, resolver, refused } = known;
   const used = lookup.takes === "all" ? addresses : first === undefined ? [] : [first];
@@ -170,7 +177,7 @@ function addressesOf(
   const of = `${id}: ${details.join("; ") || "being looked up"}`;
   return used.length === 0
     ? [`none (${of})`]
-    : used.map((ip) => `${bracketed(ip)}:${port} (${of})`);
+    : used.map((ip) => `${bracketed(ip)}:${port}${health(ip)} (${of})`);
 }
 const bracketed = (ip: string): string => (ip.includes(":") ? `[${ip}]` : ip);
 

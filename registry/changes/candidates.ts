@@ -12,6 +12,7 @@ import { dynamicEndpoints } from "#registry/model/dynamic-ports.ts";
 import { withGroupMembers } from "#registry/model/group-members.ts";
 import type { HostCapabilities } from "#registry/model/host-capabilities.ts";
 import { networkGateways } from "#registry/model/network-gateways.ts";
+import { withProbers } from "#registry/model/probers.ts";
 import { withSelectedHosts } from "#registry/model/selected-hosts.ts";
 import type { CgroupRoots } from "#registry/model/task-hosts.ts";
 import { withTaskMembers } from "#registry/model/task-members.ts";
@@ -134,7 +135,8 @@ export class Candidates {
     overlay?: Overlay<Publication>,
   ): Result<Candidate, readonly Problem[]> {
     const { state: fresh, unready, report } = withAllWorkloads(stored);
-    const state = this.#withKnownDocuments(fresh, stored);
+    const probers = withProbers(fresh);
+    const state = this.#withKnownDocuments(probers.state, stored);
     this.#catalogs[combination] ??= new CatalogCache();
     const catalog = this.#catalogs[combination].build({
       resources: state.resources.map(({ document }) => document),
@@ -152,7 +154,10 @@ export class Candidates {
     return ok({
       state,
       taskReport: report,
-      catalog: { ...catalog.value, warnings: [...catalog.value.warnings, ...warnings] },
+      catalog: {
+        ...catalog.value,
+        warnings: [...catalog.value.warnings, ...warnings, ...probers.warnings],
+      },
       publication: this.#units.publish(state, catalog.value, this.#settings, overlay),
       mesh: {
         ...this.#settings,

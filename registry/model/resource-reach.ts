@@ -13,6 +13,7 @@ import {
   readServiceEntry,
   readSidecar,
   readVirtualService,
+  specOf,
   targetingOf,
   titleOf,
 } from "#agent/api/resource.ts";
@@ -112,6 +113,10 @@ export class ResourceReach {
         return this.#called(readServiceEntry(document).hosts, namespace);
       case "Rollout":
         return this.#called([readRollout(document).from.host], namespace);
+      case "HealthCheck": {
+        const name = specOf(document, "HealthCheck").serviceEntry;
+        return this.#attached([{ kind: "ServiceEntry", name }], namespace);
+      }
       case "BackendTLSPolicy":
         return this.#attached(readBackendTlsPolicy(document).targetRefs, namespace);
       case "ListenerSet":

@@ -143,29 +143,32 @@ export const workloadApi = z
     "Lets the processes use the SPIFFE Workload API. JWT: they receive JWT-SVIDs and bundles. X509_AND_JWT: they also receive the account's certificate and private key. See docs/tasks/spiffe.md. Default: the API denies them.",
   );
 
-export const workloadSpec = fields({
-  hosts: list(nonEmpty)
+export const hostList = list(nonEmpty).check(
+  across((hosts, report) => {
+    if (hosts.length === 0) report("must not be empty: name the hosts it runs on");
+    hosts.forEach((host, i) => {
+      if (hosts.indexOf(host) !== i) report("is named twice", i);
+    });
+  }),
+);
+
+export const hostSelector = fields({
+  matchLabels: labels
     .check(
-      across((hosts, report) => {
-        if (hosts.length === 0) report("must not be empty: name the hosts it runs on");
-        hosts.forEach((host, i) => {
-          if (hosts.indexOf(host) !== i) report("is named twice", i);
-        });
+      across((given, report) => {
+        if (Object.keys(given).length === 0) report("must not be empty: name at least one label");
       }),
     )
+    .describe("A host must have all of these labels."),
+});
+
+export const workloadSpec = fields({
+  hosts: hostList
     .optional()
     .describe(
       "Hosts that the workload runs on, by the names they joined with. Required without `hostSelector`.",
     ),
-  hostSelector: fields({
-    matchLabels: labels
-      .check(
-        across((given, report) => {
-          if (Object.keys(given).length === 0) report("must not be empty: name at least one label");
-        }),
-      )
-      .describe("A host must have all of these labels."),
-  })
+  hostSelector: hostSelector
     .optional()
     .describe(
       "The workload also runs on every host with these labels, including hosts that join later. Operators set host labels in a join token or with `meshctl host set`. See docs/tasks/scaling-groups.md.",

@@ -108,6 +108,8 @@ export interface AgentWarning {
     | "clock_skew"
     | "container_helper_unreachable"
     | "container_runtime_unreachable"
+    | "health_check_failed"
+    | "health_check_no_quorum"
     | "host_is_clone"
     | "jwks_fetch_failed"
     | "local_path_blocked"
@@ -132,9 +134,13 @@ export interface AgentWarning {
 export const isNotice = ({ code }: { readonly code: string }): boolean =>
   code === "address_unverified";
 
-/** True for an incomplete setup of a gateway, a workload or the agent's limits. The host has not failed. */
+/**
+ * True for an incomplete setup of a gateway, a workload or the agent's limits, and for a fault of
+ * another machine. The host has not failed.
+ */
 export const isSetupWarning = ({ code, unavailable }: AgentWarning): boolean =>
-  (code.startsWith("gateway_") || ["undeclared_listeners", "memory_lock_failed"].includes(code)) &&
+  (/^(gateway|health_check)_/.test(code) ||
+    ["undeclared_listeners", "memory_lock_failed"].includes(code)) &&
   unavailable === undefined;
 
 export interface AgentCertificate {

@@ -38,6 +38,7 @@ export interface StatusDeps {
   readonly upgrade: UpgradeCoordinator;
   readonly gateways: Lazy<GatewayHealth>;
   readonly pool: GossipPool;
+  readonly healthChecks: Lazy<Pick<Snapshot, "failing">>;
   readonly names: DnsCache;
   readonly metrics: MetricsExport;
   readonly logs: AgentLogs;
@@ -88,10 +89,12 @@ export function unpackedSnapshot({
   control,
   memoryTrimmer,
   pool,
-}: Pick<StatusDeps, "control" | "memoryTrimmer" | "pool">): Snapshot | undefined {
+  healthChecks,
+}: Pick<StatusDeps, "control" | "memoryTrimmer" | "pool" | "healthChecks">): Snapshot | undefined {
   const snapshot = control()?.applier.snapshot;
   if (snapshot?.parts !== undefined) memoryTrimmer.soon();
-  return snapshot && wholeSnapshot(withReadiness(snapshot, pool.readiness.all));
+  const failing = healthChecks.value?.failing;
+  return snapshot && { ...wholeSnapshot(withReadiness(snapshot, pool.readiness.all)), failing };
 }
 
 function statusOf(options: AgentOptions, deps: StatusDeps): AgentStatus {

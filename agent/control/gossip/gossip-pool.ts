@@ -28,7 +28,7 @@ export interface GossipPoolConfig {
 }
 
 export interface GossipPoolDeps
-  extends Pick<GossipDeps, "onAnnouncement">,
+  extends Pick<GossipDeps, "onAnnouncement" | "onCheckMessage">,
     Pick<SyncDeps, "revocations" | "control">,
     Pick<ReadinessSyncDeps, "ownReadiness" | "onReadiness">,
     RuntimeDeps {
@@ -95,6 +95,16 @@ export class GossipPool implements Subsystem {
 
   addressOf(host: string): string | undefined {
     return this.list.pool?.roster.get(host)?.address;
+  }
+
+  get isRunning(): boolean {
+    return this.#session?.isRunning === true;
+  }
+
+  /** See GossipDeps.onCheckMessage. */
+  sendCheckMessage(host: string, text: string): void {
+    const member = host === SERVER_MEMBER ? undefined : this.list.pool?.roster.get(host);
+    if (member !== undefined) this.#session?.sendCheckMessage(member, text);
   }
 
   apply(snapshot: Snapshot): void {

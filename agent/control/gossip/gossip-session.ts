@@ -14,6 +14,7 @@ import type { GossipNet } from "#agent/membership/gossip-net.ts";
 import { Keyring } from "#agent/membership/keyring.ts";
 import type { MemberView } from "#agent/membership/member.ts";
 import type { HeartbeatEndpoint } from "#agent/membership/neighbours.ts";
+import type { MemberAddress } from "#agent/membership/roster.ts";
 import { Swim } from "#agent/membership/swim.ts";
 import { ListenerRepair } from "#agent/os/tcp/listener-repair.ts";
 import { GossipSocket } from "#agent/os/udp/gossip-socket.ts";
@@ -42,12 +43,17 @@ export interface GossipDeps extends RuntimeDeps {
   readonly sync?: SyncDeps;
   /** Absent in a config server. */
   readonly readiness?: ReadinessSyncDeps;
+  /** Receives the text of another member's sendCheckMessage(). Absent in a config server. */
+  onCheckMessage?(text: string, sender: string): void;
   /** As in SwimDeps. */
   isCalled?(host: string): boolean;
   /** Called when traffic to that host should stop or resume, or the host is no longer a member. */
   onHealth(host: string, health: HostHealth | "removed"): void;
 }
 
+/** The first byte of a datagram about health checks (control/health-checks/result-sync.ts). */
+const CHECK_KIND = 6;
+const CHECK_BYTES_MAX = 1_200;
 /** Retry interval while the port is in use. */
 const RETRY_MS = 500;
 /**
@@ -130,6 +136,7 @@ export class GossipSession {
         onDatagram: (bytes, sender) =>
           this.#sync?.receive(bytes, sender) ||
           this.#readiness?.receive(bytes, sender) ||
+          this.#receiveCheckMessage(bytes, sender) ||
           this.#swim.receive(bytes),
         onRequest: (bytes, from) =>
           isAnnouncement(bytes)
@@ -212,6 +219,23 @@ export class GossipSession {
           : { clockAheadMs: Math.round(clockAheadMs / 1_000) * 1_000 }),
       }))
       .sort((a, b) => (a.name < b.name ? -1 : 1));
+  }
+
+  /** True while it has the port and the keys. */
+  get isRunning(): boolean {
+    return this.#isStarted && !this.#isStopped;
+  }
+
+  sendCheckMessage({ address, port }: MemberAddress, text: string): void {
+    const sealed = this.#keyring.seal(Buffer.from(text));
+    if (sealed) this.#socket?.send(address, port, Buffer.concat([Buffer.of(CHECK_KIND), sealed]));
+  }
+
+  #receiveCheckMessage(bytes: Uint8Array, sender: string): boolean {
+    if (bytes[0] !== CHECK_KIND || bytes.length > CHECK_BYTES_MAX) return false;
+    const opened = this.#keyring.open(bytes.subarray(1));
+    if (opened !== undefined) this.#deps.onCheckMessage?.(Buffer.from(opened).toString(), sender);
+    return true;
   }
 
   /** Sends a server's announcement to an agent. Resolves to its reply, or to undefined. */

@@ -52,6 +52,8 @@ export class DnsCache implements Subsystem {
   #endpoints: ReadonlyMap<string, readonly Endpoint[]> = new Map();
   /** The hosts of services whose undeclared ports pass through to that name's addresses. */
   #passing: ReadonlySet<string> = new Set();
+  /** The names that HealthChecks probe. No local client may have them as endpoints. */
+  #probed: ReadonlySet<string> = new Set();
   #packed: PackedTable | undefined;
   /** The wildcard names (`*.x`) among them. */
   #patterns: readonly string[] = [];
@@ -68,7 +70,10 @@ export class DnsCache implements Subsystem {
     endpoints,
     parts,
     released = [],
-  }: Pick<Snapshot, "services" | "endpoints" | "parts" | "released">): void {
+    healthChecks = [],
+  }: Pick<Snapshot, "services" | "endpoints" | "parts" | "released" | "healthChecks">): void {
+    const targets = healthChecks.flatMap((check) => check.targets);
+    this.#probed = new Set(targets.flatMap(({ address, isName }) => (isName ? address : [])));
     this.#passing = new Set([...passingHosts(services), ...released.map(({ host }) => host)]);
     this.#packed = parts?.table;
     const lookups = endpoints.filter(({ lookup }) => lookup !== undefined);
@@ -96,7 +101,8 @@ export class DnsCache implements Subsystem {
 
   /** Whether an endpoint or a service has this name. */
   #isNamed(name: string): boolean {
-    if (this.#passing.has(name) || this.#endpointsOf(name).length > 0) return true;
+    if (this.#passing.has(name) || this.#probed.has(name)) return true;
+    if (this.#endpointsOf(name).length > 0) return true;
     const table = this.#packed;
     if (table === undefined) return false;
     const parts = idsAt(table, labelOf(name)).flatMap((id) => readRow<Part>(table, id) ?? []);
@@ -118,6 +124,15 @@ export class DnsCache implements Subsystem {
       this.#entries.set(name, emptyEntry());
     }
     this.#deps.want(name);
+  }
+
+  /** Uses the name, and returns its addresses. Undefined: its first lookup has not ended. */
+  resolve(name: string): readonly string[] | undefined {
+    this.used(name);
+    const entry = this.#entries.get(name);
+    return (entry?.resolvedAtMs ?? entry?.failure) === undefined
+      ? undefined
+      : entry && addressesOf(entry);
   }
 
   onLookupEvent(event: ResolutionEvent): void {

@@ -31,11 +31,18 @@ export async function runProbe(
   const addresses = given === undefined ? ["127.0.0.1", address ?? "::1"] : [given];
   let reason: string | undefined;
   for (const target of addresses) {
-    reason = await within(timeoutMs, overNetwork(probe, target));
+    reason = await probeAt(probe, target, timeoutMs);
     if (!REFUSED.test(reason ?? "")) break;
   }
   return reason;
 }
+
+/** Runs an httpGet, tcpSocket or grpc probe against this address. Resolves as RunProbe does. */
+export const probeAt = (
+  probe: ReadinessProbe,
+  address: string,
+  timeoutMs: number,
+): Promise<string | undefined> => within(timeoutMs, overNetwork(probe, address));
 
 function overNetwork({ httpGet, grpc, tcpSocket }: ReadinessProbe, host: string): StartProbe {
   if (httpGet !== undefined) return getOver(httpGet, host);

@@ -37,6 +37,7 @@ export interface DataThreadsDeps {
   /** See agent/control/supervisor/call-store.ts. */
   onNewCall?(): void;
   readinessOverrides(): ReadinessByKey;
+  failingEndpoints(): Snapshot["failing"];
   readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;
   log: Log;

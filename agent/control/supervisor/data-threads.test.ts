@@ -171,6 +171,7 @@ function start(count: number, names = NO_NAMES, growth?: Autoscaling, log = SILE
     onHostChanged: () => {},
     onHeartbeatEvent: () => {},
     onLoadEnded: () => fewer.push(clock.nowMs()),
+    failingEndpoints: () => undefined,
     readinessOverrides: () => ({}),
     onHostLost: () => {},
     onServing: (_epoch, version) => served.push(version),

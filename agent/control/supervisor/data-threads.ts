@@ -409,12 +409,13 @@ export class DataThreads {
     this.ownReadiness = own;
     this.sendSnapshot();
   }
-  /** Sends the snapshot with the current readiness. */
+  /** Sends the snapshot with the current readiness and results of health checks. */
   sendSnapshot(threads: readonly Thread[] = this.#threads): void {
     if (this.#snapshot === undefined) return;
     const overridden = withReadiness(this.#snapshot, this.#deps.readinessOverrides());
     const { ownReadiness } = this;
-    const snapshot = ownReadiness ? { ...overridden, ownReadiness } : overridden;
+    const failing = this.#deps.failingEndpoints();
+    const snapshot = ownReadiness || failing ? { ...overridden, ownReadiness, failing } : overridden;
     for (const thread of threads) thread.feed.offer(snapshot);
   }
   get #first(): Thread | undefined {

@@ -36,6 +36,7 @@ import { Clients } from "./services/clients.ts";
 import { Clusters } from "./services/clusters.ts";
 import { DestinationRules } from "./services/destination-rules.ts";
 import { instancesOf, warnAboutHeadlessRoutes } from "./services/headless.ts";
+import { compileHealthChecks } from "./services/health-checks.ts";
 import { withMeshNamesResolved } from "./services/mesh-name-endpoints.ts";
 import { Networks } from "./services/networks.ts";
 import { PeerAuthentications } from "./services/peer-authentication.ts";
@@ -167,6 +168,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
     input.drained?.includes(WHOLE_HOST) ||
     scopedWorkloads.some((workload) => workload.isDrained && workload.selector.is === "agent");
   const dataThreads = dataThreadsOf(sources.ProxyConfig, workloads, rootNamespace);
+  const healthChecks = compileHealthChecks({ ...model, networks: routing.networks });
   return {
     snapshot: {
       epoch: input.epoch,
@@ -191,6 +193,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
       clusters: clusters.clusters,
       endpoints: clusters.endpoints,
       ...(rollouts.running.length === 0 ? {} : { rollouts: rollouts.running }),
+      ...(healthChecks.length === 0 ? {} : { healthChecks }),
       outboundPolicy,
       ...(pathNormalization === undefined ? {} : { pathNormalization }),
       ...(keepalive && { keepalive: keepaliveOf(keepalive) }),

@@ -66,6 +66,8 @@ const OVERRIDES: readonly (readonly [path: RegExp, form: FieldForm])[] = [
   [/^VirtualService\.http\.timeout$/, "text"],
   [/^VirtualService\.tcp\.match\.sourceSubnet$/, "string"],
   [/^Workload\.(ports|probe)$|^Rollout\.(from|to)$|^Telemetry\.selector$/, "mapping"],
+  [/^HealthCheck\.(probe|hostSelector)$/, "mapping"],
+  [/^HealthCheck\.hosts$/, "list"],
   [/^Workload\.(hosts|services|process\.cgroups)$/, "list"],
   [/^Rollout\.steps$|^Telemetry\.\w+$/, "list"],
   [/^MeshConfig\.extensionProviders\.envoyExtAuthzGrpc$/, "authority"],

@@ -663,6 +663,13 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     stepRequests: "count",
     cookie: "text",
   },
+  "HealthCheck": {
+    serviceEntry: "text",
+    probe: "mapping",
+    hosts: "list",
+    hostSelector: "mapping",
+    failTrafficOnPanic: "boolean",
+  },
   "MeshConfig.outboundTrafficPolicy": {
     mode: ["ALLOW_ANY","REGISTRY_ONLY"],
   },

@@ -16,6 +16,7 @@ import {
   isWaypoint,
   type MeshRoute,
 } from "#agent/policy/clusters.ts";
+import { withoutFailing } from "#agent/policy/health-checks.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import { ownRoute } from "#agent/policy/lookup/own-route.ts";
 import type { InboundAt, Tables } from "#agent/policy/lookup/tables.ts";
@@ -184,7 +185,8 @@ function targetsOf(
       addLookedUp(targets, endpoint, lookedUp(mesh, cluster, endpoint, hostNames), by);
     }
   }
-  return { targets, names: [...names] };
+  const failing = only === undefined ? mesh.snapshot.failing : undefined;
+  return { targets: withoutFailing(targets, failing), names: [...names] };
 }
 
 /** Returns the ways to a pod's own address: one for each pod of its waypoint, or else the pod itself. */

@@ -178,7 +178,7 @@ export function endpointPlan(
     return plainPlan("direct", client.clusterAt(index, { id: wanted.id, address: wanted.address }));
   const isElsewhere = address !== undefined && address !== wanted.address;
   const cluster =
-    isElsewhere || wanted.isUnready
+    isElsewhere || wanted.isUnready || wanted.healthCheck !== undefined
       ? client.clusterAt(index, { id: wanted.id, address: address ?? wanted.address })
       : client.cluster(index);
   const pinned = cluster?.view.targets.find((t) => t.endpoint.id === wanted.id);

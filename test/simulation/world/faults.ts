@@ -255,6 +255,11 @@ export const FAULTS = {
     await world.sleep(ms);
     if (host.isOn && !world.appOn(host)) host.spawn(app.options, () => world.startApp(host));
   }),
+  "appliance-fails": stepKind(3, { ms }, (world, { ms }) => world.appliances.fail(8_000 + ms)),
+  /** An appliance's firewall resets the probes of one host. */
+  "appliance-blocks": stepKind(2, { on: anyHost, ms }, (world, { on, ms }) =>
+    world.appliances.fail(8_000 + ms, world.machine(on)),
+  ),
   "power-loss": stepKind(3, { on: anyMachine, ms }, losePower),
   "full-disk": stepKind(2, { on: anyMember, ms }, (world, args) =>
     during(world, "none", args, ({ disk }, isFull) => Object.assign(disk, { isFull })),

@@ -19,6 +19,7 @@ export type Invariant =
   | "durability"
   | "quota"
   | "false-success"
+  | "health-check"
   | "healing"
   | "leak"
   | "bug";

@@ -9,7 +9,7 @@ import { Network, type Observer } from "./kernel/network.ts";
 import { current } from "./kernel/process.ts";
 import { Scheduler } from "./kernel/scheduler.ts";
 import { Service } from "./kernel/systemd.ts";
-import { OUTSIDE } from "./resources.ts";
+import { APPLIANCES, OUTSIDE } from "./resources.ts";
 import { http, net } from "./runtime/net.ts";
 import { runMeshctl } from "./runtime/workers.ts";
 
@@ -52,6 +52,7 @@ export class Mesh {
   readonly hosts: Machine[] = [];
   /** The operator works here, and its clients have no agent. */
   readonly outside: Machine;
+  readonly appliances: readonly Machine[];
   readonly services = new Map<Machine, Service>();
   /** Further options for the next start of a host's agent. */
   readonly hostOptions = new Map<Machine, readonly string[]>();
@@ -78,6 +79,9 @@ export class Mesh {
     this.servers = [server(0), server(1), server(2)];
     this.consul = this.#addMachine("consul", "198.18.0.1");
     this.outside = this.#addMachine("outside", OUTSIDE);
+    this.appliances = APPLIANCES.endpoints.map((address, i) =>
+      this.#addMachine(`appliance${i}`, address),
+    );
   }
 
   /** A hash of the trace and of every packet's payload. */

@@ -55,6 +55,21 @@ const app = (version: string, ...services: object[]) => ({
 });
 /** The machine without an agent. */
 export const OUTSIDE = "198.18.0.2";
+/** The service of two further machines without an agent (appliances.ts). */
+export const APPLIANCES = {
+  address: "198.18.9.10",
+  endpoints: ["198.18.0.11", "198.18.0.12"],
+  port: 7_100,
+  probePort: 8_100,
+};
+const healthCheck = (fields: object): Variant => ({
+  spec: {
+    serviceEntry: "appliances",
+    probe: { httpGet: { port: APPLIANCES.probePort }, periodSeconds: 2, failureThreshold: 2 },
+    ...fields,
+  },
+  checksHealth: true,
+});
 const principals = (...users: string[]) => [
   { source: { principals: users.map((user) => `*/ns/default/sa/${user}`) } },
 ];
@@ -400,6 +415,10 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
     },
   },
   WorkloadEntry: { other: { spec: { address: "198.18.9.2", labels: { app: "other" } } } },
+  HealthCheck: {
+    http: healthCheck({}),
+    "fail-on-panic": healthCheck({ failTrafficOnPanic: true }),
+  },
   KubernetesGateway: {
     base: {
       spec: {
@@ -519,7 +538,7 @@ export function documentOf(name: VariantName): object {
   return { ...typeOf(kindOf(name)), metadata, spec: VARIANTS.get(name)?.spec };
 }
 
-/** The other Workloads. The gateway is on the first host. Hosts' labels select the others. */
+/** The other Workloads, and the appliances. The gateway is on the first host. Hosts' labels select the others. */
 export function workloads(): object[] {
   const workload = (name: string, labels: { app: string; version?: string }, spec: object) => ({
     ...typeOf("Workload"),
@@ -532,5 +551,16 @@ export function workloads(): object[] {
       workload(app, { app }, { hostSelector: { matchLabels: { clients: "yes" } } }),
     ),
     workload("web-v2", { app: "web", version: "v2" }, app("v2")),
+    {
+      ...typeOf("ServiceEntry"),
+      metadata: { name: "appliances" },
+      spec: {
+        hosts: ["appliances.example"],
+        addresses: [APPLIANCES.address],
+        resolution: "STATIC",
+        ports: [{ number: APPLIANCES.port, name: "tcp", protocol: "TCP" }],
+        endpoints: APPLIANCES.endpoints.map((address) => ({ address })),
+      },
+    },
   ];
 }

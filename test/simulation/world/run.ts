@@ -75,6 +75,7 @@ async function play(world: World, scenario: Scenario): Promise<void> {
   await eventually(world, "healing", () => findReportedProblem(world));
   world.areClientsStopped = true;
   await checkStored(world);
+  await world.appliances.checkAtRest();
   for (const check of world.finalChecks.values()) await check();
   await eventually(
     world,

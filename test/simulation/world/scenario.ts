@@ -75,6 +75,8 @@ const FOCUSES: readonly { kinds: readonly string[]; machines: readonly string[] 
       "stop",
       "servers-down",
       "failed-upgrade",
+      "appliance-fails",
+      "appliance-blocks",
     ],
     machines: ["vm1"],
   },

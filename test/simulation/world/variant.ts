@@ -26,6 +26,8 @@ export interface Variant {
   readonly ejects?: "half" | "all";
   /** A timeout or a limit can fail the calls that wait in an outage. */
   readonly timesOut?: true;
+  /** Calls skip an appliance that fails its probes. */
+  readonly checksHealth?: true;
   /** A mesh-wide limit of HTTP and gRPC requests. */
   readonly quota?: { readonly perSecond: number; readonly burst: number };
 }

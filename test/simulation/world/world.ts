@@ -1,5 +1,6 @@
 // The state of one run, which its faults and actions share.
 
+import { Appliances } from "./appliances.ts";
 import type { Client } from "./calls.ts";
 import { type Invariant, Invariants } from "./invariants.ts";
 import type { Machine } from "./kernel/machine.ts";
@@ -52,6 +53,7 @@ export class World {
   readonly model: Model;
   readonly invariants: Invariants;
   readonly endpoints: Machine[];
+  readonly appliances = new Appliances(this);
   /** Resolves with the first one. */
   readonly violation = Promise.withResolvers<Violation>();
   /** The HTTP status that the app gives while its host runs that build of the agent. */
@@ -72,6 +74,7 @@ export class World {
         const [, address = "", port, forMs] = EJECTION.exec(line) ?? [];
         const ejected = this.mesh.network.machines.get(address);
         if (ejected !== undefined) this.invariants.onEjection(ejected, Number(port), Number(forMs));
+        this.appliances.onLine(line);
         if (BUG.test(line)) this.fail("bug", line);
       },
     });
@@ -138,6 +141,7 @@ export class World {
   async start(): Promise<void> {
     const { mesh, model } = this;
     await mesh.startServers();
+    this.appliances.start();
     for (const host of [...this.endpoints, mesh.outside])
       mesh.addProgram(host, "web", () => this.startApp(host));
     await Promise.all(mesh.hosts.map((host) => mesh.join(host, this.versionOn(host))));

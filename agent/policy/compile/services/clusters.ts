@@ -553,7 +553,7 @@ export class Clusters {
       : "plain";
     const key = `${service.host}|${id}|${peer}|${outlier}${kind}`;
     // The counters keep their key, because requests outlast a change of readiness.
-    const indexKey = `${key}|${source.isUnready}|${source.isProbed}`;
+    const indexKey = `${key}|${source.isUnready}|${source.isProbed}|${source.healthCheck?.name}`;
     const known = this.#endpointByKey.get(indexKey);
     if (known !== undefined) return known;
     this.#endpointByKey.set(indexKey, this.endpoints.length);
@@ -572,6 +572,7 @@ export class Clusters {
         ? {}
         : { otherAddresses: source.otherAddresses.map((one) => canonicalAddress(one) ?? one) }),
       ...readinessOf(source),
+      ...(source.healthCheck && { healthCheck: source.healthCheck }),
       ...conflictsOf(source, port, isUdp),
       ...(isUdp ? { isUdp } : {}),
       ...(lookup === undefined ? {} : { lookup: this.#lookup(lookup, key) }),

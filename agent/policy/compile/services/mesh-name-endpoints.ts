@@ -11,18 +11,12 @@ export function withMeshNamesResolved(
   problems: ProblemList,
 ): readonly ServiceSource[] {
   let hosts: HostResolver | undefined;
-  const otherService = (host: string, { address, namespace }: EndpointSource) => {
-    if (address === host) return undefined;
-    hosts ??= new HostResolver(services);
-    const found = services[hosts.find(address, namespace) ?? hosts.find(address, "default") ?? -1];
-    return found && found.host !== host && mayStandFor(found, address, namespace)
-      ? found
-      : undefined;
-  };
   const expand = (host: string, endpoint: EndpointSource): readonly EndpointSource[] => {
     const { address, lookup } = endpoint;
     if (lookup === undefined || isDiscoveredName(address)) return [endpoint];
-    const named = otherService(host, endpoint);
+    if (address === host && !address.endsWith(".mesh")) return [endpoint];
+    hosts ??= new HostResolver(services);
+    const named = serviceNamedBy(endpoint, host, { services, hosts });
     if (named === undefined && !address.endsWith(".mesh")) return [endpoint];
     problems.work?.spend(named?.endpoints.length ?? 0);
     const found = named && endpointsBehind(endpoint, named);
@@ -39,6 +33,20 @@ export function withMeshNamesResolved(
     return { ...service, endpoints: expanded, ...(variants && { others: variants }) };
   };
   return services.map(resolve);
+}
+
+/** The other service that an endpoint of `host` stands for. */
+export function serviceNamedBy(
+  { address, namespace }: EndpointSource,
+  host: string,
+  {
+    services,
+    hosts,
+  }: { readonly services: readonly ServiceSource[]; readonly hosts: HostResolver },
+): ServiceSource | undefined {
+  if (address === host) return undefined;
+  const found = services[hosts.find(address, namespace) ?? hosts.find(address, "default") ?? -1];
+  return found && found.host !== host && mayStandFor(found, address, namespace) ? found : undefined;
 }
 
 /**

@@ -12,6 +12,7 @@ import { addTo } from "#agent/base/add-to.ts";
 import { type PortProtocol, portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
 import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import type { EndpointCheck } from "#agent/policy/health-checks.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { isExportedTo, namespaceOf } from "#agent/policy/match/exported.ts";
 import { isDiscoveredName, isMeshHost, meshHost } from "#agent/policy/match/hosts.ts";
@@ -19,6 +20,7 @@ import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { topologyLabels } from "#agent/policy/match/locality.ts";
 import type { Service } from "#agent/policy/snapshot.ts";
 import type { Clients } from "./clients.ts";
+import { checkOf, withCheck } from "./endpoint-checks.ts";
 import {
   chooseEntries,
   type Declarations,
@@ -59,7 +61,10 @@ export interface ServiceSource {
 }
 
 /** `lookup` is set if the address is a host name. */
-export type EndpointSource = CatalogEndpoint & { readonly lookup?: Lookup };
+export type EndpointSource = CatalogEndpoint & {
+  readonly lookup?: Lookup;
+  readonly healthCheck?: EndpointCheck;
+};
 /** Whether all addresses of the name are used, or only the first. */
 export type Lookup = "all" | "first";
 
@@ -353,7 +358,7 @@ const entryAddresses = ({ spec }: Entry): string[] =>
     isOneAddress(text) ? (canonicalAddress(text.replace(/\/.*$/, "")) ?? []) : [],
   );
 
-function entryEndpoints(
+export function entryEndpoints(
   entry: Entry,
   host: string,
   known: {
@@ -388,7 +393,10 @@ function entryEndpoints(
       ? [entryEndpoint(spec, namespace, { address: host })]
       : [...own, ...selected];
   known.problems.work?.spend(all.length);
-  return all.flatMap((endpoint) => withLookup(endpoint, lookup, entry, known.problems));
+  const check = checkOf(entry, known.sources);
+  return all.flatMap((endpoint) =>
+    withLookup(withCheck(endpoint, check), lookup, entry, known.problems),
+  );
 }
 
 const isSameWorkload = (one: CatalogEndpoint, other: CatalogEndpoint): boolean =>

@@ -1,0 +1,82 @@
+// Compiles HealthChecks: the addresses that a prober dials, and the check of each endpoint.
+
+import { isUnixSocket } from "#agent/api/schema/policy-values.ts";
+import { isLoopback } from "#agent/base/net/ip-text.ts";
+import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
+import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import {
+  CHECKED_ADDRESSES_MAX,
+  type HealthCheck,
+  type ProbeTarget,
+  probeIdOf,
+} from "#agent/policy/health-checks.ts";
+import { canonicalAddress } from "#agent/policy/match/address-block.ts";
+import type { HostResolver } from "#agent/policy/match/hosts.ts";
+import { checkOf } from "./endpoint-checks.ts";
+import { serviceNamedBy } from "./mesh-name-endpoints.ts";
+import type { Networks } from "./networks.ts";
+import {
+  canonicalHost,
+  type EndpointSource,
+  entryEndpoints,
+  type ServiceSource,
+} from "./services.ts";
+
+interface HealthCheckDeps {
+  readonly sources: Sources;
+  readonly services: readonly ServiceSource[];
+  readonly hosts: HostResolver;
+  readonly networks: Networks;
+  readonly problems: ProblemList;
+}
+
+/** The targets do not depend on this host's clients, because it probes for all hosts. */
+export function compileHealthChecks(deps: HealthCheckDeps): HealthCheck[] {
+  const { sources, problems } = deps;
+  return sources.HealthCheck.flatMap((check) => {
+    const { name, namespace, title, spec } = check;
+    const warn = (reason: string): [] => {
+      problems.warn(title, "spec.serviceEntry", reason);
+      return [];
+    };
+    const entry = sources.ServiceEntry.find(
+      (one) => one.namespace === namespace && one.name === spec.serviceEntry,
+    );
+    if (entry === undefined)
+      return warn(`is not a ServiceEntry in namespace ${namespace}, so nothing is checked`);
+    const used = checkOf(entry, sources);
+    if (used !== check) return warn(`already has ${used?.title}, so this one is not used`);
+    const known = { ...deps, catalog: { services: [], endpoints: new Map() }, listed: [] };
+    const endpoints = entry.spec.hosts
+      .map(canonicalHost)
+      .flatMap((host) =>
+        entryEndpoints(entry, host, known).filter((one) => isProbeable(one, host, deps)),
+      );
+    if (endpoints.length === 0)
+      warn(
+        "has no endpoint to check: that needs resolution STATIC or DNS, and the address of another machine without an agent",
+      );
+    const targets = targetsOf(endpoints.filter((one) => !deps.networks.routeTo(one)));
+    if (targets.length > CHECKED_ADDRESSES_MAX)
+      warn(`has more than ${CHECKED_ADDRESSES_MAX} endpoints: the others are not checked`);
+    return { name: `${namespace}/${name}`, probe: spec.probe, probers: spec.hosts ?? [], targets };
+  });
+}
+
+/** A unix socket or a loopback address is a different endpoint on each host. */
+function isProbeable(endpoint: EndpointSource, host: string, deps: HealthCheckDeps): boolean {
+  const { address, lookup } = endpoint;
+  if (lookup === undefined) return !isUnixSocket(address) && !isLoopback(address);
+  if (address.startsWith("*") || address.endsWith(".mesh")) return false;
+  return serviceNamedBy(endpoint, host, deps) === undefined;
+}
+
+function targetsOf(endpoints: readonly EndpointSource[]): ProbeTarget[] {
+  const targets = new Map<string, ProbeTarget>();
+  for (const { address: written, lookup, healthCheck } of endpoints) {
+    const address = canonicalAddress(written) ?? written;
+    const port = healthCheck?.port ?? 0;
+    targets.set(probeIdOf(address, port), { address, isName: lookup !== undefined, port });
+  }
+  return [...targets.values()];
+}
