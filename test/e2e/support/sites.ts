@@ -2,6 +2,7 @@
 // between them allows only port 15443, from site A to the public addresses of site B's two
 // gateways. The config server runs on the router and is reachable only over HTTPS.
 import { type ChildProcess, spawn } from "node:child_process";
+import { once } from "node:events";
 import {
   chmodSync,
   chownSync,
@@ -16,6 +17,7 @@ import {
 import { resolve } from "node:path";
 import type { ExecResult } from "#agent/io/program.ts";
 import { run, runOrThrow } from "#cli/demo/lab/shell.ts";
+import { copyDenoScript } from "#test/support/base/deno-script.ts";
 import { PublicDir } from "#test/support/base/public-dir.ts";
 import {
   type As,
@@ -45,10 +47,12 @@ const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
 export class Sites {
   readonly #name = `${PREFIX}${process.pid}-9`;
   readonly #files = new PublicDir(this.#name);
-  readonly #children: ChildProcess[] = [];
+  /** By the name of each one's log. */
+  readonly #children: (readonly [log: string, child: ChildProcess])[] = [];
   readonly #meshctl: readonly string[] = existsSync(EXECUTABLE)
     ? [this.#files.link(EXECUTABLE, "meshctl")]
     : [this.#files.runtime, resolve("cli/main.ts")];
+  #denoScript: string | undefined;
 
   /** `accounts` is the service account granted to each host. */
   static async up(resources: string, accounts: Readonly<Record<SiteHost, string>>): Promise<Sites> {
@@ -88,10 +92,32 @@ export class Sites {
     const command = [...this.#meshctl, "join", "-", "--no-check", "--state-dir", directory];
     const { code, stderr } = await this.run(host, command, { uid: UID.agent, input: token });
     if (code !== 0) throw new Error(`host ${host} does not join: ${stderr}`);
+    this.#startAgent(host, this.#meshctl);
+  }
+
+  #startAgent(host: SiteHost, meshctl: readonly string[]): void {
+    const directory = `${this.directory}/${host}`;
     const files = ["--state-dir", directory, "--admin-socket", `${directory}/admin.sock`];
     const args = ["agent", ...files, "--workers", "1", "--access-log", "on"];
     const as = { uid: UID.agent, capabilities: CAPABILITIES, log: host };
-    this.spawn(host, [...this.#meshctl, ...args], as);
+    this.spawn(host, [...meshctl, ...args], as);
+  }
+
+  /** Kills the latest program with that log. */
+  async kill(log: string): Promise<void> {
+    const [, child] = this.#children.findLast(([name]) => name === log) ?? [];
+    if (child?.kill("SIGKILL")) await once(child, "exit");
+  }
+
+  async restartUnderDeno(host: SiteHost): Promise<void> {
+    this.#denoScript ??= copyDenoScript(this.directory);
+    await this.kill(host);
+    this.#startAgent(host, [this.#denoScript]);
+  }
+
+  /** The host's /etc/hosts. */
+  hostsFileOf(host: SiteHost): string {
+    return `/etc/netns/${this.#namespaceOf(host)}/hosts`;
   }
 
   #agent(host: SiteHost, ...args: readonly string[]): Promise<ExecResult> {
@@ -158,7 +184,8 @@ export class Sites {
     const log = openSync(`${this.#files.directory}/${as.log}.log`, "a");
     const [file = "", ...args] = [...enter(this.#namespaceOf(host), as), ...command];
     const env = { ...process.env, ...as.env };
-    this.#children.push(spawn(file, args, { env, cwd: "/", stdio: ["ignore", log, log] }));
+    const child = spawn(file, args, { env, cwd: "/", stdio: ["ignore", log, log] });
+    this.#children.push([as.log, child]);
     closeSync(log);
   }
 
@@ -174,7 +201,7 @@ export class Sites {
   }
 
   async down(): Promise<void> {
-    for (const child of this.#children) child.kill("SIGKILL");
+    for (const [, child] of this.#children) child.kill("SIGKILL");
     for (const host of ["r", ...SITE_HOSTS] as const) removeNamespace(this.#namespaceOf(host));
     this.#files.remove();
   }

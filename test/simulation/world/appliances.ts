@@ -3,7 +3,7 @@
 import type { ServerResponse } from "node:http";
 import type { Machine } from "./kernel/machine.ts";
 import { APPLIANCES } from "./resources.ts";
-import { http, net, type Socket } from "./runtime/net.ts";
+import { http, net } from "./runtime/net.ts";
 import { ignore } from "./traffic/channel.ts";
 import type { World } from "./world.ts";
 
@@ -39,13 +39,15 @@ export class Appliances {
     const { mesh } = this.#world;
     for (const machine of mesh.appliances)
       mesh.addProgram(machine, "root", () => {
-        http
+        const probes = http
           .createServer()
           .on("request", (_, response) => this.#serveProbe(machine, response))
-          .on("clientError", (_, socket) => socket.destroy())
+          .on("clientError", (_, socket) => socket.destroy());
+        net
+          .createServer({}, (socket) => probes.emit("connection", socket.on("error", ignore)))
           .listen(APPLIANCES.probePort);
         net
-          .createServer((socket: Socket) => {
+          .createServer({}, (socket) => {
             this.#onCall(machine, socket.remoteAddress);
             socket.on("error", ignore).end();
           })
