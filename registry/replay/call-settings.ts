@@ -204,6 +204,7 @@ function upstreamOf(snapshot: Snapshot, cluster: Cluster, isHttp: boolean): Call
       ...distinct(endpoints.map(transportOf)).map((fields) =>
         setting("calls", "endpoint", owner, fields),
       ),
+      ...healthCheckSettings(snapshot, endpoints, owner),
     ],
     apps: distinct(endpoints.map((endpoint) => appOf(endpoint, service ?? cluster.name))),
     services: service === undefined ? [] : [service],
@@ -211,6 +212,22 @@ function upstreamOf(snapshot: Snapshot, cluster: Cluster, isHttp: boolean): Call
   cache.set(cluster, found);
   return found;
 }
+
+/** Without `failTrafficOnPanic`, a probe that fails everywhere changes no call. */
+const healthCheckSettings = (
+  { healthChecks = [] }: Snapshot,
+  endpoints: readonly Endpoint[],
+  owner: string,
+): Setting[] =>
+  healthChecks
+    .filter(({ name }) =>
+      endpoints.some(({ healthCheck }) => healthCheck?.name === name && healthCheck.failsOnPanic),
+    )
+    .map(({ probe: { httpGet, tcpSocket, grpc } }) =>
+      unverifiable("with failTrafficOnPanic, a wrong probe fails all calls", owner, {
+        healthCheck: { httpGet, tcpSocket, grpc },
+      }),
+    );
 
 const distinct = <T>(items: readonly T[]): T[] => [
   ...new Map(items.map((item) => [JSON.stringify(item), item])).values(),
