@@ -29,6 +29,7 @@ export interface EndpointCheck {
   /** The endpoint's port that is probed. */
   readonly port: number;
   readonly failsOnPanic: boolean;
+  readonly closesConnections: boolean;
 }
 
 /** By the HealthCheck's name, the results of probeIdOf() that fail it. */

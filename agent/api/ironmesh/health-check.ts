@@ -26,6 +26,12 @@ export const healthCheckSpec = fields({
     .describe(
       "If all endpoints fail, calls fail at once, as in HAProxy. Default false: all endpoints are used, as in Envoy's panic mode.",
     ),
+  closeConnectionsWhenUnready: z
+    .boolean()
+    .optional()
+    .describe(
+      "Resets the connections to an endpoint when clients begin to skip it. It applies to ports with an opaque protocol such as TCP, and to connections that opened while it was set. Default false: open connections continue.",
+    ),
 }).check(
   across(({ probe }, report) => {
     if (probe.exec !== undefined)

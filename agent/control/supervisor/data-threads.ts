@@ -415,7 +415,8 @@ export class DataThreads {
     const overridden = withReadiness(this.#snapshot, this.#deps.readinessOverrides());
     const { ownReadiness } = this;
     const failing = this.#deps.failingEndpoints();
-    const snapshot = ownReadiness || failing ? { ...overridden, ownReadiness, failing } : overridden;
+    const snapshot =
+      ownReadiness || failing ? { ...overridden, ownReadiness, failing } : overridden;
     for (const thread of threads) thread.feed.offer(snapshot);
   }
   get #first(): Thread | undefined {

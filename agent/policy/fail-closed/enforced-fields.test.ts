@@ -41,7 +41,7 @@ test("schema-fields.ts is up to date: run `npm run generate`", () => {
 // you update this name: test that the field changes traffic. If the old set was released, add it to
 // FIELD_SETS. See docs/development/adding-a-field.md.
 test("the announced fields change only on purpose", () => {
-  expect(OWN_FIELD_SET).toBe("fields@1e7a3ca2");
+  expect(OWN_FIELD_SET).toBe("fields@50de3fa4");
 });
 
 test("an unknown field set grants no fields", () => {

@@ -669,6 +669,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     hosts: "list",
     hostSelector: "mapping",
     failTrafficOnPanic: "boolean",
+    closeConnectionsWhenUnready: "boolean",
   },
   "MeshConfig.outboundTrafficPolicy": {
     mode: ["ALLOW_ANY","REGISTRY_ONLY"],

@@ -77,7 +77,8 @@ export function clusterView(
   const { only, variant } = part;
   const service = snapshot.services[cluster.service];
   const by = dialSettings(mesh, cluster, identity, variant);
-  const { targets, names } = targetsOf(mesh, cluster, hostNames, by, part);
+  const { targets: all, names } = targetsOf(mesh, cluster, hostNames, by, part);
+  const targets = withoutFailing(all, only === undefined ? snapshot.failing : undefined);
   for (const { endpoint } of targets) warnOfPlaintext(mesh, cluster, endpoint);
   const caller = snapshot.workloads.find((one) => one.identity === identity);
   const isLogical =
@@ -112,15 +113,31 @@ export function clusterView(
     variant,
     warmup,
     groups,
-    closing: cluster.unreadyEndpoints
-      ?.flatMap((at) => snapshot.endpoints[at] ?? [])
-      .filter(({ closeAfterDownMs }) => closeAfterDownMs !== undefined),
+    closing: closingOf(
+      snapshot,
+      cluster,
+      all === targets ? [] : all.filter((one) => !targets.includes(one)),
+    ),
     endsWithHost,
     serverName: by.plain.tls?.serverName,
     greetings: preamble && new UpstreamPreamble(preamble, hostAddress),
     differs: differsOf(cluster, (one) => remake({ variant: one })),
   };
 }
+
+/** See ClusterView.closing. `skipped` are the targets that fail their HealthCheck. */
+const closingOf = (
+  { endpoints }: Snapshot,
+  { unreadyEndpoints = [] }: Cluster,
+  skipped: readonly Target[],
+): Endpoint[] => [
+  ...unreadyEndpoints
+    .flatMap((at) => endpoints[at] ?? [])
+    .filter(({ closeAfterDownMs }) => closeAfterDownMs !== undefined),
+  ...skipped.flatMap(({ endpoint }) =>
+    endpoint.healthCheck?.closesConnections ? { ...endpoint, isUnready: true as const } : [],
+  ),
+];
 
 /**
  * Warns if a ServiceEntry's address is a workload of another host. It is dialled without mTLS,
@@ -185,8 +202,7 @@ function targetsOf(
       addLookedUp(targets, endpoint, lookedUp(mesh, cluster, endpoint, hostNames), by);
     }
   }
-  const failing = only === undefined ? mesh.snapshot.failing : undefined;
-  return { targets: withoutFailing(targets, failing), names: [...names] };
+  return { targets, names: [...names] };
 }
 
 /** Returns the ways to a pod's own address: one for each pod of its waypoint, or else the pod itself. */

@@ -94,6 +94,11 @@ export class TcpDialler {
     return endpoint.closeAfterDownMs !== undefined && this.#plan.pinned === undefined;
   }
 
+  #endsWhenUnready(target: Target): boolean {
+    const isChecked = target.endpoint.healthCheck?.closesConnections === true;
+    return (isChecked && this.#plan.pinned === undefined) || this.#requiresReady(target);
+  }
+
   /** Selects among all endpoints. Returns undefined if none is healthy. */
   select(): DialTarget | undefined {
     const { cluster, pinned } = this.#plan;
@@ -121,7 +126,7 @@ export class TcpDialler {
     this.#failover.endRace();
     this.#timer?.cancel();
     const { target } = this;
-    if (target !== undefined && this.#requiresReady(target)) this.watch(target.endpoint.id);
+    if (target !== undefined && this.#endsWhenUnready(target)) this.watch(target.endpoint.id);
     if (target?.dialOpaque.is !== "mesh") {
       this.#report("success");
       return;
@@ -185,7 +190,7 @@ export class TcpDialler {
     if (this.#watch?.poll() !== undefined) this.#connection.relay?.cut();
     else if (this.#awaitsApp && target !== undefined && target.current === undefined)
       this.#watchTunnel(target);
-    else if (target !== undefined && this.#watch === undefined && this.#requiresReady(target))
+    else if (target !== undefined && this.#watch === undefined && this.#endsWhenUnready(target))
       this.#followFailover(target);
   }
 

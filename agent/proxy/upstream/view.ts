@@ -49,7 +49,7 @@ export interface ClusterView {
   /** For a local app, the limits that it was created with. Other limits need a new cluster. */
   readonly settings?: string | undefined;
   readonly targets: readonly Target[];
-  /** The unready and drained endpoints that have `closeAfterDownMs`. */
+  /** The unready and drained endpoints that have `closeAfterDownMs`, or whose HealthCheck closes connections. */
   readonly closing?: readonly Endpoint[] | undefined;
   readonly endsWithHost?: Cluster["endsWithHost"];
   /** Restricts the cluster to one endpoint, at another of its addresses. */

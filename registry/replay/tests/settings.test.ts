@@ -26,6 +26,9 @@ const MESH: Record<string, string> = {
     {name: main, timeout: 5s, route: [{destination: {host: web}}], corsPolicy: {allowOrigins: [{exact: "https://a"}]}}]`,
   "DestinationRule web": "host: web, subsets: [{name: v2, labels: {version: v2}}]",
   "DestinationRule db": "host: db, trafficPolicy: {connectionPool: {tcp: {maxConnections: 50}}}",
+  "ServiceEntry out": `hosts: [out.default.mesh], resolution: STATIC, endpoints: [{address: 192.0.2.1}],
+    ports: [{number: 83, name: http, protocol: HTTP}]`,
+  "HealthCheck out": "serviceEntry: out, probe: {httpGet: {port: 83}}",
   "RateLimit web": `${WEB}, limits: [{name: all, requests: 500}]`,
 };
 
@@ -55,6 +58,7 @@ const ON_B = recordOf(
   getting(outbound("shop", "web", 80), "/", "/old"),
   edit(getting(outbound("shop", "web", 80), "/cors"), {}, { nameBits: -1 }),
   edit(getting(outbound("nightly", "web", 80), "/report"), { perSecond: 0, idleMs: DAY_MS }),
+  getting(outbound("shop", "out", 83), "/"),
   { connection: outbound("shop", "db", 82), calls: [pool] },
 );
 
@@ -104,6 +108,7 @@ test.each([
     "limits: [{name: a, to: [{operation: {paths: [/a]}}], requests: 1}, ",
   ],
   ["Workload cart", "8081", "8085"],
+  ["HealthCheck out", "83", "84"],
 ])("no recorded call changes with %s: %p to %p", async (name, old, now) => {
   const { prediction, isStaged, unverifiable } = await plan(edited(name, old, now));
   expect([prediction?.changed, isStaged, unverifiable]).toEqual([[], false, []]);
@@ -148,6 +153,7 @@ test.each([
   ["Workload cart", "name: cart, ports: [{port: 81", "name: web, ports: [{port: 80", "another app"],
   ["DestinationRule db", "trafficPolicy: {", "trafficPolicy: {proxyProtocol: {}, ", "first bytes"],
   ["DestinationRule db", POOL, `${POOL}idleTimeout: 1m, `, "long after the stages"],
+  ["HealthCheck out", "probe:", "failTrafficOnPanic: true, probe:", "a wrong probe"],
 ])("only a confirmation stores %s: %p to %p", async (name, old, now, reason) => {
   const documents = [edited(name, old, now)];
   expect((await plan(...documents)).unverifiable).toEqual([expect.stringContaining(reason)]);

@@ -218,6 +218,25 @@ if (can)
       );
     });
 
+    test("closeConnectionsWhenUnready resets a connection, also after an upgrade", async () => {
+      const closing = EXAMPLE.replace("protocol: HTTP", "protocol: TCP");
+      await sites.apply(`${closing}  closeConnectionsWhenUnready: true\n`);
+      const script = `const s = net.connect(80, "reports.example.com").on("error", (e) => console.log(e.code));
+        s.on("data", (text) => console.log(/\\n([\\d.]+)\\n/.exec(text)?.[1]));
+        setInterval(() => s.write("GET / HTTP/1.1\\r\\nhost: a\\r\\n\\r\\n"), 200).unref()`;
+      sites.spawn("b2", ["node", "-e", script], { uid: UID.client, log: "session" });
+      const address = await eventually(
+        "it is served",
+        () => /^192.*/m.exec(sites.log("session"))?.[0],
+      );
+      await sites.upgrade("b2");
+      await nextProbes(27);
+      expect(sites.log("session")).not.toContain("ECONNRESET");
+      setHealthy(address, false);
+      await eventually("it is reset", () => sites.log("session").includes("ECONNRESET"), WITHIN_MS);
+      setHealthy(address, true);
+    });
+
     test("a selector that matches too few hosts gets a warning", async () => {
       writeFileSync(pathOf("selector.yaml"), WITH_SELECTOR);
       const output = await sites.meshctl(

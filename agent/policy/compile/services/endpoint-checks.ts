@@ -16,12 +16,17 @@ export function withCheck<Endpoint extends CatalogEndpoint>(
   check: Check | undefined,
 ): Endpoint & { readonly healthCheck?: EndpointCheck } {
   if (check === undefined || endpoint.hasAgent) return endpoint;
-  const { probe, failTrafficOnPanic = false } = check.spec;
+  const { probe, failTrafficOnPanic = false, closeConnectionsWhenUnready = false } = check.spec;
   const written = (probe.httpGet ?? probe.tcpSocket ?? probe.grpc)?.port ?? 0;
   const port = endpoint.ports.find((one) => one.port === written && !one.isUdp)?.targetPort;
   const name = `${check.namespace}/${check.name}`;
   return {
     ...endpoint,
-    healthCheck: { name, port: port ?? written, failsOnPanic: failTrafficOnPanic },
+    healthCheck: {
+      name,
+      port: port ?? written,
+      failsOnPanic: failTrafficOnPanic,
+      closesConnections: closeConnectionsWhenUnready,
+    },
   };
 }

@@ -1,6 +1,7 @@
 // Compiles HealthChecks: the addresses that a prober dials, and the check of each endpoint.
 
 import { isUnixSocket } from "#agent/api/schema/policy-values.ts";
+import { isOpaquePort } from "#agent/api/schema/port-protocol.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
@@ -46,6 +47,11 @@ export function compileHealthChecks(deps: HealthCheckDeps): HealthCheck[] {
       return warn(`is not a ServiceEntry in namespace ${namespace}, so nothing is checked`);
     const used = checkOf(entry, sources);
     if (used !== check) return warn(`already has ${used?.title}, so this one is not used`);
+    if (spec.closeConnectionsWhenUnready && !entry.spec.ports.some(isOpaquePort)) {
+      const reason =
+        "applies only to opaque connections: write `protocol: TCP` in a port of the ServiceEntry";
+      problems.warn(title, "spec.closeConnectionsWhenUnready", reason);
+    }
     const known = { ...deps, catalog: { services: [], endpoints: new Map() }, listed: [] };
     const endpoints = entry.spec.hosts
       .map(canonicalHost)

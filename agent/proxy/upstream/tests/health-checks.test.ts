@@ -113,3 +113,30 @@ test("if all endpoints fail, all are used, or none with failTrafficOnPanic", () 
   expect(reached(entry(STATIC) + strict, [A, B])).toEqual([]);
   expect(reached(entry(STATIC) + strict, [A])).toEqual([B]);
 });
+
+test.each([true, false])(
+  "connections to a skipped endpoint end only with closeConnectionsWhenUnready: %p",
+  (closes) => {
+    const text =
+      entry(STATIC) +
+      check(`probe: { tcpSocket: { port: 80 } }, closeConnectionsWhenUnready: ${closes}`);
+    const mesh = new DocumentMesh(text);
+    const fail = (...addresses: string[]): void => {
+      const failing = { "default/out": addresses.map((one) => `${one}:8080`) };
+      mesh.swapClient({ ...compileDocuments(text).client, failing });
+      mesh.clock.pass(5);
+    };
+    for (const address of [A, B])
+      mesh.fabric
+        .host(address)
+        .listen(8080, (stream) => new TextEnd().attach(stream).send(address));
+    const clients = Array.from({ length: 20 }, () => mesh.dial("out.example", 80));
+    mesh.clock.pass(50);
+    const open = () =>
+      [...new Set(clients.flatMap((one) => (one.stream.isOpen ? one.text : [])))].sort();
+    fail(A, B);
+    expect(open()).toEqual([A, B]);
+    fail(A);
+    expect(open()).toEqual(closes ? [B] : [A, B]);
+  },
+);
