@@ -13,6 +13,8 @@ export interface HealthCheck {
   /** The hosts that may probe, in the server's order. The first PROBERS that respond do. */
   readonly probers: readonly string[];
   readonly targets: readonly ProbeTarget[];
+  /** This host may have clients of the endpoints, by `exportTo` and by its network. */
+  readonly isVisible: boolean;
 }
 
 export interface ProbeTarget {

@@ -26,6 +26,8 @@ class Pool {
   sent: { from: string; to: string; text: string }[] = [];
   /** Calls of onChange(). */
   changes = 0;
+  /** One-way. */
+  delayMs = 1;
   /** Replaces a datagram's text. Undefined drops it. */
   tamper = (_from: string, text: string): string | undefined => text;
   check: HealthCheck;
@@ -37,7 +39,7 @@ class Pool {
     const names = Array.from({ length: count }, (_, at) => `h${at}`);
     this.#roster = Roster.of(names.map((name) => ({ name, address: name, port: 1 })));
     const probe = { httpGet: { port: 80 }, periodSeconds: 2 };
-    this.check = { name: NAME, probe, probers: names.slice(0, 8), targets };
+    this.check = { name: NAME, probe, probers: names.slice(0, 8), targets, isVisible: true };
   }
 
   async start(): Promise<this> {
@@ -84,7 +86,7 @@ class Pool {
     const text = this.tamper(from, original);
     if (text === undefined || this.isolated.has(from) || this.isolated.has(to)) return;
     this.sent.push({ from, to, text });
-    this.clock.after(1, () => this.hosts.get(to)?.receive(text, from));
+    this.clock.after(this.delayMs, () => this.hosts.get(to)?.receive(text, from));
   }
 
   kill(name: string): void {
@@ -185,6 +187,17 @@ test("a member without the nonce forges no result, and its hints cause few queri
   expect(pool.changes).toBe(0);
   expect(pool.sent.filter(({ from, to }) => from === "h4" && to === "h0").length).toBeLessThan(45);
   expect(await pool.probers()).toEqual(["h0", "h1", "h2"]);
+});
+
+test("forged hints silence no prober, also over a slow path", async () => {
+  const pool = await new Pool(9).start();
+  pool.delayMs = 300;
+  pool.down.add(A);
+  for (let step = 0; step < 200; step++) {
+    for (const prober of ["h0", "h1", "h2"]) pool.hosts.get("h8")?.receive(`hint ${prober}`, "h7");
+    await pool.pass(50);
+  }
+  expect(pool.skipping(A)).toContain("h8");
 });
 
 test("standbys replace dead probers without restoring a failed endpoint, and yield again", async () => {

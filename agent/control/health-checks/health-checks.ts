@@ -133,9 +133,9 @@ export class HealthChecks implements Subsystem {
           "check the endpoint, and that its firewall admits this host; clients skip it if two probers agree";
         return [{ code: "health_check_failed", message, hint }];
       }
-      if (nowMs - quorumAtMs < WARNING_AFTER_MS || check.probers.length === 0) return [];
+      if (nowMs - quorumAtMs < WARNING_AFTER_MS || !check.isVisible) return [];
       const message = `HealthCheck ${check.name} has fewer than two probers that this host reaches, so it cannot skip failed endpoints`;
-      const hint = `check the agents and the gossip port of ${check.probers.join(", ")}, or select more hosts of this host's network`;
+      const hint = `select three hosts of this host's network, and check their agents and gossip ports; selected now: ${check.probers.join(", ") || "none"}`;
       return [{ code: "health_check_no_quorum", message, hint }];
     });
   }

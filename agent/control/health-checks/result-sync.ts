@@ -23,8 +23,10 @@ const POLL_ROUNDS_MIN = 2;
 /** After so many rounds without a reply, a prober's results no longer count. */
 const MISSES_MAX = 3;
 const HINTS = { count: 64, everyMs: 100 };
-/** For the hints about a prober, and for the queries of a sender. */
-const RECEIVED: Budget = { burst: 4, refillMs: 400 };
+/** For the queries that the hints about one prober cause. */
+const HINTED: Budget = { burst: 4, refillMs: 400 };
+/** For the queries of one sender. It exceeds HINTED with a query in each round. */
+const QUERIES: Budget = { burst: 8, refillMs: 250 };
 const TEXT_CHARS_MAX = 1_000;
 const TEXTS_MAX = 32;
 const PROBE_ID = /^[\d.:a-f[\]]{1,53}$/;
@@ -49,6 +51,8 @@ interface Prober {
   /** Undefined until it replies or is silent. Empty for a silent one. */
   results?: Results;
   query?: { readonly nonce: string; readonly texts: Map<number, string> } | undefined;
+  /** A hint has arrived since the last query. */
+  isHinted?: boolean;
   misses: number;
   dueRound: number;
 }
@@ -56,7 +60,8 @@ interface Prober {
 export class ResultSync {
   readonly #host: LocalHost;
   readonly #deps: ResultSyncDeps;
-  readonly #received: KeyedRateLimiter;
+  readonly #hintBudget: KeyedRateLimiter;
+  readonly #queryBudget: KeyedRateLimiter;
   readonly #probers = new Map<string, Prober>();
   readonly #hints: PeriodicTask;
   #round = 0;
@@ -66,7 +71,8 @@ export class ResultSync {
   constructor(host: LocalHost, deps: ResultSyncDeps) {
     this.#host = host;
     this.#deps = deps;
-    this.#received = new KeyedRateLimiter(RECEIVED, deps.clock);
+    this.#hintBudget = new KeyedRateLimiter(HINTED, deps.clock);
+    this.#queryBudget = new KeyedRateLimiter(QUERIES, deps.clock);
     const everyMs = () => (this.#hintsLeft > 0 ? HINTS.everyMs : undefined);
     this.#hints = new PeriodicTask({ everyMs }, deps, () => this.#sendHints());
   }
@@ -93,7 +99,7 @@ export class ResultSync {
     this.#probers.set(host, prober);
     const isRetry = prober.query !== undefined && ++prober.misses < MISSES_MAX;
     if (prober.misses === MISSES_MAX) this.#store(prober, new Map());
-    if (!isRetry && this.#round < prober.dueRound) return;
+    if (!isRetry && !prober.isHinted && this.#round < prober.dueRound) return;
     // All hosts receive a new check at once, and must not stay in step.
     prober.dueRound = this.#round + (isNew ? this.#deps.random.unit() : 1) * everyRounds;
     this.#query(host, prober);
@@ -128,23 +134,24 @@ export class ResultSync {
     }
   }
 
-  /** A forged hint may use up the budget, so a hint beyond it is served in the next round. */
+  /** Forged hints must neither cancel the open query, nor hide a true hint by using up the budget. */
   #onHint(host: string): void {
     const prober = this.#probers.get(host);
     if (prober === undefined) return;
-    if (this.#received.take(host) === 0) this.#query(host, prober);
-    else prober.dueRound = 0;
+    prober.isHinted = true;
+    if (prober.query === undefined && this.#hintBudget.take(host) === 0) this.#query(host, prober);
   }
 
   /** Each query has a new nonce, so that a late reply cannot replace a newer one. */
   #query(host: string, prober: Prober): void {
+    prober.isHinted = false;
     prober.query = { nonce: crypto.randomUUID(), texts: new Map() };
     this.#deps.send(host, `query ${prober.query.nonce} ${this.#host.name}`);
   }
 
   #onQuery(nonce: string, client: string, sender: string): void {
     if (nonce.length > 36 || this.#deps.roster()?.get(client) === undefined) return;
-    if (this.#received.take(`${sender} ${client}`) > 0) return;
+    if (this.#queryBudget.take(`${sender} ${client}`) > 0) return;
     const text = writeResults(this.#host.results());
     const count = Math.ceil(text.length / TEXT_CHARS_MAX);
     for (let index = 0; index < count; index++) {
@@ -154,7 +161,8 @@ export class ResultSync {
   }
 
   #onReply(nonce: string, index: number, count: number, text: string): void {
-    const prober = this.#probers.values().find(({ query }) => query?.nonce === nonce);
+    const [host = "", prober] =
+      this.#probers.entries().find(([, { query }]) => query?.nonce === nonce) ?? [];
     if (prober?.query === undefined) return;
     if (!(Number.isInteger(index) && index >= 0 && index < count && count <= TEXTS_MAX)) return;
     const { texts } = prober.query;
@@ -163,6 +171,7 @@ export class ResultSync {
     prober.misses = 0;
     const whole = Array.from({ length: count }, (_, at) => texts.get(at)).join("");
     this.#store(prober, parseResults(whole));
+    if (prober.isHinted) this.#onHint(host);
   }
 
   #store(prober: Prober, results: Results): void {

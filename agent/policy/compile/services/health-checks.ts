@@ -2,6 +2,7 @@
 
 import { isUnixSocket } from "#agent/api/schema/policy-values.ts";
 import { isOpaquePort } from "#agent/api/schema/port-protocol.ts";
+import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import type { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
@@ -12,7 +13,9 @@ import {
   probeIdOf,
 } from "#agent/policy/health-checks.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
+import { isExportedTo } from "#agent/policy/match/exported.ts";
 import type { HostResolver } from "#agent/policy/match/hosts.ts";
+import type { Clients } from "./clients.ts";
 import { checkOf } from "./endpoint-checks.ts";
 import { serviceNamedBy } from "./mesh-name-endpoints.ts";
 import type { Networks } from "./networks.ts";
@@ -28,6 +31,7 @@ interface HealthCheckDeps {
   readonly services: readonly ServiceSource[];
   readonly hosts: HostResolver;
   readonly networks: Networks;
+  readonly clients: Clients;
   readonly problems: ProblemList;
 }
 
@@ -65,7 +69,13 @@ export function compileHealthChecks(deps: HealthCheckDeps): HealthCheck[] {
     const targets = targetsOf(endpoints.filter((one) => !deps.networks.routeTo(one)));
     if (targets.length > CHECKED_ADDRESSES_MAX)
       warn(`has more than ${CHECKED_ADDRESSES_MAX} endpoints: the others are not checked`);
-    return { name: `${namespace}/${name}`, probe: spec.probe, probers: spec.hosts ?? [], targets };
+    const isVisible =
+      targets.length > 0 &&
+      [SYSTEM_NAMESPACE, ...deps.clients.namespaces].some((client) =>
+        isExportedTo(client, namespace, entry.spec.exportTo),
+      );
+    const { probe, hosts: probers = [] } = spec;
+    return { name: `${namespace}/${name}`, probe, probers, targets, isVisible };
   });
 }
 

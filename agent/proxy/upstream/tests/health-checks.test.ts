@@ -56,6 +56,13 @@ spec: { address: ${A} }`;
   expect(targetsOf(entry(names) + check())).toEqual(["db.example 8080 name"]);
 });
 
+test("a host without clients of the service still gets its targets, to probe for others", () => {
+  const compiled = (exportTo: string) =>
+    compileDocuments(entry(`${STATIC}, exportTo: [${exportTo}]`) + check()).client.healthChecks;
+  expect(compiled("other")).toMatchObject([{ isVisible: false, targets: [{}, {}] }]);
+  expect(compiled("default")).toMatchObject([{ isVisible: true }]);
+});
+
 test("a HealthCheck without an effect gets a warning", () => {
   expect(warningsOf(entry(STATIC) + check())).toBe("");
   expect(warningsOf(check())).toContain("is not a ServiceEntry in namespace default");
