@@ -15,9 +15,14 @@ async function simulate(scenarios: readonly string[]): Promise<string[]> {
 }
 
 test("the invariants hold, and a seed gives the same trace after other seeds", async () => {
-  expect([1, 2].map((seed) => scenarioOf(seed).stepMsMax)).toEqual([1, 0]); // one is contended
+  // One is contended. Each new variant or step changes the scenario of every seed.
+  const [first = "", second = ""] = [1, 0].map((stepMsMax) => {
+    let seed = 1;
+    while (scenarioOf(seed).stepMsMax !== stepMsMax) seed++;
+    return `${seed}`;
+  });
   const regressions = isFullTier ? globSync(`${import.meta.dir}/regressions/*.json`) : [];
-  const lines = await simulate(["1", "2", ...regressions, "1"]);
+  const lines = await simulate([first, second, ...regressions, first]);
   const traces = lines.map((line) => line.split("trace ")[1]);
   expect(traces.at(-1)).toBe(traces[0]);
   expect(traces[1]).not.toBe(traces[0]);
