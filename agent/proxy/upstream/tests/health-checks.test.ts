@@ -140,7 +140,7 @@ test.each([true, false])(
     const clients = Array.from({ length: 20 }, () => mesh.dial("out.example", 80));
     mesh.clock.pass(50);
     const open = () =>
-      [...new Set(clients.flatMap((one) => (one.stream.isOpen ? one.text : [])))].sort();
+      [...new Set(clients.flatMap((one) => (one.stream?.isOpen ? one.text : [])))].sort();
     fail(A, B);
     expect(open()).toEqual([A, B]);
     fail(A);
