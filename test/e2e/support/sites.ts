@@ -78,6 +78,11 @@ export class Sites {
     const known = ["--ca-sha256", caSha256, "--token-file", `${state}/operator-token`];
     await this.meshctl("auth", "login", `https://${SERVER}:15010`, ...known, "--context", "e2e");
     for (const host of SITE_HOSTS) await this.#join(host, accounts[host]);
+    // On a busy machine, the first versions of five agents would outlast `apply --wait`.
+    for (const host of SITE_HOSTS)
+      await eventually(`${host} has a version`, () =>
+        this.log(host).includes("running a new version"),
+      );
     await this.apply(resources);
     for (const host of SITE_HOSTS)
       await eventually(`the agent on ${host} applies the redirect`, async () =>
