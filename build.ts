@@ -2,16 +2,20 @@
 //
 //   bun build.ts [--target linux-arm64]
 //     Builds dist/meshctl, one self-contained executable.
+//   bun build.ts --client [--target darwin-arm64]
+//     Builds dist/meshctl-client, which has only the commands that need no Linux host.
 //   bun build.ts --runtime deno
 //     Builds dist/meshctl-deno, one executable script that runs the same sources under Deno.
 //   bun build.ts --runtime deno --compile
 //     Builds dist/meshctl-denort with `deno compile`, which needs Deno's base binary. Uses
 //     IRONMESH_DENO, or the Deno that test/peers/deno fetches.
 //   bun build.ts --packages [--target linux-x64]
-//     Builds .deb and .rpm in dist/packages, for x86-64 and arm64 or only for the target.
+//     Builds .deb and .rpm in dist/packages for x86-64 and arm64, and the clients for macOS and
+//     Windows, or only the target's files.
 //   bun build.ts --repository DIR --key KEY [--from DIR]
 //     Signs those packages and adds them to a repository for apt and dnf.
 //
+// For another target, Bun downloads its runtime from the npm package @oven/bun-TARGET.
 // Workers are separate entry points, because an executable cannot find them otherwise.
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -19,6 +23,7 @@ import { dirname, join, resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { brotliCompressSync, constants } from "node:zlib";
 import { installCommand } from "./agent/io/distribution.ts";
+import { CLIENT_PLATFORMS, packClient, removeSignature } from "./systemd/packages/clients.ts";
 import { DENO_FLAGS, packScript } from "./systemd/packages/deno-script.ts";
 import { noticesText } from "./systemd/packages/notices.ts";
 import { type Bundled, bundledPackages } from "./systemd/packages/sbom.ts";
@@ -29,6 +34,7 @@ const { values } = parseArgs({
     outfile: { type: "string" },
     runtime: { type: "string", default: "bun" },
     compile: { type: "boolean", default: false },
+    client: { type: "boolean", default: false },
     packages: { type: "boolean", default: false },
     repository: { type: "string" },
     key: { type: "string", multiple: true, default: [] },
@@ -43,9 +49,11 @@ const commit =
 
 const MAIN = "cli/main";
 const WORKERS = ["agent/thread/main", "agent/thread/compiler", "agent/thread/blocking"];
+const ENTRIES = [MAIN, ...WORKERS];
+const CLIENT_ENTRIES = ["cli/client-main"];
 
 /** Runs the bundler with the options common to both runtimes, plus `args`. */
-function bundle(...args: readonly string[]): void {
+function bundle(entries: readonly string[], ...args: readonly string[]): void {
   const command = [
     process.execPath,
     "build",
@@ -55,7 +63,7 @@ function bundle(...args: readonly string[]): void {
     `--define=process.env.IRONMESH_VERSION="${version}"`,
     `--define=process.env.IRONMESH_COMMIT="${commit}"`,
     ...args,
-    ...[MAIN, ...WORKERS].map((entry) => `${entry}.ts`),
+    ...entries.map((entry) => `${entry}.ts`),
   ];
   // Standard output only lists the chunks.
   const { success } = Bun.spawnSync(command, { stdout: "ignore", stderr: "inherit" });
@@ -63,18 +71,18 @@ function bundle(...args: readonly string[]): void {
 }
 
 /** Bundles once without an output, because the executable embeds the licences of its own parts. */
-function findBundled(target: "bun" | "node"): readonly Bundled[] {
+function findBundled(target: "bun" | "node", entries = ENTRIES): readonly Bundled[] {
   const work = mkdtempSync(join(tmpdir(), "ironmesh-parts-"));
   try {
     const outputs = (name: string) => [`--outdir=${work}`, `--metafile=${work}/${name}.json`];
-    bundle(`--target=${target}`, ...outputs("meshctl"));
+    const metafile = (name: string) => JSON.parse(readFileSync(`${work}/${name}.json`, "utf8"));
+    bundle(entries, `--target=${target}`, ...outputs("meshctl"));
+    if (entries === CLIENT_ENTRIES) return bundledPackages([metafile("meshctl")]);
     // A macro bundles the dashboard's script, so the first metafile does not list its packages.
     const page = ["build", "--target=browser", "--minify", "registry/dashboard/page/main.ts"];
     const { success, stderr } = Bun.spawnSync([process.execPath, ...page, ...outputs("page")]);
     if (!success) throw new Error(`cannot bundle the dashboard: ${stderr.toString()}`);
-    return bundledPackages(
-      ["meshctl", "page"].map((name) => JSON.parse(readFileSync(`${work}/${name}.json`, "utf8"))),
-    );
+    return bundledPackages(["meshctl", "page"].map(metafile));
   } finally {
     rmSync(work, { recursive: true });
   }
@@ -86,11 +94,18 @@ function defineNotices(text: string): string {
   return `--define=process.env.IRONMESH_NOTICES="${packed.toString("base64")}"`;
 }
 
-function buildForBun(outfile: string, target = values.target, bundled = findBundled("bun")): void {
+function buildForBun(
+  outfile: string,
+  entries: string[],
+  target = values.target,
+  bundled = findBundled("bun", entries),
+): void {
   rmSync(outfile, { force: true });
   bundle(
+    entries,
     "--compile",
-    "--bytecode",
+    // No test can show that bytecode from Linux is valid for the runtime on macOS.
+    ...(entries === CLIENT_ENTRIES ? [] : ["--bytecode"]),
     // Never load these from the working directory: a bunfig.toml could run code, and an .env could
     // select a context.
     "--no-compile-autoload-bunfig",
@@ -99,6 +114,7 @@ function buildForBun(outfile: string, target = values.target, bundled = findBund
     `--outfile=${outfile}`,
     defineNotices(noticesText(bundled, "bun")),
   );
+  if (target === "darwin-x64") removeSignature(outfile);
   console.log(`built ${outfile} ${version} (${commit})`);
 }
 
@@ -123,9 +139,10 @@ async function buildPackages(directory: string): Promise<void> {
   const { ARCHITECTURES, makePackages, writeChecksums } = await import(
     "./systemd/packages/packages.ts"
   );
-  const wanted = ARCHITECTURES.filter(({ target }) => target === (values.target ?? target));
-  if (wanted.length === 0)
-    throw new Error(`--target ${values.target}: packages are for linux-x64 and linux-arm64`);
+  const targets = [...ARCHITECTURES, ...CLIENT_PLATFORMS].map(({ target }) => target);
+  if (values.target !== undefined && !targets.includes(values.target))
+    throw new Error(`--target ${values.target}: packages are for ${targets.join(", ")}`);
+  const isWanted = ({ target }: { target: string }) => target === (values.target ?? target);
   const epoch = epochOfBuild();
   const time = new Date(epoch * 1_000).toISOString().replace(/\D/g, "").slice(0, 14);
   rmSync(directory, { recursive: true, force: true });
@@ -133,9 +150,9 @@ async function buildPackages(directory: string): Promise<void> {
   mkdirSync(work, { recursive: true });
   const bundled = findBundled("bun");
   const names: string[] = [];
-  for (const architecture of wanted) {
+  for (const architecture of ARCHITECTURES.filter(isWanted)) {
     const executable = join(work, "meshctl"); // the executable embeds this name, but not the rest of the path
-    buildForBun(executable, architecture.target, bundled);
+    buildForBun(executable, ENTRIES, architecture.target, bundled);
     const input = {
       executable,
       architecture,
@@ -145,6 +162,13 @@ async function buildPackages(directory: string): Promise<void> {
       version: `${version}+${time}`,
     };
     names.push(...makePackages(input));
+  }
+  for (const platform of CLIENT_PLATFORMS.filter(isWanted)) {
+    const executable = join(work, `meshctl${platform.extension}`);
+    const parts = findBundled("bun", CLIENT_ENTRIES);
+    buildForBun(executable, CLIENT_ENTRIES, platform.target, parts);
+    const input = { executable, platform, epoch, directory, version: `${version}+${time}` };
+    names.push(...packClient({ ...input, bundled: parts }));
   }
   rmSync(work, { recursive: true });
   writeChecksums(directory, names);
@@ -166,7 +190,7 @@ function buildForDeno(outfile: string): void {
   const directory = mkdtempSync(join(tmpdir(), "ironmesh-bundle-"));
   try {
     const notices = defineNotices(noticesText(findBundled("node"), "none"));
-    bundle("--target=node", `--outdir=${directory}`, notices);
+    bundle(ENTRIES, "--target=node", `--outdir=${directory}`, notices);
     rmSync(outfile, { force: true });
     mkdirSync(dirname(outfile), { recursive: true });
     if (values.compile) compileWithDeno(directory, outfile);
@@ -217,14 +241,19 @@ function whyNotOurs(outfile: string): string | undefined {
   return `${base} is no base binary of \`deno compile\`: what came out of it answers --version with "${output.split("\n")[0]}". Either ${NAME_DENORT}, or ${USE_SCRIPT}`;
 }
 
-async function build(): Promise<void> {
+function checkOptions(): void {
   if (values.packages && values.repository !== undefined)
     throw new Error("run --packages first, then --repository");
-  if (values.packages && values.runtime !== "bun")
-    throw new Error("the packages contain the Bun executable: omit --runtime");
+  if ((values.packages || values.client) && values.runtime !== "bun")
+    throw new Error("the packages and the client contain the Bun executable: omit --runtime");
+}
+
+async function build(): Promise<void> {
+  checkOptions();
   if (values.packages) await buildPackages(values.outfile ?? "dist/packages");
   else if (values.repository !== undefined) await buildRepository(values.repository);
-  else if (values.runtime === "bun") buildForBun(values.outfile ?? "dist/meshctl");
+  else if (values.client) buildForBun(values.outfile ?? "dist/meshctl-client", CLIENT_ENTRIES);
+  else if (values.runtime === "bun") buildForBun(values.outfile ?? "dist/meshctl", ENTRIES);
   else if (values.runtime === "deno")
     buildForDeno(values.outfile ?? `dist/meshctl-${values.compile ? "denort" : "deno"}`);
   else throw new Error(`--runtime ${values.runtime}: write bun or deno`);

@@ -6,11 +6,13 @@ import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { codeOf } from "#agent/base/errors.ts";
 import { ignoreHangup, ignoreUserSignals } from "#agent/os/process/signals.ts";
 import type { RedirectVerb } from "#agent/redirect/auto-revert.ts";
-import { processTerminal } from "./base/terminal.ts";
+import { exitAfterOutput, processTerminal } from "./base/terminal.ts";
+import { offlinePrograms } from "./offline-programs.ts";
 import type { ApplyOptions, Programs } from "./options/programs.ts";
 import { TOKEN_MEMFD_NAME, withoutToken } from "./token-argument.ts";
 
 const PROGRAMS: Programs = {
+  ...offlinePrograms(async () => (await import("#agent/os/sys/thread-cpu.ts")).threadCpuMs),
   agent: async (options) => (await import("#agent/main.ts")).runAgent(options).catch(withSetupHint),
   server: async (options) => {
     ignoreHangup();
@@ -28,20 +30,6 @@ const PROGRAMS: Programs = {
   redirect,
   containers: async (report) =>
     (await import("#agent/os/host/container-runtimes.ts")).reportContainers(report),
-  checkScripts: async (documents) => {
-    const { checkScripts } = await import("#registry/plugins/local-admission.ts");
-    const { startOnce } = await import("#agent/thread/plugins/sandbox-start.ts");
-    return checkScripts(documents, startOnce);
-  },
-  testPlugins: async (documents, samples, pluginDir) => {
-    const { admitLocally } = await import("#registry/plugins/local-admission.ts");
-    const { startOnce } = await import("#agent/thread/plugins/sandbox-start.ts");
-    const { runSamples } = await import("#agent/thread/plugins/run-samples.ts");
-    const admitted = await admitLocally(documents, startOnce, pluginDir);
-    return admitted.ok ? { ok: true, value: await runSamples(admitted.value, samples) } : admitted;
-  },
-  testPolicies: async (documents, trustDomain) =>
-    (await import("#registry/changes/review/policy-tests.ts")).testPolicies(documents, trustDomain),
   tryRedirect: dryRunRedirect,
   kernelGaps: async ({ mode, dns }) => {
     const [{ kernelGaps }, { hostRunner }, { kernelHasIpv6 }] = await Promise.all([
@@ -147,10 +135,10 @@ async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOpt
 }
 
 try {
-  await end(await main(process.argv.slice(2)));
+  await exitAfterOutput(await main(process.argv.slice(2)));
 } catch (error) {
   const { reportFailure } = await import("./run.ts");
-  await end(await reportFailure(error, processTerminal()));
+  await exitAfterOutput(await reportFailure(error, processTerminal()));
 }
 
 /** Returns the exit code. */
@@ -184,14 +172,4 @@ async function startAgent(options: readonly string[]): Promise<number> {
   const { parseAgentOptions } = await import("./options/agent-options.ts");
   await PROGRAMS.agent(parseAgentOptions(options));
   return 0;
-}
-
-/** Exits regardless of leftover threads or sockets, but only after the output has been flushed. */
-async function end(exitCode: number): Promise<never> {
-  for (const stream of [process.stdout, process.stderr])
-    await new Promise<void>((resolve) => {
-      stream.on("error", () => resolve()); // the reader has gone
-      stream.end(() => resolve()); // a write's callback would fire before a full pipe has drained
-    });
-  return process.exit(exitCode);
 }

@@ -60,6 +60,7 @@ import { addValidate } from "./commands/resources/validate.ts";
 import { addVersion } from "./commands/version.ts";
 import { type CommandHelp, examples, helpOf, styleHelp } from "./help/help.ts";
 import { requireKnownCommand } from "./help/unknown-command.ts";
+import { rejectHostOnly } from "./host-only.ts";
 import type { Programs } from "./options/programs.ts";
 import { cleanLines, colours } from "./output/output.ts";
 
@@ -98,7 +99,10 @@ const addPolicy = noun("policy", "propose and test policies, and show the use of
   Commands: [addPolicySuggest, addPolicyTest, addQuota],
 });
 
-/** In the order of `meshctl --help`, which lists at most 30. Put a new command under a noun. */
+/**
+ * In the order of `meshctl --help`, which lists at most 30. Put a new command under a noun. The
+ * client for macOS and Windows has each command, unless cli/host-only.ts lists it.
+ */
 const GROUPS: Readonly<Record<string, Readonly<Record<string, AddCommand>>>> = {
   "Get started": { demo: addDemo, server: addServer, join: addJoin, adopt: addAdopt },
   "Manage resources": {
@@ -166,6 +170,7 @@ export async function runCli(
   try {
     const words = args[0] === "help" ? [...args.slice(1), "--help"] : [...args];
     const program = programOf(cli, words[0]);
+    if (programs.isClientOnly) rejectHostOnly(treeOf(program), words);
     requireKnownCommand(program, words, treeOf(program));
     await program.parseAsync(words, { from: "user" });
     return exitCode;

@@ -169,7 +169,7 @@ export async function rotateSecret(options: ServerOptions): Promise<string> {
 
 /** The parts of `meshctl server backup` and `restore` that run in the command's own process. */
 export async function openBackups() {
-  const { createKey, readBackup, writeBackup } = await import("./backup/backup-file.ts");
+  const { readBackup, writeBackup } = await import("./backup/backup-file.ts");
   const { restoreState } = await import("./backup/restore-state.ts");
   const read = async (file: string, identityFile: string) => {
     const archive = await readBackup(file, identityFile);
@@ -180,7 +180,7 @@ export async function openBackups() {
     };
     return { summary: archive.summary, restore };
   };
-  return { createKey, read, write: writeBackup };
+  return { read, write: writeBackup };
 }
 
 function systemDeps(level: ServerOptions["logLevel"] = "warn"): RegistryDeps {

@@ -109,6 +109,7 @@ function replaceSync(path: string, createDraft: (draft: string) => void): void {
 
 /** Makes a file's content, or a directory's entries, survive a power loss (fsync(2)). */
 export function flushSync(path: string): void {
+  if (!canFlushReadOnly()) return;
   const fd = openSync(path, "r");
   try {
     fsyncSync(fd);
@@ -219,6 +220,7 @@ export async function namesIn(directory: string): Promise<string[]> {
 
 /** Makes a directory's entries survive a power loss. */
 export async function flushDirectory(path: string): Promise<void> {
+  if (!canFlushReadOnly()) return;
   const directory = await open(path, "r");
   try {
     await directory.sync();
@@ -226,5 +228,8 @@ export async function flushDirectory(path: string): Promise<void> {
     await directory.close();
   }
 }
+
+/** FlushFileBuffers needs a handle with write access, and fails with EPERM otherwise. */
+const canFlushReadOnly = (): boolean => process.platform !== "win32";
 
 const isMissing = (cause: unknown): boolean => codeOf(cause) === "ENOENT";

@@ -1,8 +1,9 @@
 // Reads secrets for commands from a file, standard input or a prompt without echo. Never from an
 // argument or the environment.
-import { readFileSync, statSync } from "node:fs";
+import { readFileSync, type Stats, statSync } from "node:fs";
 import { CommandFailure, usage } from "./failure.ts";
 import type { Terminal } from "./terminal.ts";
+import { decodeText } from "./text-encoding.ts";
 
 /**
  * Matches a token that was passed in place of a file name. It must not be echoed to the terminal or
@@ -26,10 +27,14 @@ export async function readSecret(
         )
       : usage(`there is no file ${file}`, "--token-file names a file that holds the token, or -");
   // The mode of a pipe or terminal is irrelevant.
-  if (stats.isFile() && (stats.mode & 0o077) !== 0)
+  if (stats.isFile() && isOpenToOthers(stats))
     throw new CommandFailure(
       `${file} can be used by others than its owner (mode ${(stats.mode & 0o777).toString(8)})`,
       `if nobody else could have read it: chmod 600 ${file}; else make a new token`,
     );
-  return readFileSync(file, "utf8").trim();
+  return decodeText(readFileSync(file)).trim();
 }
+
+/** Always false on Windows, where an ACL decides, and every writable file has the mode 0666. */
+export const isOpenToOthers = ({ mode }: Stats): boolean =>
+  process.platform !== "win32" && (mode & 0o077) !== 0;

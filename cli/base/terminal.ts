@@ -91,3 +91,13 @@ async function typeSecret(label: string): Promise<string> {
     stderr.write("\n");
   }
 }
+
+/** Exits regardless of leftover threads or sockets, but only after the output has been flushed. */
+export async function exitAfterOutput(exitCode: number): Promise<never> {
+  for (const stream of [process.stdout, process.stderr])
+    await new Promise<void>((resolve) => {
+      stream.on("error", () => resolve()); // the reader has gone
+      stream.end(() => resolve()); // a write's callback would fire before a full pipe has drained
+    });
+  return process.exit(exitCode);
+}

@@ -11,6 +11,7 @@ import { tryParseJson } from "#agent/base/format/json.ts";
 import { writeAtomicSync } from "#agent/io/atomic-file.ts";
 import { sha256OfAnchor, splitAnchors } from "#agent/io/trust-anchor.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
+import { isOpenToOthers } from "#cli/base/secret.ts";
 
 export interface Context {
   /** https URL of the config server. */
@@ -36,12 +37,13 @@ export const caSha256Of = ({ caPem }: Context): string =>
 type Env = Readonly<Record<string, string | undefined>>;
 
 export const contextsFile = (env: Env): string =>
-  env["IRONMESH_CONFIG"] ||
-  join(
-    env["XDG_CONFIG_HOME"] || join(env["HOME"] || homedir(), ".config"),
-    "ironmesh",
-    "contexts.json",
-  );
+  env["IRONMESH_CONFIG"] || join(configDirectory(env), "ironmesh", "contexts.json");
+
+/** On Windows, only the user can read this directory. Unlike APPDATA, it does not roam to a file server. */
+const configDirectory = (env: Env): string =>
+  process.platform === "win32"
+    ? env["LOCALAPPDATA"] || join(homedir(), "AppData", "Local")
+    : env["XDG_CONFIG_HOME"] || join(env["HOME"] || homedir(), ".config");
 
 /**
  * Returns no contexts if the file does not exist. Throws if it is corrupt or accessible to others.
@@ -49,7 +51,7 @@ export const contextsFile = (env: Env): string =>
 export function readContexts(file: string): Contexts {
   let text: string;
   try {
-    if ((statSync(file).mode & 0o077) !== 0)
+    if (isOpenToOthers(statSync(file)))
       throw new CommandFailure(
         `${file} holds operator tokens and others may read it`,
         `run: chmod 600 ${file}`,

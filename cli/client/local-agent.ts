@@ -3,6 +3,7 @@
 import { existsSync } from "node:fs";
 import { Option } from "commander";
 import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
+import { hostOnlyFailure } from "#cli/host-only.ts";
 import { AdminClient } from "./admin-client.ts";
 import type { CommandContext, ServerOptions } from "./command-context.ts";
 import { contextName } from "./contexts.ts";
@@ -22,8 +23,10 @@ export interface AgentOrServerOptions extends AdminOptions, ServerOptions {
 const socketOf = ({ terminal }: CommandContext, { admin }: AdminOptions): string =>
   admin ?? (terminal.env["IRONMESH_ADMIN_SOCKET"] || ADMIN_SOCKET);
 
-export const adminOf = (cli: CommandContext, options: AdminOptions): AdminClient =>
-  new AdminClient(socketOf(cli, options));
+export function adminOf(cli: CommandContext, options: AdminOptions): AdminClient {
+  if (cli.programs.isClientOnly) throw hostOnlyFailure("a request to the local agent");
+  return new AdminClient(socketOf(cli, options));
+}
 
 /**
  * True with --agent or --admin, and on a meshed host without a context. Operators rarely log in on

@@ -5,6 +5,7 @@ import { codeOf } from "#agent/base/errors.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
+import { decodeText } from "#cli/base/text-encoding.ts";
 import type { FileOptions } from "#cli/client/command-context.ts";
 import { colours } from "#cli/output/output.ts";
 import { FileListing } from "./file-listing.ts";
@@ -78,7 +79,7 @@ export async function printProblems(
 
 export function readText(file: string): string {
   try {
-    return readFileSync(file, "utf8");
+    return decodeText(readFileSync(file));
   } catch (error) {
     const code = codeOf(error) ?? "unreadable";
     throw new CommandFailure(

@@ -26,9 +26,24 @@ export interface ApplyOptions {
   readonly confirmWithinMs?: number | undefined;
 }
 
-export interface Programs {
+/** These work on files, on any operating system. */
+export interface OfflinePrograms {
   /** Runs the PolicyTests among the resources, and returns their failures. */
   testPolicies(documents: readonly ResourceDocument[], trustDomain: string): Promise<Problem[]>;
+  /** Checks the documents' Lua scripts, and loads each in the sandbox. */
+  checkScripts(documents: readonly ResourceDocument[]): Promise<readonly Problem[]>;
+  /** Fetches the documents' modules, and runs their plug-ins in the sandbox. */
+  testPlugins(
+    documents: readonly ResourceDocument[],
+    samples: readonly Sample[],
+    pluginDir: string | undefined,
+  ): Promise<Result<PluginTestReport, readonly Problem[]>>;
+  createBackupKey(): Promise<{ readonly recipient: string; readonly identityText: string }>;
+}
+
+export interface Programs extends OfflinePrograms {
+  /** Set by cli/client-main.ts, in which all members below reject. */
+  readonly isClientOnly?: true;
   /** agent() and server() resolve when the program has stopped. */
   agent(options: AgentOptions): Promise<void>;
   server(options: ServerOptions): Promise<number>;
@@ -52,14 +67,6 @@ export interface Programs {
    * first line.
    */
   containers(onLine: (line: string) => void): Promise<void>;
-  /** Checks the documents' Lua scripts, and loads each in the sandbox. */
-  checkScripts(documents: readonly ResourceDocument[]): Promise<readonly Problem[]>;
-  /** Fetches the documents' modules, and runs their plug-ins in the sandbox. */
-  testPlugins(
-    documents: readonly ResourceDocument[],
-    samples: readonly Sample[],
-    pluginDir: string | undefined,
-  ): Promise<Result<PluginTestReport, readonly Problem[]>>;
   tryRedirect(options: AgentOptions): Promise<DryRunOutcome>;
   /** Needs root. */
   kernelGaps(options: AgentOptions): Promise<readonly Gap[]>;

@@ -227,10 +227,11 @@ const pluginAdmission =
   async (request: AdmissionRequest) => {
     const { PluginAdmission } = await import("#registry/plugins/admission.ts");
     const { fetchModule } = await import("#registry/plugins/fetch-module.ts");
-    const { startOnce } = await import("#agent/thread/plugins/sandbox-start.ts");
+    const { threadCpuMs } = await import("#agent/os/sys/thread-cpu.ts");
+    const { startOnceWith } = await import("#agent/thread/plugins/sandbox-start.ts");
     return new PluginAdmission(request, {
       library,
-      start: startOnce,
+      start: startOnceWith(threadCpuMs),
       fetch: (source) => fetchModule(source, pluginDir),
     }).run();
   };

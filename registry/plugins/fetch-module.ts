@@ -79,7 +79,8 @@ async function readWithin(directory: string | undefined, name: string): Promise<
   await requireInside(path);
   const file = await open(path, constants.O_RDONLY | constants.O_NONBLOCK); // a FIFO would block
   try {
-    await requireInside(`/proc/self/fd/${file.fd}`); // a link may have changed meanwhile
+    // A link may have changed meanwhile. On other systems, only the CLI reads its user's own files.
+    if (process.platform === "linux") await requireInside(`/proc/self/fd/${file.fd}`);
     const status = await file.stat();
     if (!status.isFile() || status.size > MODULE_BYTES_MAX)
       throw new Error(`${path} must be a regular file of at most ${MODULE_BYTES_MAX} bytes`);

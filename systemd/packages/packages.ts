@@ -70,7 +70,8 @@ export function makePackages(input: PackageInput): readonly string[] {
   const tree = join(work, "tree");
   const { executable, version, epoch, architecture, bundled } = input;
   const sha256 = digest("sha256", executable);
-  const sbom = sbomText({ version, epoch, sha256, architecture: architecture.deb }, bundled);
+  const subject = { version, epoch, sha256, architecture: architecture.deb };
+  const sbom = sbomText({ ...subject, file: "/usr/bin/meshctl" }, bundled);
   const sbomName = `ironmesh_${version}_${architecture.deb}.cdx.json`;
   write(join(input.directory, sbomName), sbom);
   const files = layOut(input, tree, sbom);

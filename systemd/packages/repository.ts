@@ -5,7 +5,7 @@
 //   SHA256SUMS, SHA256SUMS.asc           all packages and SBOMs
 //   apt/pool/, apt/dists/stable/         apt-ftparchive(1); indexes also by hash
 //   rpm/ARCH/, rpm/ARCH/repodata/        createrepo_c(8); packages and repomd.xml are signed
-//   releases/VERSION/                    SBOMs, and the checksums of the reproducible unsigned build
+//   releases/VERSION/                    SBOMs, clients, and the checksums of the reproducible unsigned build
 //
 // Earlier versions stay listed, for pins and downgrades. Each signed index is written after the
 // files that it names.
@@ -93,7 +93,7 @@ function readBuild(packages: string): { version: string; names: string[]; sums: 
     .trim()
     .split("\n")
     .map((line) => {
-      const [, sum, name] = /^([0-9a-f]{64}) {2}(ironmesh[\w.+~-]+)$/.exec(line) ?? [];
+      const [, sum, name] = /^([0-9a-f]{64}) {2}((?:ironmesh|meshctl)[\w.+~-]+)$/.exec(line) ?? [];
       if (name === undefined) throw new Error(`${list} has a malformed line: build again`);
       if (digest("sha256", join(packages, name)) !== sum)
         throw new Error(`${join(packages, name)} does not match SHA256SUMS: build again`);
@@ -166,7 +166,7 @@ function indexRpm(directory: string, key: string): void {
 
 function signChecksums(directory: string, key: string): void {
   const lines = readdirSync(directory, { recursive: true, encoding: "utf8" })
-    .filter((path) => /\.(?:deb|rpm|cdx\.json|unsigned)$/.test(path))
+    .filter((path) => /\.(?:deb|rpm|cdx\.json|unsigned)$|\/meshctl_/.test(path))
     .sort()
     .map((path) => `${digest("sha256", join(directory, path))}  ${path}\n`);
   const list = join(directory, "SHA256SUMS");

@@ -22,7 +22,9 @@ export interface Bundled {
 
 export interface SbomSubject {
   readonly version: string;
-  /** Debian's name for the architecture. */
+  /** The executable's path or name. */
+  readonly file: string;
+  /** Debian's name for the architecture, or a client's platform. */
   readonly architecture: string;
   readonly sha256: string;
   /** Seconds since 1970. */
@@ -119,7 +121,7 @@ export function sbomText(subject: SbomSubject, packages: readonly Bundled[]): st
       timestamp: new Date(epoch * 1_000).toISOString(),
       component: {
         ...component("application", "ironmesh", version, purl, "Apache-2.0"),
-        description: "/usr/bin/meshctl",
+        description: subject.file,
         hashes: [{ alg: "SHA-256", content: sha256 }],
       },
     },

@@ -28,9 +28,11 @@ interface AdmittedPlugins {
 export async function runSamples(
   { documents, modules }: AdmittedPlugins,
   samples: readonly Sample[],
+  threadCpuMs: () => number,
 ): Promise<PluginTestReport> {
   let current: SampleExchange | undefined;
   const deps = sandboxDeps(
+    threadCpuMs,
     systemTimers(),
     logInto(() => current),
     Number.POSITIVE_INFINITY, // no other work shares this thread, so a message waits only if it is paused

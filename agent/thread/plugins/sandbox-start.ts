@@ -1,4 +1,5 @@
 // Wires the sandbox to the operating system, for data threads, the config server and the CLI.
+// Callers pass the CPU clock, because the precise one needs Linux.
 
 import type { Timers } from "#agent/base/clock.ts";
 import { type Log, SILENT_LOG } from "#agent/base/log.ts";
@@ -7,7 +8,6 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import { standaloneScheduler } from "#agent/base/scheduler.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { SystemRandom } from "#agent/os/sys/system-random.ts";
-import { threadCpuMs } from "#agent/os/sys/thread-cpu.ts";
 import { checkPlugin } from "#agent/plugin/check.ts";
 import type { PluginDeps } from "#agent/plugin/deps.ts";
 import { type PreparedModule, prepareModule } from "#agent/plugin/sandbox/module.ts";
@@ -17,7 +17,12 @@ import { importPublicKey } from "./public-key.ts";
 const defer = (task: () => void): void => void setImmediate(task);
 
 /** The clock is the system's, because an event loop's clock stands still during a plug-in's call. */
-export const sandboxDeps = (timers: Timers, log: Log, sliceMs?: number): PluginDeps => ({
+export const sandboxDeps = (
+  threadCpuMs: () => number,
+  timers: Timers,
+  log: Log,
+  sliceMs?: number,
+): PluginDeps => ({
   clock: systemClock(),
   threadCpuMs,
   importPublicKey,
@@ -28,8 +33,11 @@ export const sandboxDeps = (timers: Timers, log: Log, sliceMs?: number): PluginD
   log,
 });
 
+export const startOnceWith = (threadCpuMs: () => number) => startOnce.bind(undefined, threadCpuMs);
+
 /** Compiles the code and starts it once. `bytes` is the module of Wasm code. The error follows a field's path. */
-export async function startOnce(
+async function startOnce(
+  threadCpuMs: () => number,
   code: SandboxCode,
   bytes?: Uint8Array,
   limits?: PluginLimits,
@@ -42,7 +50,8 @@ export async function startOnce(
       ? ok(await (await import("#agent/plugin/lua/interpreter.ts")).prepareLua(timers))
       : await prepareModule(bytes, timers);
   if (!prepared.ok) return err(`is not a usable module: ${prepared.error}`);
-  const failure = await checkPlugin(code, prepared.value, sandboxDeps(timers, SILENT_LOG), limits);
+  const deps = sandboxDeps(threadCpuMs, timers, SILENT_LOG);
+  const failure = await checkPlugin(code, prepared.value, deps, limits);
   if (failure === undefined) return prepared;
   if (failure.line === undefined || code.is !== "lua")
     return err(`does not start: ${failure.message}`);

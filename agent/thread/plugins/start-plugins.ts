@@ -1,6 +1,7 @@
 // Installs the plug-in filter and its sandbox in a data thread.
 import { PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
 import type { PluginUnavailable } from "#agent/control/supervisor/thread-messages.ts";
+import { threadCpuMs } from "#agent/os/sys/thread-cpu.ts";
 import { SandboxRuntime } from "#agent/plugin/runtime.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
@@ -18,7 +19,7 @@ export function startPlugins(
 ): void {
   const { wheel, log, metrics, clock, scheduler } = plane.deps;
   const runtime = new SandboxRuntime(PLUGIN_LIMITS, {
-    ...sandboxDeps(wheel, log),
+    ...sandboxDeps(threadCpuMs, wheel, log),
     metrics,
     scheduler,
     defer(task) {

@@ -22,7 +22,7 @@ export const addServerBackupKey: AddCommand = (server, { programs, terminal }) =
     .argument("<file>", "new file for the private key")
     .action(async (file) => {
       if (existsSync(file)) throw usage(`${file} already exists`, "name a new file");
-      const { recipient, identityText } = await (await programs.backups()).createKey();
+      const { recipient, identityText } = await programs.createBackupKey();
       writeFileSync(file, identityText, { flag: "wx", mode: 0o600 });
       flushSync(file);
       terminal.out(recipient);

@@ -71,7 +71,10 @@ async function kubectl(
     ...(kubeconfig === undefined ? [] : [`--kubeconfig=${kubeconfig}`]),
     ...(kubeContext === undefined ? [] : [`--context=${kubeContext}`]),
   ];
-  const { code, stdout, stderr, error } = await runProgram(command, KUBECTL_TIMEOUT_MS);
+  // The default environment extends PATH in the syntax of Linux.
+  const { code, stdout, stderr, error } = await runProgram(command, KUBECTL_TIMEOUT_MS, {
+    env: process.env,
+  });
   if (code === 0) return stdout;
   if (error) throw new CommandFailure("cannot run kubectl", `install it, ${WITHOUT_KUBECTL}`);
   const reason = stderr.trim().split("\n").at(-1);

@@ -1,6 +1,7 @@
 // Runs the CLI in this process and captures its output.
 
 import type { Terminal } from "#cli/base/terminal.ts";
+import { offlinePrograms } from "#cli/offline-programs.ts";
 import type { Programs } from "#cli/options/programs.ts";
 import { runCli } from "#cli/run.ts";
 
@@ -12,6 +13,7 @@ export interface CliResult {
 
 const unexpected = (): Promise<never> => Promise.reject(new Error("not in this test"));
 const NO_PROGRAMS: Programs = {
+  ...offlinePrograms(async () => (await import("#agent/os/sys/thread-cpu.ts")).threadCpuMs),
   agent: unexpected,
   server: unexpected,
   checkServer: async (options) => (await import("#registry/main.ts")).loadServerConfig(options),
@@ -22,21 +24,8 @@ const NO_PROGRAMS: Programs = {
   join: unexpected,
   redirect: unexpected,
   containers: unexpected,
-  checkScripts: async (documents) => {
-    const { checkScripts } = await import("#registry/plugins/local-admission.ts");
-    const { startOnce } = await import("#agent/thread/plugins/sandbox-start.ts");
-    return checkScripts(documents, startOnce);
-  },
-  testPlugins: async (documents, samples, pluginDir) => {
-    const { admitLocally } = await import("#registry/plugins/local-admission.ts");
-    const { startOnce } = await import("#agent/thread/plugins/sandbox-start.ts");
-    const { runSamples } = await import("#agent/thread/plugins/run-samples.ts");
-    const admitted = await admitLocally(documents, startOnce, pluginDir);
-    return admitted.ok ? { ok: true, value: await runSamples(admitted.value, samples) } : admitted;
-  },
   tryRedirect: unexpected,
   kernelGaps: unexpected,
-  testPolicies: unexpected,
   refuseHost: unexpected,
 };
 

@@ -12,11 +12,12 @@ import type { Problem } from "#agent/base/result.ts";
 import type { ThreadSnapshot } from "#agent/control/supervisor/thread-messages.ts";
 import { CONTENT_ENCODERS } from "#agent/os/compression/encoders.ts";
 import { Loop } from "#agent/os/loop/loop.ts";
+import { threadCpuMs } from "#agent/os/sys/thread-cpu.ts";
 import { compile } from "#agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { installCompression } from "#agent/proxy/filters/compression/filter.ts";
-import { startOnce } from "#agent/thread/plugins/sandbox-start.ts";
+import { startOnceWith } from "#agent/thread/plugins/sandbox-start.ts";
 import { startPlugins } from "#agent/thread/plugins/start-plugins.ts";
 import { ThreadModules } from "#agent/thread/plugins/thread-modules.ts";
 import { buildCatalog } from "#registry/catalog/embedded.ts";
@@ -42,7 +43,7 @@ function moveHere(document: ResourceDocument): ResourceDocument {
 /** Compiles the file and prints its problems. Returns undefined if it has errors. */
 async function load(file: string, meshPort: number): Promise<ThreadSnapshot | undefined> {
   const read = readResources(await Bun.file(file).text(), file);
-  const admitted = await admitLocally(read.resources, startOnce);
+  const admitted = await admitLocally(read.resources, startOnceWith(threadCpuMs));
   if (!admitted.ok) {
     printProblems([...read.problems, ...admitted.error]);
     return undefined;
