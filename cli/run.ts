@@ -14,6 +14,7 @@ import { addHostCommands } from "./commands/admin/host.ts";
 import { addLogin } from "./commands/admin/login.ts";
 import { addOidc } from "./commands/admin/oidc.ts";
 import { addOperator } from "./commands/admin/operator.ts";
+import { addPipeline } from "./commands/admin/pipeline.ts";
 import { addServer } from "./commands/admin/server.ts";
 import { addToken } from "./commands/admin/token.ts";
 import { addLogout, addWhoami } from "./commands/admin/whoami.ts";
@@ -82,7 +83,7 @@ function addGroups(parent: Command, groups: CommandGroups, cli: CommandContext):
 
 const addAuth = noun("auth", "log in, manage operators, and read the audit log", {
   "Your login": [addLogin, addWhoami, addContext, addLogout],
-  "All operators": [addOperator, addOidc, addAudit],
+  "All operators": [addOperator, addOidc, addPipeline, addAudit],
 });
 const addHost = noun("host", "manage hosts, their join tokens and their grants", {
   "With your login": [addHostCommands, addToken, addGrant, addMembers],

@@ -1,6 +1,6 @@
 // Reads secrets for commands from a file, standard input or a prompt without echo. Never from an
 // argument or the environment.
-import { readFileSync, type Stats, statSync } from "node:fs";
+import { existsSync, readFileSync, type Stats, statSync } from "node:fs";
 import { CommandFailure, usage } from "./failure.ts";
 import type { Terminal } from "./terminal.ts";
 import { decodeText } from "./text-encoding.ts";
@@ -9,7 +9,7 @@ import { decodeText } from "./text-encoding.ts";
  * Matches a token that was passed in place of a file name. It must not be echoed to the terminal or
  * a log.
  */
-const LOOKS_SECRET = /^(?:im1\.|[A-Za-z0-9_-]{40,}$)/;
+const LOOKS_SECRET = /^(?:im1\.|eyJ[\w-]+\.eyJ|[A-Za-z0-9_-]{40,}$)/;
 
 /** `file` is `-` or undefined for standard input. `label` names the secret in the prompt. */
 export async function readSecret(
@@ -18,7 +18,9 @@ export async function readSecret(
   file: string | undefined,
 ): Promise<string> {
   if (file === undefined || file === "-") return (await terminal.readSecret(label)).trim();
-  const stats = statSync(file, { throwIfNoEntry: false });
+  // statSync() would throw an error that quotes a token too long for a name.
+  const isMissing = LOOKS_SECRET.test(file) && !existsSync(file);
+  const stats = isMissing ? undefined : statSync(file, { throwIfNoEntry: false });
   if (stats === undefined)
     throw LOOKS_SECRET.test(file)
       ? usage(

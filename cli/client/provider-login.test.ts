@@ -244,7 +244,9 @@ test("binding changes apply to an open session, and revoke and logout end it", a
   expect((await as("admin", "host", "token", "list")).out).not.toContain("vm-9");
   expect((await logIn("ann", "--paste")).out).toContain("roles: admin");
   expect((await as("ann", "auth", "logout")).out).toBe("logged out");
-  expect((await as("admin", "auth", "oidc", "sessions")).out).toBe("no person is logged in");
+  expect((await as("admin", "auth", "oidc", "sessions")).out).toBe(
+    "no user or pipeline is logged in",
+  );
 });
 
 test("a public client without the device flow falls back to pasting, and groups may be a nested claim", async () => {

@@ -19,27 +19,34 @@ import { jsonBody } from "#registry/http/validation.ts";
 import { rolesField } from "./access-routes.ts";
 import { type LoginRoutesDeps, refuseLogin } from "./login-routes.ts";
 import { NO_PROVIDER } from "./logins.ts";
-import { boundRoles } from "./oidc-user.ts";
 import { revokedGroupTokens, revokeJoinTokensOf } from "./operator-access.ts";
-import { haveSameSubjects, isLoginSecret, type Provider } from "./session-store.ts";
+import {
+  haveSameSubjects,
+  isUserSession,
+  PROVIDER,
+  type Provider,
+  sessionRoles,
+} from "./session-store.ts";
 
 export const BINDINGS_MAX = 1_000;
 
-const word = z.string().regex(/^[\x21-\x7e]{1,512}$/, "must be printable ASCII without spaces");
+export const word = z
+  .string()
+  .regex(/^[\x21-\x7e]{1,512}$/, "must be printable ASCII without spaces");
+export const issuerField = word.refine((text) => {
+  const url = URL.parse(text);
+  return url !== null && isSafeUrl(url) && !/[?#]/.test(text) && url.username + url.password === "";
+}, "must be an https URL without query or password");
+export const caField = z
+  .string()
+  .max(262_144)
+  .includes("BEGIN CERTIFICATE", "must be certificates in PEM")
+  .optional();
 const providerBody: z.ZodType<ProviderRequest> = z.strictObject({
-  issuer: word.refine((text) => {
-    const url = URL.parse(text);
-    return (
-      url !== null && isSafeUrl(url) && !/[?#]/.test(text) && url.username + url.password === ""
-    );
-  }, "must be an https URL without query or password"),
+  issuer: issuerField,
   clientId: word,
   clientSecret: z.string().min(1).max(4_096).optional(),
-  caPem: z
-    .string()
-    .max(262_144)
-    .includes("BEGIN CERTIFICATE", "must be certificates in PEM")
-    .optional(),
+  caPem: caField,
   urls: z
     .array(
       word.refine(
@@ -76,8 +83,9 @@ export function oidcRoutes(deps: LoginRoutesDeps) {
     .put("/v1/oidc/bindings", jsonBody(bindingBody), (c) => bind(c, c.req.valid("json"), deps))
     .delete("/v1/oidc", async (c) => {
       const removed = await mesh.changeAccess<"none">(({ secrets }) => {
-        const removeSecrets = secrets.filter(isLoginSecret).map(({ name }) => name);
-        if (removeSecrets.length === 0) return err("none");
+        if (userSessions.providerIn(secrets) === undefined) return err("none");
+        const ended = userSessions.sessionsIn(secrets).filter(isUserSession);
+        const removeSecrets = [PROVIDER, ...ended.map(({ key }) => key)];
         const actions = ["remove the OpenID provider with its bindings and sessions"];
         return ok({
           removeSecrets,
@@ -123,7 +131,9 @@ async function setProvider(
     if (provider.bindings.length > 0 && before?.issuer !== wanted.issuer)
       return err("other_issuer");
     const ended =
-      before && haveSameSubjects(before, wanted) ? [] : userSessions.sessionsIn(secrets);
+      before && haveSameSubjects(before, wanted)
+        ? []
+        : userSessions.sessionsIn(secrets).filter(isUserSession);
     return ok({
       putSecrets: [userSessions.sealProvider(provider)],
       removeSecrets: ended.map(({ key }) => key),
@@ -185,12 +195,12 @@ async function sessionsOf({
   return {
     sessions: live.map((session) => {
       const { name: operator, isPage, createdAtMs, expiresAtMs } = session;
-      return { operator, roles: boundRoles(session, bindings), isPage, createdAtMs, expiresAtMs };
+      return { operator, roles: sessionRoles(session, bindings), isPage, createdAtMs, expiresAtMs };
     }),
   };
 }
 
-/** Ends a user's sessions. Also revokes the user's unused join tokens, which outlive sessions. */
+/** Ends a user's or pipeline's sessions. Also revokes its unused join tokens, which outlive sessions. */
 async function endSessions(c: Context<OperatorEnv>, deps: LoginRoutesDeps) {
   const { store, mesh, userSessions, clock } = deps;
   const name = c.req.param("operator") ?? "";
@@ -200,7 +210,7 @@ async function endSessions(c: Context<OperatorEnv>, deps: LoginRoutesDeps) {
     const atMs = clock.wallMs();
     const ended = userSessions.sessionsIn(secrets).filter((one) => one.name === name);
     const { removeTokens, actions } = revokeJoinTokensOf(name, tokens, atMs);
-    if (!name.startsWith("oidc:") || ended.length + removeTokens.length + made.length === 0)
+    if (!name.includes(":") || ended.length + removeTokens.length + made.length === 0)
       return err("not_found");
     return ok({
       removeTokens,

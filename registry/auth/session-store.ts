@@ -11,14 +11,14 @@ import { AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
 import type { AccessChange, SealedSecret, Store } from "#registry/store/store.ts";
 import { boundRoles, type OidcUser } from "./oidc-user.ts";
 
-const PREFIX = "login/";
-export const PROVIDER = `${PREFIX}provider`;
-const SESSION = `${PREFIX}session/`;
+export const LOGIN_PREFIX = "login/";
+export const PROVIDER = `${LOGIN_PREFIX}provider`;
+const SESSION = `${LOGIN_PREFIX}session/`;
 export const USER_SESSIONS_MAX = 2_000;
 /** A further login ends the user's oldest session. */
 export const SESSIONS_PER_USER_MAX = 10;
 
-export const isLoginSecret = ({ name }: SealedSecret): boolean => name.startsWith(PREFIX);
+export const isLoginSecret = ({ name }: SealedSecret): boolean => name.startsWith(LOGIN_PREFIX);
 
 export interface Provider extends ProviderRequest {
   readonly bindings: readonly Binding[];
@@ -27,11 +27,17 @@ export interface Provider extends ProviderRequest {
 export interface Session extends OidcUser {
   /** A dashboard session. It is read-only, and the operator API rejects it. */
   readonly isPage: boolean;
+  /** Set for a pipeline. A change of its binding ends the session. */
+  readonly pipelineRoles?: readonly Role[];
   readonly createdAtMs: number;
   readonly expiresAtMs: number;
 }
 export type LiveSession = Session & { readonly roles: readonly Role[] };
 export type SessionRefusal = "unknown" | "session_over" | "unbound";
+
+export const isUserSession = ({ pipelineRoles }: Session): boolean => pipelineRoles === undefined;
+export const sessionRoles = (session: Session, bindings: readonly Binding[]): readonly Role[] =>
+  session.pipelineRoles ?? boundRoles(session, bindings);
 
 export interface SessionStoreDeps extends Pick<Store, "changeAccess"> {
   readonly store: Pick<Store, "secret">;
@@ -59,6 +65,10 @@ export class SessionStore {
     return this.#seal(PROVIDER, provider);
   }
 
+  sealSession(token: string, session: Session): SealedSecret {
+    return this.#seal(sessionKeyOf(token), session);
+  }
+
   /**
    * All sessions, including expired ones, oldest first. `key` is the name of the session's secret
    * in the store.
@@ -81,14 +91,14 @@ export class SessionStore {
     const session = this.#open<Session>(await this.#deps.store.secret(sessionKeyOf(token)));
     if (session?.isPage !== isPage) return err("unknown");
     if (this.#deps.clock.wallMs() >= session.expiresAtMs) return err("session_over");
-    const roles = boundRoles(session, (await this.provider())?.bindings ?? []);
+    const roles = sessionRoles(session, (await this.provider())?.bindings ?? []);
     return roles.length === 0 ? err("unbound") : ok({ ...session, roles });
   }
 
   /** The current roles of the session whose token has this hash. Empty once it is removed. */
   rolesOf(sha256: string, secrets: readonly SealedSecret[]): readonly Role[] {
     const session = this.#open<Session>(secrets.find(({ name }) => name === SESSION + sha256));
-    return session ? boundRoles(session, this.providerIn(secrets)?.bindings ?? []) : [];
+    return session ? sessionRoles(session, this.providerIn(secrets)?.bindings ?? []) : [];
   }
 
   /**
@@ -111,14 +121,14 @@ export class SessionStore {
         return err("changed");
       roles = boundRoles(user, provider.bindings);
       if (roles.length === 0 || (isPage && !mayRead(roles))) return err("unbound");
-      const all = this.sessionsIn(access.secrets);
+      const all = this.sessionsIn(access.secrets).filter(isUserSession);
       const own = all.filter((one) => one.subjects[0] === user.subjects[0]);
       const surplus = own.slice(0, 1 - SESSIONS_PER_USER_MAX);
       const ended = all.filter((one) => one.expiresAtMs <= atMs || surplus.includes(one));
       if (all.length - ended.length >= USER_SESSIONS_MAX) return err("too_many");
       const action = `${AUDIT_PREFIX.logIn}to the ${isPage ? "page" : "CLI"} from ${from} as ${user.subjects[0]} of ${provider.issuer} (${roles.join(", ")})`;
       return ok<AccessChange>({
-        putSecrets: [this.#seal(sessionKeyOf(token), session)],
+        putSecrets: [this.sealSession(token, session)],
         removeSecrets: ended.map(({ key }) => key),
         user: user.name,
         actions: [action],

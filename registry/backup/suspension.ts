@@ -1,8 +1,10 @@
 // Suspends the credentials of a restored store, because any of them may have been revoked since.
 // They move out of their tables into one secret, so no authentication code can overlook the suspension.
 
+import type { Pipeline } from "#agent/api/operator/pipelines.ts";
 import type { SuspendedCredential } from "#agent/api/operator/restore.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { pipelinesIn, pipelineText, sealPipeline } from "#registry/auth/pipeline-store.ts";
 import { isLoginSecret, PROVIDER, type Provider } from "#registry/auth/session-store.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
 import { JWT_KEYS_SECRET } from "#registry/spiffe/jwt-authority.ts";
@@ -20,6 +22,7 @@ type Suspended = SuspendedCredential & {
   readonly operator?: OperatorRecord;
   readonly token?: TokenRecord;
   readonly provider?: Provider;
+  readonly pipeline?: Pipeline;
 };
 
 /** Also marks the restore as pending. Sessions and single-use join tokens end for good. */
@@ -41,11 +44,13 @@ export const suspendAccess =
 
 /**
  * After a compromise of the root. A token's holder may have sent it to the thief, so all tokens end
- * for good, also suspended ones. The OpenID login is suspended, because the thief may have bound a role.
+ * for good, also suspended ones. The OpenID login and pipelines are suspended, because
+ * the thief may have bound a role.
  */
 export function revokeAccess(access: Access, cipher: SecretCipher): AccessRows {
   const all = [...suspendedIn(access, cipher), ...credentialsIn(access, cipher)];
-  const login = all.filter(({ provider }) => provider !== undefined).slice(-1);
+  const logins = all.filter(({ provider, pipeline }) => provider ?? pipeline);
+  const login = [...new Map(logins.map((one) => [one.name, one])).values()];
   return { ...withoutCredentials(access), putSecrets: [seal(cipher, SUSPENDED_ACCESS, login)] };
 }
 
@@ -81,6 +86,7 @@ export function reinstate(
     putSecrets: [
       seal(cipher, SUSPENDED_ACCESS, others),
       ...chosen.flatMap(({ provider }) => (provider ? seal(cipher, PROVIDER, provider) : [])),
+      ...chosen.flatMap(({ pipeline }) => (pipeline ? sealPipeline(cipher, pipeline) : [])),
     ],
   });
 }
@@ -96,6 +102,8 @@ function credentialsIn(access: Access, cipher: SecretCipher): Suspended[] {
     const detail = `group ${token.group?.name}; created by ${token.createdBy}`;
     if (token.group !== undefined) found.push({ name, detail, token });
   }
+  for (const pipeline of pipelinesIn(cipher, access.secrets))
+    found.push({ name: `pipeline/${pipeline.name}`, detail: pipelineText(pipeline), pipeline });
   const provider = open<Provider>(access, cipher, PROVIDER);
   if (provider === undefined) return found;
   const bindings = provider.bindings.map(({ subject, roles }) => `${subject}: ${roles.join(", ")}`);

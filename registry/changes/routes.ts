@@ -16,6 +16,7 @@ import { isAdmin, type Role, writableNamespaces } from "#agent/api/operator/role
 import { STAGE_MAX_MS, STAGE_MIN_MS } from "#agent/api/staging/staged-change.ts";
 import { withoutProviderHeaders } from "#agent/api/telemetry/provider-headers.ts";
 import { escalationCheck } from "#registry/auth/escalation-check.ts";
+import { pipelinesIn } from "#registry/auth/pipeline-store.ts";
 import { writerCheck } from "#registry/auth/writer-rules.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { hasStatus, statusesOf } from "#registry/diagnose/gateway-api/statuses.ts";
@@ -81,13 +82,14 @@ const suggestionQuery = z.object({ namespace: text.default(""), workload: text.d
  */
 async function checkFor(
   roles: readonly Role[],
-  { store, userSessions }: ResourceRoutesDeps,
+  { store, userSessions, cipher }: ResourceRoutesDeps,
 ): Promise<EditCheck | undefined> {
   if (!isAdmin(roles)) return writerCheck(roles);
   const bindings = (await userSessions.provider())?.bindings ?? [];
   const all = [
     ...(await store.operators()).map((one) => one.roles),
     ...bindings.map((one) => one.roles),
+    ...pipelinesIn(cipher, (await store.access()).secrets).map((one) => one.roles),
   ];
   const written = new Set(all.flatMap(writableNamespaces));
   return written.size === 0 ? undefined : escalationCheck(written);

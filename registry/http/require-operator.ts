@@ -38,7 +38,7 @@ const SESSION_REFUSALS: Readonly<Record<SessionRefusal, string>> = {
   session_over: "your session has expired",
   unbound: "you no longer have a role binding",
 };
-const LOG_IN_AGAIN = `with an OpenID provider: \`meshctl auth login --oidc\`. With a token: ${NEW_OPERATOR_TOKEN}`;
+const LOG_IN_AGAIN = `with an OpenID provider: \`meshctl auth login --oidc\`. In a pipeline: \`--pipeline NAME\`. With a token: ${NEW_OPERATOR_TOKEN}`;
 const AFTER_RESTORE =
   "a restore suspends all earlier tokens: `meshctl server review` on the server lists them. `meshctl ca rotate --compromised` revokes them";
 

@@ -51,6 +51,7 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/audit/checkpoints": "read",
   "GET /v1/audit/records": "read",
   "GET /v1/oidc": "read",
+  "GET /v1/pipelines": "read",
   "GET /v1/prometheus/targets": "read",
   "GET /metrics": "read",
   "POST /v1/taps": "tap",

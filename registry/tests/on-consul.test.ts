@@ -35,6 +35,7 @@ import { meshctl } from "#test/support/base/cli-terminal.ts";
 import { skipFileIf } from "#test/support/base/skip-file.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { browse, CLIENT, startLoginIssuer } from "#test/support/security/login-issuer.ts";
+import { issuerKey, startIssuer } from "#test/support/security/oidc-issuer.ts";
 import {
   apiRequest,
   type Credentials,
@@ -364,6 +365,40 @@ test("an OIDC login begins at one server and ends at another, and both see the s
     const exported = (await operate<AuditPage>(first, "GET", path)).body;
     expect(exported).toEqual((await operate<AuditPage>(second, "GET", path)).body);
     expect(exported.lines.at(-1)).toContain(`"user":"${body.operator}"`);
+  } finally {
+    await issuer.stop();
+  }
+});
+
+test("a pipeline's token logs in at one of two servers, and both see its session until the removal", async () => {
+  const issuer = await startIssuer([await issuerKey("login")]);
+  try {
+    const binding = { issuer: issuer.url, audience: "mesh", claims: { sub: ["batch"] } };
+    await operate(first, "PUT", "/v1/pipelines/shop", {
+      ...binding,
+      roles: ["read"],
+      sessionSeconds: 60,
+    });
+    await eventually("the binding", async () =>
+      JSON.stringify((await operate(second, "GET", "/v1/pipelines")).body).includes("shop"),
+    );
+    const login = { pipeline: "shop", token: await issuer.token("batch", "mesh") };
+    const logins = await Promise.all(
+      [first, second].map((one) =>
+        apiRequest<{ token: string }>(one, "POST", "/v1/pipeline-login", login),
+      ),
+    );
+    expect(logins.map(({ status }) => status).sort()).toEqual([200, 403]);
+    const operator = logins.find(({ status }) => status === 200)?.body.token ?? "";
+    const haveStatus = async (status: number) => {
+      const responses = [first, second].map((one) =>
+        apiRequest(one, "GET", "/v1/status", undefined, { operator }),
+      );
+      return (await Promise.all(responses)).every((one) => one.status === status);
+    };
+    await eventually("the session", () => haveStatus(200));
+    await operate(second, "DELETE", "/v1/pipelines/shop");
+    await eventually("its end", () => haveStatus(401));
   } finally {
     await issuer.stop();
   }

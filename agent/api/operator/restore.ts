@@ -31,7 +31,7 @@ export interface RestoreFinding {
 }
 
 export interface SuspendedCredential {
-  /** `operator/NAME`, `token/ID` or `oidc`. */
+  /** `operator/NAME`, `token/ID`, `pipeline/NAME` or `oidc`. */
   readonly name: string;
   readonly detail: string;
 }

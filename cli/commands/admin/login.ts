@@ -57,6 +57,12 @@ const defineLogin = (program: Command) =>
         .implies({ oidc: true })
         .conflicts("tokenFile"),
     )
+    .addOption(
+      new Option(
+        "--pipeline <name>",
+        "log in as this pipeline; the token is then the CI system's OIDC token",
+      ).conflicts(["oidc", "paste"]),
+    )
     .option("--context <name>", "name of the context (default: the server's host name)");
 type LoginOptions = OptionsOf<typeof defineLogin>;
 
@@ -68,6 +74,7 @@ export const addLogin: AddCommand = (program, cli) => {
     "pass mesh/operator | meshctl auth login https://mesh-1:15010 --ca-sha256 5e0f... --context prod",
     "meshctl auth login https://mesh-1:15010 --ca-sha256 5e0f... --oidc",
     "meshctl auth login --oidc   # after the session has expired",
+    "buildkite-agent oidc request-token --audience mesh.example.com | meshctl auth login https://mesh-1:15010 --ca-sha256 5e0f... --pipeline shop",
   );
 };
 
@@ -82,17 +89,24 @@ async function login(
     trust,
     advertised = [],
   } = server === undefined ? knownTarget(terminal, options) : newTarget(server, options);
-  const token = options.oidc === true ? "" : await readToken(terminal, options.tokenFile);
-  const context: Context = { server: serverUrlText(url), caPem: await trust(), token };
+  const { oidc, pipeline, tokenFile } = options;
+  const read = pipeline === undefined ? readToken : readPipelineToken;
+  const token = oidc === true ? "" : await read(terminal, tokenFile);
+  const context: Context = {
+    server: serverUrlText(url),
+    caPem: await trust(),
+    token: pipeline === undefined ? token : "",
+  };
   const client = new ServerClient(context);
   client.fallbacks = advertised;
   client.onServers = (_, servers) => {
     client.fallbacks = servers;
   };
-  const self =
-    options.oidc === true
-      ? await logInByProvider(terminal, client, options.paste === true)
-      : { ...(await client.v1.login.$post()), token };
+  const self = await (oidc === true
+    ? logInByProvider(terminal, client, options.paste === true)
+    : pipeline === undefined
+      ? client.v1.login.$post().then((known) => ({ ...known, token }))
+      : client.v1["pipeline-login"].$post({ json: { pipeline, token } }));
   const file = contextsFile(terminal.env);
   writeContext(file, name, { ...context, token: self.token, advertised: client.fallbacks });
   terminal.out(
@@ -126,5 +140,14 @@ async function readToken(terminal: Terminal, file: string): Promise<string> {
   throw new CommandFailure(
     "that is not an operator token",
     "the first one is the file operator-token in the server's state directory",
+  );
+}
+
+async function readPipelineToken(terminal: Terminal, file: string): Promise<string> {
+  const token = await readSecret(terminal, "OIDC token", file);
+  if (/^[\w-]+\.[\w-]+\.[\w-]*$/.test(token)) return token;
+  throw new CommandFailure(
+    token === "" ? "the OIDC token is empty" : "that is not an OIDC token (a JWT)",
+    "check that the job may request a token, and pass only the token, without quotes or JSON",
   );
 }

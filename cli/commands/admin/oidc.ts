@@ -184,7 +184,7 @@ const addSessions: AddCommand = (oidc, cli) => {
   const { terminal } = cli;
   const list = oidc
     .command("sessions")
-    .summary("list the open sessions")
+    .summary("list the open sessions of users and pipelines")
     .addOption(outputOption())
     .addOption(contextOption())
     .action(async (options) => {
@@ -195,14 +195,17 @@ const addSessions: AddCommand = (oidc, cli) => {
           ...[operator, roles.join(", ") || "none", isPage ? "page" : "CLI"],
           shortDuration(expiresAtMs - terminal.nowMs()),
         ]),
-        empty: "no person is logged in",
+        empty: "no user or pipeline is logged in",
       }));
     });
   examples(list, "meshctl auth oidc sessions");
   const revoke = oidc
     .command("revoke")
-    .summary("revoke a user's sessions and unused join tokens")
-    .argument("<operator>", "name of the user, as listed by `meshctl auth oidc sessions`")
+    .summary("revoke a user's or pipeline's sessions and unused join tokens")
+    .argument(
+      "<operator>",
+      "name of the user or pipeline, as listed by `meshctl auth oidc sessions`",
+    )
     .addOption(contextOption())
     .action(async (name, options) => {
       const response = await clientOf(cli, options).v1.oidc.sessions[":operator"].$delete({
@@ -210,12 +213,12 @@ const addSessions: AddCommand = (oidc, cli) => {
       });
       const { ended, made } = response;
       terminal.out(
-        `ended ${ended} sessions of ${clean(name)}; the provider can still log the person in again`,
+        `ended ${ended} sessions of ${clean(name)}; its binding still allows a new login`,
       );
       warnOfRevokedGroupTokens(terminal, response);
       if (made.length > 0)
         terminal.err(
-          `the person made these operators, whose tokens stay valid: ${made.join(", ")}`,
+          `${clean(name)} made these operators, whose tokens stay valid: ${made.join(", ")}`,
         );
     });
   examples(revoke, "meshctl auth oidc revoke oidc:ann@example.com");
@@ -224,14 +227,14 @@ const addSessions: AddCommand = (oidc, cli) => {
 const addRemove: AddCommand = (oidc, cli) => {
   const command = oidc
     .command("remove")
-    .summary("remove the provider, its bindings and all sessions")
+    .summary("remove the provider, its bindings and its users' sessions")
     .description(
-      "Removes the provider, its role bindings and all sessions. Operator tokens stay valid.",
+      "Removes the provider, its role bindings and its users' sessions. Operator tokens and pipelines stay valid.",
     )
     .addOption(contextOption())
     .action(async (options) => {
       await clientOf(cli, options).v1.oidc.$delete();
-      cli.terminal.out("removed the provider, its bindings and all sessions");
+      cli.terminal.out("removed the provider, its bindings and its users' sessions");
     });
   examples(command, "meshctl auth oidc remove");
 };

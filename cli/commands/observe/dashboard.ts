@@ -77,7 +77,7 @@ async function refuseSession(cli: CommandContext, options: DashboardOptions): Pr
   const { operator, subjects } = await clientOf(cli, options).v1.login.$post();
   if (subjects === undefined) return;
   throw new CommandFailure(
-    `${operator} logged in at the OpenID provider and has no operator token`,
+    `${operator} logged in by OpenID Connect and has no operator token`,
     "open the page that `meshctl dashboard` names, and press the provider's button",
   );
 }

@@ -1,7 +1,7 @@
 // A mesh in which every process has HTTPS_PROXY, and no NO_PROXY. Squid runs on host c, and the
 // outside is a server on c's loopback. Agent a runs under Deno.
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { readFileSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { exportJWK, generateKeyPair, SignJWT } from "jose";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
@@ -99,6 +99,26 @@ metadata: { name: headers }
 spec: { url: "${ORIGIN}/module" }`);
   await eventually("Squid logs the server", () =>
     squid.accessLog().includes(`${ADDRESS.c} TCP_TUNNEL/200`),
+  );
+});
+
+test.skipIf(!can)("the server fetches a pipeline's keys through the proxy", async () => {
+  const { directory } = mesh.hosts;
+  mkdirSync(`${directory}/.well-known`);
+  const discovery = JSON.stringify({ issuer: ORIGIN, jwks_uri: `${ORIGIN}/keys` });
+  writeFileSync(`${directory}/.well-known/openid-configuration`, discovery);
+  const binding = `shop --issuer ${ORIGIN} --audience mesh --claim sub=shop --role read`;
+  await mesh.meshctl("auth", "pipeline", "set", ...binding.split(" "));
+  const token = await new SignJWT({ iss: ORIGIN, aud: "mesh", sub: "shop" })
+    .setProtectedHeader({ alg: "ES256" })
+    .setIssuedAt()
+    .setExpirationTime("5m")
+    .sign(keys.privateKey);
+  writeFileSync(`${directory}/token`, token, { mode: 0o600 });
+  const caSha256 = readFileSync(`${mesh.stateOf("server")}/ca-sha256`, "utf8").trim();
+  const login = `auth login https://${ADDRESS.c}:15010 --ca-sha256 ${caSha256} --context job --pipeline shop`;
+  expect(await mesh.meshctl(...login.split(" "), "--token-file", `${directory}/token`)).toContain(
+    "as ci:shop",
   );
 });
 

@@ -8,6 +8,9 @@ const SECRET = "a-secret-of-a-test-client";
 
 export interface OidcIssuer {
   readonly url: string;
+  /** Further claims of the next tokens. */
+  claims: Record<string, unknown>;
+  keyFetches: number;
   /** Gets a token for that audience with the client credentials grant (RFC 6749 4.4). */
   token(client: string, audience?: string, scope?: string): Promise<string>;
   stop(): Promise<void>;
@@ -37,6 +40,7 @@ export async function startIssuer(keys: readonly JWK[], port = 0): Promise<OidcI
       redirect_uris: [],
       response_types: [],
     })),
+    extraTokenClaims: () => issuer.claims,
     ttl: { ClientCredentials: 600 },
     features: {
       devInteractions: { enabled: false },
@@ -52,11 +56,17 @@ export async function startIssuer(keys: readonly JWK[], port = 0): Promise<OidcI
       },
     },
   });
+  provider.use((context, next) => {
+    if (context.path === "/jwks") issuer.keyFetches++;
+    return next();
+  });
   const server = provider.listen(listenPort, "127.0.0.1");
   await new Promise((resolve) => server.once("listening", resolve));
   Object.assign(console, { warn, info });
-  return {
+  const issuer: OidcIssuer = {
     url,
+    claims: {},
+    keyFetches: 0,
     token: async (client, audience = "orders", scope = "read") => {
       const response = await fetch(`${url}/token`, {
         method: "POST",
@@ -77,4 +87,5 @@ export async function startIssuer(keys: readonly JWK[], port = 0): Promise<OidcI
         server.closeAllConnections();
       }),
   };
+  return issuer;
 }

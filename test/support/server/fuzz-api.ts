@@ -56,6 +56,14 @@ const { staged } = await send<{ staged: { id: string } }>("POST", staging, {
 for (const name of ["hello", "shop", "spare"]) mesh.agent(name).socket.terminate();
 const provider = issuer.settings;
 await send("PUT", "/v1/oidc", provider);
+const pipeline = {
+  issuer: provider.issuer,
+  audience: "mesh",
+  claims: { sub: ["a"] },
+  roles: ["read"],
+  sessionSeconds: 60,
+};
+await send("PUT", "/v1/pipelines/spare", pipeline);
 await send("POST", "/v1/operators", { name: "spare" });
 await send("POST", "/v1/hosts/spare/grants", { change: "set", serviceAccounts: [] });
 const secret = { authorities: mesh.registry.trustBundle.map(rootOf).join("") };
@@ -96,6 +104,8 @@ const EXAMPLES: Record<string, Record<string, unknown>> = {
   "post /v1/operators/{name}/extend": { name: "team", body: {} },
   "put /v1/operators/{name}/roles": { name: "team", body: { roles: ["tap:team"] } },
   "delete /v1/operators/{name}": { name: "spare" },
+  "put /v1/pipelines/{name}": { name: "shop", body: pipeline },
+  "delete /v1/pipelines/{name}": { name: "spare" },
   "put /v1/oidc": { body: provider },
   "put /v1/oidc/bindings": { body: { subject: "group:a", roles: ["read"] } },
   "post /v1/oidc/start": { body: { isPasted: true } },

@@ -19,6 +19,7 @@ mesh_server_sources: []
 mesh_server_forgotten_sources: []
 mesh_server_source_files: {}
 mesh_server_client_secrets: {}
+mesh_server_pipelines: []
 mesh_server_resource_set: default
 mesh_server_resources_confirm: []
 mesh_server_resources_now: false

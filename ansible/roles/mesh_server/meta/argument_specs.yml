@@ -108,6 +108,40 @@ argument_specs:
         default: {}
         no_log: true
         description: The client secrets of OIDCAuthentications, by their credentialName. The role deletes none.
+      mesh_server_pipelines:
+        type: list
+        elements: dict
+        default: []
+        description: The pipelines that log in with their CI system's OIDC token. The role removes none.
+        options:
+          name:
+            type: str
+            required: true
+            description: The pipeline's name.
+          issuer:
+            type: str
+            required: true
+            description: The issuer's URL, exactly as in the tokens.
+          audience:
+            type: str
+            required: true
+            description: The audience that the job requests.
+          claims:
+            type: list
+            elements: str
+            required: true
+            description: The required claims, each as NAME=VALUE.
+          roles:
+            type: list
+            elements: str
+            required: true
+            description: The roles of the pipeline's sessions.
+          session:
+            type: str
+            description: The lifetime of a session, from 1m to 1h. The default is 15m.
+          ca_file:
+            type: str
+            description: A file on the server with the CA certificates that verify the issuer.
       mesh_server_kubernetes_clusters:
         type: list
         elements: dict

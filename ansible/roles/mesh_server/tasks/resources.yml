@@ -26,6 +26,21 @@
       | map(attribute='stderr', default='') | list }}
   when: mesh_server_secret_errors | length > 0
 
+- name: Bind the pipelines
+  ansible.builtin.command:
+    argv: >-
+      {{ [mesh_server_executable, 'auth', 'pipeline', 'set', item.name, '--issuer', item.issuer,
+      '--audience', item.audience, '--session', item.session | default('15m')]
+      + (['--ca-file', item.ca_file] if item.ca_file is defined else [])
+      + item.claims | map('regex_replace', '^', '--claim=') | list
+      + item.roles | map('regex_replace', '^', '--role=') | list }}
+  environment:
+    IRONMESH_CONFIG: "{{ mesh_server_contexts }}"
+  loop: "{{ mesh_server_pipelines }}"
+  register: mesh_server_bound_pipeline
+  changed_when: mesh_server_bound_pipeline.stdout is not search(' unchanged$')
+  when: not ansible_check_mode
+
 # Before the resources, because their policies and tests may name pods.
 - name: Connect the Kubernetes clusters
   ansible.builtin.include_tasks: kubernetes.yml
