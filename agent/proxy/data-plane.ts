@@ -47,6 +47,7 @@ import type {
   Refused,
   TerminateTls,
 } from "./context/proxy-context.ts";
+import { ReleasedPorts } from "./context/released-ports.ts";
 import { assignInbound, assignToClient } from "./context/stream-groups.ts";
 import { FilterChains, HTTP_FILTERS } from "./filters/chain.ts";
 import { HttpContext } from "./http/http-context.ts";
@@ -79,6 +80,7 @@ export class DataPlane implements ProxyContext {
   readonly config: DataPlaneConfig;
   readonly deps: DataPlaneDeps;
   readonly context: HttpContext;
+  readonly releasedPorts: ReleasedPorts;
   readonly clusters: ClusterCache;
   readonly apps: ClusterCache;
   readonly headView: HeadView;
@@ -106,6 +108,7 @@ export class DataPlane implements ProxyContext {
     this.config = config;
     this.deps = deps;
     this.context = new HttpContext(config, deps);
+    this.releasedPorts = new ReleasedPorts(this.context, () => this.clientChanges.ports);
     this.clusters = new ClusterCache(this.context);
     this.apps = new ClusterCache(this.context, APP_POOLS_MAX);
     this.headView = this.context.headView;
@@ -150,6 +153,7 @@ export class DataPlane implements ProxyContext {
     this.#filterChains.onSnapshot(snapshot);
     const view = new MeshView(snapshot, this.clusters);
     this.context.pathNormalization = snapshot.pathNormalization;
+    this.releasedPorts.onSwap(this.view, view);
     this.view = view;
     this.viewSinceMs = this.context.nowMs();
     for (const name of this.clusters.clusterNames) view.tables.openCluster(name);
@@ -392,7 +396,7 @@ export class DataPlane implements ProxyContext {
     const destination = destinationOf(arrival);
     const view = this.#admit(stream, destination);
     if (view === undefined) return;
-    const inbound = inboundFor(view, arrival);
+    const inbound = inboundFor(view, arrival) ?? this.releasedPorts.inboundFor(view, arrival);
     if (inbound !== undefined) assignInbound(this, stream, inbound, arrival);
     if (this.deps.log.isDebug)
       this.deps.log.debug("inbound connection accepted", {

@@ -2,6 +2,7 @@
 // waits in connect(). worker.ts loads this once it serves. Until then, all connections are
 // accepted.
 
+import type { PendingConnect } from "#agent/base/net/pending-connect.ts";
 import { ConntrackRestorer, type ConntrackRestorerDeps } from "#agent/os/container-conntrack.ts";
 import { preloadUsers, uidOf } from "#agent/os/host/host-facts.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
@@ -37,10 +38,13 @@ export function startConnectCheck(
   });
   const forgotten = new ConntrackRestorer(loop, containerPort, threads);
   const newTasks = makeNewTasks(loop, plane);
+  const isServed = ({ to }: PendingConnect): boolean =>
+    plane.view !== undefined &&
+    plane.releasedPorts.inboundFor(plane.view, { is: "plain", ...to }) !== undefined;
   const check: ConstructorParameters<typeof ConnectQueue>[1] = (call, reply) => {
     if (checkDynamicPort(plane, call, reply)) return;
     const arrivedMs = plane.context.nowMs();
-    if (isToRemovedPort(plane, call)) reply("silent");
+    if (isToRemovedPort(plane, call)) reply(isServed(call) ? "up" : "silent");
     else if (isToUndeclaredPort(plane, call)) reply("up");
     else
       checker.check(call, (result) => {

@@ -6,6 +6,7 @@ import { isIpv6Text, isLinkLocal, isLoopback } from "#agent/base/net/ip-text.ts"
 import type { OriginalDestination, PlainTarget, Stream } from "#agent/base/net/net.ts";
 import type { Denial } from "#agent/observe/logs/denial-log.ts";
 import { type Party, type Traffic, UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
+import { isOpen } from "#agent/policy/authorization-rules.ts";
 import type { ReachedPort } from "#agent/policy/authz/attributes.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
@@ -120,6 +121,25 @@ export function refreshInbound(
     ? now
     : undefined;
 }
+
+/**
+ * True if the port admitted every client, and has now left the mesh. A new connection then reaches
+ * the app directly, so an open one may continue. If a workload declares the port again, its
+ * policies apply or the connection ends.
+ */
+export function isReleased({ snapshot }: MeshView, { at: { port }, workload }: Inbound): boolean {
+  const mayDeclare = ({ ports, dynamicPorts }: LocalWorkload): boolean =>
+    dynamicPorts !== undefined || ports.some(({ appPort }) => appPort === port.appPort);
+  const wasOpen =
+    port.mtls !== "strict" && port.endsTls === undefined && isOpen(workload.authorization);
+  // No probe would report a demoted primary any more.
+  const followsReadiness = workload.probes?.some(({ closes = [] }) => closes.length > 0) === true;
+  return wasOpen && !followsReadiness && !snapshot.workloads.some(mayDeclare);
+}
+
+/** Like refreshInbound(), but a connection to a released port continues under its own snapshot. */
+export const continueInbound = (view: MeshView, before: Inbound, arrival: Arrival) =>
+  refreshInbound(view, before, arrival) ?? (isReleased(view, before) ? before : undefined);
 
 /** The data needed to find an inbound port again after an upgrade. */
 export interface InboundFacts {

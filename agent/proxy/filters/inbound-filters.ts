@@ -32,6 +32,10 @@ export class InboundFilters extends FilterManager<FilterRequest> implements Filt
     return this.isProxied ? this.clientKey : undefined;
   }
 
+  get isEmpty(): boolean {
+    return this.chain.filters.length === 0;
+  }
+
   /** True if a filter reads the path of the thread's current request. */
   readsPath(): boolean {
     const { caller, inbound, proxy } = this;

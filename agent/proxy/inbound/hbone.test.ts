@@ -250,7 +250,7 @@ describe("an HBONE tunnel", () => {
     expect(connectFrames(mesh)).toEqual(["HEADERS 1 :status=200"]);
   });
 
-  test("is reset when a new policy denies it, or its port is removed or changes identity", () => {
+  test("is reset when a new policy denies it, or its protected port is removed or changes identity", () => {
     const identity = workload("other").identity;
     for (const changes of [
       allowing("cluster.local/ns/shop/sa/other"),
@@ -258,6 +258,7 @@ describe("an HBONE tunnel", () => {
       serverWith({ protocol: "tcp" }, { identity }),
     ]) {
       const mesh = opaqueMesh();
+      mesh.swapServer(allowing("cluster.local/ns/shop/sa/cart"));
       const apps = app(mesh, () => undefined);
       const peer = peerOf(mesh);
       peer.headers(1, connecting(APP), false);

@@ -17,12 +17,14 @@ import {
   type Arrival,
   arrivalKey,
   callerOf,
+  continueInbound,
   deniedAt,
   type Inbound,
   type InboundFacts,
   inboundFor,
   inboundPeers,
   inboundTraffic,
+  isReleased,
   refreshInbound,
   trafficKey,
 } from "#agent/proxy/context/arrival.ts";
@@ -72,7 +74,7 @@ export function serveInbound(
   if (protocol !== undefined) serve(inbound, protocol);
   else
     detectProtocol(stream, proxy.context, `at ${appAddress} ${appPort}`, (found, onFirstByte) => {
-      const now = proxy.view && refreshInbound(proxy.view, inbound, arrival); // the snapshot may have changed meanwhile
+      const now = proxy.view && continueInbound(proxy.view, inbound, arrival); // the snapshot may have changed meanwhile
       if (now !== undefined) serve(now, protocolAt(now, arrival) ?? found, onFirstByte);
       else proxy.refuse(stream, "not_declared", deniedAt(inbound));
     });
@@ -128,6 +130,8 @@ class InboundHandler implements RequestHandler {
   #view: MeshView;
   /** Undefined if the port was removed after the connection was opened. */
   #filters: InboundFilters | undefined;
+  /** The port has left the mesh, and each connection serves one more request. */
+  #isReleased = false;
   #fields: { readonly own: Uint8Array; readonly forwarded: Uint8Array };
   #plan: ForwardPlan;
   #family: RequestFamily | undefined;
@@ -207,6 +211,7 @@ class InboundHandler implements RequestHandler {
     // A client without an agent must reconnect to reach another host.
     if (this.#inbound.isSanitizedByPeer !== true && this.#isLeaving) return true;
     const { protocol } = this.#inbound.at.port;
+    if (this.#isReleased) return true;
     return this.#filters === undefined || (protocol !== "http" && protocol !== "auto");
   }
 
@@ -249,6 +254,10 @@ class InboundHandler implements RequestHandler {
     if (view === undefined || view === this.#view) return;
     this.#view = view;
     const inbound = refreshInbound(view, this.#inbound, this.#arrival);
+    // Filters, such as a login, cannot run without their configuration.
+    this.#isReleased =
+      inbound === undefined && this.#filters?.isEmpty === true && isReleased(view, this.#inbound);
+    if (this.#isReleased) return;
     this.#filters = inbound && new InboundFilters(this.#proxy, inbound, this.#caller);
     if (inbound === undefined) return;
     this.#inbound = inbound;

@@ -34,12 +34,12 @@ import {
   type Arrival,
   appTarget,
   byPeerAuthentication,
+  continueInbound,
   deniedAt,
   type Inbound,
   type InboundFacts,
   inboundPeers,
   inboundTraffic,
-  refreshInbound,
   trafficKey,
 } from "#agent/proxy/context/arrival.ts";
 import { connectionRecord, JUST_OPENED } from "#agent/proxy/context/connection-record.ts";
@@ -126,7 +126,7 @@ export function relayInboundTls(
   const isNeeded = needsServerName(inbound.workload.authorization);
   const options = { destinationKey, isNeeded, timeoutMs: OUTAGE_MAX_MS };
   readServerName(stream, proxy.context, options, (sni, onFirstByte) => {
-    const now = proxy.view && refreshInbound(proxy.view, inbound, arrival); // the snapshot may have changed meanwhile
+    const now = proxy.view && continueInbound(proxy.view, inbound, arrival); // the snapshot may have changed meanwhile
     if (now !== undefined)
       relayInboundTcp(proxy, now, arrival, caller, stream, { onFirstByte, sni });
     else proxy.refuse(stream, "not_declared", deniedAt(inbound));
@@ -358,7 +358,7 @@ class InboundTcp implements RelayHooks {
   }
   reauthorize(): boolean {
     const { view } = this.#proxy;
-    const now = view && refreshInbound(view, this.#inbound, this.#arrived.arrival);
+    const now = view && continueInbound(view, this.#inbound, this.#arrived.arrival);
     this.#inbound = now ?? this.#inbound;
     this.#refusal = now && this.#authorize(now);
     return now !== undefined && this.#refusal === undefined && !this.#isUnready;

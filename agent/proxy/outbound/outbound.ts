@@ -287,7 +287,9 @@ class OutboundHandler implements RequestHandler {
     this.isUnusable =
       destination.is === "unknown" &&
       (view.isMeshOnly(original) || view.ownPortAt(original) !== undefined);
-    const isPassedThrough = destination.is === "unknown" && isVirtual(original.address);
+    // Requests to an unknown address leave as HTTP/1.1, which a former endpoint may not speak.
+    const isPassedThrough =
+      destination.is === "unknown" && (isVirtual(original.address) || !this.#wasUnknown);
     const isOpaque = isPassedThrough || portOf(view, destination)?.protocol === "tcp";
     this.isObsolete =
       this.isUnusable || isOpaque || this.#isDrained || this.#client.identity !== this.#identity;

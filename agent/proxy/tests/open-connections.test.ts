@@ -14,6 +14,10 @@ kind: Sidecar
 metadata: { name: default, namespace: default }
 spec: { egress: [{ hosts: ["${hosts}"] }], outboundTrafficPolicy: { mode: ${mode} } }
 `;
+const WITH_POLICY = {
+  deny: [],
+  allow: [{ policy: "default/p", rules: [{ from: [], to: [], when: [] }] }],
+};
 const LAST = /^HTTP\/1.1 200 .*connection: close/s;
 const isClosed = ({ hasEnded, closed }: TextEnd): boolean => hasEnded || closed !== undefined;
 
@@ -93,8 +97,18 @@ describe("a kept-alive HTTP connection to a local app", () => {
     return { mesh, client };
   }
 
-  test("is closed when the port is no longer declared", () => {
+  test("closes after its next response when its open port leaves the mesh", () => {
     const { mesh, client } = connected();
+    mesh.swapServer({ workloads: [] });
+    settle(mesh);
+    expect(get(mesh, client)).toMatch(LAST);
+    expect(isClosed(client)).toBe(true);
+  });
+
+  test("is closed when its protected port leaves the mesh", () => {
+    const { mesh, client } = connected();
+    mesh.swapServer(serverWith({}, { authorization: WITH_POLICY }));
+    expect(get(mesh, client)).toBe(ok());
     mesh.swapServer({ workloads: [] });
     settle(mesh);
     expect(isClosed(client)).toBe(true);
@@ -104,6 +118,56 @@ describe("a kept-alive HTTP connection to a local app", () => {
     const { mesh, client } = connected();
     mesh.swapServer(serverWith({ protocol: "tcp" }));
     expect(get(mesh, client)).toMatch(LAST);
+  });
+});
+
+test.each([
+  ["is served if the port was open", {}, 0, true],
+  ["is served if the protocol is detected", { protocol: "auto" }, 0, true],
+  ["is reset if the port was STRICT", { mtls: "strict" }, 0, false],
+  ["is reset if the app listens on loopback", { appAddress: "127.0.0.1" }, 0, false],
+  ["is reset after a while", {}, 11_000, false],
+] as const)(
+  "a connection that is accepted after its port's removal %s",
+  (_, port, ms, isServed) => {
+    const mesh = withApp(new MeshFixture());
+    mesh.swapServer(serverWith({ appAddress: "10.0.0.2", ...port }));
+    mesh.swapServer({ workloads: [] });
+    mesh.clock.pass(ms);
+    const client = new TextEnd();
+    const from = { address: "10.0.0.7", to: { address: "10.0.0.2", port: 8080 } };
+    client.attach(mesh.server.arrive(client, from));
+    expect(LAST.test(isClosed(client) ? "" : get(mesh, client))).toBe(isServed);
+  },
+);
+
+describe("a TCP connection to a local app", () => {
+  const tcp = (port = {}, changes = {}) => serverWith({ protocol: "tcp", ...port }, changes);
+  const removed = { workloads: [] };
+  const dynamic = tcp({}, { ports: [], dynamicPorts: [[1, 65_535]] });
+
+  test.each([
+    ["continues if its open port leaves the mesh", [removed], false],
+    ["continues if that port returns", [removed, tcp()], false],
+    ["is reset if that port returns as STRICT", [removed, tcp({ mtls: "strict" })], true],
+    ["is reset if dynamic ports may cover that port", [removed, dynamic], true],
+    [
+      "is reset if its port leaves with a policy",
+      [tcp({}, { authorization: WITH_POLICY }), removed],
+      true,
+    ],
+  ])("%s", (_, snapshots, isReset) => {
+    const mesh = withApp(new MeshFixture());
+    mesh.swapServer(tcp());
+    const client = new TextEnd();
+    const from = { address: "10.0.0.7", to: { address: "10.0.0.2", port: 8080 } };
+    client.attach(mesh.server.arrive(client, from));
+    for (const snapshot of snapshots) {
+      expect(get(mesh, client)).toBe(ok());
+      mesh.swapServer(snapshot);
+      settle(mesh);
+    }
+    expect(isClosed(client)).toBe(isReset);
   });
 });
 
