@@ -17,6 +17,7 @@ import { isToUndeclaredPort, makeNewTasks } from "./new-tasks.ts";
 
 export interface ThreadConnectCheck extends Pick<ConntrackRestorer, "onReply"> {
   readonly queue: Pick<ConnectQueue, "fd" | "isClosed">;
+  onSnapshotChanged(): void;
   end(how: "close" | "handOver"): void;
 }
 
@@ -70,6 +71,7 @@ export function startConnectCheck(
   return {
     queue: calls,
     onReply: (...reply) => forgotten.onReply(...reply),
+    onSnapshotChanged: () => checker.onSnapshotChanged(),
     end(how) {
       newTasks.close();
       calls[how]();

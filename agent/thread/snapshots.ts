@@ -55,6 +55,7 @@ export function snapshotReceiver(thread: ListeningThread, onReplaced: () => void
       workload: `${namespace}/${name}`,
     }));
     if (config.checksConnects) connectCheck.load().catch(bug);
+    connectCheck.value?.onSnapshotChanged();
     demoPorts?.open();
     sets.update(snapshot, workloads);
     datagrams.update(snapshot, workloads);

@@ -425,3 +425,19 @@ test("the verdicts of many connects leave time for other work", () => {
   expect([timesMs.length, mesh.bugs]).toEqual([100, []]);
   expect(new Set(timesMs).size).toBeGreaterThanOrEqual(50);
 });
+
+test("a connect that waits for a dead host succeeds when a snapshot replaces its endpoint", () => {
+  const dead = endpoint(0, { id: "10.0.0.9:8080", address: "10.0.0.9" });
+  const mesh = meshOf({}, { endpoints: [dead] });
+  mesh.fabric.silent.add("10.0.0.9:15008");
+  listen(mesh);
+  const checker = new ConnectChecker(mesh.client.plane);
+  const results: ConnectResult[] = [];
+  checker.check({ from: FROM, to: TO, isLocal: true }, (result) => results.push(result));
+  mesh.clock.pass(300);
+  expect(results).toEqual([]);
+  mesh.swapClient({});
+  checker.onSnapshotChanged();
+  mesh.clock.pass(300);
+  expect(results).toEqual(["up"]);
+});

@@ -56,6 +56,8 @@ interface Call extends Pick<PendingConnect, "from" | "to" | "isLocal"> {
 
 /** The calls of one client that wait for one destination. They are numbered from 0, in order of arrival. */
 interface Queue {
+  /** The first call, which stands for all of them. */
+  readonly call: Call;
   readonly waiting: OnConnectResult[];
   /** The number of the first waiting call. */
   first: number;
@@ -95,12 +97,19 @@ export class ConnectChecker {
     const key = `${client} ${source} ${to.address} ${to.port}`;
     let queue = this.#queues.get(key);
     if (queue === undefined) {
-      queue = { waiting: [], first: 0, checkedMs: Number.NEGATIVE_INFINITY, checkedUpTo: 0 };
+      queue = { call, waiting: [], first: 0, checkedMs: Number.NEGATIVE_INFINITY, checkedUpTo: 0 };
       this.#queues.set(key, queue);
     }
     queue.waiting.push(report);
     if (this.#proxy.context.nowMs() - queue.checkedMs >= ROUND_MS)
       this.#serveSoon(key, queue, call);
+  }
+
+  /** A call that waits for a dead host would find its replacement only with its next SYN, up to seconds later. */
+  onSnapshotChanged(): void {
+    const nowMs = this.#proxy.context.nowMs();
+    for (const [key, queue] of this.#queues)
+      if (nowMs - queue.checkedMs >= ROUND_MS) this.#serveSoon(key, queue, queue.call);
   }
 
   /** The check starts after this loop iteration's events, so that it covers all of their SYNs. */
