@@ -260,6 +260,18 @@ export const FAULTS = {
   "appliance-blocks": stepKind(2, { on: anyHost, ms }, (world, { on, ms }) =>
     world.appliances.fail(8_000 + ms, world.machine(on)),
   ),
+  /** The database's primary is demoted or loses power. After `gapMs`, another host has the role. */
+  failover: stepKind(
+    3,
+    { ms, gapMs: fc.constantFrom(0, 1_500, 6_000), isCrash: fc.boolean() },
+    async (world, { ms, gapMs, isCrash }) => {
+      const former = world.database.demote();
+      const outage = isCrash && former && losePower(world, { on: former.name, ms });
+      await world.sleep(gapMs);
+      world.database.promote();
+      await outage;
+    },
+  ),
   "power-loss": stepKind(3, { on: anyMachine, ms }, losePower),
   "full-disk": stepKind(2, { on: anyMember, ms }, (world, args) =>
     during(world, "none", args, ({ disk }, isFull) => Object.assign(disk, { isFull })),

@@ -16,6 +16,7 @@ export type Invariant =
   | "availability"
   | "affinity"
   | "routing"
+  | "failover"
   | "durability"
   | "quota"
   | "false-success"

@@ -53,6 +53,7 @@ const app = (version: string, ...services: object[]) => ({
     ...services,
   ],
 });
+export const DATABASE = { port: 5_432, probePort: 8_008 };
 /** The machine without an agent. */
 export const OUTSIDE = "198.18.0.2";
 /** The service of two further machines without an agent (appliances.ts). */
@@ -104,6 +105,15 @@ const TABLE: Record<Kind, Readonly<Record<string, Variant>> | string> = {
     },
     probe: {
       spec: { ...app("v1"), probe: { httpGet: { port: AUTHORIZER_PORT }, periodSeconds: 2 } },
+    },
+    roles: {
+      spec: app("v1", {
+        name: "primary",
+        ports: [{ port: DATABASE.port, protocol: "TCP" }],
+        probe: { httpGet: { port: DATABASE.probePort }, periodSeconds: 1, failureThreshold: 1 },
+        closeConnectionsWhenUnready: true,
+      }),
+      hasRoles: true,
     },
   },
   PeerAuthentication: {

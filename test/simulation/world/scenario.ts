@@ -74,6 +74,7 @@ const FOCUSES: readonly { kinds: readonly string[]; machines: readonly string[] 
       "thread-crash",
       "stop",
       "servers-down",
+      "failover",
       "failed-upgrade",
       "appliance-fails",
       "appliance-blocks",

@@ -12,6 +12,8 @@ export interface Variant {
   /** These calls may wait for a server that the policy needs. */
   waits?(call: Call): boolean;
   readonly isStrict?: true;
+  /** The service `primary` leads to the primary of database.ts. */
+  readonly hasRoles?: true;
   /** Calls to the machine without an agent may fail. No other field applies to them. */
   readonly blocksEgress?: true;
   /** Open flows follow the hash. */

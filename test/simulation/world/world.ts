@@ -2,6 +2,7 @@
 
 import { Appliances } from "./appliances.ts";
 import type { Client } from "./calls.ts";
+import { Database } from "./database.ts";
 import { type Invariant, Invariants } from "./invariants.ts";
 import type { Machine } from "./kernel/machine.ts";
 import type { Process } from "./kernel/process.ts";
@@ -52,6 +53,7 @@ export class World {
   readonly mesh: Mesh;
   readonly model: Model;
   readonly invariants: Invariants;
+  readonly database: Database;
   readonly endpoints: Machine[];
   readonly appliances = new Appliances(this);
   /** Resolves with the first one. */
@@ -87,6 +89,7 @@ export class World {
       ...new Map(chosen.map((name) => [kindOf(name), name])).values(),
     ]);
     this.invariants = new Invariants(this);
+    this.database = new Database(this);
   }
 
   get nowMs(): number {
@@ -151,9 +154,11 @@ export class World {
     );
     await this.sleep(Model.PUSH_MS);
     for (const client of this.setup.clients) this.addClient(client);
+    mesh.addProgram(this.machine("vm0"), "alice", () => this.database.runClient());
     const update = (): void => {
       model.update();
       this.invariants.checkDelays();
+      this.database.checkWrites();
       const isAnyOn = mesh.hosts.some(({ isOn }) => isOn);
       mesh.scheduler.after(isAnyOn ? 500 : 20_000, update);
     };
@@ -161,6 +166,7 @@ export class World {
   }
 
   startApp(host: Machine): App {
+    this.database.serve(host);
     return new App(this.invariants, () => this.#statusOn(host));
   }
 
