@@ -314,12 +314,15 @@ export function undeclaredPortView(
 const inOrderOfPriority = (targets: readonly unknown[]): ClusterView["groups"] =>
   targets.map((_, at) => ({ priority: at, weight: 1, positions: [at] }));
 
-/** Returns the endpoint of the workload at the same address and port, or else `plain` itself. */
+/**
+ * Returns the endpoint of the workload at the same address and port, or else `plain` itself. An
+ * address has chosen it, so its readiness closes no connection.
+ */
 function withRemotePolicy(mesh: Mesh, plain: Endpoint): Endpoint[] {
   const declared = mesh.snapshot.endpoints[mesh.tables.meshEndpointAt(plain) ?? -1];
   return declared === undefined
     ? [plain]
-    : throughWaypoints({ ...declared, address: plain.address });
+    : throughWaypoints({ ...declared, address: plain.address, closeAfterDownMs: undefined });
 }
 
 function dialSettings(
