@@ -21,6 +21,8 @@ import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 import { Remote } from "./remote.ts";
 
 export type HostName = "a" | "b" | "c";
+/** Also the hosts of Hosts.add(). */
+export type LabHost = HostName | `d${number}`;
 export const HOST_NAMES: readonly HostName[] = ["a", "b", "c"];
 export const ADDRESS = { a: "10.79.1.1", b: "10.79.1.2", c: "10.79.1.3" } as const;
 export const ADDRESS6 = { a: "fd79:1::1", b: "fd79:1::2", c: "fd79:1::3" } as const;
@@ -45,6 +47,7 @@ let labs = 0;
 
 export class Hosts {
   readonly publicDir: PublicDir;
+  readonly names: LabHost[] = [...HOST_NAMES];
   readonly #name: string;
   readonly #children: ChildProcess[] = [];
   /**
@@ -66,10 +69,24 @@ export class Hosts {
     return hosts;
   }
 
+  /** Connects one more host to the switch, with only an IPv4 address. */
+  async add(host: LabHost, address: string): Promise<void> {
+    this.names.push(host);
+    this.#writeEtc(host);
+    const [own, c] = [this.namespaceOf(host), this.namespaceOf("c")];
+    const input = `
+      ip netns add ${own}
+      ip link add eth0 netns ${own} type veth peer name to-${host} netns ${c}
+      ip -n ${c} link set to-${host} master eth0 up
+      ip -n ${own} addr add ${address}/24 dev eth0
+      for link in lo eth0; do ip -n ${own} link set $link up; done`;
+    await runOrThrow(["sh", "-e"], { input });
+  }
+
   get directory(): string {
     return this.publicDir.directory;
   }
-  namespaceOf(host: HostName): string {
+  namespaceOf(host: LabHost): string {
     return `${this.#name}-${host}`;
   }
 
@@ -78,7 +95,7 @@ export class Hosts {
    * Standard output and error are appended to the log.
    */
   spawn(
-    host: HostName,
+    host: LabHost,
     command: readonly string[],
     as: As & { readonly log: string },
   ): ChildProcess {
@@ -89,7 +106,7 @@ export class Hosts {
   }
 
   run(
-    host: HostName,
+    host: LabHost,
     command: readonly string[],
     as: As,
     timeoutMs = 20_000 * PATIENCE,
@@ -103,7 +120,7 @@ export class Hosts {
   }
 
   /** Starts a process on the host that runs functions sent by the test. */
-  async remote(host: HostName, uid: number): Promise<Remote> {
+  async remote(host: LabHost, uid: number): Promise<Remote> {
     return this.remoteIn(this.namespaceOf(host), uid);
   }
 
@@ -129,8 +146,14 @@ export class Hosts {
   /**
    * Detaches the host from the switch. Its packets are dropped silently, with no link-down event.
    */
-  async cut(host: "a" | "b"): Promise<void> {
+  async cut(host: Exclude<LabHost, "c">): Promise<void> {
     await runOrThrow(["ip", "-n", this.namespaceOf("c"), "link", "set", `to-${host}`, "nomaster"]);
+  }
+
+  /** Undoes cut(). */
+  async reconnect(host: Exclude<LabHost, "c">): Promise<void> {
+    const link = ["link", "set", `to-${host}`, "master", "eth0"];
+    await runOrThrow(["ip", "-n", this.namespaceOf("c"), ...link]);
   }
 
   async down(): Promise<void> {
@@ -139,7 +162,7 @@ export class Hosts {
       .map((child) => new Promise((resolve) => child.once("exit", resolve)));
     for (const child of this.#children) child.kill("SIGKILL");
     await Promise.all(ended);
-    for (const host of HOST_NAMES) removeNamespace(this.namespaceOf(host));
+    for (const host of this.names) removeNamespace(this.namespaceOf(host));
     this.publicDir.remove();
   }
 
@@ -155,12 +178,12 @@ export class Hosts {
     return child;
   }
 
-  #enter(host: HostName, as: As): readonly string[] {
+  #enter(host: LabHost, as: As): readonly string[] {
     return enter(this.namespaceOf(host), as, this.mountCgroups);
   }
 
   /** `ip netns exec` mounts these files over /etc. */
-  #writeEtc(host: HostName): void {
+  #writeEtc(host: LabHost): void {
     const etc = `/etc/netns/${this.namespaceOf(host)}`;
     mkdirSync(etc, { recursive: true });
     writeFileSync(`${etc}/hosts`, "127.0.0.1 localhost\n::1 localhost\n");

@@ -3,7 +3,7 @@
 // exist by name only inside the lab's hosts.
 import { existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
-import { HOST_NAMES, type Hosts } from "./hosts.ts";
+import type { Hosts } from "./hosts.ts";
 
 /** Where `test/peers/debian` put the packages. */
 const PACKAGES = process.env["IRONMESH_PEERS"] ?? ".cache/peers";
@@ -41,7 +41,7 @@ export class PeerPrograms {
   /** `set` is the argument of `test/peers/debian`. `only` selects packages by their file names. */
   static async unpack(
     hosts: Pick<Hosts, "directory">,
-    set?: "zookeeper" | "udp" | "quic" | "firewalls" | "kerberos",
+    set?: "zookeeper" | "udp" | "quic" | "firewalls" | "kerberos" | "pgbouncer",
     only = /./,
   ): Promise<PeerPrograms> {
     const from = set === undefined ? PACKAGES : `.cache/${set}`;
@@ -66,7 +66,9 @@ export function nameUsers(hosts: Hosts, users: { readonly [name: string]: number
   const lines = Object.entries(users).map(
     ([name, uid]) => `${name}:x:${uid}:${uid}::${hosts.directory}:/bin/sh`,
   );
-  const passwd = `${readFileSync("/etc/passwd", "utf8").trimEnd()}\n${lines.join("\n")}\n`;
-  for (const host of HOST_NAMES)
+  const machine = readFileSync("/etc/passwd", "utf8").trimEnd().split("\n");
+  const others = machine.filter((line) => !Object.hasOwn(users, line.split(":")[0] ?? ""));
+  const passwd = `${[...others, ...lines].join("\n")}\n`;
+  for (const host of hosts.names)
     writeFileSync(`/etc/netns/${hosts.namespaceOf(host)}/passwd`, passwd);
 }
