@@ -149,7 +149,5 @@ try {
   }
   printTables(outcomes);
 } finally {
-  if (process.env["KEEP"])
-    Bun.spawnSync(["sh", "-c", `cp ${lab.mesh.hosts.directory}/*.log ${process.env["KEEP"]}`]);
   await lab.mesh.down();
 }

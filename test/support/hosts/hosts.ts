@@ -75,6 +75,8 @@ export class Hosts {
     this.#writeEtc(host);
     const [own, c] = [this.namespaceOf(host), this.namespaceOf("c")];
     const input = `
+      # A bridge otherwise has the address of one of its ports, and changes it when that host is cut.
+      ip -n ${c} link set eth0 address 02:00:00:00:00:03
       ip netns add ${own}
       ip link add eth0 netns ${own} type veth peer name to-${host} netns ${c}
       ip -n ${c} link set to-${host} master eth0 up
