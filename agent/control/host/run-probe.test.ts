@@ -107,3 +107,8 @@ test("an app that does not respond in time is not ready", async () => {
   const port = await listen(createServer(() => {}));
   expect(await check({ httpGet: { port } }, 100)).toBe("no response within 100 ms");
 });
+
+test("a timeout beyond setTimeout's range does not end a probe at once", async () => {
+  const port = await listen(createHttp((_, response) => void setTimeout(() => response.end(), 20)));
+  expect(await check({ httpGet: { port } }, 2 ** 31)).toBeUndefined();
+});

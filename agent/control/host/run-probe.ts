@@ -3,6 +3,7 @@
 
 import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
 import { callBlocking } from "#agent/os/process/blocking-calls.ts";
+import { TIMEOUT_MS_MAX } from "#agent/os/sys/clock.ts";
 
 /** Resolves to undefined if the app is ready, otherwise to a short reason. */
 export type RunProbe = (probe: ReadinessProbe, timeoutMs: number) => Promise<string | undefined>;
@@ -55,7 +56,8 @@ const REFUSED = /ECONNREFUSED|ConnectionRefused/;
 function within(timeoutMs: number, start: StartProbe): Promise<string | undefined> {
   return new Promise((resolve) => {
     let stop: (() => void) | undefined;
-    const timer = setTimeout(() => end(`no response within ${timeoutMs} ms`), timeoutMs);
+    const expire = () => end(`no response within ${timeoutMs} ms`);
+    const timer = setTimeout(expire, Math.min(timeoutMs, TIMEOUT_MS_MAX));
     const end: OnProbeEnd = (reason) => {
       clearTimeout(timer);
       resolve(reason);

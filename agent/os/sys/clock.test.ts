@@ -51,3 +51,15 @@ test.each([
     expect([last % gridMs, last - before]).toEqual([0, everyMs]);
   }
 });
+
+test.each([0, 1_000])(
+  "a task beyond setTimeout's range waits, with %d ms of slack",
+  async (slackMs) => {
+    const timers = systemTimers();
+    let hasRun = false;
+    const timer = timers.after(2 ** 31, () => (hasRun = true), slackMs);
+    await new Promise<void>((resolve) => void timers.after(20, resolve));
+    timer.cancel();
+    expect(hasRun).toBe(false);
+  },
+);

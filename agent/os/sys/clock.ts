@@ -19,6 +19,8 @@ const TASKS_PER_PAUSE_MS = 16;
 const SECOND_MS = 1_000;
 /** The runtime counts whole milliseconds, so a timer may fire just before its second. */
 const ROUNDING_MS = 2;
+/** 24.8 days. setTimeout() replaces a longer delay with 1 ms. */
+export const TIMEOUT_MS_MAX = 2 ** 31 - 1;
 
 /**
  * Timers that share wake-ups: a task with slack runs when another one is due. Waking an idle thread
@@ -41,13 +43,18 @@ export function systemTimers(): Timers {
       };
       const nowMs = performance.now();
       const one = { dueMs: nowMs + afterMs, run };
-      const latest = setTimeout(
-        () => {
-          run();
-          runShared();
-        },
-        slackMs > 0 ? alignedDelayMs(nowMs, afterMs, slackMs) : afterMs,
-      );
+      let latest: ReturnType<typeof setTimeout>;
+      const wait = (leftMs: number): void => {
+        latest = setTimeout(
+          () => {
+            if (leftMs > TIMEOUT_MS_MAX) return wait(leftMs - TIMEOUT_MS_MAX);
+            run();
+            runShared();
+          },
+          Math.min(leftMs, TIMEOUT_MS_MAX),
+        );
+      };
+      wait(slackMs > 0 ? alignedDelayMs(nowMs, afterMs, slackMs) : afterMs);
       if (slackMs > 0) shared.add(one);
       const timer = {
         cancel() {
