@@ -689,6 +689,20 @@ test("a probe has exactly one handler", () => {
   expect(group({ exec: { command: [] } })[0]).toContain("must not be empty");
 });
 
+test("a probe's path and headers must be valid in an HTTP request", () => {
+  const get = (more: Spec) =>
+    problemsIn(
+      resource("networking.istio.io/v1", "WorkloadGroup", {
+        template: {},
+        probe: { httpGet: { port: 1, ...more } },
+      }),
+    );
+  const httpHeaders = (value: string) => [{ name: "x", value }];
+  expect(get({ path: "/a%20b?c=d", httpHeaders: httpHeaders("Basic a=") })).toEqual([]);
+  for (const path of ["/a b", "/a\n", "/€"]) expect(get({ path })[0]).toContain("percent-encode");
+  expect(get({ httpHeaders: httpHeaders("€") })[0]).toContain("one line of ASCII");
+});
+
 test("DYNAMIC_DNS needs wildcard hosts and a protocol that carries a host name", () => {
   const dynamic = (hosts: string[], protocol: string, more: Spec = {}) =>
     problemsIn(

@@ -15,8 +15,7 @@ const header = fields({
     .describe("Header name."),
   value: z
     .string()
-    // biome-ignore lint/suspicious/noControlCharactersInRegex: no header may hold them
-    .regex(/^[^\x00-\x08\x0a-\x1f\x7f]*$/, { error: "must be one line" })
+    .regex(/^[\t -~]*$/, { error: "must be one line of ASCII" })
     .optional()
     .describe("Default empty."),
 });
@@ -25,7 +24,14 @@ export const readinessProbe = fields(
   {
     httpGet: fields({
       port: port.describe("Port to probe."),
-      path: z.string().startsWith("/", "must begin with /").optional().describe("Default `/`."),
+      path: z
+        .string()
+        .startsWith("/", "must begin with /")
+        .regex(/^[!-~]*$/, {
+          error: "must be ASCII without spaces: percent-encode other characters",
+        })
+        .optional()
+        .describe("Default `/`."),
       host,
       scheme: z
         .enum(["HTTP", "HTTPS"])
