@@ -125,7 +125,8 @@ export function refreshInbound(
 /**
  * True if the port admitted every client, and has now left the mesh. A new connection then reaches
  * the app directly, so an open one may continue. If a workload declares the port again, its
- * policies apply or the connection ends.
+ * policies apply or the connection ends. An app that only the agent reaches is never released:
+ * behind a `defaultEndpoint`, the policies of its own port would not find the connection.
  */
 export function isReleased({ snapshot }: MeshView, { at: { port }, workload }: Inbound): boolean {
   const mayDeclare = ({ ports, dynamicPorts }: LocalWorkload): boolean =>
@@ -134,7 +135,11 @@ export function isReleased({ snapshot }: MeshView, { at: { port }, workload }: I
     port.mtls !== "strict" && port.endsTls === undefined && isOpen(workload.authorization);
   // No probe would report a demoted primary any more.
   const followsReadiness = workload.probes?.some(({ closes = [] }) => closes.length > 0) === true;
-  return wasOpen && !followsReadiness && !snapshot.workloads.some(mayDeclare);
+  const isDirect =
+    !isLoopback(port.appAddress) &&
+    port.defaultEndpoint === undefined &&
+    workload.selector.is !== "agent";
+  return wasOpen && isDirect && !followsReadiness && !snapshot.workloads.some(mayDeclare);
 }
 
 /** Like refreshInbound(), but a connection to a released port continues under its own snapshot. */

@@ -1,6 +1,5 @@
 // The data threads get a snapshot before the firewall does, so plaintext connections to a port still
 // arrive after it has left the mesh. The previous snapshot serves them, as the app itself soon will.
-import { isLoopback } from "#agent/base/net/ip-text.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 import { type Arrival, type Inbound, inboundFor, isReleased } from "./arrival.ts";
@@ -42,9 +41,6 @@ export class ReleasedPorts {
   /** Undefined unless the client could now reach the same app without the agent. */
   inboundFor(now: MeshView, arrival: Arrival): Inbound | undefined {
     const inbound = this.#before && arrival.is === "plain" && inboundFor(this.#before, arrival);
-    if (!inbound || !isReleased(now, inbound)) return undefined;
-    const { appAddress, defaultEndpoint } = inbound.at.port;
-    const isDirect = !isLoopback(appAddress) && defaultEndpoint === undefined;
-    return isDirect && inbound.workload.selector.is !== "agent" ? inbound : undefined;
+    return inbound && isReleased(now, inbound) ? inbound : undefined;
   }
 }

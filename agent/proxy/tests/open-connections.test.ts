@@ -152,6 +152,11 @@ describe("a TCP connection to a local app", () => {
     ["is reset if that port returns as STRICT", [removed, tcp({ mtls: "strict" })], true],
     ["is reset if dynamic ports may cover that port", [removed, dynamic], true],
     [
+      "is reset if its port leaves, and only the agent reached the app",
+      [tcp({ appAddress: "127.0.0.1" }), removed],
+      true,
+    ],
+    [
       "is reset if its port leaves with a policy",
       [tcp({}, { authorization: WITH_POLICY }), removed],
       true,
@@ -168,6 +173,18 @@ describe("a TCP connection to a local app", () => {
       settle(mesh);
     }
     expect(isClosed(client)).toBe(isReset);
+  });
+
+  test("through a Sidecar's defaultEndpoint does not escape a later policy of the app's own port", () => {
+    const mesh = withApp(new MeshFixture());
+    mesh.swapServer(tcp({ appPort: 9080, defaultEndpoint: { port: 8080 } }));
+    const client = new TextEnd();
+    const from = { address: "10.0.0.7", to: { address: "10.0.0.2", port: 9080 } };
+    client.attach(mesh.server.arrive(client, from));
+    expect(get(mesh, client)).toBe(ok());
+    mesh.swapServer(tcp({ mtls: "strict" }));
+    settle(mesh);
+    expect(isClosed(client)).toBe(true);
   });
 });
 
