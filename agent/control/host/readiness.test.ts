@@ -15,7 +15,7 @@ function appWith(probe: ReadinessProbe) {
   const clock = new VirtualClock();
   const reports: Omit<ReadinessRequest, "addresses">[] = [];
   const app = { isReady: true, probes: 0, timeoutMs: 0, role: "/replica" };
-  const server = { isReachable: true, stall: Promise.resolve() };
+  const server = { isReachable: true, isDamping: false, stall: Promise.resolve() };
   const published: object[] = [];
   const gossip = { announcements: 0 };
   const readiness = new Readiness({
@@ -31,6 +31,7 @@ function appWith(probe: ReadinessProbe) {
     report: async (request) => {
       await server.stall;
       if (!server.isReachable) return err({ is: "unreachable", reason: "" });
+      if (server.isDamping) return err({ is: "too_soon", reason: "", retryAfterMs: 10_000 });
       reports.push(request);
       return ok({});
     },
@@ -195,4 +196,27 @@ test("a probe that closes connections admits them from its first success, and cl
   expect(result()).toBe(true);
   await pass(1);
   expect(result()).toBe(false);
+});
+
+test("a flapping app delays no announcement of another workload's failover", async () => {
+  const flapping = { httpGet: { port: 80 }, periodSeconds: 1, failureThreshold: 1 };
+  const { app, server, update, pass, gossip } = appWith(flapping);
+  const primary = { ...flapping, httpGet: { port: 8008, path: "/primary" } };
+  update(
+    { namespace: "default", name: "web", probe: flapping },
+    { namespace: "data", name: "db", probe: primary },
+  );
+  await pass(1.5);
+  server.isDamping = true;
+  const flap = async () => {
+    app.isReady = !app.isReady;
+    await pass(1);
+  };
+  await flap();
+  gossip.announcements = 0;
+  for (let count = 0; count < 5; count++) await flap();
+  expect([app.isReady, gossip.announcements]).toEqual([true, 0]);
+  app.role = "/primary";
+  await pass(1);
+  expect(gossip.announcements).toBe(1);
 });

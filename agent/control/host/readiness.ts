@@ -44,6 +44,8 @@ export class Readiness implements Subsystem {
   #hasChanges = false;
   /** The server delays this host's reports, because an app is flapping. */
   #isDamped = false;
+  /** The probes that have changed since the last accepted report. Only their announcements are damped. */
+  readonly #changed = new Set<string>();
   #published = "{}";
   /** See OwnReadiness. A report that the server delays does not count, so that flapping stays damped. */
   isUnreported = false;
@@ -102,7 +104,10 @@ export class Readiness implements Subsystem {
     }
     for (const [name, probe] of wanted) {
       if (this.#probers.has(name)) continue;
-      this.#probers.set(name, new AppProber(probe, this.#deps, (isNew) => this.#onResult(isNew)));
+      this.#probers.set(
+        name,
+        new AppProber(probe, this.#deps, (isNew) => this.#onResult(name, isNew)),
+      );
     }
     this.#publish();
   }
@@ -111,11 +116,12 @@ export class Readiness implements Subsystem {
     return this.#workloads.flatMap(({ probes = [] }) => probes);
   }
 
-  #onResult(isChange: boolean): void {
+  #onResult(name: string, isChange: boolean): void {
     this.#publish();
     if (!isChange) return;
     this.#onChange();
-    if (!this.#isDamped) this.#deps.announce();
+    if (!(this.#isDamped && this.#changed.has(name))) this.#deps.announce();
+    this.#changed.add(name);
   }
 
   /** A first success counts before `successThreshold`, so that a new agent process soon admits clients. */
@@ -157,6 +163,7 @@ export class Readiness implements Subsystem {
     this.#isReporting = false;
     this.#isDamped = !result.ok && result.error.is === "too_soon";
     this.isUnreported = !result.ok && !this.#isDamped;
+    if (result.ok) this.#changed.clear();
     if (result.ok) for (const name of gone) this.#gone.delete(name);
     else this.#deps.log.debug("cannot report readiness to the config server", { ...result.error });
     if (result.ok && this.#hasChanges) void this.#task.request();
