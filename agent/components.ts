@@ -205,6 +205,7 @@ function addTraffic(core: Core, agent: Later) {
     watchFiles: (searches): void => void credentials.watch(searches),
     onFatal: core.fatalError.reject,
   });
+  threads.ownReadiness = core.predecessor?.readiness;
   const callStore = new CallStore({ ...core, records: threads.records });
   const relyingParty = lazyRelyingParty(core, threads);
   const credentials = watchCredentials(core, threads);

@@ -184,9 +184,12 @@ export class TunnelClient implements Disposable {
 
   #unreachable(failures: Failures): CommandFailure {
     const reasons = [...failures.values()].slice(0, FAILURES_LISTED_MAX).join("; ");
+    const isGatewayAtFault = [...failures.values()].some((reason) => reason.includes("gateway "));
     return new CommandFailure(
       `cannot reach ${this.#name}: ${reasons}`,
-      "check your network and HTTPS_PROXY, or name the gateway's public address with --gateway",
+      isGatewayAtFault
+        ? "check your network and HTTPS_PROXY, or name the gateway's public address with --gateway"
+        : "try again, or ask the service's owners to check its endpoints",
     );
   }
 

@@ -42,7 +42,7 @@ if (suite !== undefined) {
   });
 
   test("a user forwards a port, and loses it when the grant expires", () => {
-    expect(suite("security/port-forward", "not named|exchanges|a reset on|grant expires")).toBe(6);
+    expect(suite("security/port-forward", "not named|exchanges|a reset on|grant expires")).toBe(7);
   });
 
   test("a dry run replays the calls that agents recorded", () => {

@@ -38,6 +38,7 @@ export interface HostDeps extends RuntimeDeps {
   readonly isSupervised: boolean;
   readonly threads: {
     setSnapshot(snapshot: Snapshot): void;
+    readonly ownReadiness: ReadinessByKey | undefined;
     setOwnReadiness(own: ReadinessByKey): void;
     publishSelectors(selectors: AppliedSelectors): void;
     readonly publishContainers: ConstructorParameters<typeof TaskNetworks>[0]["publish"];
@@ -195,6 +196,7 @@ function lazyProbes(runProbe: RunProbe, deps: HostDeps): LazySubsystem<Readiness
         report: (request) =>
           deps.reportReadiness({ ...request, addresses: hostAddresses().slice(0, ADDRESSES_MAX) }),
         announce: deps.announceReadiness,
+        inherited: deps.threads.ownReadiness,
         publish: (own) => deps.threads.setOwnReadiness(own),
         runProbe,
       }),

@@ -220,3 +220,16 @@ test("a flapping app delays no announcement of another workload's failover", asy
   await pass(1);
   expect(gossip.announcements).toBe(1);
 });
+
+test("an edited probe admits connections by its last result, until it has its own", async () => {
+  const { update, pass, published } = appWith({ tcpSocket });
+  const result = () => Reflect.get(published.at(-1) ?? {}, "default/web/replica");
+  update({ namespace: "default", name: "web", services: [roleOf("replica")] });
+  await pass(1.5);
+  update({
+    namespace: "default",
+    name: "web",
+    services: [roleOf("replica", { periodSeconds: 5 })],
+  });
+  expect(result()).toBe(true);
+});

@@ -29,6 +29,8 @@ export interface ReadinessDeps {
   report(request: Omit<ReadinessRequest, "addresses">): Promise<Result<unknown, RequestFailure>>;
   /** A probe has reached a threshold, and clients should query the result. */
   announce(): void;
+  /** The last results of the agent process that this one replaces. */
+  readonly inherited?: ReadinessByKey | undefined;
   /** Receives each new value of Snapshot.ownReadiness. */
   publish(own: ReadinessByKey): void;
 }
@@ -46,12 +48,13 @@ export class Readiness implements Subsystem {
   #isDamped = false;
   /** The probes that have changed since the last accepted report. Only their announcements are damped. */
   readonly #changed = new Set<string>();
-  #published = "{}";
+  #published: ReadinessByKey;
   /** See OwnReadiness. A report that the server delays does not count, so that flapping stays damped. */
   isUnreported = false;
 
   constructor(deps: ReadinessDeps) {
     this.#deps = deps;
+    this.#published = deps.inherited ?? {};
     this.#task = new PeriodicTask({}, deps, () => this.#report());
   }
 
@@ -124,16 +127,18 @@ export class Readiness implements Subsystem {
     this.#changed.add(name);
   }
 
-  /** A first success counts before `successThreshold`, so that a new agent process soon admits clients. */
+  /**
+   * After an upgrade or an edit, the last result applies until a threshold is reached. Without one, a
+   * first success counts before `successThreshold`, so that a restarted agent soon admits clients.
+   */
   #publish(): void {
     const own: Record<string, boolean> = {};
     for (const [name, prober] of this.#probers) {
-      const isReady = prober.isReady ?? (prober.hasPassed || undefined);
+      const isReady = prober.isReady ?? this.#published[name] ?? (prober.hasPassed || undefined);
       if (isReady !== undefined) own[name] = isReady;
     }
-    const text = JSON.stringify(own);
-    if (text !== this.#published) this.#deps.publish(own);
-    this.#published = text;
+    if (JSON.stringify(own) !== JSON.stringify(this.#published)) this.#deps.publish(own);
+    this.#published = own;
   }
 
   stop(): void {

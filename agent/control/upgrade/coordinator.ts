@@ -179,6 +179,7 @@ export class UpgradeCoordinator implements Subsystem {
       withinMs,
       seed: this.#deps.seed,
       unstored: this.#deps.files.unstored,
+      readiness: this.#deps.threads.ownReadiness,
       // These were removed from our environment, and the successor needs them.
       env: managerEnv(this.#deps.manager),
     };

@@ -56,8 +56,12 @@ export interface SuccessorTarget {
   readonly canaryMs?: number;
 }
 
+/** See Snapshot.ownReadiness. */
+type ProbeResults = Readonly<Record<string, boolean>>;
+
 interface HandedOver {
   readonly unstored: readonly FileGroup[];
+  readonly readiness?: ProbeResults | undefined;
   /** In the order of sending. */
   readonly names: readonly string[];
 }
@@ -68,6 +72,7 @@ interface SuccessorOptions {
   readonly seed: readonly [number, number];
   /** State that could not be written. The new process uses it instead of the older files. */
   readonly unstored: readonly FileGroup[];
+  readonly readiness?: ProbeResults | undefined;
 }
 
 /**
@@ -77,13 +82,13 @@ interface SuccessorOptions {
 export async function startSuccessor(
   args: readonly string[],
   sockets: readonly NamedDescriptor[],
-  { withinMs, env, seed, unstored }: SuccessorOptions,
+  { withinMs, env, seed, unstored, readiness }: SuccessorOptions,
   target?: SuccessorTarget,
 ): Promise<Result<number, string>> {
   if (sockets.length > SOCKETS_MAX) return err(`too many sockets to hand over: ${sockets.length}`);
   const passing = fdPassing();
   const channel = passing.openMailbox();
-  const handed: HandedOver = { unstored, names: sockets.map(({ name }) => name) };
+  const handed: HandedOver = { unstored, readiness, names: sockets.map(({ name }) => name) };
   const state = passing.createFile(UNSTORED, [Buffer.from(JSON.stringify(handed))]);
   try {
     if (channel === undefined || state === undefined) return err(NO_RESOURCES);
@@ -145,6 +150,8 @@ export interface Predecessor {
   readonly sockets: readonly NamedDescriptor[];
   /** State that the predecessor could not write. */
   readonly unstored: readonly FileGroup[];
+  /** They apply until this process has its own, because its threads serve before its probes run. */
+  readonly readiness: ProbeResults | undefined;
   /** Undefined unless this process is a canary. */
   readonly canaryMs: number | undefined;
   /** The predecessor's secret seed for hashing clients. */
@@ -181,13 +188,14 @@ export function findPredecessor(): Predecessor | undefined {
   openLibc().fcntl(CHANNEL_FD, F_SETFD, FD_CLOEXEC);
   if (!/^\d+$/.test(text)) throw new Error(`${COUNT} is malformed: start meshctl agent without it`);
   const [state = -1, ...fds] = receiveAll(1 + Number(text));
-  const { unstored, names } = JSON.parse(
+  const { unstored, readiness, names } = JSON.parse(
     Buffer.from(readMemoryFile(state)).toString(),
   ) as HandedOver;
   fdPassing().close(state);
   return {
     sockets: names.map((name, at) => ({ name, fd: fds[at] ?? -1 })),
     unstored,
+    readiness,
     canaryMs,
     seed: [Number(low), Number(high)],
     notifyServing: () => void fdPassing().sendDescriptors(CHANNEL_FD, []),

@@ -133,13 +133,11 @@ export function isReleased({ snapshot }: MeshView, { at: { port }, workload }: I
     dynamicPorts !== undefined || ports.some(({ appPort }) => appPort === port.appPort);
   const wasOpen =
     port.mtls !== "strict" && port.endsTls === undefined && isOpen(workload.authorization);
-  // No probe would report a demoted primary any more.
-  const followsReadiness = workload.probes?.some(({ closes = [] }) => closes.length > 0) === true;
   const isDirect =
     !isLoopback(port.appAddress) &&
     port.defaultEndpoint === undefined &&
     workload.selector.is !== "agent";
-  return wasOpen && isDirect && !followsReadiness && !snapshot.workloads.some(mayDeclare);
+  return wasOpen && isDirect && !snapshot.workloads.some(mayDeclare);
 }
 
 /** Like refreshInbound(), but a connection to a released port continues under its own snapshot. */

@@ -40,6 +40,7 @@ import {
   type InboundFacts,
   inboundPeers,
   inboundTraffic,
+  refreshInbound,
   trafficKey,
 } from "#agent/proxy/context/arrival.ts";
 import { connectionRecord, JUST_OPENED } from "#agent/proxy/context/connection-record.ts";
@@ -358,7 +359,10 @@ class InboundTcp implements RelayHooks {
   }
   reauthorize(): boolean {
     const { view } = this.#proxy;
-    const now = view && continueInbound(view, this.#inbound, this.#arrived.arrival);
+    const { arrival, requiresReady } = this.#arrived;
+    // Without its declaration, no probe would report a demoted primary any more.
+    const follow = requiresReady ? refreshInbound : continueInbound;
+    const now = view && follow(view, this.#inbound, arrival);
     this.#inbound = now ?? this.#inbound;
     this.#refusal = now && this.#authorize(now);
     return now !== undefined && this.#refusal === undefined && !this.#isUnready;

@@ -352,6 +352,13 @@ metadata: { name: primary }
 spec: { targetRefs: [{ kind: Service, name: primary }], rules: [${naming("user:ann")}] }`);
     const forward = await ann.forward("primary", ":7000");
     expect(await talk(forward.ports[0], "say", "x")).toBe("bend");
+    // The new agent process serves before its first probe has run.
+    const upgrade = { isOver: false };
+    const upgraded = mesh.upgrade("b").finally(() => (upgrade.isOver = true));
+    const dials = `for i in 1 2 3 4 5 6 7 8 9; do exec 3<>/dev/tcp/127.0.0.1/${forward.ports[0]}; echo >&3; head -c1 <&3; done`;
+    while (!upgrade.isOver)
+      expect((await ann.run(["bash", "-c", dials])).stdout).toBe("b".repeat(9));
+    expect((await upgraded).code).toBe(0);
     const ended = await hold(forward);
     mesh.signalServer("SIGSTOP");
     try {
