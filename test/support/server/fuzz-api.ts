@@ -58,6 +58,7 @@ const provider = issuer.settings;
 await send("PUT", "/v1/oidc", provider);
 const pipeline = {
   issuer: provider.issuer,
+  caPem: provider.caPem,
   audience: "mesh",
   claims: { sub: ["a"] },
   roles: ["read"],
