@@ -140,10 +140,15 @@ async function eventually(
   }
 }
 
+/** Steps end the calls of a user and to the authorizer for good. Only the clients of `web` continue. */
+const ENDED_BY_STEP = /^error: (?!default\/web:).*steady traffic has stopped/;
+
 /** Errors of traffic are right as long as a policy or the app fails calls. */
 async function findReportedProblem({ mesh, invariants }: World): Promise<string | undefined> {
   const { out, err } = await mesh.meshctl("status");
-  const errors = `${out}${err}`.split("\n").filter((line) => line.startsWith("error:"));
+  const errors = `${out}${err}`
+    .split("\n")
+    .filter((line) => line.startsWith("error:") && !ENDED_BY_STEP.test(line));
   return errors.find((line) => invariants.failed.length === 0 || !line.includes(": calls "));
 }
 
