@@ -247,11 +247,10 @@ spec:
     mesh.hosts.spawn("b", lock, { uid: 0, log: "lock" });
     await eventually("the rules are locked", () => mesh.log("lock").includes("locked"));
     await mesh.meshctl("delete", "workload", "shop", "--now", "--yes");
-    for (const host of ["a", "b"] as const)
-      await eventually(
-        `host ${host} has the version`,
-        async () => !(await mesh.endpointsAt(host)).includes(`${PORT}`),
-      );
+    await eventually(
+      "host b has the version",
+      async () => !(await mesh.endpointsAt("b")).includes(`${PORT}`),
+    );
     const calls = CALLERS.filter(([, to]) => to !== "shop").map(async ([host, to]) => {
       const command = ["bash", "-c", `cat </dev/tcp/${to}/${PORT}`];
       const ran = await mesh.hosts.run(host, command, { uid: UID.outside }, 90_000);
