@@ -140,8 +140,9 @@ async function eventually(
   }
 }
 
-/** Steps end the calls of a user and to the authorizer for good. Only the clients of `web` continue. */
-const ENDED_BY_STEP = /^error: (?!default\/web:).*steady traffic has stopped/;
+/** A step that deletes the users' gateway, or replaces a CUSTOM policy, ends those calls for good. */
+const ENDED_BY_STEP =
+  /steady traffic has stopped; .*after Gateway default\/console was deleted|^error: default\/authorizer: .*steady traffic has stopped; .*after AuthorizationPolicy/;
 
 /** Errors of traffic are right as long as a policy or the app fails calls. */
 async function findReportedProblem({ mesh, invariants }: World): Promise<string | undefined> {
