@@ -2,6 +2,7 @@
 // Pure. An edge has one detector for its replies and one for its new connections, so that a busy
 // pool cannot hide that no client can connect.
 
+import { isUserPrincipal } from "#agent/api/security/user-principals.ts";
 import type { GraphView, NodeView } from "#agent/api/session/edges.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import {
@@ -140,6 +141,8 @@ export class EdgeOutages {
       return [];
     });
     const finding = chooseFinding(tracked, [...outages, ...describeStalls(tracked)]);
+    // Every `meshctl port-forward` ends, so the end of a user's traffic is no outage.
+    if (finding?.cause === "stopped" && isUserPrincipal(edge.source.name)) return undefined;
     const isIntended = finding?.cause === "stopped" && isRetired(edge);
     return isIntended ? { ...finding, severity: "warning" } : finding;
   }

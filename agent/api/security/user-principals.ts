@@ -1,5 +1,5 @@
-// The principals of operators who reach a service with `meshctl port-forward`, and the annotation
-// that limits their access in time. These principals are no SPIFFE IDs, so no workload can have one.
+// The principals of the users of `meshctl port-forward`, and the annotation that limits their
+// access in time. These principals are not SPIFFE IDs, so no workload can have one.
 
 /** `user:NAME`, with the operator's name as the audit log has it. */
 export const USER_PREFIX = "user:";
