@@ -1,6 +1,6 @@
 // Tests a pipelining client that reads late and whose second request fails. It must get the whole
 // first response, and then a reset.
-import { describe, expect, test } from "bun:test";
+import { describe, expect, onTestFinished, test } from "bun:test";
 import { type AddressInfo, createServer } from "node:net";
 import { Loop } from "#agent/os/loop/loop.ts";
 import { connectTcp } from "#agent/os/loop/socket.ts";
@@ -79,8 +79,9 @@ test.each([
   ["epoll only", false],
   ["io_uring, if the kernel supports it", true],
 ])("on real sockets the kernel's send queue is not discarded: %s", async (_name, usesUring) => {
-  // Larger than the client's receive buffer, and smaller than the agent's send buffer.
-  const body = "x".repeat(400_000);
+  // Larger than the client's receive buffer (128 KiB), and smaller than the agent's initial send
+  // buffer (165 KiB). That buffer grows only by chance, or with the host's cached TCP metrics.
+  const body = "x".repeat(160_000);
   const app = createServer((socket) => {
     socket.on("error", () => {});
     socket.on("data", (request) => {
@@ -92,6 +93,11 @@ test.each([
   const { port } = app.address() as AddressInfo;
   const loop = new Loop({ usesUring });
   await loop.start();
+  // A loop that keeps running would delay every later test of this process.
+  onTestFinished(() => {
+    app.close();
+    loop.stop();
+  });
   const client = new TextEnd();
   const bugs: unknown[] = [];
   const real = realPlane(
@@ -100,7 +106,9 @@ test.each([
     { endpoints: [endpoint(0, { address: "127.0.0.1", port, mesh: undefined })] },
     (error) => bugs.push(error),
     (lines) => {
-      if (lines.includes("after_response_started")) client.stream?.resume();
+      // Reading at once could empty the queue before an immediate reset.
+      if (lines.includes("after_response_started"))
+        loop.wheel.after(100, () => client.stream?.resume());
     },
   );
   const to = { address: "127.0.0.1", port: real.listen("outbound", { address: VIP, port: 80 }) };
@@ -111,8 +119,6 @@ test.each([
   const reason = await new Promise((resolve) => {
     client.onClose = (_stream, why) => resolve(why);
   });
-  app.close();
-  loop.stop();
   expect(/x{1000,}/.exec(client.text)?.[0].length).toBe(body.length);
   expect(reason).toEqual({ is: "failed", code: "ECONNRESET" });
   expect([client.hasEnded, real.plane.openConnections, bugs]).toEqual([false, 0, []]);
