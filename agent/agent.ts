@@ -75,7 +75,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     await startThreads(options, agent);
     agent.callStore.start();
     void agent.pool.list.load(); // so that the hello can include its tags
-    await unlessFatal(Promise.all([agent.revocations.load(), agent.pool.readiness.load()]));
+    await unlessFatal(Promise.all([agent.revocations.load(), agent.pool.loadHealth()]));
     const { host } = (await unlessFatal(control.load())).host;
     if (!upgrade.isSuccessor) await unlessFatal(adminListeners.serve());
     void agent.pool.join(host, agent.predecessor !== undefined);

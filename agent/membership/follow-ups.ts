@@ -175,7 +175,8 @@ export class FollowUps {
     const { table, ping, pingByStream, probeIndirectly } = this.#deps;
     ping(member);
     pingByStream(member);
-    if (!member.hasReplied && !(table.isLarge && member.isSilent)) probeIndirectly(member);
+    const isConfirmed = table.isLarge && member.isSilent && !member.wasDown;
+    if (!member.hasReplied && !isConfirmed) probeIndirectly(member);
     // The member may have died again right after a refutation. In smaller pools the suspicion is
     // too short for this: a partition would cause a death every second.
     if (table.size > DENSE_POOL_MAX) this.suspectLocally(member);

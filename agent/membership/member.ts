@@ -47,6 +47,8 @@ export class Member {
   rttMs: number | undefined;
   /** It did not reply during a whole verification, by datagram or by stream. */
   isUnreachable = false;
+  /** It was down when the previous process ended, and no helper has reached it since. */
+  wasDown = false;
   /** It announced that in a reply to us. */
   isLeaving = false;
   /** Start time of the running verification, if any. */
@@ -80,7 +82,8 @@ export class Member {
   }
 
   get isSilent(): boolean {
-    return this.isUnreachable && (this.hasReplied || (this.isGivenUp && this.isMissedByOthers));
+    const isConfirmed = this.wasDown || (this.isGivenUp && this.isMissedByOthers);
+    return this.isUnreachable && (this.hasReplied || isConfirmed);
   }
 
   get isGivenUp(): boolean {
@@ -113,6 +116,7 @@ export class Member {
   clearIndirectResults(): void {
     this.#missedBy = NO_ONE;
     this.#isMissedByOthers = false;
+    this.wasDown = false;
   }
 
   /** `poolMs`: see PoolClock. */

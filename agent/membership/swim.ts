@@ -191,6 +191,21 @@ export class Swim {
     return gone.map(({ name }) => name);
   }
 
+  /**
+   * Keeps a member down that was down for the previous process, and probes it at once. Call it right
+   * after start(). Returns false if the server does not list the member.
+   */
+  restoreDown(name: string): boolean {
+    const member = this.#table.get(name);
+    if (member === undefined) return false;
+    member.wasDown = true;
+    member.isUnreachable = true;
+    member.probedMs = Number.NEGATIVE_INFINITY;
+    this.#prober.followUps.recheck(member);
+    this.#changed(member);
+    return true;
+  }
+
   /** Call when `isCalled` may have become true for some members. */
   callsChanged(): void {
     // A copy: a member that stays unchecked is added again, and iterating the set itself would never end.

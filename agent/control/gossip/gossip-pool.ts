@@ -14,6 +14,7 @@ import type { HeartbeatEndpoint } from "#agent/membership/neighbours.ts";
 import type { HeartbeatPorts } from "#agent/os/udp/heartbeat-sockets.ts";
 import type { ReadinessByKey, Snapshot } from "#agent/policy/snapshot.ts";
 import { CrossNetworkHosts } from "./cross-network-hosts.ts";
+import { DownHostsFile } from "./down-hosts-file.ts";
 import type { GossipDeps, GossipSession } from "./gossip-session.ts";
 import { type HostHealth, HostHealthTable } from "./host-health.ts";
 import { PoolList } from "./member-list.ts";
@@ -56,6 +57,7 @@ export class GossipPool implements Subsystem {
   readonly #deps: GossipPoolDeps;
   readonly #hosts: HostHealthTable;
   readonly #crossNetworkHosts: CrossNetworkHosts;
+  readonly #downFile: DownHostsFile;
   #session: GossipSession | undefined;
   #hasLeft = false;
   #ports: HeartbeatPorts | undefined;
@@ -77,6 +79,9 @@ export class GossipPool implements Subsystem {
     });
     this.readiness = new ReadinessOverrides(deps);
     this.#hosts = new HostHealthTable(deps);
+    this.#downFile = new DownHostsFile(deps, () =>
+      this.#hosts.down.filter((host) => this.#hosts.hasEndpoints(host) && this.addressOf(host)),
+    );
     this.#crossNetworkHosts = new CrossNetworkHosts({
       ...deps,
       onHealth: (host, health) => this.#setHealth(host, health),
@@ -128,6 +133,12 @@ export class GossipPool implements Subsystem {
       this.#hosts.set(host, down.includes(host) ? "silent" : "up");
   }
 
+  /** Restores the previous process's view of other hosts. Call it before the first snapshot. */
+  async loadHealth(): Promise<void> {
+    await Promise.all([this.readiness.load(), this.#downFile.load()]);
+    for (const host of this.#downFile.loaded) this.#hosts.set(host, "silent");
+  }
+
   /**
    * Loads the state and code for join(). A successor calls it before its predecessor stops
    * gossiping.
@@ -146,6 +157,7 @@ export class GossipPool implements Subsystem {
         name,
         port: GOSSIP_PORT,
         isSuccessor,
+        down: this.#downFile.loaded,
       },
       {
         ...this.#deps,
@@ -159,7 +171,7 @@ export class GossipPool implements Subsystem {
         },
         isCalled: (host) => this.#hosts.hasEndpoints(host),
         onHealth: (host, health) =>
-          health === "removed" ? this.#hosts.set(host, "up") : this.#setHealth(host, health),
+          health === "removed" ? this.#forget(host) : this.#setHealth(host, health),
       },
     );
     if (this.#hasLeft) return session.stop();
@@ -178,11 +190,17 @@ export class GossipPool implements Subsystem {
     if (!this.#hasLeft) this.#crossNetworkHosts.markUnreachable(host);
   }
 
+  #forget(host: string): void {
+    if (this.#hosts.isDown(host)) this.#downFile.storeSoon();
+    this.#hosts.set(host, "up");
+  }
+
   #setHealth(host: string, health: HostHealth): void {
     const { log } = this.#deps;
     const isDown = health !== "up";
     const wasDown = this.#hosts.isDown(host);
     this.#hosts.set(host, health);
+    if (isDown !== wasDown) this.#downFile.storeSoon();
     if (isDown && !wasDown)
       log.warn("host is down; no longer sending traffic to it", { host, health });
     else if (wasDown && !isDown) log.info("host is up again; sending traffic to it", { host });
@@ -194,6 +212,7 @@ export class GossipPool implements Subsystem {
    */
   pause(): void {
     this.readiness.store();
+    this.#downFile.flush();
     this.list.flush();
   }
 
@@ -222,6 +241,7 @@ export class GossipPool implements Subsystem {
   /** Call it after the drain. */
   close(): void {
     this.#session?.stop();
+    this.#downFile.flush();
     this.list.flush();
   }
 }

@@ -26,6 +26,8 @@ import { RevocationSync, type SyncDeps } from "./revocation-sync.ts";
 export interface GossipConfig {
   /** If true, a predecessor holds the port until this process serves. */
   readonly isSuccessor?: boolean;
+  /** The members that were down for the previous process. Each stays down until it replies. */
+  readonly down?: readonly string[];
   /** The member name that the server uses. */
   readonly name: string;
   readonly port: number;
@@ -169,6 +171,8 @@ export class GossipSession {
     if (this.#socket === undefined || this.#keys === undefined) return;
     this.#isStarted = true;
     this.#swim.start();
+    for (const name of this.#config.down ?? [])
+      if (!this.#swim.restoreDown(name)) this.#deps.onHealth(name, "removed");
     this.#sync?.start();
     this.#readiness?.start();
   }

@@ -141,3 +141,22 @@ test("starved members of a small pool send little, and the last one declares the
   for (const node of others) node.crash();
   expect(pool.msUntil(() => pool.disagreement() === undefined, 120_000)).toBeLessThan(120_000);
 });
+
+test.each([6, 40, 300])("a restarted one of %d members keeps only the dead ones down", (size) => {
+  const pool = poolOf(size);
+  const [observer, dead, returned, filtered] = pool.nodes as SimulatedNode[];
+  if (!observer || !dead || !returned || !filtered) throw new Error("too few members");
+  pool.clock.pass(3_000);
+  dead.crash();
+  pool.clock.pass(10_000);
+  observer.crash();
+  pool.cuts.add(`${observer.name}>${filtered.name}`).add(`${filtered.name}>${observer.name}`);
+  const seenUp = new Set<string>();
+  observer.onChange = ({ name, isDown }) => void (isDown || seenUp.add(name));
+  observer.start([dead.name, returned.name, filtered.name]);
+  expect(pool.msUntil(() => !observer.markedDown.has(returned.name), 1_000)).toBeLessThan(300);
+  pool.clock.pass(10_000);
+  expect([[...observer.markedDown.keys()], seenUp.has(dead.name)]).toEqual([[dead.name], false]);
+  dead.start();
+  expect(pool.msUntil(() => observer.markedDown.size === 0, 20_000)).toBeLessThan(20_000);
+});

@@ -250,10 +250,12 @@ export class SimulatedNode implements GossipNet {
   }
 
   /** Boots with no state except the server's member list. */
-  start(): void {
+  /** `down`: the members that were down for its previous process. */
+  start(down: readonly string[] = []): void {
     const { clock, random } = this.#pool;
     this.#waiting = [];
     this.markedDown.clear();
+    for (const name of down) this.markedDown.set(name, clock.nowMs());
     this.machine.powerOn();
     this.swim = new Swim(
       { name: this.name, server: this.#pool.config.server },
@@ -281,6 +283,7 @@ export class SimulatedNode implements GossipNet {
     clock.after(random.unit() * 200, () => {
       swim.setMembers(this.#pool.roster);
       swim.start();
+      for (const name of down) swim.restoreDown(name);
     });
   }
 
