@@ -394,6 +394,15 @@ test.each<[string, ResourceDocument, string[]]>([
   expect(await mesh.run(60, [])).toEqual(codes);
 });
 
+test.each([
+  ["a workload's", {}, ["traffic_stopped"]],
+  ["a user's", { source: { workload: UNKNOWN, namespace: UNKNOWN, identity: "user:ann" } }, []],
+])("%s connections end right after a change", async (_name, source, codes) => {
+  const mesh = await meshAfter(70, tcp({ ...POOL, opened: 5, reporter: "destination", ...source }));
+  mesh.create(ruleFor("shop"));
+  expect(await mesh.run(60, [])).toEqual(codes);
+});
+
 test("a deleted client is only a warning, and a drained server no problem", async () => {
   const mesh = await meshAfter(620, http(50));
   mesh.deleteWorkload("web");
