@@ -1,4 +1,5 @@
 // The listeners of one data thread. All threads open the same ports (SO_REUSEPORT); the kernel spreads connections over them.
+import type { Timer } from "#agent/base/clock.ts";
 import type { DemoHostConfig } from "#agent/base/net/demo-address.ts";
 import type { MeshRefusal, OriginalDestination, Stream } from "#agent/base/net/net.ts";
 import { ContainerCalls } from "./container-conntrack.ts";
@@ -32,6 +33,10 @@ export interface Acceptors {
     original: OriginalDestination | undefined,
     workload: number | undefined,
   ): void;
+  /** Accepts a connection on the listener of a workload that the snapshot has lost. */
+  acceptOfRemoved(stream: Stream, original: OriginalDestination | undefined): void;
+  /** True while the kernel has a rule for the processes of that workload (`NAMESPACE/NAME`). */
+  isRedirected(workload: string): boolean;
   acceptInbound(stream: Stream, original: OriginalDestination | undefined): void;
   acceptContainer(stream: Stream, original: OriginalDestination | undefined): void;
   acceptMesh(stream: Stream): void;
@@ -64,6 +69,10 @@ export const threadCalls = (loop: Loop): ThreadCalls => ({
   redirected: new RedirectedCalls(loop),
 });
 
+/** A removed workload's listener stays this long. The firewall may wait 10 s for its lock. */
+const REMOVED_LISTENER_MS = 15_000;
+const RULES_POLL_MS = 10;
+
 export class ThreadListeners {
   readonly #loop: Loop;
   readonly #store: ListenerStore;
@@ -76,6 +85,8 @@ export class ThreadListeners {
    * reorder the workloads.
    */
   readonly #byPort = new Map<number, { workload: string; listeners: readonly TcpListener[] }>();
+  /** The listeners of removed workloads, by port. */
+  readonly #removed = new Map<number, { timer: Timer; listeners: readonly TcpListener[] }>();
   readonly #fixed: TcpListener[] = [];
   readonly #calls: ThreadCalls;
   #indexOf = new Map<number, { readonly index: number; readonly workload: string }>();
@@ -225,16 +236,30 @@ export class ThreadListeners {
       workloads.map(({ port, workload }, index) => [port, { index, workload }]),
     );
     for (const [port, { workload, listeners }] of this.#byPort) {
+      if (this.#indexOf.get(port)?.workload === workload) continue;
+      this.#byPort.delete(port);
+      // The firewall changes later. Its new rules decide whose the queued connections are.
+      for (const listener of listeners)
+        listener.pause(RULES_POLL_MS, () => this.#to.isRedirected(workload));
+      const timer = this.#loop.wheel.after(REMOVED_LISTENER_MS, () => this.#retire(port));
+      this.#removed.set(port, { timer, listeners });
+    }
+    for (const [index, one] of workloads.entries()) {
+      if (this.#byPort.has(one.port)) continue;
       // A port that moved to another workload gets new sockets. Clients queued on the old ones
       // belong to the previous workload.
-      if (this.#indexOf.get(port)?.workload === workload) continue;
-      for (const listener of listeners) listener.retire();
-      this.#byPort.delete(port);
+      this.#retire(one.port);
+      this.#byPort.set(one.port, this.#open(one, index));
     }
-    for (const [index, one] of workloads.entries())
-      if (!this.#byPort.has(one.port)) this.#byPort.set(one.port, this.#open(one, index));
     this.#store.retireRest("connections");
     this.#updateFallback(false);
+  }
+
+  #retire(port: number): void {
+    const removed = this.#removed.get(port);
+    this.#removed.delete(port);
+    removed?.timer.cancel();
+    for (const listener of removed?.listeners ?? []) listener.retire();
   }
 
   /**
@@ -277,6 +302,7 @@ export class ThreadListeners {
 
   #end(how: (listener: TcpListener) => void): void {
     this.#isClosed = true;
+    for (const port of this.#removed.keys()) this.#retire(port);
     for (const listener of this.#all) how(listener);
     this.#fixed.length = 0;
     this.#byPort.clear();
@@ -290,7 +316,7 @@ export class ThreadListeners {
         onAccept: (stream, original) => {
           this.#calls.redirected.record(stream, original, workload);
           const found = this.#indexOf.get(port);
-          if (found?.workload !== workload) stream.reset();
+          if (found?.workload !== workload) this.#to.acceptOfRemoved(stream, original);
           else this.#to.acceptOutbound(stream, original, found.index);
         },
       }),

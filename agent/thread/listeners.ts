@@ -99,6 +99,14 @@ function makeAcceptors(path: DataPath, datagrams: ThreadUdp): Acceptors {
   return {
     acceptOutbound: (stream, original, workload) =>
       plane.acceptOutbound(stream, original, workload),
+    acceptOfRemoved: (stream, original) => {
+      // Only the redirect may select a workload's identity, so this grants the host's or none.
+      const from = { address: stream.peerAddress, port: stream.peerPort };
+      if (original && plane.clientChanges.selectsNone(plane.deps.ownerOf(from, original)))
+        plane.acceptOutbound(stream, original, undefined);
+      else stream.reset();
+    },
+    isRedirected: (name) => plane.clientChanges.rules.some(({ workload }) => workload === name),
     acceptInbound: (stream, original) => plane.acceptInbound(stream, original),
     acceptContainer: (stream, original) => plane.acceptContainer(stream, original),
     acceptMesh: (stream) => {

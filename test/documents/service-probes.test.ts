@@ -100,6 +100,15 @@ test("a connection ends when its host has been down for as long as the probe nee
   expect(stateOf(end)).toBe("closed");
 });
 
+test("a deleted Workload keeps the connections to its host's address, and closes its service's", () => {
+  const { mesh, dial } = startDatabase();
+  const ends = [dial("10.0.0.2"), dial("primary")];
+  mesh.swapServer({ workloads: [] });
+  settle(mesh);
+  expect(ends.map(stateOf)).toEqual(["hello", "closed"]);
+  expect(stateOf(dial("10.0.0.2"))).toBe("hello");
+});
+
 test("a drain closes no connection", () => {
   const { mesh, client, dial } = startDatabase();
   const end = dial("primary");

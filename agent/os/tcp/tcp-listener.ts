@@ -76,7 +76,7 @@ export class TcpListener implements Watcher {
       const fd = accept(this.#loop, this.fd);
       if (fd < 0) {
         const code = errnoName(this.#loop.errno());
-        if (code !== "EAGAIN" && code !== "ECONNABORTED") this.#pause();
+        if (code !== "EAGAIN" && code !== "ECONNABORTED") this.pause(ERROR_PAUSE_MS);
         return;
       }
       this.#accepted(fd, {
@@ -111,12 +111,17 @@ export class TcpListener implements Watcher {
     this.#acceptor.onAccept(stream, original);
   }
 
-  #pause(): void {
+  /** Leaves new connections in the kernel's queue for `ms`, and again while `continues()` is true. */
+  pause(ms: number, continues = () => false): void {
     this.#unwatch();
-    this.#pauseTimer = this.#loop.wheel.after(ERROR_PAUSE_MS, () => {
-      this.#loop.watch(this.fd, this, "level");
-      if (this.#group !== undefined) this.setGroup(this.#group);
-    });
+    const resume = (): void => {
+      if (continues()) this.#pauseTimer = this.#loop.wheel.after(ms, resume);
+      else {
+        this.#loop.watch(this.fd, this, "level");
+        if (this.#group !== undefined) this.setGroup(this.#group);
+      }
+    };
+    this.#pauseTimer = this.#loop.wheel.after(ms, resume);
   }
 
   #unwatch(): void {

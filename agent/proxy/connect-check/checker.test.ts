@@ -18,6 +18,8 @@ import {
 import { ConnectChecker } from "./checker.ts";
 
 const TO = { address: VIP, port: 80 };
+/** A removed port that admitted every client is served for less than this. */
+const RELEASED_MS = 11_000;
 const FROM = { address: "10.0.0.1", port: 40_000 };
 
 function meshOf(port: Partial<ServicePort> = {}, client: Partial<Snapshot> = {}): MeshFixture {
@@ -96,6 +98,7 @@ test("a connect waits for a host that learns of its new Workload after the clien
   for (const delayMs of [700, 60_000]) {
     expect(check(mesh, checker)).toBe("up");
     mesh.swapServer({ workloads: [] });
+    mesh.clock.pass(RELEASED_MS);
     mesh.clock.after(delayMs, () => mesh.swapServer({ workloads: [serverWorkload()] }));
     checker.check({ from: FROM, to: TO, isLocal: true }, (result) => results.push(result));
     mesh.clock.pass(2_500);
@@ -254,8 +257,24 @@ test("a port that the remote host has removed is refused, also over an open sess
   const mesh = meshOf();
   const { results, call } = callerOf(mesh);
   mesh.swapServer({ workloads: [] });
+  call(RELEASED_MS);
   call(2_300);
-  expect(results).toEqual(["refused"]);
+  expect(results).toEqual(["up", "refused"]);
+});
+
+test("a connect to a host's address waits for this host to learn that the Workload is deleted", () => {
+  const mesh = meshOf();
+  listen(mesh);
+  mesh.clock.pass(60_000);
+  mesh.server.plane.acceptMesh = (stream) => stream.reset();
+  const results: ConnectResult[] = [];
+  const call = { from: FROM, to: { address: "10.0.0.2", port: 8080 }, isLocal: true };
+  new ConnectChecker(mesh.client.plane).check(call, (result) => results.push(result));
+  mesh.clock.pass(1_000);
+  expect(results).toEqual([]);
+  mesh.swapClient({ services: [], clusters: [], endpoints: [] });
+  mesh.clock.pass(300);
+  expect(results).toEqual(["up"]);
 });
 
 /** A service with three endpoints without an agent, on the ports 9000 to 9002. */

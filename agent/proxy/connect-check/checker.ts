@@ -186,7 +186,7 @@ export class ConnectChecker {
     let isSkewed = false;
     const probeOne = (dial: DialTarget, onResult: OnConnectResult): void =>
       this.#probeOne(dial, call, (result, reply) => {
-        const mayChange = this.#mayBeSkew(result, reply, startMs);
+        const mayChange = this.#mayBeSkew(call, result, reply, startMs);
         isSkewed ||= mayChange;
         onResult(mayChange ? "refused" : result);
       });
@@ -204,13 +204,20 @@ export class ConnectChecker {
   }
 
   /** True if the two agents may only have learned of a new or deleted Workload at different times. */
-  #mayBeSkew(result: ConnectResult, reply: AgentReply | undefined, startMs: number): boolean {
+  #mayBeSkew(
+    { to }: Call,
+    result: ConnectResult,
+    reply: AgentReply | undefined,
+    startMs: number,
+  ): boolean {
     const { context, viewSinceMs } = this.#proxy;
     const nowMs = context.nowMs();
     if (nowMs - startMs >= UPDATE_MS_MAX) return false;
     // An agent ends the handshake for an unknown workload, but for many other reasons too.
     const isRejected = reply === "none" && result === "up";
-    return reply === "not_declared" || (isRejected && nowMs - viewSinceMs < UPDATE_MS_MAX);
+    // This host may have just learned of a Workload, or may soon reach the address without the mesh.
+    const mayPass = nowMs - viewSinceMs < UPDATE_MS_MAX || !isVirtual(to.address);
+    return reply === "not_declared" || (isRejected && mayPass);
   }
 
   #probeOne(

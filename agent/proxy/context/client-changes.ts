@@ -117,6 +117,11 @@ export class ClientChanges {
     return !possibleWorkloads(rules, owner, new Map()).includes(undefined);
   }
 
+  /** True if certainly no rule matches the socket. */
+  selectsNone(owner: SocketOwner | undefined): boolean {
+    return possibleWorkloads(this.rules, owner, new Map())[0] === undefined;
+  }
+
   /** Costs one socket lookup in each connection's life. */
   check(): void {
     const [{ view, context }, current] = [this.#deps, this.#current];

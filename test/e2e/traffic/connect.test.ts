@@ -260,6 +260,30 @@ spec:
     await mesh.apply(SERVICE);
     await stopApp();
   });
+  test("of a deleted Workload's process succeeds while the firewall still has its rule", async () => {
+    await startApp();
+    const uid = UID.outside;
+    await mesh.apply(`
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: caller }
+spec:
+  hosts: [a]
+  serviceAccount: backend
+  process: { uid: ${uid} }
+  services: [{ name: caller, ports: [{ port: ${LATE + 1}, protocol: TCP }] }]`);
+    const lock = ["flock", mesh.stateOf("a"), "sh", "-c", "echo locked; sleep 6"];
+    mesh.hosts.spawn("a", lock, { uid: 0, log: "lock-a" });
+    await eventually("the rules are locked", () => mesh.log("lock-a").includes("locked"));
+    await mesh.meshctl("delete", "workload", "caller", "--now", "--yes");
+    await eventually(
+      "host a has the version",
+      async () => !(await mesh.endpointsAt("a")).includes(`${LATE + 1}`),
+    );
+    const ran = await mesh.hosts.run("a", ["bash", "-c", "cat </dev/tcp/shop/80"], { uid }, 90_000);
+    expect(ran.stdout.trim() + ran.stderr).toBe("hello");
+    await stopApp();
+  });
   test('fails with "No route to host" when the server\'s host is down', async () => {
     const asRoot = { uid: 0, capabilities: ["net_admin"] };
     await mesh.hosts.run("b", ["ip", "link", "set", "eth0", "down"], asRoot);
