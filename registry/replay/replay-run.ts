@@ -42,7 +42,7 @@ const HOSTS_NAMED_MAX = 5;
 
 const GAPS = {
   silent: "no call record arrived from",
-  full: "the call record is full, and lacks some calls or their paths, on",
+  incomplete: "the call record lacks some calls or their paths on",
   late: "the time limit ended the replay before the end of",
 };
 
@@ -161,7 +161,7 @@ export class ReplayRun {
     if (record === undefined) return void addTo(this.#gaps, "silent", host);
     const lacksPaths = ({ connection, calls }: CallGroup): boolean =>
       connection.protocol === "http" && calls.some(({ request }) => request === undefined);
-    if (record.dropped > 0 || record.groups.some(lacksPaths)) addTo(this.#gaps, "full", host);
+    if (record.dropped > 0 || record.groups.some(lacksPaths)) addTo(this.#gaps, "incomplete", host);
     this.overMs = Math.min(this.overMs ?? record.overMs, record.overMs);
     return record.groups.map((group) => {
       if (mayTapGroup(this.#requester.roles, group)) return group;

@@ -130,7 +130,7 @@ test("malformed and full records are named, and a host cannot report another's w
   repo.mesh.callRecords.set("shop", { ...recordOf(getting(from("shop"), "/BSD")), dropped: 1 });
   expect((await dryRun(denying("/BSD"))).split("\n")).toEqual([
     "not replayed: no call record arrived from hello",
-    "not replayed: the call record is full, and lacks some calls or their paths, on shop",
+    "not replayed: the call record lacks some calls or their paths on shop",
     NOTHING_CHECKED,
   ]);
 });
