@@ -67,7 +67,9 @@ function within(timeoutMs: number, start: StartProbe): Promise<string | undefine
   });
 }
 
-const reasonOf = (error: NodeJS.ErrnoException): string => error.code ?? error.message;
+/** The codes of the runtime's HTTP parser begin with HPE_. */
+const reasonOf = ({ code, message }: NodeJS.ErrnoException): string =>
+  code?.startsWith("HPE_") ? `the response is not valid HTTP (${code})` : (code ?? message);
 
 const connect =
   (host: string, port: number): StartProbe =>
