@@ -42,7 +42,9 @@ export function messageHandler(deps: MessageDeps): (message: ToThread) => void {
       plane.onCertificatesRenewed(renewed);
       datagrams.proxy.value?.onCertificatesRenewed(renewed);
       const revoked = message.keys.identities.filter(({ isRevoked }) => isRevoked);
-      plane.localCallers.setRevoked(new Set(revoked.map(({ identity }) => identity)));
+      const identities = new Set(revoked.map(({ identity }) => identity));
+      plane.localCallers.setRevoked(identities);
+      streams.setOwnRevoked(identities);
       sets.openMesh(message.keys);
     },
     revoked: (message) => {

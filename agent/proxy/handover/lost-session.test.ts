@@ -5,7 +5,14 @@ import { expect, test } from "bun:test";
 import { compileRetry } from "#agent/policy/compile/routes/route-fields.ts";
 import { defaultHttpRoute } from "#agent/policy/default-route.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
-import { cluster, endpoint, service, VIP } from "#test/support/mesh/mesh-fixture.ts";
+import {
+  CLIENT_ID,
+  cluster,
+  endpoint,
+  SERVER_ID,
+  service,
+  VIP,
+} from "#test/support/mesh/mesh-fixture.ts";
 import { MovingMesh } from "#test/support/mesh/moving-mesh.ts";
 
 const RESET = { is: "failed", code: "ECONNRESET" } as const;
@@ -244,6 +251,34 @@ test("a revocation ends a connection that waits for a new session", () => {
   mesh.pass(100);
   expect(app.closed).toEqual(RESET);
 });
+
+test.each([
+  ["caller", "before"],
+  ["caller", "after"],
+  ["called", "before"],
+  ["called", "after"],
+] as const)(
+  "the %s host does not wait if it learns of its revocation %s the reset",
+  (side, when) => {
+    const mesh = new MovingMesh();
+    const { client, app } = mesh.connect("mesh");
+    const own = new Set([side === "caller" ? CLIENT_ID : SERVER_ID]);
+    const revoke = () => {
+      for (const { streams } of mesh[side].threads) streams.setOwnRevoked(own);
+    };
+    if (when === "before") revoke();
+    mesh.fabric.unreachable.set("10.0.0.2", "ECONNRESET");
+    for (const session of mesh.caller.sessions) {
+      session.reset();
+      session.handler.onClose(session, RESET);
+    }
+    mesh.pass(100);
+    if (when === "after") revoke();
+    mesh.pass(1_000);
+    expect((side === "caller" ? client : app).closed).toEqual(RESET);
+    expect((side === "caller" ? app : client).closed).toBeUndefined();
+  },
+);
 
 test("bytes before the reply to a pause arrive, although their session is reset", () => {
   const mesh = new MovingMesh();

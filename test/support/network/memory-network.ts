@@ -207,9 +207,8 @@ export class MemoryNetwork implements Network {
     remote.peerExpiry = this.#fabric.expiryOf(target.as);
     if (local.peerExpiry?.isExpired || remote.peerExpiry?.isExpired) return "expired";
     local.mesh = { identity, serverName: target.serverName, alpn };
-    const as = target.serverName === "" ? { as: identity } : {};
     const { serverName, address: at } = target;
-    remote.mesh = { identity: target.as, serverName, alpn, at, ...as };
+    remote.mesh = { identity: target.as, serverName, alpn, at, as: identity };
     return listener.accept;
   }
 

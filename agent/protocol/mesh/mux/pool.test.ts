@@ -57,6 +57,7 @@ test("a stream has its connection's authenticated peer and its own inner protoco
   expect(seen).toEqual([
     {
       identity: "spiffe://mesh/a",
+      as: "spiffe://mesh/b",
       serverName: "9080.reviews",
       alpn: "inner",
       at: TARGET.address,

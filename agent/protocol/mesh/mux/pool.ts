@@ -50,6 +50,7 @@ type OwnDeps =
   | "lingering"
   | "detached"
   | "isRestarting"
+  | "isOwnRevoked"
   | "onWindowLowered"
   | "waits"
   | "dialResume"
@@ -88,6 +89,7 @@ export class MuxPool implements Network {
   /** True while draining on a host that keeps serving. */
   #isSuperseded = false;
   #isRestarting = false;
+  #ownRevoked: ReadonlySet<string> = new Set();
   /** Makes an idle loop call pollDrained() at that time. */
   #wakeup: Timer | undefined;
   #windowUpdate: Timer | undefined;
@@ -113,6 +115,7 @@ export class MuxPool implements Network {
       lingering: { count: 0 },
       detached: new Map(),
       isRestarting: () => this.#isRestarting,
+      isOwnRevoked: (identity) => this.#ownRevoked.has(identity ?? ""),
       onWindowLowered: () => this.#updateWindows(),
       waits,
       preconnect: (target, onOpen) => this.#dialler.preconnect(target, onOpen),
@@ -179,6 +182,12 @@ export class MuxPool implements Network {
   setRevoked(ids: ReadonlySet<string>): void {
     for (const stream of this.#deps.detached.values())
       stream.failIfRevoked((serial) => isRevoked(serial, ids));
+  }
+
+  /** Sets the SPIFFE IDs whose certificates on this host are revoked. Their streams do not resume. */
+  setOwnRevoked(identities: ReadonlySet<string>): void {
+    this.#ownRevoked = identities;
+    this.setRevoked(new Set());
   }
 
   /** Takes over the connection if it is a mux session, and returns true. */

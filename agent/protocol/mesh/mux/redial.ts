@@ -18,6 +18,8 @@ export interface RedialDeps<Request extends Stream> {
   readonly clock: Pick<Clock, "nowMs">;
   readonly timers: Timers;
   readonly waits: PeerWaits;
+  /** True if this host's certificate for that SPIFFE ID is revoked, so no peer would accept it. */
+  isOwnRevoked(identity: string | undefined): boolean;
   /** The stream opens if the peer accepts. It fails with `unknown` or `refused` if the peer does not. */
   dialResume(target: MeshTarget, resume: Resume, handler: StreamHandler): Request;
 }
@@ -110,6 +112,7 @@ export class Redial<Request extends Stream> {
     // The firewall that has reset the session may reject new ones for a while too.
     const mayBeFirewall = code === "ECONNREFUSED" && this.#resume.lostSession !== undefined;
     if (FINAL.includes(code) && !mayBeFirewall) this.#fail("peer_gone");
+    else if (this.#deps.isOwnRevoked(this.#target.as)) this.#fail("peer_refused");
     // After a pause, the peer's old process may still have the stream.
     else if (code === "refused" || (code === "unknown" && !this.#isAnnounced))
       this.#fail("peer_refused");

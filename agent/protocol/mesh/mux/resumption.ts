@@ -201,9 +201,11 @@ export class Resumption<Request extends ResumeStream> implements Movable {
     else this.#giveUp("timeout");
   }
 
-  /** Fails the stream if the certificate of its last session is revoked. */
-  failIfRevoked(isRevoked: (serial: string) => boolean): void {
-    if (isRevoked(this.#stream.peerSerial ?? "")) this.#stream.onSessionLost("EKEYREVOKED");
+  /** Fails the stream if either certificate of its last session is revoked. */
+  failIfRevoked(isPeerRevoked: (serial: string) => boolean): void {
+    const stream = this.#stream;
+    if (isPeerRevoked(stream.peerSerial ?? "") || stream.deps.isOwnRevoked(stream.mesh?.as))
+      stream.onSessionLost("EKEYREVOKED");
   }
 
   /**
@@ -295,6 +297,7 @@ export class Resumption<Request extends ResumeStream> implements Movable {
 
   /** Returns true if the stream waits to resume. `unacked` has its bytes that the peer may lack. */
   onSessionEnd({ cause, secret }: SessionEnd, unacked: Uint8Array): boolean {
+    if (this.#stream.deps.isOwnRevoked(this.#stream.mesh?.as)) return false;
     if (cause === "closed" && !this.#isPeerCheckpointed) return this.onReset();
     this.#isAnnounced = false;
     this.#lostSession = cause === "lost" ? secret : undefined;
