@@ -86,6 +86,8 @@ export interface MovedRelay {
 export interface LinkOwner {
   /** The relay could leave this thread now. */
   readonly canPark: boolean;
+  /** Like `canPark`, but also true if the process keeps its relays. An agreed pause is then still binding. */
+  readonly isMovable: boolean;
   /** The agent's connection limit may refuse the relay when it is restored. */
   readonly isNearLimit: boolean;
   /** Stops reading the other end until thaw(), so that this end cannot finish while the link has no connection. */

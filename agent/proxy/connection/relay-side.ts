@@ -99,6 +99,9 @@ export class RelaySide extends ErrorBoundary implements LinkOwner {
   get canPark(): boolean {
     return this.#relay.canMove;
   }
+  get isMovable(): boolean {
+    return this.#relay.isMovable;
+  }
   get isNearLimit(): boolean {
     return this.context.shares.isScarce;
   }

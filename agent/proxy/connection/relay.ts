@@ -210,12 +210,15 @@ export class Relay implements OpenConnection, MovableConnection, SideEvents {
    * A relay with two resumable streams cannot move, because the second peer may decline after the
    * first has paused.
    */
-  get canMove(): boolean {
+  get isMovable(): boolean {
     const [down, up] = [this.#down, this.#up];
     if (this.#isDone || this.#hooks.facts === undefined || (down.isResumable && up.isResumable))
       return false;
-    if (this.#context.moves?.isStranded !== false) return false;
     return down.movable !== undefined && up.movable !== undefined;
+  }
+
+  get canMove(): boolean {
+    return this.#context.moves?.isStranded === false && this.isMovable;
   }
 
   move(): void {

@@ -478,6 +478,21 @@ test("a link whose peer declines to pause continues in the old process", () => {
   expect(openIn(mesh.caller, 0)).toBe(1);
 });
 
+test("a link that has sent its pause is parked, although its process has since stopped moving relays", () => {
+  const mesh = meshFor("mesh");
+  const pair = mesh.connect("mesh");
+  for (const { mover } of mesh.called.threads) {
+    const moveOut = mover.moveOut.bind(mover);
+    mover.moveOut = () => {
+      moveOut();
+      mover.strand();
+    };
+  }
+  mesh.called.upgrade();
+  mesh.pass(2_000);
+  expectAlive(mesh, pair);
+});
+
 test("a link that stays in a replaced process survives its peer's restart", () => {
   const mesh = meshFor("mesh");
   const pair = mesh.connect("mesh");

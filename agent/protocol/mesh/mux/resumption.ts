@@ -490,7 +490,7 @@ export class Resumption<Request extends ResumeStream> implements Movable {
 
   #park(): void {
     if (!this.#stream.isOpen) return;
-    if (this.#canPark) this.#owner?.park();
+    if (this.#owner?.isMovable === true) this.#owner.park();
     else this.#stream.fail("ECONNRESET");
   }
 
