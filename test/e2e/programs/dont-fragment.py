@@ -45,8 +45,9 @@ def call(case):
             s.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
         s.settimeout(0.3)
         s.connect(end)
-        # A sender confirms a base length before it probes (RFC 8899 5.2).
-        for base in 1200, 1300, 1301:
+        # A sender confirms a base length before it probes (RFC 8899 5.2). The agent drops probes only
+        # after a round trip at whose end none of its reads waited, and the other cases keep it busy.
+        for base in 1200, *[1300, 1301] * 5:
             assert exchange(s, MODES[name], base, base, 20), case
         up, down = (length, 9) if direction == "up" else (9, length)
         return exchange(s, MODES[name], up, down, 4)

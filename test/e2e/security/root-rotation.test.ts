@@ -203,7 +203,11 @@ describe.skipIf(!can)("on SQLite", () => {
     expect(endsAtRoot(mesh.clientKey().certificates, anchor)).toBe(true);
     // Each of the four threads has its own ticket key.
     for (let i = 0; i < 24; i++) expect(await isAccepted(oldKey, i < 20)).toBe(false);
-    expect(await mesh.meshctl("auth", "audit")).toContain("rotate root CA: completed");
+    // The last phase may have ended before its kill, and the server is then still starting.
+    const readAudit = () => mesh.meshctl("auth", "audit").catch(() => "");
+    await eventually("the rotation is audited", async () =>
+      (await readAudit()).includes("rotate root CA: completed"),
+    );
   });
 
   test("a host restarts without a server afterwards", async () => {

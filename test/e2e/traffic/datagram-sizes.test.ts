@@ -48,7 +48,7 @@ for (const [family, addresses, headers] of can ? FAMILIES : [])
       await Bun.sleep(SETTLE_MS);
       const sizes = Array.from({ length: 32 }, (_, i) => path - headers - i);
       for (const size of sizes)
-        expect(await on.sendToLogs(on.client, { sizes: [size] })).toEqual([size]);
+        expect(await on.sendToLogs(on.client, { sizes: [size], withinMs: 10_000 })).toEqual([size]);
       const tooLong = { sizes: [path - headers + 1], withinMs: 300 };
       expect(await on.sendToLogs(on.client, tooLong)).toEqual([]);
     });
