@@ -335,6 +335,7 @@ describe("5 services", () => {
       await errors.locator("canvas").waitFor();
       expect(await errors.locator(".notes").innerText()).toMatch(/^Highest: failed 20(\.\d)? % at/);
       expect(await page.innerText(".kept")).toContain("This server has data only since");
+      await errors.locator(".u-over").hover(); // waits until the layout is stable
       const { x = 0, y = 0, width = 0 } = (await errors.locator(".u-over").boundingBox()) ?? {};
       await page.mouse.move(x + 0.01 * width, y + 20);
       await page.mouse.down();
