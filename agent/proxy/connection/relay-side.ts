@@ -15,6 +15,7 @@ import type { ThreadContext } from "./thread-context.ts";
 /** The interface of a relay that its sides use. */
 export interface SideEvents {
   readonly canMove: boolean;
+  readonly isMovable: boolean;
   otherThan(side: RelaySide): RelaySide;
   upstreamOpened(side: RelaySide): void;
   forward(from: RelaySide, bytes: Uint8Array, start: number, end: number): void;
