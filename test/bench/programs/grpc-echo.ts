@@ -101,22 +101,29 @@ function runClient(host: string, port: number, seconds: number): void {
   };
   let openStreams = CONNECTIONS * STREAMS_PER_CONNECTION;
   let roundTrips = 0;
-  const reply: Reply = (kind, isLast, stream, whole) => {
-    const isOver = performance.now() > deadlineMs;
-    if (isLast && !isOver) throw new Error("a stream ended early");
-    if (isLast && --openStreams === 0) {
-      console.log(`${roundTrips}`);
-      process.exit(0);
-    }
-    if (kind !== KIND.data) return undefined;
-    if (whole.length !== FRAME_HEADER_BYTES + MESSAGE.length) throw new Error("a split message");
-    roundTrips++;
-    return isOver ? frame(KIND.data, END_STREAM, stream) : whole;
-  };
+  /** A proxy may split a message into several frames. Stream ids are per connection. */
+  const replier =
+    (missingBytes = new Map<number, number>()): Reply =>
+    (kind, isLast, stream, whole) => {
+      const isOver = performance.now() > deadlineMs;
+      if (isLast && !isOver) throw new Error("a stream ended early");
+      if (isLast && --openStreams === 0) {
+        console.log(`${roundTrips}`);
+        process.exit(0);
+      }
+      if (kind !== KIND.data) return undefined;
+      const payloadBytes = whole.length - FRAME_HEADER_BYTES;
+      const missing = (missingBytes.get(stream) || MESSAGE.length) - payloadBytes;
+      missingBytes.set(stream, missing);
+      if (missing > 0) return undefined;
+      roundTrips++;
+      if (isOver) return frame(KIND.data, END_STREAM, stream);
+      return payloadBytes === MESSAGE.length ? whole : frame(KIND.data, 0, stream, MESSAGE);
+    };
   for (let i = 0; i < CONNECTIONS; i++) {
     const socket = connect({ host, port });
     socket.write(PREFACE);
-    serve(socket, 0, reply);
+    serve(socket, 0, replier());
     for (let stream = 1; stream < 2 * STREAMS_PER_CONNECTION; stream += 2)
       socket.write(Buffer.concat([headers(stream, head), frame(KIND.data, 0, stream, MESSAGE)]));
   }
