@@ -89,6 +89,20 @@ function accept(socket: Socket): void {
   });
 }
 
+/** Joins the DATA frames of one connection's messages, which a proxy may split. */
+function withWholeMessages(reply: Reply): Reply {
+  const missingBytes = new Map<number, number>();
+  return (kind, isLast, stream, whole) => {
+    if (kind !== KIND.data || isLast) return reply(kind, isLast, stream, whole);
+    const payloadBytes = whole.length - FRAME_HEADER_BYTES;
+    const missing = (missingBytes.get(stream) || MESSAGE.length) - payloadBytes;
+    missingBytes.set(stream, missing);
+    if (missing > 0) return undefined;
+    const message = payloadBytes === MESSAGE.length ? whole : frame(kind, 0, stream, MESSAGE);
+    return reply(kind, isLast, stream, message);
+  };
+}
+
 function runClient(host: string, port: number, seconds: number): void {
   const deadlineMs = performance.now() + seconds * 1_000;
   const head = {
@@ -101,29 +115,21 @@ function runClient(host: string, port: number, seconds: number): void {
   };
   let openStreams = CONNECTIONS * STREAMS_PER_CONNECTION;
   let roundTrips = 0;
-  /** A proxy may split a message into several frames. Stream ids are per connection. */
-  const replier =
-    (missingBytes = new Map<number, number>()): Reply =>
-    (kind, isLast, stream, whole) => {
-      const isOver = performance.now() > deadlineMs;
-      if (isLast && !isOver) throw new Error("a stream ended early");
-      if (isLast && --openStreams === 0) {
-        console.log(`${roundTrips}`);
-        process.exit(0);
-      }
-      if (kind !== KIND.data) return undefined;
-      const payloadBytes = whole.length - FRAME_HEADER_BYTES;
-      const missing = (missingBytes.get(stream) || MESSAGE.length) - payloadBytes;
-      missingBytes.set(stream, missing);
-      if (missing > 0) return undefined;
-      roundTrips++;
-      if (isOver) return frame(KIND.data, END_STREAM, stream);
-      return payloadBytes === MESSAGE.length ? whole : frame(KIND.data, 0, stream, MESSAGE);
-    };
+  const reply: Reply = (kind, isLast, stream, whole) => {
+    const isOver = performance.now() > deadlineMs;
+    if (isLast && !isOver) throw new Error("a stream ended early");
+    if (isLast && --openStreams === 0) {
+      console.log(`${roundTrips}`);
+      process.exit(0);
+    }
+    if (kind !== KIND.data) return undefined;
+    roundTrips++;
+    return isOver ? frame(KIND.data, END_STREAM, stream) : whole;
+  };
   for (let i = 0; i < CONNECTIONS; i++) {
     const socket = connect({ host, port });
     socket.write(PREFACE);
-    serve(socket, 0, replier());
+    serve(socket, 0, withWholeMessages(reply));
     for (let stream = 1; stream < 2 * STREAMS_PER_CONNECTION; stream += 2)
       socket.write(Buffer.concat([headers(stream, head), frame(KIND.data, 0, stream, MESSAGE)]));
   }
