@@ -64,6 +64,7 @@ test.each([
   ["meshctl resource import envoyfilter", patch("connect_timeout: 1s", "", "CLUSTER MERGE")],
   ["operation must be", patch(SCRIPT, "", "HTTP_FILTER REPLACE")],
   ["after the router", patch(SCRIPT, "", "HTTP_FILTER INSERT_AFTER")],
+  ["filterClass must be", patch(SCRIPT).replace("operation:", "filterClass: OTHER, operation:")],
   ["match.proxy is not supported", patch(SCRIPT, "proxy: {proxyVersion: x}")],
   ["sni is not supported", patch(SCRIPT, "listener: {filterChain: {sni: a.test}}")],
   ["value.disabled is not supported", patch(`disabled: true, ${SCRIPT}`)],

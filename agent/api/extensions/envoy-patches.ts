@@ -171,10 +171,8 @@ function readPosition(listener: ProtoMessage, patch: ProtoMessage) {
     "INSERT_FIRST",
     "ADD",
   ]);
-  if (operation === "ADD") {
-    const filterClass = patch.oneOf("filter_class", ["AUTHN", "AUTHZ", "STATS", "UNSPECIFIED"]);
-    return { port, ...POSITION_OF_CLASS[filterClass ?? "UNSPECIFIED"] };
-  }
+  const filterClass = patch.oneOf("filter_class", ["AUTHN", "AUTHZ", "STATS", "UNSPECIFIED"]);
+  if (operation === "ADD") return { port, ...POSITION_OF_CLASS[filterClass ?? "UNSPECIFIED"] };
   patch.withoutEffect(["filter_class"], "it applies only to ADD");
   if (operation === "INSERT_FIRST") return { port, neighbour: undefined, isAfter: false };
   const neighbour = BUILT_IN_FILTERS.has(named ?? "") ? BUILT_IN_FILTERS.get(named ?? "") : named;
