@@ -29,3 +29,18 @@ test.each([
   expect([ends, waits.isEmpty]).toEqual([[seconds, seconds], true]);
   expect(probes).toBeLessThanOrEqual(seconds);
 });
+
+test.each([7_000, 30_000])("a stall of this thread for %d ms restarts the wait", (stallMs) => {
+  const clock = new VirtualClock();
+  const waits = new PeerWaits({ clock, timers: clock, probe() {} });
+  let isOver = false;
+  waits.start({ address: "peer", isAnnounced: false, outlastsOutage: () => true }, () => {
+    isOver = true;
+  });
+  clock.pass(2_000);
+  clock.stall(stallMs);
+  clock.pass(9_900);
+  expect(isOver).toBe(false);
+  clock.pass(200);
+  expect(isOver).toBe(true);
+});

@@ -42,6 +42,7 @@ interface Peer {
   probingWaits: number;
   resumed: number;
   probe?: Timer | undefined;
+  probeDueMs: number;
   result?: ProbeResult | undefined;
   unreachableMs: number;
   /** The start of the latest wait. */
@@ -77,6 +78,7 @@ export class PeerWaits {
     let { resumed } = peer;
     let waitsLeft = WAITS_MAX;
     const remainingMs = (): number => {
+      this.#noticeOwnStall(peer);
       const afterOutageMs = Math.min(peer.unreachableMs + waitMs, outageLimitMs) - clock.nowMs();
       if (afterOutageMs > 0 && outlastsOutage?.() === true) return afterOutageMs;
       // An agent that has agreed to resume may be starting, or unable to dial.
@@ -121,6 +123,7 @@ export class PeerWaits {
       probingWaits: 0,
       resumed: 0,
       startedMs: 0,
+      probeDueMs: 0,
       unreachableMs: Number.NEGATIVE_INFINITY,
     };
     peer.waits += delta;
@@ -135,8 +138,16 @@ export class PeerWaits {
     return peer;
   }
 
+  /** A peer cannot resume at a thread that does not run, so that counts as an outage too. */
+  #noticeOwnStall(peer: Peer): void {
+    const nowMs = this.#deps.clock.nowMs();
+    if (peer.probe !== undefined && nowMs - peer.probeDueMs > PROBE_MS) peer.unreachableMs = nowMs;
+  }
+
   #probeLater(address: string, peer: Peer): void {
+    peer.probeDueMs = this.#deps.clock.nowMs() + PROBE_MS;
     peer.probe = this.#deps.timers.after(PROBE_MS, () => {
+      this.#noticeOwnStall(peer);
       this.#probeLater(address, peer);
       this.#deps.probe(address);
     });
