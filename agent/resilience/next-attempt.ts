@@ -21,9 +21,9 @@ export interface AttemptFault {
   readonly unusable?: "endpoint" | "connection" | undefined;
   /**
    * Why the fault may end by itself. `outage`: the network path is out. `update`: the peer's
-   * configuration is newer or older than ours.
+   * configuration is newer or older than ours. `reset`: the peer's host has reset a handshake.
    */
-  readonly transient?: "outage" | "update" | undefined;
+  readonly transient?: "outage" | "update" | "reset" | undefined;
   /** For outlier detection. Absent: the fault says nothing about the endpoint's health. */
   readonly verdict?: Verdict | undefined;
   /** How long a failed dial took. */
@@ -129,4 +129,13 @@ const outlastOutage: Rule = ({ transient, dialMs = 0 }, { elapsedMs }, { cluster
   return { is: "start_over", afterMs, isExcused: false };
 };
 
-const RULES = [replaceUnusable, awaitUpdate, followPolicy, outlastOutage];
+/**
+ * A replaced process that closes its listener resets the handshakes there. So does an agent whose
+ * time for a handshake has ended in an outage, although a request may have joined it only just now.
+ */
+const repeatHandshake: Rule = ({ transient }, { retries, reconnects }) =>
+  transient === "reset" && retries + reconnects < RECONNECTS_MAX.no
+    ? { is: "reconnect", afterMs: 0, isExcused: true }
+    : undefined;
+
+const RULES = [replaceUnusable, awaitUpdate, followPolicy, outlastOutage, repeatHandshake];

@@ -42,6 +42,7 @@ export class TcpDialler {
   readonly #client: Stream;
   readonly #failover = new Failover();
   #retries = 0;
+  #reconnects = 0;
   /** When the client began to wait for its current upstream. */
   #firstDialMs: number;
   #dialledMs = 0;
@@ -157,10 +158,10 @@ export class TcpDialler {
     this.#failover.endRace();
     const fault = dialFault(target, code, this.#context.nowMs() - this.#dialledMs);
     for (const next of this.#nextSteps(fault)) {
-      // Without a backoff, a retry is useful only at another endpoint.
-      const other = next.is === "start_over" ? undefined : this.#failover.next(cluster);
+      const other = this.#targetOf(next, target);
       if (other === undefined && next.is !== "start_over") continue;
       if (next.is === "retry") this.#retries++;
+      else if (next.is === "reconnect") this.#reconnects++;
       this.#report(next.isExcused ? undefined : fault.verdict);
       this.#connection.onEndpointLeft("UF");
       if (other !== undefined) return this.#prepareDial(other);
@@ -171,11 +172,17 @@ export class TcpDialler {
     return undefined;
   }
 
+  /** Without a backoff, a retry is useful only at another endpoint. */
+  #targetOf({ is }: Next, failed: Target): Target | undefined {
+    if (is === "reconnect") return failed;
+    return is === "start_over" ? undefined : this.#failover.next(this.#plan.cluster);
+  }
+
   #nextSteps(fault: AttemptFault): readonly Next[] {
     const elapsedMs = this.#context.nowMs() - this.#firstDialMs;
     return nextAttempt(
       fault,
-      { elapsedMs, retries: this.#retries, reconnects: 0 },
+      { elapsedMs, retries: this.#retries, reconnects: this.#reconnects },
       {
         cluster: this.#plan.cluster.view.limits,
         retry: RETRY,

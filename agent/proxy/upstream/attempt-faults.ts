@@ -45,12 +45,6 @@ export function dialFault(
     return { ...FAULTS.silentDial, verdict };
   }
   const isRejected = isRejectedByAgent(dialOpaque, code);
-  const isOutage =
-    UNREACHABLE.includes(code) ||
-    code === "host_down" ||
-    // Without the mesh, the client's own connection would need no second socket.
-    (dialOpaque.is === "mesh" && LOCAL_DIAL_ERRORS.includes(code)) ||
-    (isRejected && dialMs >= OVERLOADED_DIAL_MS);
   // A host without its agent fails its whole share of the calls, which may exceed the retry budget.
   const isAgentDown = code === "host_down" || (dialOpaque.is === "mesh" && code === "ECONNREFUSED");
   // The peer may await its probe's first result, or know of a failover before this agent does.
@@ -59,12 +53,22 @@ export function dialFault(
     cause: "connect_failure",
     reachedApp: "no",
     unusable: isRejected || isAgentDown || code === UNPROCESSED ? "endpoint" : undefined,
-    transient: isOutage ? "outage" : isUnready ? "update" : undefined,
+    transient: isOutage(dialOpaque, code, dialMs) ? "outage" : isUnready ? "update" : undefined,
     verdict: verdictOfDial(code),
     dialMs,
   };
-  return isIstioPeer(endpoint) ? istioDialFault(fault, endpoint, code) : fault;
+  if (isIstioPeer(endpoint)) return istioDialFault(fault, endpoint, code);
+  return isRejected && code === "ECONNRESET"
+    ? { ...fault, transient: fault.transient ?? "reset" }
+    : fault;
 }
+
+const isOutage = (dial: Target["dialOpaque"], code: string, dialMs: number): boolean =>
+  UNREACHABLE.includes(code) ||
+  code === "host_down" ||
+  // Without the mesh, the client's own connection would need no second socket.
+  (dial.is === "mesh" && LOCAL_DIAL_ERRORS.includes(code)) ||
+  (isRejectedByAgent(dial, code) && dialMs >= OVERLOADED_DIAL_MS);
 
 /** For a connection that closed before a complete response head. It may pause the dials to its target. */
 export function resetFault(upstream: HttpUpstream, nowMs: number): AttemptFault {

@@ -73,6 +73,22 @@ for (const protocol of ["http", "tcp"] as const) {
       expect(resultOf(client)).toBe(expected);
     });
 
+  test.each([
+    [2, "served"],
+    [3, "failed"],
+  ])(`${protocol} to its only endpoint, after %d reset handshakes, is %s`, (resets, expected) => {
+    const mesh = meshOf(protocol, {});
+    const { network } = mesh.client;
+    const dialOnce = network.dial.bind(network);
+    let dials = 0;
+    network.dial = (target, handler) => {
+      if (++dials > resets) mesh.fabric.unreachable.clear();
+      return dialOnce(target, handler);
+    };
+    mesh.fabric.unreachable.set(OWN, "ECONNRESET");
+    expect([resultOf(call(mesh, 500)), dials]).toEqual([expected, 3]);
+  });
+
   // A TCP route has no retry policy, so it gets the default one. An HTTP route's own may forbid retries.
   const byPolicy = protocol === "tcp" ? 4 : 2;
   test.each([
