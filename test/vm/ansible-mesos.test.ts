@@ -85,7 +85,9 @@ test.skipIf(!isHere)("the guide takes running Mesos tasks from plaintext to STRI
   expect(strict.hosts.get("control-1")?.changed).toBe(1);
   await untilText("200 api called by shop-web", throughPod);
   expect(await plaintext()).toBe("");
-  expect(await worker.sh("nft list chain inet ironmesh_guard default_deny_in")).toContain("drop");
+  expect(await worker.sh("nft list chain inet ironmesh_guard default_deny_in_selected")).toContain(
+    "drop",
+  );
   expect(await status()).toContain("synced");
   expect(await status()).not.toContain("TaskWorkload");
 });

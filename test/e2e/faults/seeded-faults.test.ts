@@ -101,6 +101,13 @@ async function withHistory(
     await run(history);
   } catch (cause) {
     console.error(history.join("\n"));
+    for (const host of ["a", "b"]) {
+      const lines = lab.mesh.log(`agent-${host}`).split("\n");
+      const troubles = lines.filter((line) =>
+        /"response_code":503|"level":"(warn|error)"/.test(line),
+      );
+      console.error(troubles.slice(-10).join("\n"));
+    }
     keepLogs(lab, seed);
     throw cause;
   }
