@@ -70,8 +70,8 @@ export const threadCalls = (loop: Loop): ThreadCalls => ({
 });
 
 /** A removed workload's listener stays this long. The firewall may wait 10 s for its lock. */
-const REMOVED_LISTENER_MS = 15_000;
-const RULES_POLL_MS = 10;
+export const REMOVED_LISTENER_MS = 15_000;
+export const RULES_POLL_MS = 10;
 
 export class ThreadListeners {
   readonly #loop: Loop;

@@ -8,7 +8,7 @@ import { ConntrackSocket } from "#agent/os/netlink/conntrack-socket.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { chooseBackend, describePlan } from "./backends/apply.ts";
-import { applyGuarded, guardedStatus, removeGuarded } from "./guard/apply.ts";
+import { applyGuarded, guardedStatus, releaseFlows, removeGuarded } from "./guard/apply.ts";
 import { listBypasses } from "./guard/bypasses.ts";
 import { listPortConflicts } from "./guard/exemptions.ts";
 import { restrictToSupported } from "./guard/guard.ts";
@@ -58,6 +58,7 @@ export async function runRedirect(
   const guardOwner = guardOwnerConfigOf(settings);
   if (verb === "remove") {
     const removed = await removeGuarded(guardOwner, runner);
+    if (removed.ok) await releaseFlows(new ConntrackSocket(), []);
     return removed.ok
       ? {
           is: "done",

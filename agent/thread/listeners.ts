@@ -106,7 +106,7 @@ function makeAcceptors(path: DataPath, datagrams: ThreadUdp): Acceptors {
         plane.acceptOutbound(stream, original, undefined);
       else stream.reset();
     },
-    isRedirected: (name) => plane.clientChanges.rules.some(({ workload }) => workload === name),
+    isRedirected: (name) => plane.clientChanges.hasRule(name),
     acceptInbound: (stream, original) => plane.acceptInbound(stream, original),
     acceptContainer: (stream, original) => plane.acceptContainer(stream, original),
     acceptMesh: (stream) => {

@@ -56,6 +56,8 @@ export class ThreadUdp {
     this.#listeners = new UdpListeners(deps.loop, deps.store, config, {
       takeOutbound: (datagram, listener, workload) =>
         proxy.value?.takeOutbound(datagram, listener, workload),
+      takeOfRemoved: (datagram, listener) => proxy.value?.takeOfRemoved(datagram, listener),
+      isRedirected: (name) => deps.plane.clientChanges.hasRule(name),
       takePlain: (datagram) => proxy.value?.takePlain(datagram),
       takeContainer: (datagram) => proxy.value?.takeContainer(datagram),
       isReady: () => proxy.isLoaded,
@@ -92,7 +94,7 @@ export class ThreadUdp {
   update(snapshot: Snapshot, workloads: readonly WorkloadListener[]): void {
     const { receivesDatagrams, isRedirected } = this.#config;
     const isWanted = hasUdp(snapshot) || passesThrough(snapshot);
-    this.#listeners.update(receivesDatagrams && isRedirected && isWanted ? workloads : undefined);
+    this.#listeners.update(workloads, receivesDatagrams && isRedirected && isWanted);
     if (!this.#isClosed) {
       this.proxy.value?.swap();
       this.#gateways?.update(receivesDatagrams ? (snapshot.udpGateways ?? []) : []);

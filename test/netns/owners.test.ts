@@ -111,6 +111,7 @@ describe.skipIf(!can)("workloads whose user or slice is missing", () => {
           lookup: () => "direct",
           listDirect: async () => [],
           deleteUnreplied: async () => 0,
+          deleteUdp: async () => 0,
         },
         redirectedCalls: async () => ({ calls: [], isWhole: true }),
         meshAddress: () => undefined,

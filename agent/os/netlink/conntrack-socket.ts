@@ -1,4 +1,4 @@
-// Reads and changes conntrack's TCP entries over netlink (linux/netfilter/nfnetlink_conntrack.h).
+// Reads and changes conntrack's entries over netlink (linux/netfilter/nfnetlink_conntrack.h).
 // Equivalent to `conntrack -I` and `conntrack -D`, which most hosts do not have installed.
 //   restore          recreates the lost entry of an established connection, with its redirect
 //   lookup           tells whether a connection has an entry, and whether its destination is translated
@@ -7,6 +7,7 @@
 //   refresh          postpones the expiry of an entry
 //   delete           removes a finished connection, so that its port can be reused
 //   deleteUnreplied  removes connections without a reply, so that their next packet is evaluated as a first one
+//   deleteUdp        does the same for UDP flows whose destination is not translated
 import { Serial } from "#agent/base/serial.ts";
 import { addressBytes, readAddress, SOCKADDR_BYTES } from "#agent/os/loop/address.ts";
 import { AF_INET, AF_INET6 } from "#agent/os/sys/libc.ts";
@@ -49,11 +50,13 @@ const REDIRECTED_FROM = 6;
 const TIMEOUT = 7;
 const REDIRECTED_TO = 13;
 const ZONE = 18;
+const LABELS = 22;
 const FILTER = 25;
 const STATUS_MASK = 26;
 /** CTA_FILTER_FLAG_CTA_PROTO_NUM and _DST_PORT, in the host's byte order. */
 const BY_DESTINATION_PORT = new Uint8Array(Uint32Array.of((1 << 3) | (1 << 5)).buffer);
 const TCP = 6;
+const UDP = 17;
 const ESTABLISHED = 3;
 /** TCP_CONNTRACK_TIME_WAIT, TCP_CONNTRACK_CLOSE */
 const ENDED_STATES = [7, 8];
@@ -103,7 +106,17 @@ export interface TrackedConnection extends ConnectionEnds {
   readonly seenFrom?: End | undefined;
 }
 
-/** A TCP entry whose destination is not translated. */
+/** Selects the entries of a protocol whose status bits in `mask` equal `status`. */
+interface Selection {
+  readonly protocol: number;
+  readonly status: number;
+  readonly mask: number;
+}
+const OPEN_TCP: Selection = { protocol: TCP, status: SEEN_REPLY, mask: SEEN_REPLY | DST_NAT };
+const UNREPLIED_TCP: Selection = { ...OPEN_TCP, status: 0 };
+const ANY_UDP: Selection = { protocol: UDP, status: 0, mask: DST_NAT };
+
+/** An entry whose destination is not translated. */
 interface DirectEntry extends ConnectionEnds {
   readonly attributes: ReadonlyMap<number, Uint8Array>;
 }
@@ -160,7 +173,7 @@ export class ConntrackSocket {
     const found: ConnectionEnds[][] = [];
     for (const like of byPort.size > PORT_FILTERS_MAX ? [undefined] : byPort.values())
       found.push(
-        await this.#list(SEEN_REPLY, like, (entry) => {
+        await this.#list(OPEN_TCP, like, (entry) => {
           const { from, to } = entry;
           const isWanted = keys.has(keyOf(to)) && to.port === (like ?? to).port;
           return isWanted && !hasEnded(entry) ? { from, to } : undefined;
@@ -205,9 +218,24 @@ export class ConntrackSocket {
    * an entry would send retransmissions wherever the first packet went. Redirected entries are
    * kept.
    */
-  async deleteUnreplied(matches: (to: End) => boolean): Promise<number> {
-    const found = await this.#list(0, undefined, (entry) =>
-      matches(entry.to) ? { family: familyOf(entry.to), name: nameOf(entry) } : undefined,
+  deleteUnreplied(matches: (to: End) => boolean): Promise<number> {
+    return this.#deleteAll(UNREPLIED_TCP, ({ to }) => matches(to));
+  }
+
+  /** Like deleteUnreplied(), for the UDP flows that have this conntrack label (0 to 127). */
+  deleteUdp(label: number, matches: (to: End) => boolean): Promise<number> {
+    return this.#deleteAll(ANY_UDP, ({ to, attributes }) => {
+      const bits = attributes.get(LABELS)?.[label >> 3] ?? 0;
+      return (bits & (1 << (label & 7))) !== 0 && matches(to);
+    });
+  }
+
+  async #deleteAll(
+    selection: Selection,
+    matches: (entry: DirectEntry) => boolean,
+  ): Promise<number> {
+    const found = await this.#list(selection, undefined, (entry) =>
+      matches(entry) ? { family: familyOf(entry.to), name: nameOf(entry) } : undefined,
     );
     return found.filter(({ family, name }) => {
       this.#send(DELETE, ACKNOWLEDGED, family, name);
@@ -216,18 +244,18 @@ export class ConntrackSocket {
   }
 
   /**
-   * `status` is SEEN_REPLY or 0. With `like`, the kernel lists only its family and port. `select`
+   * With `like`, the kernel lists only its family and TCP port. `select`
    * must check again, because kernels before 5.8 ignore that filter. It must copy what it keeps of
    * an entry's attributes.
    */
   #list<T>(
-    status: number,
+    selection: Selection,
     like: End | undefined,
     select: (entry: DirectEntry) => T | undefined,
   ): Promise<T[]> {
     const filter: Attribute[] = [
-      [STATUS, word(status)],
-      [STATUS_MASK, word(SEEN_REPLY | DST_NAT)],
+      [STATUS, word(selection.status)],
+      [STATUS_MASK, word(selection.mask)],
       ...(like === undefined ? [] : portFilterOf(like)),
     ];
     const family = like === undefined ? 0 : familyOf(like);
@@ -237,7 +265,7 @@ export class ConntrackSocket {
       socket.send(message(GET, NLM_F_REQUEST | NLM_F_DUMP, family, filter.flatMap(encode)));
       const found: T[] = [];
       const visit = (at: number, end: number): void => {
-        const entry = readDirect(socket.bytes.subarray(at, end), status);
+        const entry = readDirect(socket.bytes.subarray(at, end), selection);
         const one = entry && select(entry);
         if (one !== undefined) found.push(one);
       };
@@ -310,17 +338,17 @@ const portOf = ({ port }: End): Uint8Array => half(port);
 
 const familyOf = ({ address }: End): number => (address.includes(":") ? AF_INET6 : AF_INET);
 
-/** Returns undefined if the entry is translated, is not TCP, or has another SEEN_REPLY bit. */
-function readDirect(entry: Uint8Array, wanted: number): DirectEntry | undefined {
+/** Returns undefined if the entry is not among the wanted ones. */
+function readDirect(entry: Uint8Array, wanted: Selection): DirectEntry | undefined {
   const attributes = attributesIn(entry, HEADER_BYTES);
   const status = attributes.get(STATUS)?.[3] ?? DST_NAT;
   const tuple = attributes.get(TUPLE_ORIGINAL);
-  if ((status & (SEEN_REPLY | DST_NAT)) !== wanted || tuple === undefined) return undefined;
+  if ((status & wanted.mask) !== wanted.status || tuple === undefined) return undefined;
   const parts = attributesIn(tuple);
   const [ends, protocol] = [parts.get(1), parts.get(2)];
   if (ends === undefined || protocol === undefined) return undefined;
   const [at, ports] = [attributesIn(ends), attributesIn(protocol)];
-  if (ports.get(1)?.[0] !== TCP) return undefined;
+  if (ports.get(1)?.[0] !== wanted.protocol) return undefined;
   const from = readEnd(at.get(1) ?? at.get(3), ports.get(2));
   const to = readEnd(at.get(2) ?? at.get(4), ports.get(3));
   return from && to && { from, to, attributes };

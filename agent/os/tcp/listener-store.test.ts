@@ -205,6 +205,8 @@ describe.skipIf(isSkipped("transparent sockets", NEEDS_ROOT))("transparent socke
       {
         takeOutbound: ({ bytes, start, end }) =>
           received.resolve(Buffer.from(bytes.slice(start, end)).toString()),
+        takeOfRemoved() {},
+        isRedirected: () => false,
         takePlain() {},
         takeContainer() {},
         isReady: () => true,
@@ -212,7 +214,7 @@ describe.skipIf(isSkipped("transparent sockets", NEEDS_ROOT))("transparent socke
         bug: received.reject,
       },
     );
-    listeners.update([]);
+    listeners.update([], true);
     next.store.retireRest("datagrams");
     await next.loop.start();
     expect(await received.promise).toBe("waited");

@@ -2,11 +2,17 @@
 // while the redirect captures datagrams, so other agents need no transparent sockets. Like
 // the TCP listeners they survive a restart (agent/os/tcp/listener-store.ts). Meanwhile datagrams
 // queue in them, up to WAITING_BYTES_MAX.
+import type { Timer } from "#agent/base/clock.ts";
 import { type CapturedDatagram, copyOf } from "#agent/base/net/datagrams.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import type { NamedDescriptor } from "#agent/os/process/sd-notify.ts";
 import type { ListenerStore } from "#agent/os/tcp/listener-store.ts";
-import type { ListenerPorts, WorkloadListener } from "#agent/os/thread-listeners.ts";
+import {
+  type ListenerPorts,
+  REMOVED_LISTENER_MS,
+  RULES_POLL_MS,
+  type WorkloadListener,
+} from "#agent/os/thread-listeners.ts";
 import type { SheddingKey } from "./load-shedder.ts";
 import { openTransparent, UdpListener } from "./udp-listener.ts";
 
@@ -16,6 +22,10 @@ export interface UdpAcceptors {
    * workload.
    */
   takeOutbound(datagram: CapturedDatagram, listener: number, workload: number | undefined): void;
+  /** As Acceptors.acceptOfRemoved(). */
+  takeOfRemoved(datagram: CapturedDatagram, listener: number): void;
+  /** As in Acceptors. */
+  isRedirected(workload: string): boolean;
   takePlain(datagram: CapturedDatagram): void;
   takeContainer(datagram: CapturedDatagram): void;
   /** False while the proxy's code is not loaded. */
@@ -24,6 +34,13 @@ export interface UdpAcceptors {
   load(then: () => void): void;
   /** Reports an internal error. That datagram is lost, and the listener continues. */
   bug(error: unknown): void;
+}
+
+interface OpenPort {
+  readonly workload: string;
+  readonly listeners: readonly UdpListener[];
+  /** Set once the snapshot no longer needs the port. */
+  expiry?: Timer | undefined;
 }
 
 export class UdpListeners {
@@ -35,7 +52,7 @@ export class UdpListeners {
    * By port. The index is looked up for each datagram, because a new snapshot may reorder the
    * workloads.
    */
-  readonly #byPort = new Map<number, { workload: string; listeners: readonly UdpListener[] }>();
+  readonly #byPort = new Map<number, OpenPort>();
   #indexOf = new Map<number, { readonly index: number | undefined; readonly workload: string }>();
   #isClosed = false;
 
@@ -46,48 +63,56 @@ export class UdpListeners {
     this.#to = to;
   }
 
-  /**
-   * Opens new listeners and closes removed ones. Pass undefined if no datagrams are captured.
-   * Throws CannotListen.
-   */
-  update(workloads: readonly WorkloadListener[] | undefined): void {
+  /** Opens new listeners, and closes the unused ones after the firewall has changed. Throws CannotListen. */
+  update(workloads: readonly WorkloadListener[], capturesDatagrams: boolean): void {
     if (this.#isClosed) return;
-    const wanted =
-      workloads === undefined
-        ? []
-        : [
-            { port: this.#ports.hostListenerPort, workload: "", index: undefined },
-            { port: this.#ports.inboundPort, workload: " inbound", index: undefined },
-            { port: this.#ports.containerPort, workload: " containers", index: undefined },
-            ...workloads.map(({ port, workload }, index) => ({ port, workload, index })),
-          ];
-    this.#indexOf = new Map(wanted.map(({ port, workload, index }) => [port, { index, workload }]));
-    for (const [port, { workload, listeners }] of this.#byPort) {
-      if (this.#indexOf.get(port)?.workload === workload) continue;
-      for (const listener of listeners) listener.retire();
-      this.#byPort.delete(port);
+    const all = [
+      { port: this.#ports.hostListenerPort, workload: "", index: undefined },
+      { port: this.#ports.inboundPort, workload: " inbound", index: undefined },
+      { port: this.#ports.containerPort, workload: " containers", index: undefined },
+      ...workloads.map(({ port, workload }, index) => ({ port, workload, index })),
+    ];
+    this.#indexOf = new Map(all.map(({ port, workload, index }) => [port, { index, workload }]));
+    for (const [port, open] of this.#byPort) {
+      const owner = this.#indexOf.get(port)?.workload;
+      if (owner !== undefined && owner !== open.workload) this.#retire(port);
+      else if (owner === undefined || !capturesDatagrams)
+        open.expiry ??= this.#loop.wheel.after(REMOVED_LISTENER_MS, () => this.#retire(port));
+      else {
+        open.expiry?.cancel();
+        open.expiry = undefined;
+      }
     }
-    for (const { port, workload } of wanted)
+    for (const { port, workload } of capturesDatagrams ? all : [])
       if (!this.#byPort.has(port))
         this.#byPort.set(port, { workload, listeners: this.#open(port, workload) });
+  }
+
+  #retire(port: number): void {
+    const open = this.#byPort.get(port);
+    this.#byPort.delete(port);
+    open?.expiry?.cancel();
+    for (const listener of open?.listeners ?? []) listener.retire();
   }
 
   #open(port: number, workload: string): readonly UdpListener[] {
     const addresses = this.#ports.listensIpv6 ? ["127.0.0.1", "::1"] : ["127.0.0.1"];
     const take = (datagram: CapturedDatagram): void => {
       try {
-        this.#dispatch(port, workload, datagram);
+        this.#dispatch(port, datagram);
       } catch (error) {
         this.#to.bug(error);
       }
     };
+    const waits = (): boolean => this.#awaitsRules(port, workload);
     const purpose = { datagramsOf: `${workload} ${port}`, index: this.#indexOf.get(port)?.index };
     return addresses.flatMap((address) => {
       const own = this.#store.open(purpose, address, port, openTransparent);
       const fds = [own, ...this.#store.takeOthers(purpose, address, port)];
       return fds.map((fd) => {
         const listener: UdpListener = new UdpListener(this.#loop, fd, address.includes(":"), {
-          onDatagram: (one) => (this.#to.isReady() ? take(one) : this.#takeLater(listener, take)),
+          onDatagram: (one) =>
+            this.#to.isReady() && !waits() ? take(one) : this.#takeLater(listener, take, waits),
           shedsBy: this.#sheddingKeyOf(port),
         });
         this.#loop.groups.assign(fd, this.#loop.scheduler.groupNamed(workload));
@@ -101,20 +126,34 @@ export class UdpListeners {
     return port === this.#ports.containerPort ? "source address" : undefined;
   }
 
-  /** Keeps the listener's current datagram until the proxy is loaded. The kernel queues the rest. */
-  #takeLater(listener: UdpListener, take: (datagram: CapturedDatagram) => void): void {
-    const first = copyOf(listener);
-    listener.pause();
-    this.#to.load(() => {
-      if (listener.isOpen) take(first);
-      listener.resume();
-    });
+  /** The firewall's new rules decide whose the datagrams of a removed workload are. */
+  #awaitsRules(port: number, workload: string): boolean {
+    return !this.#indexOf.has(port) && this.#to.isRedirected(workload);
   }
 
-  #dispatch(port: number, workload: string, datagram: CapturedDatagram): void {
+  /** Keeps the listener's current datagram until the proxy is loaded and `waits()` is false. The kernel queues the rest. */
+  #takeLater(
+    listener: UdpListener,
+    take: (datagram: CapturedDatagram) => void,
+    waits: () => boolean,
+  ): void {
+    const first = copyOf(listener);
+    listener.pause();
+    const resume = (): void => {
+      if (!listener.isOpen) return;
+      if (waits()) this.#loop.wheel.after(RULES_POLL_MS, resume);
+      else {
+        take(first);
+        listener.resume();
+      }
+    };
+    this.#to.load(resume);
+  }
+
+  #dispatch(port: number, datagram: CapturedDatagram): void {
     const found = this.#indexOf.get(port);
-    if (found?.workload !== workload) return; // the port has just moved to another workload
-    if (port === this.#ports.inboundPort) this.#to.takePlain(datagram);
+    if (found === undefined) this.#to.takeOfRemoved(datagram, port);
+    else if (port === this.#ports.inboundPort) this.#to.takePlain(datagram);
     else if (port === this.#ports.containerPort) this.#to.takeContainer(datagram);
     else this.#to.takeOutbound(datagram, port, found.index);
   }
@@ -131,6 +170,7 @@ export class UdpListeners {
   close(): void {
     this.#isClosed = true;
     for (const listener of this.#all) listener.close();
+    for (const { expiry } of this.#byPort.values()) expiry?.cancel();
     this.#byPort.clear();
   }
 }

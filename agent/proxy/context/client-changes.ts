@@ -117,6 +117,11 @@ export class ClientChanges {
     return !possibleWorkloads(rules, owner, new Map()).includes(undefined);
   }
 
+  /** True while the kernel has a rule for the processes of that workload (`NAMESPACE/NAME`). */
+  hasRule(workload: string): boolean {
+    return this.rules.some((rule) => rule.workload === workload);
+  }
+
   /** True if certainly no rule matches the socket. */
   selectsNone(owner: SocketOwner | undefined): boolean {
     return possibleWorkloads(this.rules, owner, new Map())[0] === undefined;

@@ -18,6 +18,7 @@ import type { ContainerCallers } from "./container-callers.ts";
 import type { FilterChain, OutboundRequest } from "./http-filter.ts";
 import type { LocalCallers } from "./local-callers.ts";
 import type { ClientView, ClusterCache, MeshView } from "./mesh-view.ts";
+import type { ReleasedPorts } from "./released-ports.ts";
 
 /** Details of a rejected connection. Unknown fields are omitted. */
 export type Refused = Partial<Omit<Denial, "request" | "caller">> & {
@@ -98,6 +99,7 @@ export interface ProxyContext {
   readonly headView: HeadView;
   readonly containers: ContainerCallers;
   readonly clientChanges: ClientChanges;
+  readonly releasedPorts: ReleasedPorts;
   readonly localCallers: LocalCallers;
   readonly policyLog: PolicyLog;
   /** Limits the audit records of each user's denials. */

@@ -1,6 +1,6 @@
 // The data threads get a snapshot before the firewall does, and perhaps before other hosts do. So
-// connections to a port still arrive after it has left the mesh. The previous snapshot serves them, as
-// the app itself soon will.
+// connections and datagrams to a port still arrive after it has left the mesh. The previous snapshot
+// serves them, as the app itself soon will.
 import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { isViaGateway } from "#agent/policy/networks.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
@@ -41,9 +41,9 @@ export class ReleasedPorts {
   }
 
   /** Undefined unless the client could now reach the same app without the agent. */
-  inboundFor(now: MeshView, arrival: Arrival): Inbound | undefined {
+  inboundFor(now: MeshView, arrival: Arrival, lookUp = inboundFor): Inbound | undefined {
     const isDirect = arrival.is === "plain" || (arrival.is === "mesh" && !isViaGateway(arrival));
-    const inbound = this.#before && isDirect && inboundFor(this.#before, arrival);
+    const inbound = this.#before && isDirect && lookUp(this.#before, arrival);
     return inbound && isReleased(now, inbound) ? inbound : undefined;
   }
 }

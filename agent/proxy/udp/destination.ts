@@ -65,8 +65,11 @@ export function undeclaredPlanFor(
   const { tables } = client.mesh;
   const { address, port } = to;
   const declared = tables.udpServiceAt(address, port) ?? tables.udpEndpointAt(address, port);
-  if (declared !== undefined || client.outboundPolicy !== "allow_any") return undefined;
-  if (isVirtual(address) || proxy.deps.isLocalAddress(address)) return undefined;
+  if (declared !== undefined || isVirtual(address)) return undefined;
+  const isReachable = proxy.deps.isLocalAddress(address)
+    ? releasedInbound(proxy, { is: "plain", ...to }) !== undefined
+    : client.outboundPolicy === "allow_any";
+  if (!isReachable) return undefined;
   return { cluster: proxy.passThrough(client, to, undefined, true), pinned: undefined };
 }
 
@@ -93,6 +96,13 @@ export const arrivalOf = ({ mesh }: Stream): Arrival & { readonly is: "mesh" } =
   alpn: ALPN_DATAGRAMS,
   at: mesh?.at,
 });
+
+/** Finds a port that is declared, or has just been released. */
+export const servedInbound = (proxy: ProxyContext, arrival: Arrival): Inbound | undefined =>
+  (proxy.view && udpInboundFor(proxy.view, arrival)) ?? releasedInbound(proxy, arrival);
+
+const releasedInbound = ({ view, releasedPorts }: ProxyContext, arrival: Arrival) =>
+  view && releasedPorts.inboundFor(view, arrival, udpInboundFor);
 
 /** The UDP counterpart of inboundFor(). */
 export function udpInboundFor(view: MeshView, arrival: Arrival): Inbound | undefined {

@@ -4,8 +4,7 @@ import type { CapturedDatagram } from "#agent/base/net/datagrams.ts";
 import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
 import { externalCaller } from "#agent/proxy/connection/callers.ts";
 import type { Inbound } from "#agent/proxy/context/arrival.ts";
-import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
-import { udpInboundFor } from "./destination.ts";
+import { servedInbound } from "./destination.ts";
 import { digestOf } from "./flow-id.ts";
 import { FlowTable } from "./flow-table.ts";
 import { InboundFlow } from "./inbound-flow.ts";
@@ -54,9 +53,9 @@ export class PlaintextFlows extends FlowTable<string, InboundFlow> {
   }
 
   /** Applies a new snapshot. */
-  refresh(view: MeshView): void {
+  refresh(): void {
     this.endIf((flow) => {
-      const inbound = udpInboundFor(view, flow.arrival);
+      const inbound = servedInbound(this.#udp.proxy, flow.arrival);
       if (inbound === undefined || violatesStrictMtls(flow.caller, inbound.at.port)) return true;
       flow.refresh(inbound);
       return false;

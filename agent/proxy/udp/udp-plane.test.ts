@@ -167,6 +167,44 @@ describe("a UDP flow", () => {
   });
 });
 
+describe("a port that has left the mesh", () => {
+  test.each([
+    ["that admitted every client", undefined, "permissive", ["plain", "sealed"]],
+    ["under STRICT", undefined, "strict", []],
+    ["with a policy", DENIED, "permissive", []],
+  ] as const)("%s", (_, authorization, mtls, expected) => {
+    const mesh = new UdpMesh();
+    mesh.declare(authorization, undefined, mtls);
+    mesh.send("first");
+    mesh.settle();
+    mesh.swapServer({ workloads: [] });
+    mesh.called.swap();
+    const send = (): string[] => {
+      mesh.atApp.length = 0;
+      mesh.sendPlain("plain", 6_000 + (mesh.clock.nowMs() % 1_000));
+      mesh.send("sealed");
+      mesh.settle();
+      return mesh.texts().toSorted();
+    };
+    expect(send()).toEqual([...expected]);
+    mesh.settle(UDP_BOUNDS.flowIdleMs / 2);
+    expect(send()).toEqual([]);
+  });
+});
+
+test.each([
+  ["no rule matches its sender", 62_002, 1],
+  ["another workload's rule matches its sender", 62_001, 0],
+])("a deleted Workload's queued datagram, if %s", (_, uid, delivered) => {
+  const mesh = new UdpMesh({}, {}, { userOf: () => 62_001 });
+  const rules = [{ key: "other", workload: "default/other", uid }];
+  mesh.client.plane.clientChanges.update({ rules, definitions: new Map(), ports: [] });
+  const from = { address: "127.0.0.1", port: 5_000 };
+  mesh.caller.takeOfRemoved(captured(from, { address: VIP, port: 80 }, "queued"), 14_482);
+  mesh.settle();
+  expect([mesh.texts().length, mesh.dropped("not_declared")]).toEqual([delivered, 1 - delivered]);
+});
+
 describe("a caller without an agent", () => {
   test("is refused by STRICT, and reaches the app from its own address and port under PERMISSIVE", () => {
     const mesh = new UdpMesh();

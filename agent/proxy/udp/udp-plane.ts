@@ -25,7 +25,7 @@ import {
   endpointConnection,
   outboundConnection,
 } from "#agent/proxy/context/recorded-connection.ts";
-import { arrivalOf, udpInboundFor, udpPlanFor, undeclaredPlanFor } from "./destination.ts";
+import { arrivalOf, servedInbound, udpPlanFor, undeclaredPlanFor } from "./destination.ts";
 import { FlowAffinity } from "./flow-affinity.ts";
 import { FlowTable } from "./flow-table.ts";
 import { GatewayFlows } from "./gateway-flows.ts";
@@ -122,7 +122,9 @@ export class UdpPlane {
       sweep.set(nowMs + flowIdleMs / SWEEPS);
       this.#sessions.sweep(nowMs);
       for (const table of this.#flows.values()) table.endIdle(nowMs - flowIdleMs);
-      for (const session of this.#accepted.all()) session.sweep(nowMs);
+      for (const session of [...this.#accepted.all()])
+        if (servedInbound(this.#proxy, session.arrival) === undefined) session.end();
+        else session.sweep(nowMs);
       this.#plaintextFlows.endIdle(nowMs - flowIdleMs);
       this.#gateways.endIdle(nowMs - flowIdleMs);
       for (const flow of this.#outboundFlows) flow.renewRecords();
@@ -146,6 +148,16 @@ export class UdpPlane {
     const key = datagram.flowKey;
     const flow = table.get(key) ?? this.#newFlow(datagram, table, workload, isContainer);
     flow?.take(datagram.bytes, datagram.start, datagram.end, datagram.ipFields);
+  }
+
+  /** Handles a datagram on the listener of a workload that the snapshot has lost, once its rule is gone. */
+  takeOfRemoved(datagram: CapturedDatagram, listener: number): void {
+    const { from, to } = datagram;
+    const { clientChanges, deps } = this.#proxy;
+    // Only the redirect may select a workload's identity, so this grants the host's or none.
+    if (clientChanges.selectsNone(deps.ownerOf(from, to, true)))
+      this.takeOutbound(datagram, listener, undefined);
+    else this.#refuse("not_declared", { destination: to, address: from.address });
   }
 
   /**
@@ -338,9 +350,8 @@ export class UdpPlane {
   #newPlaintextFlow(datagram: CapturedDatagram, identity?: string): InboundFlow | undefined {
     const { from, to: destination } = datagram;
     const { address } = from;
-    const { view } = this.#proxy;
     if (this.#proxy.isListener(destination.port)) return this.#rejectDirectDatagram(datagram);
-    const inbound = view && udpInboundFor(view, { is: "plain", ...destination });
+    const inbound = servedInbound(this.#proxy, { is: "plain", ...destination });
     if (inbound === undefined) return this.#refuse("not_declared", { destination, address });
     if (violatesStrictMtls({ identity, address }, inbound.at.port))
       return this.#refuse("plaintext_to_strict", {
@@ -378,7 +389,7 @@ export class UdpPlane {
   acceptMesh(stream: Stream): void {
     const serverName = stream.mesh?.serverName ?? "";
     const { view } = this.#proxy;
-    const inbound = view && udpInboundFor(view, arrivalOf(stream));
+    const inbound = servedInbound(this.#proxy, arrivalOf(stream));
     const { peerAddress } = stream;
     const capacity = this.#accepted.admit(peerAddress, ({ isEvictable }) => isEvictable);
     const isFull = capacity === "none";
@@ -455,8 +466,8 @@ export class UdpPlane {
       if (!ports.has(listener) && table.size === 0) this.#flows.delete(listener);
     }
     for (const session of this.#accepted.all())
-      session.refresh(udpInboundFor(view, session.arrival));
-    this.#plaintextFlows.refresh(view);
+      session.refresh(servedInbound(this.#proxy, session.arrival));
+    this.#plaintextFlows.refresh();
     this.#gateways.refresh(view);
   }
 

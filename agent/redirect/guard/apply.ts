@@ -33,11 +33,11 @@ import { removeMeshNames } from "./mesh-names.ts";
 import { findOlder, olderForEndpoints, olderForPlan } from "./older-connections.ts";
 import type { GuardOwnerConfig } from "./owner-process.ts";
 import { clearRemovedMark, markRemoved } from "./removal.ts";
-import { NO_OLDER } from "./ruleset.ts";
+import { DECLARED_LABEL, NO_OLDER } from "./ruleset.ts";
 
 export type GuardConntrack = Pick<
   ConntrackSocket,
-  "restore" | "lookup" | "listDirect" | "deleteUnreplied"
+  "restore" | "lookup" | "listDirect" | "deleteUnreplied" | "deleteUdp"
 >;
 
 export interface ApplyGuardedOptions {
@@ -89,6 +89,9 @@ async function applyInOrder(
     return redirected;
   }
   const guarded = await guardRedirected(plan, host);
+  const { udpPorts } = plan.guard;
+  if (before?.guard.udpPorts.some((port) => !udpPorts.includes(port)))
+    await releaseFlows(host.conntrack, udpPorts);
   if (!guarded.ok) return err(`traffic is redirected, but not guarded: ${guarded.error}`);
   const hasChanged = [narrowed, redirected, guarded].some(({ value }) =>
     "changed" in value ? value.changed : value.hasChanged,
@@ -111,6 +114,13 @@ async function guardRedirected(
   const older = isByIptables(plan) ? ok(NO_OLDER) : await olderForPlan(plan, host);
   return older.ok ? await applyGuard(plan, older.value, host.guardOwner, host.runner) : older;
 }
+
+/**
+ * The redirect pins the destination of a flow to a declared port, which lasts while the client
+ * keeps sending. Once the port has left the mesh, a container runtime's NAT must apply again.
+ */
+export const releaseFlows = (conntrack: GuardConntrack | undefined, declared: readonly number[]) =>
+  conntrack?.deleteUdp(DECLARED_LABEL, ({ port }) => !declared.includes(port));
 
 /** Longer than the round trip to most distant sites. */
 const HANDSHAKE_MS = 300;

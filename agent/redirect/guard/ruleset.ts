@@ -137,7 +137,7 @@ const REFUSED_MAX = 1_024;
  * program's NAT rules. After those rules, a container's published port has a different address and
  * port.
  */
-const LABEL = 97;
+export const DECLARED_LABEL = 97;
 
 /** The copy runs right after the redirect, before the connection is confirmed in conntrack. */
 const HOOKS: Record<GuardForm, readonly [input: string, output: string]> = {
@@ -381,8 +381,8 @@ const REPLIED_LABEL = 99;
 /** Uses only protocol names built into nft, because minimal hosts have no /etc/protocols. */
 const ICMP = "meta l4proto { icmp, icmpv6 }";
 const DROP_QUOTING_ICMP = `${ICMP} ct label ${REPLIED_LABEL} drop`;
-/** Matches only the original direction, not replies. */
-const LABELLED_DATAGRAM = `meta l4proto udp ct label ${LABEL} ct direction original goto refuse`;
+/** Matches no replies. The label outlasts the port's declaration. For `udp dport`, see publishedRepliesChain(). */
+const LABELLED_DATAGRAM = `udp dport != 0 ct label ${DECLARED_LABEL} ct direction original ct original proto-dst @udp_ports goto refuse`;
 
 const NAMES = `meta l4proto udp iif "lo" th dport 53 meta mark ${hex(DNS_MARK)} goto dns`;
 
@@ -454,7 +454,7 @@ function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
     ...conflictRules(plan, rule, "return"),
     ...(guard.hasUdp ? ["tcp", "udp"] : ["tcp"]).map((protocol) =>
       rule(
-        `${protocol} dport @${protocol}_ports fib daddr type local ct label set ${LABEL}`,
+        `${protocol} dport @${protocol}_ports fib daddr type local ct label set ${DECLARED_LABEL}`,
         "workloads",
       ),
     ),
@@ -472,7 +472,7 @@ function containerChains(plan: RedirectPlan, rule: MakeRule): GuardChain[] {
       name: "hook_forward",
       hook: FORWARD_HOOK,
       rules: [
-        rule(`${OPENS} ct label ${LABEL} goto refuse`, "containers"),
+        rule(`${OPENS} ct label ${DECLARED_LABEL} goto refuse`, "containers"),
         ...(guard.hasUdp
           ? [
               rule(LABELLED_DATAGRAM, "containers"),
@@ -534,7 +534,7 @@ function localChains(
   first: readonly string[],
 ): GuardChain[] {
   const { guard } = plan;
-  const container = `ct label ${LABEL} tcp dport != ${portsText(guard.listenerPorts)} goto refuse`;
+  const container = `ct label ${DECLARED_LABEL} tcp dport != ${portsText(guard.listenerPorts)} goto refuse`;
   const marked = [
     rule(
       `meta mark ${hex(UNREACHABLE_MARK)} ${OPENS} reject with icmpx type host-unreachable`,
@@ -695,7 +695,7 @@ function udpRules(
       reassemblyChain(marked, rule),
       ...selectedChains(
         "udp_out",
-        ['oif "lo"', ...MESH_DATAGRAMS, `ct label ${LABEL}`],
+        ['oif "lo"', ...MESH_DATAGRAMS, `ct label ${DECLARED_LABEL}`],
         sent,
         rule,
       ),

@@ -273,7 +273,7 @@ print(list(ThreadPoolExecutor(32).map(connect, range(5000))).count(errno.ECONNRE
       expect(await mesh.metric("b", "ironmesh_udp_received_datagrams_total", from)).toBe(8);
     });
 
-    test("a published UDP port sees the same client addresses before and after it is declared", async () => {
+    test("a published UDP port sees the same client addresses before and after it is declared, and its flows outlast the Workload", async () => {
       const server = await addContainer(mesh.hosts, "b", 1);
       await server.publishDatagrams(PUBLISHED_DATAGRAMS);
       const request = async (): Promise<readonly string[]> => {
@@ -291,6 +291,19 @@ print(list(ThreadPoolExecutor(32).map(connect, range(5000))).count(errno.ECONNRE
       );
       await mesh.apply(publishedDatagrams);
       expect(await request()).toEqual(before);
+      const clients = await Promise.all(
+        (["a", "b", "c"] as const).map((host) => mesh.remote(host, UID.outside)),
+      );
+      const options = { host: ADDRESS.b, port: PUBLISHED_DATAGRAMS, sizes: [1], socket: "kept" };
+      const countReplies = () =>
+        Promise.all(
+          clients.map((one) =>
+            one.run(async (kit, given) => (await kit.datagrams(given)).length, options),
+          ),
+        );
+      expect(await countReplies()).toEqual([1, 1, 1]);
+      await mesh.meshctl("delete", "workload", "published-datagrams", "--now", "--yes", "--wait");
+      expect(await countReplies()).toEqual([1, 1, 1]);
       await server.remove();
     });
 

@@ -125,6 +125,40 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
     });
 
     describe("deleting a Workload", () => {
+      test("loses no datagram to its open port or from its process while the firewall has its rules", async () => {
+        const app = await on.mesh.remote("b", OPEN.uid);
+        await app.run((kit, port) => kit.echoDatagrams(port), OPEN.port);
+        await on.mesh.apply(OPEN_WORKLOAD);
+        const toApp = { host: ADDRESS.b, port: OPEN.port, socket: "to the open port" };
+        const senders = [
+          [on.outside, toApp],
+          [on.client, toApp],
+          [on.neighbour, toApp],
+          [on.neighbour, { ...toApp, host: "127.0.0.1", socket: "by loopback" }],
+          [app, { socket: "of the deleted workload" }],
+        ] as const;
+        for (const [remote, to] of senders) await on.untilEchoed(remote, to);
+        await on.forgetSeen();
+        await app.run((kit) => kit.texts.splice(0));
+        const lock = ["flock", on.mesh.stateOf("b"), "sh", "-c", "echo locked; sleep 4"];
+        on.mesh.hosts.spawn("b", lock, { uid: 0, log: "lock-b" });
+        await eventually("the rules are locked", () => on.mesh.log("lock-b").includes("locked"));
+        // The size identifies the sender.
+        const sent = senders.map(([remote, to], at) =>
+          on.sendToLogs(remote, {
+            ...to,
+            sizes: Array(300).fill(at + 1),
+            gapMs: 20,
+            withinMs: 10_000,
+          }),
+        );
+        await on.mesh.meshctl("delete", "workload", "open", "--now", "--yes");
+        await Promise.all(sent);
+        const texts = [...(await app.run((kit) => kit.texts)), ...(await on.textsSeenByApp())];
+        const received = senders.map((_, at) => texts.filter((text) => text.length === at + 1));
+        expect(received.map(({ length }) => length)).toEqual(senders.map(() => 300));
+      });
+
       test("ends its flows with an access record at both ends, and `redirect remove` leaves no rule behind", async () => {
         const socket = "logged";
         for (let i = 0; i < 7; i++)
@@ -145,6 +179,18 @@ for (const backend of can ? (["nft", "iptables"] as const) : [])
       });
     });
   });
+
+const OPEN = { uid: UID.phones, port: 5_194 };
+const OPEN_WORKLOAD = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: open }
+spec:
+  hosts: [b]
+  serviceAccount: backend
+  process: { uid: ${OPEN.uid} }
+  services: [{ name: open, ports: [{ port: 514, targetPort: ${OPEN.port}, protocol: UDP }] }]
+`;
 
 const FEED = { uid: UID.chat, port: 5_193 };
 const SUBSCRIBERS = 8;
