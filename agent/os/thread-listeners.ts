@@ -34,7 +34,11 @@ export interface Acceptors {
     workload: number | undefined,
   ): void;
   /** Accepts a connection on the listener of a workload that the snapshot has lost. */
-  acceptOfRemoved(stream: Stream, original: OriginalDestination | undefined): void;
+  acceptOfRemoved(
+    stream: Stream,
+    original: OriginalDestination | undefined,
+    workload: string,
+  ): void;
   /** True while the kernel has a rule for the processes of that workload (`NAMESPACE/NAME`). */
   isRedirected(workload: string): boolean;
   acceptInbound(stream: Stream, original: OriginalDestination | undefined): void;
@@ -316,7 +320,7 @@ export class ThreadListeners {
         onAccept: (stream, original) => {
           this.#calls.redirected.record(stream, original, workload);
           const found = this.#indexOf.get(port);
-          if (found?.workload !== workload) this.#to.acceptOfRemoved(stream, original);
+          if (found?.workload !== workload) this.#to.acceptOfRemoved(stream, original, workload);
           else this.#to.acceptOutbound(stream, original, found.index);
         },
       }),

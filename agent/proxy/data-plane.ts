@@ -108,7 +108,7 @@ export class DataPlane implements ProxyContext {
     this.config = config;
     this.deps = deps;
     this.context = new HttpContext(config, deps);
-    this.releasedPorts = new ReleasedPorts(this.context, () => this.clientChanges.ports);
+    this.releasedPorts = new ReleasedPorts(this.context, () => this.clientChanges);
     this.clusters = new ClusterCache(this.context);
     this.apps = new ClusterCache(this.context, APP_POOLS_MAX);
     this.headView = this.context.headView;

@@ -99,12 +99,13 @@ function makeAcceptors(path: DataPath, datagrams: ThreadUdp): Acceptors {
   return {
     acceptOutbound: (stream, original, workload) =>
       plane.acceptOutbound(stream, original, workload),
-    acceptOfRemoved: (stream, original) => {
-      // Only the redirect may select a workload's identity, so this grants the host's or none.
+    acceptOfRemoved: (stream, to, removed) => {
       const from = { address: stream.peerAddress, port: stream.peerPort };
-      if (original && plane.clientChanges.selectsNone(plane.deps.ownerOf(from, original)))
-        plane.acceptOutbound(stream, original, undefined);
-      else stream.reset();
+      const workload = to
+        ? plane.clientChanges.successorOf(removed, { from, to, is: "tcp" })
+        : "unknown";
+      if (workload === "unknown") stream.reset();
+      else plane.acceptOutbound(stream, to, workload);
     },
     isRedirected: (name) => plane.clientChanges.hasRule(name),
     acceptInbound: (stream, original) => plane.acceptInbound(stream, original),

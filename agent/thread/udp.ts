@@ -56,7 +56,8 @@ export class ThreadUdp {
     this.#listeners = new UdpListeners(deps.loop, deps.store, config, {
       takeOutbound: (datagram, listener, workload) =>
         proxy.value?.takeOutbound(datagram, listener, workload),
-      takeOfRemoved: (datagram, listener) => proxy.value?.takeOfRemoved(datagram, listener),
+      takeOfRemoved: (datagram, listener, workload) =>
+        proxy.value?.takeOfRemoved(datagram, listener, workload),
       isRedirected: (name) => deps.plane.clientChanges.hasRule(name),
       takePlain: (datagram) => proxy.value?.takePlain(datagram),
       takeContainer: (datagram) => proxy.value?.takeContainer(datagram),

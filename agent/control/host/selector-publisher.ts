@@ -38,7 +38,8 @@ export class SelectorPublisher {
     );
     const tasks = snapshot.taskHost && appliedTasks(snapshot, redirected);
     const ports = redirected.flatMap(({ appPorts }) => appPorts);
-    const text = JSON.stringify([owners, definitions, ports, tasks]);
+    const udpPorts = redirected.flatMap((workload) => workload.udpPorts ?? []);
+    const text = JSON.stringify([owners, definitions, ports, udpPorts, tasks]);
     if (text === this.#published) return;
     this.#published = text;
     const { unified } = cgroupMounts();
@@ -47,7 +48,7 @@ export class SelectorPublisher {
       workload,
       ...criterionOf(owner, unified),
     }));
-    this.#deps.publish({ rules, definitions: new Map(definitions), ports, tasks });
+    this.#deps.publish({ rules, definitions: new Map(definitions), ports, udpPorts, tasks });
   }
 
   /** For an old process, whose successor applies the redirect. */

@@ -23,7 +23,7 @@ export interface UdpAcceptors {
    */
   takeOutbound(datagram: CapturedDatagram, listener: number, workload: number | undefined): void;
   /** As Acceptors.acceptOfRemoved(). */
-  takeOfRemoved(datagram: CapturedDatagram, listener: number): void;
+  takeOfRemoved(datagram: CapturedDatagram, listener: number, workload: string): void;
   /** As in Acceptors. */
   isRedirected(workload: string): boolean;
   takePlain(datagram: CapturedDatagram): void;
@@ -99,7 +99,7 @@ export class UdpListeners {
     const addresses = this.#ports.listensIpv6 ? ["127.0.0.1", "::1"] : ["127.0.0.1"];
     const take = (datagram: CapturedDatagram): void => {
       try {
-        this.#dispatch(port, datagram);
+        this.#dispatch(port, workload, datagram);
       } catch (error) {
         this.#to.bug(error);
       }
@@ -150,9 +150,9 @@ export class UdpListeners {
     this.#to.load(resume);
   }
 
-  #dispatch(port: number, datagram: CapturedDatagram): void {
+  #dispatch(port: number, workload: string, datagram: CapturedDatagram): void {
     const found = this.#indexOf.get(port);
-    if (found === undefined) this.#to.takeOfRemoved(datagram, port);
+    if (found === undefined) this.#to.takeOfRemoved(datagram, port, workload);
     else if (port === this.#ports.inboundPort) this.#to.takePlain(datagram);
     else if (port === this.#ports.containerPort) this.#to.takeContainer(datagram);
     else this.#to.takeOutbound(datagram, port, found.index);

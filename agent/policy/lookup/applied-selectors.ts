@@ -9,6 +9,7 @@ export interface AppliedSelectors {
   readonly definitions: ReadonlyMap<string, string>;
   /** The redirected TCP ports of all workloads. */
   readonly ports: readonly number[];
+  readonly udpPorts?: readonly number[] | undefined;
   readonly tasks?: AppliedTasks | undefined;
 }
 
@@ -72,4 +73,38 @@ export function matchesImpliedBy(
   if (first === undefined) return new Map();
   const end = rules.indexOf(first) + (second === undefined ? 1 : 0);
   return new Map(rules.slice(0, end).map((rule) => [rule.key, rule === first]));
+}
+
+/**
+ * Like possibleWorkloads(), for a socket that one of the rule sets in `before` sent to the listener
+ * of `workload`. Without `owner`, the result rests only on the kernel's own match.
+ */
+export function possibleSuccessors(
+  rules: readonly OwnerRule[],
+  before: readonly (readonly OwnerRule[])[],
+  workload: string,
+  owner?: SocketOwner,
+): Set<string | undefined> {
+  const candidates = before.filter((set) => set.some((rule) => rule.workload === workload));
+  return new Set(
+    (candidates.length === 0 ? [[]] : candidates).flatMap((set) => {
+      const own = set.filter((rule) => rule.workload === workload);
+      const others = rules.filter((rule) => {
+        // Only lists of cgroups from the same time can be compared.
+        const then = set.find(({ key }) => key === rule.key) ?? { ...rule, cgroupIds: undefined };
+        return own.length === 0 || !own.every((one) => areDisjoint(one, then));
+      });
+      return possibleWorkloads(others, owner, matchesImpliedBy(set, workload));
+    }),
+  );
+}
+
+/** True if certainly no socket matches both rules. */
+function areDisjoint(one: OwnerRule, other: OwnerRule): boolean {
+  if (one.key === other.key) return false;
+  if (one.uid !== undefined && other.uid !== undefined) return true;
+  if (one.classId !== undefined && other.classId !== undefined) return true;
+  const [ours, theirs] = [one.cgroupIds, other.cgroupIds];
+  if (ours === undefined || theirs === undefined) return false;
+  return ours.size > 0 && theirs.size > 0 && ours.isDisjointFrom(theirs);
 }

@@ -130,7 +130,11 @@ export function refreshInbound(
  */
 export function isReleased({ snapshot }: MeshView, { at: { port }, workload }: Inbound): boolean {
   const mayDeclare = ({ ports, dynamicPorts }: LocalWorkload): boolean =>
-    dynamicPorts !== undefined || ports.some(({ appPort }) => appPort === port.appPort);
+    dynamicPorts !== undefined ||
+    ports.some(
+      ({ appPort, protocol }) =>
+        appPort === port.appPort && (protocol === "udp") === (port.protocol === "udp"),
+    );
   const wasOpen =
     port.mtls !== "strict" && port.endsTls === undefined && isOpen(workload.authorization);
   const isDirect =

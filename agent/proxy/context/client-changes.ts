@@ -5,6 +5,7 @@ import type { Deadline } from "#agent/base/timer-wheel.ts";
 import {
   type AppliedSelectors,
   matchesImpliedBy,
+  possibleSuccessors,
   possibleWorkloads,
 } from "#agent/policy/lookup/applied-selectors.ts";
 import type { ChangeOf, ClientChange } from "#agent/proxy/connection/open-connections.ts";
@@ -16,8 +17,6 @@ import type { ClientView, MeshView } from "./mesh-view.ts";
 const RECHECK_MS = 3_000;
 /** Bounds the memory while changes follow each other faster than that. */
 const RECENT_MAX = 16;
-
-type Definitions = AppliedSelectors["definitions"];
 
 export interface ClientSocket {
   readonly from: OriginalDestination;
@@ -35,7 +34,7 @@ interface Tracked extends ClientSocket {
   /** When the connection was accepted. Undefined: before the first selectors arrived. */
   rules: AppliedSelectors["rules"] | undefined;
   /** The connection's workload was right under one of these. Empty: as for `rules`. */
-  definitions: readonly Definitions[];
+  selectors: readonly AppliedSelectors[];
   owner: SocketOwner | undefined;
 }
 
@@ -52,7 +51,7 @@ export class ClientChanges {
   #first: AppliedSelectors | undefined;
   #current: AppliedSelectors | undefined;
   /** Oldest first. Until the further check, any of them may have redirected a new connection. */
-  #recent: readonly Definitions[] = [];
+  #recent: readonly AppliedSelectors[] = [];
   /** Set once the thread serves UDP. */
   checkFlows: ((changeOf: ChangeOf) => void) | undefined;
 
@@ -79,7 +78,7 @@ export class ClientChanges {
       identity: client.identity,
       isSelected: client !== client.mesh.client(undefined),
       rules: this.#current?.rules,
-      definitions: this.#recent,
+      selectors: this.#recent,
       owner: undefined,
     });
   }
@@ -93,7 +92,7 @@ export class ClientChanges {
   /** Call once the kernel has these rules, so that a client that reconnects gets its new identity. */
   update(selectors: AppliedSelectors): void {
     this.#current = selectors;
-    this.#recent = [...this.#recent, selectors.definitions].slice(-RECENT_MAX);
+    this.#recent = [...this.#recent, selectors].slice(-RECENT_MAX);
     if (this.#first === undefined) {
       this.#first = selectors;
       return;
@@ -105,6 +104,10 @@ export class ClientChanges {
   /** The apps' TCP ports that the kernel redirects now. */
   get ports(): AppliedSelectors["ports"] {
     return this.#current?.ports ?? [];
+  }
+
+  get udpPorts(): AppliedSelectors["ports"] {
+    return this.#current?.udpPorts ?? [];
   }
 
   get tasks(): AppliedSelectors["tasks"] {
@@ -122,9 +125,23 @@ export class ClientChanges {
     return this.rules.some((rule) => rule.workload === workload);
   }
 
-  /** True if certainly no rule matches the socket. */
-  selectsNone(owner: SocketOwner | undefined): boolean {
-    return possibleWorkloads(this.rules, owner, new Map())[0] === undefined;
+  /**
+   * Returns the index of the workload that now has a socket which was queued at the listener of
+   * the deleted workload `removed`. Returns undefined for the host, and "unknown" in doubt.
+   */
+  successorOf(removed: string, { from, to, is }: ClientSocket): number | undefined | "unknown" {
+    const { view, context } = this.#deps;
+    const before = this.#recent.map(({ rules }) => rules);
+    const [name, ...others] = possibleSuccessors(this.rules, before, removed);
+    if (others.length === 0) {
+      if (name === undefined) return undefined;
+      const at = view?.snapshot.workloads.findIndex((_, i) => view.client(i).workloadName === name);
+      return at === undefined || at < 0 ? "unknown" : at;
+    }
+    // Another process may have the socket's address by now, so a lookup grants no workload's identity.
+    const owner = context.deps.ownerOf(from, to, is === "udp");
+    const possible = possibleSuccessors(this.rules, before, removed, owner);
+    return possible.size === 1 && possible.has(undefined) ? undefined : "unknown";
   }
 
   /** Costs one socket lookup in each connection's life. */
@@ -136,8 +153,7 @@ export class ClientChanges {
     const changeOf: ChangeOf = (key) => {
       const tracked = this.#tracked.get(key);
       if (tracked === undefined) return undefined;
-      if (tracked.definitions.length === 0)
-        tracked.definitions = [(this.#first ?? current).definitions];
+      if (tracked.selectors.length === 0) tracked.selectors = [this.#first ?? current];
       const possible =
         tracked.is === "container"
           ? this.#clientsAt(view, tracked.from.address)
@@ -177,20 +193,20 @@ export class ClientChanges {
 function compare(
   tracked: Tracked,
   possible: readonly ClientView[],
-  { definitions }: AppliedSelectors,
+  current: AppliedSelectors,
 ): ClientChange | undefined {
   const others = possible.filter(({ identity }) => identity !== tracked.identity);
   if (others.length === 0) {
-    tracked.definitions = [definitions];
+    tracked.selectors = [current];
     return possible.every(({ workloadName }) => workloadName === tracked.workload)
       ? undefined
       : "moved";
   }
   const isEdited = (workload = ""): boolean => {
-    const now = definitions.get(workload);
+    const now = current.definitions.get(workload);
     return (
       now !== undefined &&
-      tracked.definitions.some((before) => (before.get(workload) ?? now) !== now)
+      tracked.selectors.some((before) => (before.definitions.get(workload) ?? now) !== now)
     );
   };
   const isCertain = others.length === possible.length;

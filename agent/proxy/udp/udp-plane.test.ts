@@ -190,6 +190,27 @@ describe("a port that has left the mesh", () => {
     mesh.settle(UDP_BOUNDS.flowIdleMs / 2);
     expect(send()).toEqual([]);
   });
+
+  test("is served while its rule exists, also after the removal of another port", () => {
+    const mesh = new UdpMesh();
+    mesh.declare(undefined, undefined, "permissive");
+    const { plane } = mesh.server;
+    const [app = workload("server")] = plane.view?.snapshot.workloads ?? [];
+    const udpPorts = app.ports.map(({ appPort }) => appPort);
+    const selectors = { rules: [], definitions: new Map(), ports: [] };
+    plane.clientChanges.update({ ...selectors, udpPorts });
+    const asTcp = app.ports.map((port) => ({ ...port, protocol: "tcp" as const }));
+    mesh.swapServer({ workloads: [{ ...app, ports: asTcp }] });
+    mesh.swapServer({ workloads: [] });
+    mesh.called.swap();
+    mesh.settle(60_000);
+    mesh.sendPlain("redirected", 6_000);
+    plane.clientChanges.update(selectors);
+    mesh.settle(12_000);
+    mesh.sendPlain("late", 6_001);
+    mesh.settle();
+    expect(mesh.texts()).toEqual(["redirected"]);
+  });
 });
 
 test.each([
@@ -200,7 +221,11 @@ test.each([
   const rules = [{ key: "other", workload: "default/other", uid }];
   mesh.client.plane.clientChanges.update({ rules, definitions: new Map(), ports: [] });
   const from = { address: "127.0.0.1", port: 5_000 };
-  mesh.caller.takeOfRemoved(captured(from, { address: VIP, port: 80 }, "queued"), 14_482);
+  mesh.caller.takeOfRemoved(
+    captured(from, { address: VIP, port: 80 }, "queued"),
+    14_482,
+    "default/old",
+  );
   mesh.settle();
   expect([mesh.texts().length, mesh.dropped("not_declared")]).toEqual([delivered, 1 - delivered]);
 });

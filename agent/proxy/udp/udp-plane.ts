@@ -151,13 +151,13 @@ export class UdpPlane {
   }
 
   /** Handles a datagram on the listener of a workload that the snapshot has lost, once its rule is gone. */
-  takeOfRemoved(datagram: CapturedDatagram, listener: number): void {
+  takeOfRemoved(datagram: CapturedDatagram, listener: number, removed: string): void {
     const { from, to } = datagram;
-    const { clientChanges, deps } = this.#proxy;
-    // Only the redirect may select a workload's identity, so this grants the host's or none.
-    if (clientChanges.selectsNone(deps.ownerOf(from, to, true)))
-      this.takeOutbound(datagram, listener, undefined);
-    else this.#refuse("not_declared", { destination: to, address: from.address });
+    const { clientChanges, view } = this.#proxy;
+    const at = clientChanges.successorOf(removed, { from, to, is: "udp" });
+    if (at === "unknown") this.#refuse("not_declared", { destination: to, address: from.address });
+    else
+      this.takeOutbound(datagram, view?.snapshot.workloads[at ?? -1]?.outboundPort ?? listener, at);
   }
 
   /**

@@ -2,6 +2,7 @@
 // without a mesh (docs/design/redirect.md).
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { ChildProcess } from "node:child_process";
+import { writeFileSync } from "node:fs";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
@@ -282,6 +283,46 @@ spec:
     );
     const ran = await mesh.hosts.run("a", ["bash", "-c", "cat </dev/tcp/shop/80"], { uid }, 90_000);
     expect(ran.stdout.trim() + ran.stderr).toBe("hello");
+    await stopApp();
+  });
+  test("of a renamed Workload's process keeps its identity while the firewall has the old rule", async () => {
+    await startApp();
+    const uid = UID.outside;
+    const file = `${mesh.hosts.directory}/renamed.yaml`;
+    const applyAs = (name: string, port: number, ...flags: string[]) => {
+      writeFileSync(
+        file,
+        `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: ${name} }
+spec:
+  hosts: [a]
+  serviceAccount: client
+  process: { uid: ${uid} }
+  services: [{ name: ${name}, ports: [{ port: ${port}, protocol: TCP }] }]
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: only-renamed }
+spec:
+  targetRefs: [{ kind: Service, name: shop }]
+  rules: [{ from: [{ source: { serviceAccounts: [default/client] } }] }]`,
+      );
+      const set = ["--applyset", "renamed", "--prune", "--confirm", "prune"];
+      return mesh.meshctl("apply", "-f", file, ...set, "--now", "--yes", ...flags);
+    };
+    await applyAs("before", LATE + 2, "--wait");
+    const lock = ["flock", mesh.stateOf("a"), "sh", "-c", "echo locked; sleep 6"];
+    mesh.hosts.spawn("a", lock, { uid: 0, log: "lock-rename" });
+    await eventually("the rules are locked", () => mesh.log("lock-rename").includes("locked"));
+    await applyAs("after", LATE + 3);
+    await eventually("host a has the version", async () =>
+      (await mesh.endpointsAt("a")).includes(`${LATE + 3}`),
+    );
+    const ran = await mesh.hosts.run("a", ["bash", "-c", "cat </dev/tcp/shop/80"], { uid }, 90_000);
+    expect(ran.stdout.trim() + ran.stderr).toBe("hello");
+    await mesh.meshctl("delete", "-f", file, "--now", "--yes", "--wait");
     await stopApp();
   });
   test('fails with "No route to host" when the server\'s host is down', async () => {
