@@ -335,7 +335,9 @@ describe("5 services", () => {
       await errors.locator("canvas").waitFor();
       expect(await errors.locator(".notes").innerText()).toMatch(/^Highest: failed 20(\.\d)? % at/);
       expect(await page.innerText(".kept")).toContain("This server has data only since");
-      await errors.locator(".u-over").hover(); // waits until the layout is stable
+      // The service's ports load separately, and move the charts.
+      await page.locator("[aria-busy=true]").first().waitFor({ state: "detached" });
+      await errors.locator(".u-over").hover();
       const { x = 0, y = 0, width = 0 } = (await errors.locator(".u-over").boundingBox()) ?? {};
       await page.mouse.move(x + 0.01 * width, y + 20);
       await page.mouse.down();
