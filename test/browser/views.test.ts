@@ -335,11 +335,12 @@ describe("5 services", () => {
       await errors.locator("canvas").waitFor();
       expect(await errors.locator(".notes").innerText()).toMatch(/^Highest: failed 20(\.\d)? % at/);
       expect(await page.innerText(".kept")).toContain("This server has data only since");
-      // The service's ports load separately, and move the charts.
-      await page.locator("[aria-busy=true]").first().waitFor({ state: "detached" });
+      await page.click("[aria-label='Pause updates']"); // a new problem would move the charts
       await errors.locator(".u-over").hover();
       const { x = 0, y = 0, width = 0 } = (await errors.locator(".u-over").boundingBox()) ?? {};
-      await page.mouse.move(x + 0.01 * width, y + 20);
+      // A drag may also begin on the line of a change.
+      const mark = await errors.locator(".change-mark").last().boundingBox();
+      await page.mouse.move(Math.round(mark?.x ?? 0), y + 20);
       await page.mouse.down();
       await page.mouse.move(x + 0.41 * width, y + 20, { steps: 3 });
       await page.mouse.up();

@@ -160,10 +160,18 @@ export class Chart {
       plot.setSelect({ left: 0, top: 0, width: 0, height: 0 }, false);
       if (width > 8) this.#onZoom([plot.posToVal(left, "x"), plot.posToVal(left + width, "x")]);
     };
+    // By default, uPlot starts no drag on a change's mark.
+    const mousedown: uPlot.Cursor.MouseListenerFactory = (_, __, handle) => (event) =>
+      event.button === 0 && !(event.target instanceof HTMLAnchorElement) ? handle(event) : null;
     return {
       ...this.#size,
       padding: [20, 16, 0, 0],
-      cursor: { y: false, sync: { key: "traffic" }, drag: { setScale: false } },
+      cursor: {
+        y: false,
+        sync: { key: "traffic" },
+        drag: { setScale: false },
+        bind: { mousedown },
+      },
       hooks: { setSelect: [zoom], draw: [(plot) => this.#drawMarks(plot)] },
       scales: {
         x: { range: () => [...this.#span] },
