@@ -37,20 +37,23 @@ def exchange(s, mode, up, down, tries):
     return False
 
 
-def call(case):
+def connect(name):
+    s = socket.socket(family, socket.SOCK_DGRAM)
+    s.setsockopt(*option, MODES[name])
+    if name == "want-on-device":
+        s.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
+    s.settimeout(0.3)
+    s.connect(end)
+    # A sender confirms a base length before it probes (RFC 8899 5.2).
+    for base in 1200, *[1300, 1301] * 2:
+        assert exchange(s, MODES[name], base, base, 20), name
+    return s
+
+
+def call(s, case):
     name, direction, length = case
-    with socket.socket(family, socket.SOCK_DGRAM) as s:
-        s.setsockopt(*option, MODES[name])
-        if name == "want-on-device":
-            s.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
-        s.settimeout(0.3)
-        s.connect(end)
-        # A sender confirms a base length before it probes (RFC 8899 5.2). The agent drops probes only
-        # after a round trip at whose end none of its reads waited, and the other cases keep it busy.
-        for base in 1200, *[1300, 1301] * 5:
-            assert exchange(s, MODES[name], base, base, 20), case
-        up, down = (length, 9) if direction == "up" else (9, length)
-        return exchange(s, MODES[name], up, down, 4)
+    up, down = (length, 9) if direction == "up" else (9, length)
+    return exchange(s, MODES[name], up, down, 4)
 
 
 def first(name, length):
@@ -76,7 +79,9 @@ if role == "first":
 # A socket on a device has no route to an IPv6 virtual IP.
 names = [name for name in MODES if family == socket.AF_INET or name != "want-on-device"]
 cases = [(name, way, int(n)) for name in names for way in ("up", "down") for n in lengths]
+# One at a time: the agent drops probes only after a round trip at whose end none of its reads waited.
+sockets = [connect(name) for name, _, _ in cases]
 with ThreadPoolExecutor(len(cases)) as pool:
-    for case, arrives in zip(cases, pool.map(call, cases)):
+    for case, arrives in zip(cases, pool.map(call, sockets, cases)):
         if arrives:
             print(*case)
