@@ -31,8 +31,14 @@ describe.skipIf(!can)("a database with Patroni", () => {
     expect(await lab.sh("a", "shop", example("create table orders"))).toMatch(
       /CREATE TABLE.* t\n/s,
     );
-    for (const node of NODES)
-      expect((await lab.admin(node, "status")).stdout).not.toContain("not ready");
+    // Patroni answers 503 until its next loop after a replica streams, and the next probe follows.
+    for (const node of NODES) {
+      const hasNoWarning = async () => {
+        const { stdout } = await lab.admin(node, "status");
+        return stdout.includes("connected") && !stdout.includes("not ready");
+      };
+      await eventually(`${node} has no warning`, hasNoWarning, 15_000);
+    }
   });
 
   test(
