@@ -75,9 +75,10 @@ if (values.write && values.old !== undefined)
 if (process.getuid?.() !== 0) fail("it makes network namespaces: run it as root");
 enterNamespaces();
 
-const description = describeRun(
+const simulatedRun = describeRun(
   `${sizes.agents} simulated agents, ${sizes.services} services, ${rounds} rounds`,
 );
+const trafficRun = describeRun(`${realAgents} real agents`);
 const directory = mkdtempSync(`${tmpdir()}/ironmesh-bench-control-`);
 process.on("exit", () => rmSync(directory, { recursive: true, force: true }));
 for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
@@ -100,6 +101,7 @@ async function run(name: string, task: () => Promise<Figure[]>): Promise<void> {
   const found = await timed(name, task);
   if (wanted.size > 1) console.error(figureTable(found.map(toRow)));
   figures.push(...found);
+  const description = name === "traffic" ? trafficRun : simulatedRun;
   if (values.write) writePage(recordCase(name, { run: description, rows: found.map(toRow) }));
 }
 
