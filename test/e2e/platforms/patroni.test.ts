@@ -35,7 +35,7 @@ describe.skipIf(!can)("a database with Patroni", () => {
     for (const node of NODES) {
       const hasNoWarning = async () => {
         const { stdout } = await lab.admin(node, "status");
-        return stdout.includes("connected") && !stdout.includes("not ready");
+        return stdout.includes(" connected\n") && !stdout.includes("not ready");
       };
       await eventually(`${node} has no warning`, hasNoWarning, 15_000);
     }
