@@ -60,7 +60,6 @@ function bundle(entries: readonly string[], ...args: readonly string[]): void {
     "--minify",
     "--splitting",
     "--format=esm",
-    `--define=process.env.IRONMESH_VERSION="${version}"`,
     `--define=process.env.IRONMESH_COMMIT="${commit}"`,
     ...args,
     ...entries.map((entry) => `${entry}.ts`),

@@ -6,6 +6,7 @@
 
 import { availableParallelism } from "node:os";
 import { stageFileOf } from "#agent/api/session/admin.ts";
+import { VERSION } from "#agent/base/release.ts";
 import type { AgentOptions } from "./api/options/agent-options.ts";
 import { within } from "./base/clock.ts";
 import { stackOf } from "./base/errors.ts";
@@ -14,7 +15,6 @@ import type { Log } from "./base/log.ts";
 import { type AgentComponents, makeComponents } from "./components.ts";
 import { type Control, type ControlDeps, startControl } from "./control/control.ts";
 import { shutDown } from "./control/shutdown.ts";
-import { AGENT_VERSION } from "./control/state/options.ts";
 import { listSubsystems } from "./control/subsystems.ts";
 import { queryThreads } from "./control/supervisor/thread-queries.ts";
 import { holdsRelays } from "./control/upgrade/relay-moves.ts";
@@ -49,7 +49,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
   const agent = makeComponents(options, manager, () => control.value);
   const { subsystems, upgrade, adminListeners, threads, logs, audit, fatalError } = agent;
   const config = {
-    agentVersion: AGENT_VERSION,
+    agentVersion: VERSION,
     slotFirst: SLOT_FIRST,
     slotCapacity: SLOTS,
     redirectsAll: options.mode === "all" && options.redirect !== "none",
@@ -79,7 +79,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     const { host } = (await unlessFatal(control.load())).host;
     if (!upgrade.isSuccessor) await unlessFatal(adminListeners.serve());
     void agent.pool.join(host, agent.predecessor !== undefined);
-    agent.log.info("agent started", { host, version: AGENT_VERSION, workers: threads.threadsMax });
+    agent.log.info("agent started", { host, version: VERSION, workers: threads.threadsMax });
   } catch (error) {
     // These come first, because the threads take a share of a predecessor's new connections.
     threads.abort();

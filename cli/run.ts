@@ -3,9 +3,10 @@
 
 import { Command, CommanderError, type CommandUnknownOpts } from "commander";
 import { stackOf } from "#agent/base/errors.ts";
+import { VERSION } from "#agent/base/release.ts";
+import { COMMIT } from "#agent/io/commit.ts";
 import { CommandFailure, EXIT_FAILED, EXIT_USAGE } from "./base/failure.ts";
 import type { Terminal } from "./base/terminal.ts";
-import { COMMIT, VERSION } from "./base/version.ts";
 import type { AddCommand, CommandContext } from "./client/command-context.ts";
 import { addCa } from "./commands/admin/ca.ts";
 import { addContext } from "./commands/admin/context.ts";

@@ -1,8 +1,9 @@
 // `meshctl version`: prints the version of this executable.
 
 import { Option } from "commander";
+import { VERSION } from "#agent/base/release.ts";
+import { COMMIT } from "#agent/io/commit.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
-import { COMMIT, VERSION } from "#cli/base/version.ts";
 import { type AddCommand, outputOption } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { print } from "#cli/output/output.ts";

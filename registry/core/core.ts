@@ -10,6 +10,7 @@ import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import { SERVER_MEMBER } from "#agent/api/session/gossip.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { isDemoAddress } from "#agent/base/net/demo-address.ts";
+import { VERSION } from "#agent/base/release.ts";
 import { postJson } from "#agent/control/client/server-client.ts";
 import { serverTls } from "#agent/control/client/server-tls.ts";
 import { GossipSession } from "#agent/control/gossip/gossip-session.ts";
@@ -140,7 +141,7 @@ export async function openCore(
     hostAddresses,
     state: () => state.store.state(),
     random: new SeededRandom(randomBytes(4).readInt32LE()),
-    version: process.env["IRONMESH_VERSION"] ?? "0.0.0-dev",
+    version: VERSION,
     startedMs: deps.clock.nowMs(),
   };
 }

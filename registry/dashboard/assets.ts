@@ -1,7 +1,7 @@
 // The dashboard's static files. A runtime without macros rejects a module that imports one, so it
 // builds the files from source instead.
 const hasMacros = process.versions.bun !== undefined;
-const isBuilt = process.env["IRONMESH_VERSION"] !== undefined;
+const isBuilt = process.env["IRONMESH_COMMIT"] !== undefined;
 const { HTML, SCRIPT, STYLE, ICON } =
   hasMacros || isBuilt
     ? await import("./page-in-bundle.ts")

@@ -4,13 +4,13 @@ import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { type AgentStatus, isNotice } from "#agent/api/session/admin.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Lazy } from "#agent/base/lazy.ts";
+import { VERSION } from "#agent/base/release.ts";
 import { OPEN_CONNECTIONS_SLOT, type Slots } from "#agent/base/slots.ts";
 import type { SnapshotActivator } from "#agent/control/activate.ts";
 import type { Control } from "#agent/control/control.ts";
 import type { GossipPool } from "#agent/control/gossip/gossip-pool.ts";
 import type { DnsCache } from "#agent/control/host/dns-cache.ts";
 import type { HostComponents } from "#agent/control/host/host-components.ts";
-import { AGENT_VERSION } from "#agent/control/state/options.ts";
 import type { Subsystems } from "#agent/control/state/subsystem.ts";
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import type { UpgradeCoordinator } from "#agent/control/upgrade/coordinator.ts";
@@ -104,7 +104,7 @@ function statusOf(options: AgentOptions, deps: StatusDeps): AgentStatus {
   const session = control?.session.status;
   const redirect = deps.host.redirect.status;
   return {
-    agentVersion: AGENT_VERSION,
+    agentVersion: VERSION,
     builds: upgrade.builds.status,
     host: control?.host.host ?? "",
     pid: process.pid,

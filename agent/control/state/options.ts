@@ -1,8 +1,10 @@
 // The agent's fixed ports and build identifiers.
 
-export const AGENT_VERSION = process.env["IRONMESH_VERSION"] ?? "0.0.0-dev";
+import { VERSION } from "#agent/base/release.ts";
+import { COMMIT } from "#agent/io/commit.ts";
+
 /** Distinguishes builds of one version, because each may compile the same policy differently. */
-export const AGENT_BUILD = `${AGENT_VERSION}+${process.env["IRONMESH_COMMIT"] ?? "source"}`;
+export const AGENT_BUILD = `${VERSION}+${COMMIT}`;
 export const HOST_LISTENER_PORT = 15001;
 export const INBOUND_PORT = 15006;
 /** Listener for connections from this host's containers. */

@@ -4,10 +4,10 @@
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { sleep } from "#agent/base/clock.ts";
+import { VERSION } from "#agent/base/release.ts";
 import { err } from "#agent/base/result.ts";
 import type { SharedSlots } from "#agent/base/slots.ts";
 import type { GossipPool } from "#agent/control/gossip/gossip-pool.ts";
-import { AGENT_VERSION } from "#agent/control/state/options.ts";
 import type { Subsystem, Subsystems } from "#agent/control/state/subsystem.ts";
 import { isRunning } from "#agent/io/host-files.ts";
 import { OWN_FILE } from "#agent/io/own-command.ts";
@@ -78,7 +78,7 @@ export class UpgradeCoordinator implements Subsystem {
     );
     this.generations = makeGenerations(options, {
       ...deps,
-      build: () => this.builds.running ?? AGENT_VERSION,
+      build: () => this.builds.running ?? VERSION,
       isManaged: deps.manager.notifySocket !== undefined,
     });
     this.#upgrade = new Upgrade(

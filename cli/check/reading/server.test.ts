@@ -71,7 +71,7 @@ test("the server identifies a member by its certificate and reports its clock in
   const server = await readServer(target, TIMES);
   expect(server.outcome).toMatchObject({
     is: "answered",
-    self: { host: "vm1", serviceAccounts: [], serverVersion: "0.0.0-dev" },
+    self: { host: "vm1", serviceAccounts: [], serverVersion: "0.2.0" },
   });
   const clock = server.outcome.is === "answered" ? server.outcome.clock : undefined;
   expect(Math.abs((clock?.aheadMs ?? 0) - 60_000)).toBeLessThanOrEqual((clock?.withinMs ?? 0) + 2);

@@ -1,7 +1,11 @@
 // The release that this one must work with. docs/development/releasing.md says when it changes.
+import { PREVIOUS_VERSION } from "#agent/base/release.ts";
 import { findCommit } from "./git-builds.ts";
 
-export const PREVIOUS = { version: "0.1.0", commit: "a9639ecadb572b795a2488108d63b0c234acecf5" };
+export const PREVIOUS = {
+  version: PREVIOUS_VERSION,
+  commit: "a9639ecadb572b795a2488108d63b0c234acecf5",
+};
 
 /** The reason for tests that build the previous release. */
 export const NEEDS_HISTORY =
