@@ -215,7 +215,7 @@ test("a malformed reply ends the session and the pending query, and the host is 
     type: "reply",
     name: "decision",
     requestId,
-    result: { ...replyOf("vm1", { epoch: 1, version: 1 }), extra: 1 },
+    result: { ...replyOf("vm1", { epoch: 1, version: 1 }), host: 1 },
   });
   expect((await pending).body.error.hint).toContain("disconnected meanwhile");
   expect((await decision(idOf("vm1"))).body.error).toMatchObject({

@@ -23,16 +23,16 @@ const text = z.string().max(TEXT_CHARS_MAX).transform(sanitized);
 const time = z.number().min(0).max(1e15);
 const clamped = (atMs: number): number => Math.max(0, Math.min(atMs, 1e15));
 const edgeId = z.string().max(3_000);
-const node = z.strictObject({
+const node = z.object({
   id: text,
   name: text,
   namespace: text,
   kind: z.enum(["service", "workload", "host", "external"]),
 });
 
-const recording = z.strictObject({
+const recording = z.object({
   id: z.string().regex(/^[0-9a-f]{16}$/),
-  edge: z.strictObject({
+  edge: z.object({
     id: edgeId,
     source: node,
     destination: node,
@@ -46,7 +46,7 @@ const recording = z.strictObject({
   witnesses: z
     .array(
       z
-        .strictObject({
+        .object({
           host: hostName,
           facts: edgeFacts,
           error: text.optional(),
@@ -56,7 +56,7 @@ const recording = z.strictObject({
     )
     .max(2 * HOSTS_PER_END_MAX),
 });
-const recordingShare = z.strictObject({
+const recordingShare = z.object({
   recordings: z.array(recording).max(RECORDINGS_MAX),
   isFull: z.boolean(),
 });
@@ -66,15 +66,15 @@ const recordingShare = z.strictObject({
  */
 export const recordingsQuery = z.strictObject({ edge: edgeId.optional() });
 
-const refusal = z.strictObject({
+const refusal = z.object({
   host: hostName,
   record: decisionRecord.extend({ lastAtMs: z.number().transform(clamped) }),
 });
-const roundShare = z.strictObject({
+const roundShare = z.object({
   refusals: z.array(refusal).max(REFUSALS_MAX),
   isCut: z.boolean(),
   hostsResponded: z.int().min(0).max(SHARED_HOSTS_MAX),
-  gaps: z.array(z.strictObject({ host: hostName, error: text })).max(GAPS_MAX),
+  gaps: z.array(z.object({ host: hostName, error: text })).max(GAPS_MAX),
 });
 export const refusalQuery = z.strictObject({ id: z.string().max(64) });
 

@@ -141,7 +141,7 @@ test("recorded requests need the same tap role as a live tap", async () => {
 test("a host that fails to reply is named, and a hostile host's records are dropped", async () => {
   const { mesh, run, page } = await start();
   const forged = [
-    ...[null, { ...call("/extra"), more: 1 }, call(`/${"x".repeat(300)}`)],
+    ...[null, { ...call("/typed"), status: "500" }, call(`/${"x".repeat(300)}`)],
     ...[call("/old", { agoMs: 3_600_000 }), call("/future", { agoMs: -1 })],
     call("/link", { traceId: "javascript:alert(1)" }),
     call("/of-another-host", { decision: refusalOf("GET", "/") }),

@@ -92,7 +92,7 @@ interface PeerResponse<T> {
   readonly share: T;
 }
 
-const envelope = z.strictObject({
+const envelope = z.object({
   server: z.string().regex(/^[0-9a-f]{16}$/),
   share: z.unknown().optional(),
 });

@@ -50,7 +50,7 @@ type Requests<Body = unknown> = readonly { readonly host: string; readonly body?
 const hostName = z.string().max(253);
 const perHost = <Item extends z.ZodType>(item: Item) => z.array(item).max(SESSIONS_MAX);
 export const locateQuery = z.strictObject({ hosts: z.array(hostName) });
-const locations = perHost(z.strictObject({ host: hostName, sinceMs: wallTime }));
+const locations = perHost(z.object({ host: hostName, sinceMs: wallTime }));
 export const forwardedQuery = z.strictObject({
   name: z.enum(QUERY_NAMES),
   requests: perHost(z.strictObject({ host: hostName, body: z.unknown().optional() })),

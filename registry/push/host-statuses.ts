@@ -66,7 +66,7 @@ function closedAt({ latest }: Hub, host: string): Pick<HostStatus, "failClosed">
 const LISTED_MAX = 10;
 
 /** An item of connectedHosts(), as other servers receive it. */
-export const connectedHost = z.strictObject({
+export const connectedHost = z.object({
   name: z.string().min(1).max(253),
   sinceMs: wallTime,
   isOriginal: z.boolean(),

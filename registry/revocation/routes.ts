@@ -20,7 +20,7 @@ export interface RevocationRoutesDeps extends ServerCore {
 
 export const confirmationsQuery = z.strictObject({ epoch: z.int(), version: z.int() });
 const hostNames = z.array(z.string().max(253)).max(SESSIONS_MAX);
-const confirmationsShare = z.strictObject({ confirmed: hostNames, lagging: hostNames });
+const confirmationsShare = z.object({ confirmed: hostNames, lagging: hostNames });
 
 export function revocationRoutes(deps: RevocationRoutesDeps) {
   return new Hono<OperatorEnv>()

@@ -9,7 +9,7 @@ import type { Hub } from "#registry/push/hub.ts";
 import type { RootsRecord } from "./roots-record.ts";
 
 const names = z.array(z.string().max(128));
-const schema = z.strictObject({ sequence: z.int(), confirmed: names, connected: names });
+const schema = z.object({ sequence: z.int(), confirmed: names, connected: names });
 const QUERY = { topic: "rotation", body: {}, schema, deadlineMs: 3_000, freshMs: 250 };
 
 /** This server's part of the progress, which the other servers query. */

@@ -21,7 +21,7 @@ type Query = z.infer<typeof agentSharesQuery>;
 
 const shareList = z
   .array(
-    z.strictObject({
+    z.object({
       host: name,
       namespace: name,
       workload: name,

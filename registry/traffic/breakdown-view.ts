@@ -17,8 +17,8 @@ export const breakdownQuery = z.strictObject({
 });
 type Query = { readonly window: Window; readonly service?: string | undefined };
 
-const breakdownShare = z.strictObject({
-  rows: z.array(z.strictObject({ key: breakdownKey, sum: sparseSum })).max(ROWS_MAX),
+const breakdownShare = z.object({
+  rows: z.array(z.object({ key: breakdownKey, sum: sparseSum })).max(ROWS_MAX),
   isCut: z.boolean(),
 });
 type Share = z.infer<typeof breakdownShare>;

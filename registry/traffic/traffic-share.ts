@@ -1,6 +1,6 @@
 // The format in which a server sends its share of the traffic to another server
 // (docs/design/config-server.md). Every string, list and number is bounded, and unknown fields are
-// rejected.
+// dropped.
 
 import * as z from "zod";
 import { edgeSample } from "#agent/api/messages/edge-report.ts";
@@ -54,10 +54,10 @@ export const windowShape = z
     return endSlot > firstSlot && endSlot - firstSlot <= slotsMax;
   });
 
-export const trafficShare = z.strictObject({
+export const trafficShare = z.object({
   edges: z
     .array(
-      z.strictObject({
+      z.object({
         host: hostName,
         facts: edgeFacts,
         sum: sparseSum,
@@ -78,7 +78,7 @@ export const trafficShare = z.strictObject({
 type TrafficShare = z.infer<typeof trafficShare>;
 
 /** One minute of the whole mesh, by service. */
-export const minuteShare = z.strictObject({
+export const minuteShare = z.object({
   sums: z.array(z.tuple([edgeSample.shape.service, sparseSum])).max(4 * EDGES_MAX),
   /** The same by edge id, for the edges with responses. */
   edges: z.array(z.tuple([z.string().max(2_048), sparseSum])).max(BASELINES_MAX),

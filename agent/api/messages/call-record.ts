@@ -14,7 +14,7 @@ const amount = z.number().min(0).max(1e15);
 /** Agents measure with the monotonic clock, and the operator API returns whole milliseconds. */
 const wholeMs = amount.overwrite(Math.round);
 const name = z.string().regex(RECORDED_NAME).optional();
-const connection = z.strictObject({
+const connection = z.object({
   side: z.enum(["inbound", "outbound", "gateway"]),
   protocol: z.enum(["http", "tcp", "udp"]),
   /** `NAMESPACE/NAME` of the local workload. Empty for a process of no workload. */
@@ -43,7 +43,7 @@ const connection = z.strictObject({
 /** The attributes that all calls of a connection share. */
 export type ConnectionAttributes = Parsed<typeof connection>;
 
-const request = z.strictObject({
+const request = z.object({
   method: z.string().regex(RECORDED_METHOD).optional(),
   /** A template; see agent/policy/match/path-template.ts. Absent: it began with a slash. */
   path: z
@@ -60,7 +60,7 @@ const request = z.strictObject({
 /** An absent attribute is not recorded, and may have had any value. */
 export type RequestAttributes = Parsed<typeof request>;
 
-const call = z.strictObject({
+const call = z.object({
   /** Absent for connections and UDP flows, and for the requests beyond a client's limit. */
   request: request.optional(),
   count: amount,
@@ -70,8 +70,8 @@ const call = z.strictObject({
 });
 export type RecordedCall = Parsed<typeof call>;
 
-const record = z.strictObject({
-  groups: z.array(z.strictObject({ connection, calls: z.array(call) })),
+const record = z.object({
+  groups: z.array(z.object({ connection, calls: z.array(call) })),
   /** Calls that fitted into no group. */
   dropped: amount,
   /** The period that the record covers. */

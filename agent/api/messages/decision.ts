@@ -1,5 +1,5 @@
 // Schema of an agent's reply about a decision. Every string and list is bounded, and unknown fields
-// are rejected. The agent's statements about its own policies are not verified.
+// are dropped. The agent's statements about its own policies are not verified.
 
 import * as z from "zod";
 import {
@@ -22,7 +22,7 @@ const name = z.string().max(1_024);
 const identity = z.string().max(2_048);
 const count = z.int().nonnegative();
 
-const clause = z.strictObject({
+const clause = z.object({
   /** Relative to its rule: `from[0].source.principals`. */
   path: name,
   patterns: z.array(text).max(LISTED_PATTERNS_MAX),
@@ -34,7 +34,7 @@ export type ClauseMiss = Parsed<typeof clause>;
 
 /** Covers the alternatives of operations, followed by conditions. */
 const CLAUSES_MAX = LISTED_ALTERNATIVES_MAX;
-const rule = z.strictObject({
+const rule = z.object({
   /** Path in the resource, such as `spec.rules[0]`. */
   path: name,
   outcome: z.enum(["match", "no_match", "unknown"]),
@@ -46,7 +46,7 @@ const rule = z.strictObject({
 });
 export type RuleTrace = Parsed<typeof rule>;
 
-const step = z.strictObject({
+const step = z.object({
   kind: z.enum(["PeerAuthentication", "AuthorizationPolicy", "RateLimit"]),
   /** `NAMESPACE/NAME`. Undefined: the default applies, because no policy exists. */
   name: name.optional(),
@@ -76,18 +76,18 @@ const changes = z
 
 const request = { method: name, path: text, host: name };
 
-const explanation = z.strictObject({
+const explanation = z.object({
   /** `unknown`: it depends on a value that a recorded call lacks. */
   verdict: z.enum(["allowed", "denied", "unknown"]),
   /** The deciding factor, in one sentence. */
   reason: text,
-  query: z.strictObject({
-    from: z.strictObject({
+  query: z.object({
+    from: z.object({
       /** SPIFFE ID. Absent: an unauthenticated plaintext client. */
       identity: identity.optional(),
       address: name.optional(),
     }),
-    to: z.strictObject({
+    to: z.object({
       /** `NAMESPACE/NAME` of the workload. */
       workload: name,
       identity: identity.optional(),
@@ -99,7 +99,7 @@ const explanation = z.strictObject({
       serverName: name.optional(),
     }),
     /** Absent: an opaque connection. */
-    request: z.strictObject(request).optional(),
+    request: z.object(request).optional(),
   }),
   // PeerAuthentication, policies, limits.
   /** Every check, in evaluation order. */
@@ -115,7 +115,7 @@ export type CallView = Explanation["query"];
 
 export type Explanation = Parsed<typeof explanation>;
 
-export const decisionRecord = z.strictObject({
+export const decisionRecord = z.object({
   id: name,
   cause: z.enum([
     "authorization",
@@ -134,14 +134,14 @@ export const decisionRecord = z.strictObject({
   /** The epoch and version of the configuration that made the decision. */
   epoch: count,
   version: count,
-  from: z.strictObject({
+  from: z.object({
     /** SPIFFE ID or `user:NAME`, by mTLS; absent: plaintext, or a process of this host. */
     identity: identity.optional(),
     /** A user's first groups. */
     groups: z.array(name).max(RECORDED_GROUPS_MAX).readonly().optional(),
     address: name,
   }),
-  to: z.strictObject({
+  to: z.object({
     /** `NAMESPACE/NAME` */
     workload: name.optional(),
     service: name.optional(),
@@ -152,7 +152,7 @@ export const decisionRecord = z.strictObject({
   }),
   /** Absent for an opaque connection. Its path has no query. */
   request: z
-    .strictObject({
+    .object({
       ...request,
       /**
        * Only the headers that a policy clause reads. Claims of a verified token appear as
@@ -185,7 +185,7 @@ export type DecisionRecord = Parsed<typeof decisionRecord>;
  */
 export type DecisionCause = DecisionRecord["cause"];
 
-export const decisionResult = z.strictObject({
+export const decisionResult = z.object({
   /** The host whose agent denied the call. */
   host: name,
   record: decisionRecord,

@@ -1,5 +1,5 @@
 // Schema of an agent's traffic report. Every string, list and number is bounded, and unknown fields
-// are rejected.
+// are dropped.
 
 import * as z from "zod";
 import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
@@ -26,7 +26,7 @@ const count = z.number().min(0).max(COUNT_MAX);
 const bytes = z.number().min(0).max(BYTES_MAX);
 /** The length limit of a DNS name. SPIFFE allows an ID 2048 characters. */
 const name = z.string().min(1).max(253);
-const end = z.strictObject({
+const end = z.object({
   workload: name,
   namespace: name,
   /** SPIFFE ID. */
@@ -35,7 +35,7 @@ const end = z.strictObject({
 /** One end of an edge. Any field may be UNKNOWN. */
 export type EdgeEnd = Parsed<typeof end>;
 
-const trafficCounts = z.strictObject({
+const trafficCounts = z.object({
   requests: count,
   /** The requests by outcome (call-outcome.ts). `denied` also counts connections. Absent: none. */
   ...(Object.fromEntries(COUNTED_OUTCOMES.map((outcome) => [outcome, count.optional()])) as Record<
@@ -45,7 +45,7 @@ const trafficCounts = z.strictObject({
   /** For messages only: the most frequent statuses that are no success, with Envoy's response flags. */
   failedResponses: z
     .array(
-      z.strictObject({
+      z.object({
         status: z.int().min(0).max(999),
         // Flags appear in sentences for operators, so the pattern leaves no way to inject text.
         flags: z.string().regex(/^[A-Z,-]{0,32}$/),
@@ -103,7 +103,7 @@ export const edgeSample = trafficCounts.extend({
 });
 export type EdgeSample = Parsed<typeof edgeSample>;
 
-export const breakdownKey = z.strictObject({
+export const breakdownKey = z.object({
   service: name,
   by: z.enum(DIMENSIONS),
   name: z.string().min(1).max(BREAKDOWN_NAME_CHARS_MAX),
@@ -112,16 +112,16 @@ const breakdownSample = trafficCounts.extend(breakdownKey.shape);
 /** The part of a service's traffic that went to one version or endpoint, or through one route. */
 export type BreakdownSample = Parsed<typeof breakdownSample>;
 
-const busyTime = z.strictObject({
+const busyTime = z.object({
   ms: count,
   workloads: z
-    .array(z.strictObject({ namespace: name, workload: name, ms: count }))
+    .array(z.object({ namespace: name, workload: name, ms: count }))
     .max(WORKLOADS_PER_HOST_MAX),
 });
 /** The sum of the data threads' busy time, and the parts that workloads caused. */
 export type BusyTime = Parsed<typeof busyTime>;
 
-export const edgeReport = z.strictObject({
+export const edgeReport = z.object({
   type: z.literal("edges"),
   format: z.literal(EDGES_FORMAT),
   overMs: z

@@ -12,7 +12,7 @@ const text = z.string().max(RECORDED_CHARS_MAX).transform(sanitized);
 
 const count = z.int().nonnegative();
 
-export const failedCall = z.strictObject({
+export const failedCall = z.object({
   /** Stable across this host's responses. */
   id: text,
   /** Time from the call's end to this response, by the host's monotonic clock. */

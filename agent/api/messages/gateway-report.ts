@@ -6,7 +6,7 @@ const text = z.string().max(1_024);
 /** The agent shortens longer lists. */
 const texts = z.array(text).max(32);
 
-const problem = z.strictObject({
+const problem = z.object({
   code: z.enum([
     "gateway_certificate_missing",
     "gateway_certificate_pending",
@@ -25,7 +25,7 @@ const problem = z.strictObject({
 });
 export type GatewayProblem = Parsed<typeof problem>;
 
-const listener = z.strictObject({
+const listener = z.object({
   /** The Gateway or ListenerSet, as `KIND NAMESPACE/NAME`. */
   resource: text,
   port: z.int().min(0).max(65_535),
@@ -34,13 +34,13 @@ const listener = z.strictObject({
   routes: texts,
   /** `source` is the name of a credential, or a file. */
   certificates: z
-    .array(z.strictObject({ source: text, names: texts, notAfterMs: z.int().min(-8e15).max(8e15) }))
+    .array(z.object({ source: text, names: texts, notAfterMs: z.int().min(-8e15).max(8e15) }))
     .max(32),
   problems: z.array(problem).max(8),
 });
 export type ListenerReport = Parsed<typeof listener>;
 
-export const gatewayReport = z.strictObject({
+export const gatewayReport = z.object({
   /** The Workload, as `NAMESPACE/NAME`. */
   gateway: text,
   /** At least one listener can serve. */

@@ -43,22 +43,22 @@ export const hostReport = z.object({
 /** Self-reported data, which the server cannot verify. */
 export type HostReport = Parsed<typeof hostReport>;
 
-export const taskProblemsReport = z.strictObject({
+export const taskProblemsReport = z.object({
   type: z.literal("tasks"),
   /** `workload` is `NAMESPACE/NAME`. */
   problems: z
-    .array(z.strictObject({ workload: z.string().max(128), reason: text }))
+    .array(z.object({ workload: z.string().max(128), reason: text }))
     .max(WORKLOADS_PER_HOST_MAX),
 });
 /** The host's tasks that the redirect cannot match. It replaces the session's previous report. */
 export type TaskProblemsReport = Parsed<typeof taskProblemsReport>;
 
-export const warningsReport = z.strictObject({
+export const warningsReport = z.object({
   type: z.literal("warnings"),
   /** See AgentWarning. A newer agent may have more codes. */
   warnings: z
     .array(
-      z.strictObject({
+      z.object({
         code: word,
         unavailable: text.optional(),
         /** With `unavailable`: when the agent's process first reported it, in Unix milliseconds. */

@@ -74,7 +74,7 @@ export type QueryHandlers = {
 };
 
 const replyTo = (name: QueryName) =>
-  z.strictObject({
+  z.object({
     type: z.literal("reply"),
     name: z.literal(name),
     requestId: z.int().nonnegative(),

@@ -1,5 +1,5 @@
 // Schema of an agent's Rollout report. Every string, list and number is bounded, and unknown fields
-// are rejected.
+// are dropped.
 
 import * as z from "zod";
 import { ROLLOUT_COUNTERS, ROLLOUTS_PER_REPORT_MAX } from "#agent/api/ironmesh/rollout-status.ts";
@@ -15,11 +15,11 @@ const group = z
   )
   .length(ROLLOUT_COUNTERS);
 
-export const rolloutReport = z.strictObject({
+export const rolloutReport = z.object({
   type: z.literal("rollouts"),
   rollouts: z
     .array(
-      z.strictObject({
+      z.object({
         /** `NAMESPACE/NAME` */
         name: z.string().min(3).max(512),
         /** Identifies the step. See RolloutStatus. */

@@ -7,14 +7,14 @@ import type { Parsed } from "./parsed.ts";
 
 export const wallTime = z.number().min(0).max(1e15);
 const version = z.int().nonnegative();
-const seenAt = z.strictObject({ address: z.string().max(64), sinceMs: wallTime });
+const seenAt = z.object({ address: z.string().max(64), sinceMs: wallTime });
 export type SeenAt = Parsed<typeof seenAt>;
 
 const reasons = z.array(z.string().max(NACK_REASON_CHARS_MAX)).max(NACK_REASONS_MAX + 1);
 const text = z.string().max(1_024);
 
 /** The facts that only the server with a host's session has. */
-export const sessionStatus = z.strictObject({
+export const sessionStatus = z.object({
   agentVersion: z.string().max(64).optional(),
   ackedVersion: version.optional(),
   /** Versions from this number on are enforced, but may be missing on the host's disk. */
@@ -26,7 +26,7 @@ export const sessionStatus = z.strictObject({
   /** As its agent reports them, outages first. Absent: none. */
   warnings: warningsReport.shape.warnings.optional(),
   /** Why the agent rejected the latest version it was sent. */
-  nack: z.strictObject({ version, reasons: reasons }).optional(),
+  nack: z.object({ version, reasons: reasons }).optional(),
   certificateExpiresAtMs: wallTime.optional(),
   /** The first expiry among the certificates of the host and its workloads, in Unix milliseconds. */
   firstExpiryMs: wallTime.optional(),
@@ -35,7 +35,7 @@ export const sessionStatus = z.strictObject({
    * them fully. Absent: none.
    */
   failClosed: z
-    .array(z.strictObject({ document: text, unknown: z.array(text) }))
+    .array(z.object({ document: text, unknown: z.array(text) }))
 
     .optional(),
   /**

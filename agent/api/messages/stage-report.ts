@@ -14,7 +14,7 @@ import type { Parsed } from "./parsed.ts";
 const count = z.number().min(0).max(1e12);
 const name = z.string().regex(/^[!-~]{0,512}$/);
 const outcome = z.string().regex(/^(?:\d{3}|reset|failed|slow)$/);
-const counts = z.strictObject({
+const counts = z.object({
   /** In the edge's unit. */
   calls: count,
   /** The stage's sample intervals, those with a success, and the number of the last of those, from 1. */
@@ -30,7 +30,7 @@ const counts = z.strictObject({
 });
 export type StageCounts = Parsed<typeof counts>;
 
-const edge = z.strictObject({
+const edge = z.object({
   reporter: z.enum(["source", "destination"]),
   /** The workload at the reporter's end. */
   workload: name,
@@ -49,7 +49,7 @@ export type StageEdge = Parsed<typeof edge>;
 export type EdgeName = Omit<StageEdge, "counts">;
 
 const sentence = z.string().regex(/^[ -~]{0,300}$/);
-const outage = z.strictObject({
+const outage = z.object({
   /** `unconfigured`: a gateway has lost its last route or listener. */
   cause: z.enum(["port", "identity", "warning", "unconfigured"]),
   /** A service's host, a client's SPIFFE ID, or an AgentWarning's `unavailable`. */
@@ -60,14 +60,14 @@ const outage = z.strictObject({
 });
 export type StageOutage = Parsed<typeof outage>;
 
-const probeResult = z.strictObject({
+const probeResult = z.object({
   name,
   /** Absent: it passed. */
   failure: sentence.optional(),
 });
 export type ProbeResult = Parsed<typeof probeResult>;
 
-export const stageReport = z.strictObject({
+export const stageReport = z.object({
   type: z.literal("stage"),
   id: z.string().max(64),
   /** How long the host has counted in each stage. */

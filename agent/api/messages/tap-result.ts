@@ -6,7 +6,7 @@ import { tryParseJson } from "#agent/base/format/json.ts";
 import { type AccessRecord, LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
 import type { Parsed } from "./parsed.ts";
 
-export const tapResult = z.strictObject({
+export const tapResult = z.object({
   /** Each is the JSON of an AccessRecord. */
   lines: z
     .array(z.string().max(LINE_BYTES_MAX))

@@ -28,7 +28,7 @@ interface StoredCalls {
 }
 
 export const CALLS_FILE = "calls";
-/** Raise it with each change of CallRecord, because servers reject a record with unknown fields. */
+/** Raise it with each change of CallRecord, because servers reject a record of another shape. */
 const FORMAT = 1;
 const FILE_BYTES_MAX = 4_194_304;
 /** Lets the first calls of a client share one write. */

@@ -20,7 +20,7 @@ const sharedHost = connectedHost.extend({
   /** A string is the reason why there is no report. */
   report: z.union([hostReport, z.string().max(ERROR_CHARS_MAX)]),
 });
-const hostShare = z.strictObject({
+const hostShare = z.object({
   hosts: z.array(sharedHost).max(SHARED_HOSTS_MAX),
   isCut: z.boolean(),
 });
