@@ -11,7 +11,7 @@ const HOST_COMMANDS = [
   ...["host redirect", "host renew", "host reconnect", "host leave", "host wait"],
   ...["ca import", "ca csr", "ca move-root-key", "ca renew", "ca rotate"],
 ];
-const CLIENT_SUBCOMMANDS = ["server list", "server backup-key"];
+const CLIENT_SUBCOMMANDS = ["server list", "server finalize", "server backup-key"];
 /** Options that make another command read this machine's state. adminOf() covers the agent's socket. */
 const HOST_OPTIONS = ["--observe", "--state-dir"];
 

@@ -5,6 +5,10 @@
 export const VERSION = "0.2.0";
 /** The previous release. This one has no code for older ones, except migrations of stored data. */
 export const PREVIOUS_VERSION = "0.1.0";
+/** The characters that a peer may use for its version, which reaches logs and terminals. */
+export const VERSION_TEXT = /^[\w.+-]{0,64}$/;
+/** The HTTP header with the sender's version, on requests to a server and on its responses. 0.1.0 sends none. */
+export const VERSION_FIELD = "ironmesh-version";
 
 /**
  * Orders two versions by `MAJOR.MINOR`, because a patch changes no format. Text that is no version
@@ -17,7 +21,7 @@ export function compareReleases(a: string, b: string): number {
 }
 
 function numbersIn(version: string): readonly [major: number, minor: number] {
-  const [, major = 0, minor = 0] = /^(\d{1,6})\.(\d{1,6})\./.exec(version) ?? [];
+  const [, major = 0, minor = 0] = /^(\d+)(?:\.(\d+))?/.exec(version) ?? [];
   return [Number(major), Number(minor)];
 }
 

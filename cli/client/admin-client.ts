@@ -1,4 +1,5 @@
 // Client for the local agent's admin socket. See agent/api/session/admin.ts.
+
 import { connect, type Socket } from "node:net";
 import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import {
@@ -9,6 +10,7 @@ import {
   type DnsNameStatus,
 } from "#agent/api/session/admin.ts";
 import type { MembersResponse } from "#agent/api/session/gossip.ts";
+import { isTooOld, VERSION } from "#agent/base/release.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import { exchange } from "./exchange.ts";
@@ -24,8 +26,14 @@ export class AdminClient {
     this.#path = path;
   }
 
-  status(): Promise<AgentStatus> {
-    return this.#request("GET", ADMIN_PATHS.status);
+  /** Rejects if the agent is too old for this CLI. */
+  async status(): Promise<AgentStatus> {
+    const status = await this.#request<AgentStatus>("GET", ADMIN_PATHS.status);
+    if (!isTooOld(status.agentVersion)) return status;
+    throw new CommandFailure(
+      `meshctl ${VERSION} cannot work with agent ${status.agentVersion}`,
+      "upgrade one release at a time, or run `systemctl restart ironmesh-agent`, which resets connections",
+    );
   }
   snapshot(): Promise<Snapshot> {
     return this.#request("GET", ADMIN_PATHS.snapshot);
@@ -70,7 +78,7 @@ export class AdminClient {
     const socket = await this.#dial();
     const request = { method, path, host: "admin" };
     const { status, body } = await exchange(socket, request, timeoutMs);
-    if (status === 200) return JSON.parse(body) as T; // both ends are one executable; agent/api/session/admin.ts defines the shape
+    if (status === 200) return JSON.parse(body) as T; // agent/api/session/admin.ts defines the shape
     if (status === 404) throw new CommandFailure(body.trim().slice(0, 400));
     throw new CommandFailure(
       `the agent answered ${status}: ${body.trim().slice(0, 200)}`,

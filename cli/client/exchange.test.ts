@@ -1,6 +1,8 @@
 // Tests the CLI's single HTTP/1.1 exchange over a stream.
+
 import { expect, test } from "bun:test";
 import { Duplex } from "node:stream";
+import { VERSION } from "#agent/base/release.ts";
 import { exchange } from "./exchange.ts";
 
 /**
@@ -25,7 +27,7 @@ test("a request has Content-Length and Connection: close", async () => {
   const { stream, received } = peer(["HTTP/1.1 204 No Content\r\n\r\n"]);
   await exchange(stream, { ...GET, method: "POST", body: "é" }, 1000);
   expect(received.join("")).toBe(
-    "POST /x HTTP/1.1\r\nuser-agent: ironmesh\r\nhost: h\r\nconnection: close\r\naccept: application/json\r\ncontent-type: application/json\r\ncontent-length: 2\r\n\r\né",
+    `POST /x HTTP/1.1\r\nuser-agent: ironmesh\r\nhost: h\r\nconnection: close\r\naccept: application/json\r\nironmesh-version: ${VERSION}\r\ncontent-type: application/json\r\ncontent-length: 2\r\n\r\né`,
   );
 });
 

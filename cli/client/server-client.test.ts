@@ -8,6 +8,7 @@ import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinResponse } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
+import { PREVIOUS_VERSION, VERSION, VERSION_FIELD } from "#agent/base/release.ts";
 import { systemTimers } from "#agent/os/sys/clock.ts";
 import { createCsr } from "#agent/pki/x509.ts";
 import { ENFORCED } from "#agent/policy/fail-closed/enforced-fields.ts";
@@ -15,6 +16,8 @@ import { type Registry, startRegistry } from "#registry/registry.ts";
 import { meshctl as runMeshctl } from "#test/support/base/cli-terminal.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { apiRequest, TestAgent } from "#test/support/server/config-server-client.ts";
+import { exchange } from "./exchange.ts";
+import { dialServer } from "./server-connection.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-cli-"));
 const examples = new URL("../../docs/examples/", import.meta.url).pathname;
@@ -374,4 +377,35 @@ test("join tokens are listed, and revoked by their id alone", async () => {
   const mistaken = await meshctl("host", "token", "revoke", token);
   expect(mistaken.exitCode).toBe(2);
   expect(mistaken.err).not.toContain(token);
+});
+
+test.each([
+  ["0.0.9", 400, `meshctl 0.0.9 cannot work with server ${VERSION}`],
+  [PREVIOUS_VERSION, 401, "unauthorized"],
+  ["99.0.0", 401, "unauthorized"],
+])(
+  "the server names its release to a CLI of %s, and refuses only one that is too old",
+  async (version, status, text) => {
+    const { caPem } = JSON.parse(readFileSync(join(directory, "server/local-access.json"), "utf8"));
+    const url = new URL(server.url);
+    const request = {
+      method: "GET",
+      path: "/v1/status",
+      host: url.host,
+      headers: { [VERSION_FIELD]: version },
+    };
+    expect(await exchange(await dialServer(url, caPem), request, 60_000)).toMatchObject({
+      status,
+      release: VERSION,
+      body: expect.stringContaining(text),
+    });
+  },
+);
+
+test("a mesh that this release created has no rollback, and nothing to finalize", async () => {
+  expect((await meshctl("status")).out).not.toContain("rolled back");
+  expect(await meshctl("server", "finalize")).toMatchObject({
+    exitCode: 0,
+    out: expect.stringContaining("nothing to finalize"),
+  });
 });

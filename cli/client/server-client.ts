@@ -9,6 +9,7 @@ import { isUrlList } from "#agent/api/session/server-list.ts";
 import type { ApiError } from "#agent/api/session/session.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { tryParseJson } from "#agent/base/format/json.ts";
+import { compareReleases, isTooOld, VERSION, VERSION_FIELD } from "#agent/base/release.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { httpRequest } from "#agent/io/http-client.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
@@ -77,13 +78,17 @@ export class ServerClient {
   async backup(): Promise<Uint8Array> {
     const connection = await this.#dial();
     const headers = { host: this.#url.host, authorization: `Bearer ${this.#context.token}` };
-    const { status, body } = await httpRequest(
+    const {
+      status,
+      body,
+      headers: received,
+    } = await httpRequest(
       { peer: { connection }, method: "POST", path: BACKUP_PATH, headers, body: "" },
       { timeoutMs: BACKUP_TIMEOUT_MS, bytesMax: BACKUP_BYTES_MAX },
     ).finally(() => connection.destroy());
-    return status === 200
-      ? body
-      : parseResponse({ status, body: String(body) }, `POST ${BACKUP_PATH}`);
+    if (status === 200) return body;
+    const release = String(received[VERSION_FIELD] ?? UNNAMED_RELEASE);
+    return parseResponse({ status, body: String(body), release }, `POST ${BACKUP_PATH}`);
   }
 
   /** Resolves to the dashboard's URL. Throws a CommandFailure if this server has no dashboard. */
@@ -169,16 +174,30 @@ export class ServerClient {
   }
 }
 
-function parseResponse<T>({ status, body }: HttpResponse, requestLine: string): T {
+/** The release whose responses name none. */
+const UNNAMED_RELEASE = "0.1.0";
+/** A server responds with these to a route, a parameter or a field that it does not know. */
+const UNKNOWN_INPUT = ["no_such_route", "invalid_body", "invalid_query"];
+
+function parseResponse<T>(response: HttpResponse, requestLine: string): T {
+  const { status, body, release = UNNAMED_RELEASE } = response;
   const value = tryParseJson(body);
   if (value === undefined)
     throw new CommandFailure(
       `${requestLine}: the server answered ${status} without JSON`,
       "is there a config server of this version at that address? compare `meshctl version`",
     );
-  if (status >= 200 && status < 300) return value as T; // both ends are one executable; the route defines the shape
-  if (isApiError(value)) throw new Refusal(value.error);
-  throw new CommandFailure(`${requestLine}: the server answered ${status}`);
+  if (isTooOld(release))
+    throw new CommandFailure(
+      `meshctl ${VERSION} cannot work with server ${release}`,
+      "use the server's release of meshctl, or upgrade the server",
+    );
+  if (status >= 200 && status < 300) return value as T; // the route defines the shape
+  if (!isApiError(value)) throw new CommandFailure(`${requestLine}: the server answered ${status}`);
+  if (compareReleases(release, VERSION) >= 0 || !UNKNOWN_INPUT.includes(value.error.code))
+    throw new Refusal(value.error);
+  const hint = `the server runs ${release}, and this meshctl is ${VERSION}: if the command or an option is new, upgrade the server`;
+  throw new Refusal({ ...value.error, hint });
 }
 
 const isApiError = (value: unknown): value is ApiError =>

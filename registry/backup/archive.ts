@@ -4,6 +4,7 @@
 //   store.json        a StoreDump
 //   modules/SHA256    Wasm modules
 //   state/PATH        files of the state directory
+
 import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { promisify } from "node:util";
@@ -11,6 +12,7 @@ import { gunzipSync, gzip } from "node:zlib";
 import { packTar, unpackTar } from "modern-tar";
 import * as z from "zod";
 import { BACKUP_BYTES_MAX, type BackupSummary } from "#agent/api/operator/restore.ts";
+import { VERSION } from "#agent/base/release.ts";
 import { MESH_SECRET_FILE } from "#registry/keys/mesh-secret.ts";
 import { dumpStore, type StoreDump } from "#registry/store/dump/store-dump.ts";
 import type { Store } from "#registry/store/store.ts";
@@ -75,7 +77,10 @@ export async function readArchive(bytes: Uint8Array): Promise<Archive> {
     if (!entries.has(name)) throw new Error(`it has no ${name}`);
   const json = (name: string) => JSON.parse(new TextDecoder().decode(entries.get(name)));
   const manifest = manifestShape.safeParse(json("manifest.json"));
-  if (!manifest.success) throw new Error("its format needs the meshctl that wrote it");
+  if (!manifest.success)
+    throw new Error(
+      `this meshctl ${VERSION} does not know its format: use the release that wrote it`,
+    );
   const files = new Map<string, Uint8Array>();
   for (const [name, data] of entries) {
     const [top, ...parts] = name.split("/");

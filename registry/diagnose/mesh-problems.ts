@@ -205,14 +205,15 @@ function serverProblems(status: Facts, nowMs: number): MeshProblem[] {
 
 /** A connected host has been admitted since, or the refused machine was a copy of it. */
 function refusedHosts(connected: readonly HostStatus[], inputs: ProblemInputs): MeshProblem[] {
-  const reasons = new Map(inputs.refusals?.map(({ host, reason }) => [host, reason]));
-  for (const { name } of connected) reasons.delete(name);
-  return [...reasons].map(([host, reason]) =>
+  const refusals = new Map(inputs.refusals?.map((refusal) => [refusal.host, refusal]));
+  for (const { name } of connected) refusals.delete(name);
+  return [...refusals.values()].map(({ host, reason, hint }) =>
     (inputs.recordOf(host) === undefined ? warning : error)(
       "host_refused",
       `host ${host}`,
       `a config server refuses it: ${reason}`,
-      `join it again with a token from \`meshctl host token create --host ${host}\`, or run \`meshctl host leave\` on it`,
+      hint ??
+        `join it again with a token from \`meshctl host token create --host ${host}\`, or run \`meshctl host leave\` on it`,
     ),
   );
 }
@@ -270,8 +271,16 @@ function absentHosts({ hosts, missing }: Facts, inputs: ProblemInputs): MeshProb
 function sessionProblems({ name, nack, failClosed, copies }: HostStatus): MeshProblem[] {
   const place = `host ${name}`;
   const hint = `run \`meshctl host describe ${name}\``;
+  const workload = failClosed?.find(({ document }) => document.startsWith("Workload "));
   return [
     nack && error("config_rejected", place, `its agent rejected version ${nack.version}`, hint),
+    workload &&
+      error(
+        "workload_unsupported",
+        place,
+        `its agent does not support ${workload.unknown.join(", ")} of ${workload.document}, whose ports may be unprotected`,
+        "upgrade the agent, or remove that field",
+      ),
     failClosed &&
       warning(
         "fail_closed",

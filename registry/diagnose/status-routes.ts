@@ -15,6 +15,7 @@ import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { type TaskReport, withHostProblems } from "#registry/model/task-report.ts";
 import type { RootRotation } from "#registry/rotation/root-rotation.ts";
+import { serverRollback } from "#registry/store/requirements.ts";
 import { type MeshState, StoreUnavailable } from "#registry/store/store.ts";
 import type { EdgeHistory } from "#registry/traffic/edge-history.ts";
 import type { TrafficMonitor } from "#registry/traffic/traffic-monitor.ts";
@@ -59,9 +60,11 @@ function statusRoutes(deps: RoutesDeps) {
       const state = await deps.store.state();
       const notices = await listNotices(state, status.hosts);
       const withoutServer = firstExpiry(status, deps.secrets.views(state, deps.clock.wallMs()));
+      const rollback = serverRollback(state.requirements);
       return reply<MeshStatus>(c, {
         ...status,
         problems: await problemsFor(c, status.problems, deps),
+        ...(rollback && { rollback }),
         ...(withoutServer && { withoutServer }),
         ...(notices.length > 0 && { notices }),
       });

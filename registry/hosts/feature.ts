@@ -14,6 +14,7 @@ import type { EdgeHistory } from "#registry/traffic/edge-history.ts";
 import { AbsentHosts } from "./absent-hosts.ts";
 import { agentRoutes } from "./agent-routes.ts";
 import { DuplicateSessions } from "./duplicate-sessions.ts";
+import { finalizeRoutes } from "./finalize-routes.ts";
 import { grantRoutes } from "./grant-routes.ts";
 import { JoinBatches } from "./join-batches.ts";
 import type { LossCheckDeps } from "./lost-workloads.ts";
@@ -61,7 +62,8 @@ export function hostsFeature(
     routes: hostRoutes(deps)
       .route("/", tokenRoutes(deps))
       .route("/", grantRoutes(deps))
-      .route("/", upgradeRoutes(deps)),
+      .route("/", upgradeRoutes(deps))
+      .route("/", finalizeRoutes(deps)),
     publicRoutes: agentRoutes(deps),
     topics: {
       statuses: topic(statusesQuery, ({ epoch }) => statusesShareOf(epoch, core)),

@@ -6,6 +6,13 @@ import { matchedRoutes } from "hono/route";
 import type { Clock } from "#agent/base/clock.ts";
 import { stackOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
+import {
+  isTooOld,
+  PREVIOUS_VERSION,
+  VERSION,
+  VERSION_FIELD,
+  VERSION_TEXT,
+} from "#agent/base/release.ts";
 import { storageFaultOf } from "#agent/io/state-files.ts";
 import { runAsRequest } from "#registry/peers/request-context.ts";
 import { StoreUnavailable } from "#registry/store/store.ts";
@@ -74,6 +81,22 @@ export function createApp(deps: AppDeps) {
   app.use(async (c, next) => {
     const waitMs = deps.limits.request(c.env);
     return waitMs > 0 ? tooSoon(c, waitMs, "too many requests from this address") : next();
+  });
+  app.use("/v1/*", async (c, next) => {
+    c.header(VERSION_FIELD, VERSION);
+    // Scripts name no version.
+    const client = c.req.header(VERSION_FIELD) ?? VERSION;
+    if (!isTooOld(client)) return next();
+    const name = VERSION_TEXT.test(client) ? client : "of an unknown version";
+    return refuse(
+      c,
+      400,
+      "release_unsupported",
+      `meshctl ${name} cannot work with server ${VERSION}`,
+      {
+        hint: `install meshctl ${PREVIOUS_VERSION} or ${VERSION}`,
+      },
+    );
   });
   app.notFound(noSuchRoute);
   return app

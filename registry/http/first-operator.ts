@@ -15,6 +15,7 @@ import { type StateFiles, storageFaultOf } from "#agent/io/state-files.ts";
 import { OPERATOR_TTL_DEFAULT_MS } from "#registry/auth/operator-access.ts";
 import { isExpired } from "#registry/auth/operator-token.ts";
 import { hashOfSecret, makeSecret } from "#registry/ca/secrets.ts";
+import { CREATION } from "#registry/store/requirements.ts";
 import { PENDING_RESTORE } from "#registry/store/rollback.ts";
 import { type OperatorRecord, type Store, StoreDiskFault } from "#registry/store/store.ts";
 import { LOCAL_OPERATOR } from "./require-operator.ts";
@@ -59,13 +60,7 @@ async function updateTokenFile(stateDir: string, { store, clock, log }: Deps): P
   const seenFile = join(stateDir, SEEN_FILE);
   const nowMs = clock.wallMs();
   const operators = await store.operators();
-  // The store is written before the file. After a crash in between, the draft contains the token
-  // that the store has.
-  if (existsSync(draft)) {
-    const hash = hashOfSecret(readFileSync(draft, "utf8").trim());
-    if (operators.some(({ secretSha256 }) => secretSha256 === hash)) renameSync(draft, file);
-    else rmSync(draft);
-  }
+  recoverDraft(draft, file, operators);
   const fileHash = existsSync(file) ? hashOfSecret(readFileSync(file, "utf8").trim()) : undefined;
   const seen = existsSync(seenFile) ? readFileSync(seenFile, "utf8").trim() : undefined;
   const removed =
@@ -78,6 +73,7 @@ async function updateTokenFile(stateDir: string, { store, clock, log }: Deps): P
   const secret = makeSecret();
   const secretSha256 = hashOfSecret(secret);
   const name = removed?.name ?? (await firstNameIn(store));
+  const isNewMesh = operators.length === 0 && name === FIRST_NAME;
   writeAtomicSync(draft, `${secret}\n`);
   const changed = await store.changeAccess<"made_by_another_server">((access) => {
     if (removed === undefined && access.operators.some(isValid))
@@ -97,11 +93,9 @@ async function updateTokenFile(stateDir: string, { store, clock, log }: Deps): P
         },
       ],
       user: LOCAL_OPERATOR,
+      putRequirements: isNewMesh ? [CREATION] : [],
       // A new mesh begins at version 0.
-      actions:
-        operators.length === 0 && name === FIRST_NAME
-          ? []
-          : [`replace the token of operator ${name}`],
+      actions: isNewMesh ? [] : [`replace the token of operator ${name}`],
       atMs: nowMs,
     });
   });
@@ -113,6 +107,17 @@ async function updateTokenFile(stateDir: string, { store, clock, log }: Deps): P
   writeAtomicSync(seenFile, `${secretSha256}\n`);
   if (operators.length > 0)
     log.warn("created a new operator token; the old one is revoked", { operator: name, file });
+}
+
+/**
+ * The store is written before the file. After a crash in between, the draft contains the token that
+ * the store has.
+ */
+function recoverDraft(draft: string, file: string, operators: readonly OperatorRecord[]): void {
+  if (!existsSync(draft)) return;
+  const hash = hashOfSecret(readFileSync(draft, "utf8").trim());
+  if (operators.some(({ secretSha256 }) => secretSha256 === hash)) renameSync(draft, file);
+  else rmSync(draft);
 }
 
 /** The name differs after a restore, so that the suspended token can be reinstated. */

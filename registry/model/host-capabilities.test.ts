@@ -135,7 +135,7 @@ test("a host that claims no capabilities cannot block a forced policy, and recei
   expect(sentTo("hostile").map(({ spec }) => spec)).toEqual([{ action: "DENY", rules: [{}] }]);
 });
 
-test("a field fails closed only for agents that lack it, and not for a newer agent with an unknown field set", async () => {
+test("a field fails closed only for agents that lack it, and not for a newer agent that also has an unknown field set", async () => {
   const spec = {
     action: "DENY",
     rules: [{ from: [{ source: { namespaces: ["shop"], requestPrincipals: ["*"] } }] }],
@@ -159,7 +159,7 @@ test("a field fails closed only for agents that lack it, and not for a newer age
     "first",
     ENFORCED.filter((word) => word !== field),
   );
-  await connect("newer", [...SUPPORTED_KINDS, "fields@0"]);
+  await connect("newer", [...ANNOUNCED, "fields@0"]);
   expect(sentTo("newer")).toEqual([policy(spec)]);
   const [closed] = sentTo("first");
   expect([closed?.spec, closed?.metadata.annotations]).toEqual([
@@ -167,6 +167,45 @@ test("a field fails closed only for agents that lack it, and not for a newer age
     { "ironmesh.dev/closed-for": "spec.rules[0].from[0].source.requestPrincipals" },
   ]);
 });
+
+test.each([
+  ["names", { hosts: ["old"] }, true],
+  ["selects", { hostSelector: { matchLabels: { role: "db" } } }, true],
+  ["does not run on", { hosts: ["new"] }, false],
+])(
+  "a Workload that %s a disconnected host whose agent lacks its field",
+  async (_, where, isRefused) => {
+    const host = {
+      serviceAccounts: ["shop/db"],
+      addresses: ["10.0.0.1"],
+      areAddressesPinned: true,
+      joinedAtMs: 0,
+      memberSinceMs: 0,
+    };
+    const putHosts = [
+      { ...host, name: "old", labels: { role: "db" } },
+      { ...host, name: "new", addresses: ["10.0.0.2"] },
+    ];
+    await mesh.changeHosts("ann", () => ({ putHosts, actions: ["join"] }));
+    await connect(
+      "old",
+      ENFORCED.filter((word) => word !== "Workload.dynamicPorts"),
+    );
+    hub.sessionOf("old")?.ended();
+    const spec = { ...where, serviceAccount: "db", process: { uid: 70 }, dynamicPorts: "ALL" };
+    const metadata = { name: "db", namespace: "shop" };
+    const applied = await apply(
+      { apiVersion: "ironmesh.dev/v1", kind: "Workload", metadata, spec },
+      true,
+    );
+    const reason = expect.stringContaining(
+      "agents of old, which could leave its ports unprotected",
+    );
+    expect(applied.ok ? [] : applied.error.problems).toEqual(
+      isRefused ? [expect.objectContaining({ path: "spec.dynamicPorts", reason })] : [],
+    );
+  },
+);
 
 test("a host that changes its capabilities in each session causes a bounded number of recomputations", async () => {
   const capabilitiesOf = (i: number): string[] => [...ENFORCED, `Kind.field${i}`];

@@ -1,13 +1,18 @@
 // Tracks the capabilities that each host's agent last reported. A host receives either a document
 // itself, or its fail-closed form in the fields that the host supports (ADR 40). Each form is
 // computed once for all hosts with the same capabilities.
+import { newFieldsIn } from "#agent/api/new-fields.ts";
 import { canonicalJson, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { ConfigUnit, FailClosedResource, UnitBody } from "#agent/api/session/session.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
-import { failClosedForm } from "#agent/policy/fail-closed/closed-form.ts";
+import { type FailClosedForm, failClosedForm } from "#agent/policy/fail-closed/closed-form.ts";
 import { Capabilities, OWN_CAPABILITIES } from "#agent/policy/fail-closed/document-reader.ts";
-import { FIELD_SETS, FIELDS, OWN_FIELD_SET } from "#agent/policy/fail-closed/enforced-fields.ts";
+import {
+  FIELD_SETS,
+  FIELDS,
+  PREVIOUS_FIELD_SET,
+} from "#agent/policy/fail-closed/enforced-fields.ts";
 
 /** The replacement for a document that a host supports only in part. */
 export interface FailClosedUnit {
@@ -61,6 +66,10 @@ export class HostCapabilities {
     return [...this.#byKey.values()];
   }
 
+  has(host: string): boolean {
+    return this.#byHost.has(host);
+  }
+
   forget(host: string): void {
     const known = this.#byHost.get(host);
     if (known === undefined) return;
@@ -106,7 +115,7 @@ export class HostCapabilities {
     const found = new Map<string, string[]>();
     for (const { kinds, capabilities, hosts } of this.#byKey.values()) {
       if (!kinds.has(`${document.apiVersion}/${document.kind}`)) continue;
-      for (const path of failClosedForm(document, capabilities).unknown)
+      for (const path of formFor(document, capabilities).unknown)
         found.set(path, [...(found.get(path) ?? []), ...hosts]);
     }
     return found;
@@ -115,20 +124,24 @@ export class HostCapabilities {
 
 const keyOf = (announced: readonly string[]): string => sha256Hex(announced.join("\n"));
 
-/**
- * Adds this build's fields if the announcement has none that the server knows, as from a newer
- * agent. That agent receives whole documents, and computes any fail-closed form itself.
- */
+/** An announcement without known fields gets those that every supported agent has. */
 function withKnownFields(announced: readonly string[]): readonly string[] {
   const isKnown = (entry: string): boolean => FIELD_SETS.has(entry) || FIELDS.has(entry);
-  return announced.some(isKnown) ? announced : [...announced, OWN_FIELD_SET];
+  return announced.some(isKnown) ? announced : [...announced, PREVIOUS_FIELD_SET];
+}
+
+/** Also lists the new fields inside a value that is announced as a whole. An older agent ignores those. */
+function formFor(resource: ResourceDocument, capabilities: Capabilities): FailClosedForm {
+  const form = failClosedForm(resource, capabilities);
+  if (!capabilities.isPreviousRelease || form.unknown.length > 0) return form;
+  return { ...form, unknown: newFieldsIn(resource) };
 }
 
 function makeForm(
   resource: ResourceDocument,
   capabilities: Capabilities,
 ): FailClosedUnit | "whole" {
-  const { document, unknown } = failClosedForm(resource, capabilities);
+  const { document, unknown } = formFor(resource, capabilities);
   if (unknown.length === 0) return "whole";
   const part = { document: titleOf(resource), unknown };
   if (document === undefined) return { sent: undefined, part };

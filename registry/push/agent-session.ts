@@ -32,13 +32,14 @@ import type { ServerList } from "#agent/api/session/server-list.ts";
 import {
   CLONE_CLOSE_CODE,
   NOT_ENTITLED_CLOSE_CODE,
-  SESSION_PROTOCOL,
   type ServerMessage,
+  WELCOME_FEATURE,
 } from "#agent/api/session/session.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
 import type { Timer } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { PendingQueries, type QueryFailure, type Reply } from "#agent/base/pending-queries.ts";
+import { VERSION } from "#agent/base/release.ts";
 import { err, ok } from "#agent/base/result.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { Edit, HostView } from "#registry/model/host-view.ts";
@@ -50,6 +51,7 @@ import type { Candidate } from "./clone-detector.ts";
 import { SILENCE_WHEN_LOST_MAX_MS } from "./clone-detector.ts";
 import { CredentialOffer } from "./credential-offer.ts";
 import type { GossipPool, MemberFeed } from "./gossip-pool.ts";
+import { findIncompatibility, type Incompatibility } from "./incompatible-agent.ts";
 import { PushThrottle } from "./push-throttle.ts";
 import { type FeedDeps, VersionFeed } from "./version-feed.ts";
 
@@ -82,8 +84,6 @@ const QUERY_FAILURES: Readonly<Record<QueryFailure, string>> = {
   timeout: "its agent did not respond in time: try again",
   cancelled: "its agent disconnected meanwhile: try again",
 };
-
-const UNSUPPORTED_PROTOCOL = `unsupported session protocol: this server supports only ${SESSION_PROTOCOL}; upgrade the server`;
 
 /** A close frame holds 123 bytes (RFC 6455 5.5). Reasons may quote the agent, which chooses their length and characters. */
 const closeReason = (reason: string): string => reason.replaceAll(/[^ -~]/g, "?").slice(0, 120);
@@ -144,6 +144,8 @@ export interface SessionDeps extends SessionHooks, FeedDeps, RuntimeDeps {
   isOfferDue(): boolean;
   /** Records the hello's capabilities, which determine what `latest` contains for this host. */
   recordCapabilities(capabilities: readonly string[]): void;
+  /** Called after the session was closed for that reason. */
+  onIncompatible(incompatibility: Incompatibility): void;
   readonly gossip: GossipPool;
   readonly revocations: RevocationFeeds;
   /** Called after a valid hello. The hub must call admit() or close(), now or later. */
@@ -456,10 +458,14 @@ export class AgentSession {
       this.close(CLOSE.notEntitled, "the host in hello does not match the certificate");
       return;
     }
-    if (!hello.features.includes(SESSION_PROTOCOL)) {
-      this.close(CLOSE.badMessage, UNSUPPORTED_PROTOCOL);
+    const incompatibility = findIncompatibility(hello);
+    if (incompatibility !== undefined) {
+      this.close(CLOSE.badMessage, `${incompatibility.reason}: ${incompatibility.hint}`);
+      this.#deps.onIncompatible(incompatibility);
       return;
     }
+    if (hello.features.includes(WELCOME_FEATURE))
+      this.#post({ type: "welcome", serverVersion: VERSION });
     this.#capabilities = hello.capabilities;
     this.#queryNames = QUERY_NAMES.filter((name) => hello.features.includes(name));
     this.#agentVersion = hello.agentVersion;

@@ -8,23 +8,24 @@ export const REFUSALS_MAX = 100;
 /** A refused agent tries again at least once a minute. */
 const RETENTION_MS = 150_000;
 
-export const hostRefusal = z.strictObject({
+export const hostRefusal = z.object({
   host: z.string().max(253),
   reason: z.string().max(1_024),
 });
-export type HostRefusal = z.infer<typeof hostRefusal>;
+/** Without a `hint`, the host has to join again. */
+export type HostRefusal = z.infer<typeof hostRefusal> & { readonly hint?: string | undefined };
 
 export class HostRefusals {
   readonly #clock: Clock;
-  readonly #latest = new BoundedMap<string, { reason: string; atMs: number }>(REFUSALS_MAX);
+  readonly #latest = new BoundedMap<string, HostRefusal & { atMs: number }>(REFUSALS_MAX);
 
   constructor(clock: Clock) {
     this.#clock = clock;
   }
 
   /** `host` must come from a certificate of this mesh, so that strangers cannot raise an alarm. */
-  add(host: string, reason: string): void {
-    this.#latest.set(host, { reason, atMs: this.#clock.nowMs() });
+  add(host: string, reason: string, hint?: string): void {
+    this.#latest.set(host, { host, reason, hint, atMs: this.#clock.nowMs() });
   }
 
   forget(host: string): void {
@@ -33,8 +34,6 @@ export class HostRefusals {
 
   get recent(): HostRefusal[] {
     const fromMs = this.#clock.nowMs() - RETENTION_MS;
-    return [...this.#latest].flatMap(([host, { reason, atMs }]) =>
-      atMs > fromMs ? { host, reason } : [],
-    );
+    return [...this.#latest].flatMap(([, { atMs, ...refusal }]) => (atMs > fromMs ? refusal : []));
   }
 }

@@ -13,6 +13,7 @@ import {
   type ServerMessage,
 } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
+import { VERSION } from "#agent/base/release.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import { chunksOf } from "#agent/pki/version-digest.ts";
 import { Publication } from "#registry/model/units.ts";
@@ -297,6 +298,13 @@ test("a traffic report is attributed to the host in the session's certificate", 
   expect(socket.closed).toBeUndefined();
 });
 
+test("a newer agent may add fields to its hello and its reports, and learns the server's release", () => {
+  hello({ features: [SESSION_PROTOCOL, "welcome"], mood: "good" });
+  session.receive(edges({ edges: [{ ...sample("web", "shop"), mood: "good" }] }));
+  expect(socket.closed).toBeUndefined();
+  expect(socket.sent[0]).toEqual({ type: "welcome", serverVersion: VERSION });
+});
+
 test("a traffic report before hello, or out of bounds, ends the session", () => {
   session.receive(edges());
   expect(socket.closed?.reason).toBe("traffic before hello");
@@ -304,7 +312,6 @@ test("a traffic report before hello, or out of bounds, ends the session", () => 
     { format: EDGES_FORMAT + 1 },
     { edges: [sample("web", "shop", { requests: -1 })] },
     { edges: [sample("web", "shop", { latencies: [[99, 1]] })] },
-    { edges: [{ ...sample("web", "shop"), mood: "good" }] },
     {
       edges: [
         sample("web", "shop", {
@@ -374,12 +381,23 @@ test("a server that does not catch up eventually sends its older version, so tha
   expect(socket.versions).toEqual([3]);
 });
 
-test("a hello with only unknown protocol versions is refused with the next action", () => {
-  hello({ features: ["session/2"] });
+test.each([
+  [{ agentVersion: "99.0.0", features: ["session/2"] }, "agent 99.0.0", "upgrade the config"],
+  [{ agentVersion: "99.0.0", capabilities: ["fields@0"] }, "agent 99.0.0", "upgrade the config"],
+  [{ agentVersion: "0.0.9" }, "agent 0.0.9", "stop the agent"],
+  [
+    { agentVersion: VERSION, capabilities: ["fields@0"] },
+    `an unreleased build of agent ${VERSION}`,
+    "stop",
+  ],
+])("an agent that the server cannot work with is refused by name: %j", (fields, agent, hint) => {
+  hello(fields);
+  const reason = `${agent} cannot work with server ${VERSION}`;
   expect(socket.closed).toEqual({
     code: 4400,
-    reason: "unsupported session protocol: this server supports only session/1; upgrade the server",
+    reason: expect.stringContaining(`${reason}: ${hint}`),
   });
+  expect(hub.refusals.recent).toEqual([{ host: "a", reason, hint: expect.stringContaining(hint) }]);
 });
 
 test("a hello that also lists unknown features is accepted", () => {

@@ -150,6 +150,12 @@ export class Hub {
           capabilities,
           () => this.#newCapabilities.take(peer.host) === 0,
         ),
+      onIncompatible: ({ reason, hint }) => {
+        // A host with a session has a clone, which must not change that host's configuration.
+        if (this.#sessions.has(peer.host)) return;
+        this.refusals.add(peer.host, reason, hint);
+        this.capabilities.record(peer.host, []);
+      },
       claim: (claiming) =>
         this.cloneDetector.claim(claiming, (verdict) => this.#decide(claiming, verdict)),
       changed: (changed) => this.#onSessionChanged(changed),

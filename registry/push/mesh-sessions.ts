@@ -1,12 +1,15 @@
 // Gives one view of the agents' sessions at all config servers (docs/design/config-server.md). The
 // rule: a statement about "all connected agents" covers every server, or names the servers that it
 // lacks.
+
 import * as z from "zod";
 import { CAPABILITIES_MAX } from "#agent/api/messages/agent-messages.ts";
+import { serverStatus } from "#agent/api/messages/server-status.ts";
 import { wallTime } from "#agent/api/messages/session-status.ts";
 import type { HostStatus } from "#agent/api/operator/operator-api.ts";
 import { ADDRESSES_MAX } from "#agent/api/session/session.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
+import { compareReleases, VERSION } from "#agent/base/release.ts";
 import { HostCapabilities } from "#registry/model/host-capabilities.ts";
 import {
   fitting,
@@ -36,15 +39,15 @@ const HOSTS_LISTED_MAX = 10;
 
 const hostName = z.string().min(1).max(253);
 export const statusesQuery = z.strictObject({ epoch: z.int().nonnegative() });
-const statusesShare = z.strictObject({
+const statusesShare = z.object({
   hosts: z.array(connectedHost).max(SESSIONS_MAX),
   refusals: z.array(hostRefusal).max(REFUSALS_MAX),
   isCut: z.boolean(),
 });
-const capabilitiesShare = z.strictObject({
+const capabilitiesShare = z.object({
   builds: z
     .array(
-      z.strictObject({
+      z.object({
         announced: z.array(z.string().max(128)).max(CAPABILITIES_MAX),
         hosts: z.array(hostName).max(SESSIONS_MAX),
       }),
@@ -55,7 +58,7 @@ const capabilitiesShare = z.strictObject({
 
 export const liveQuery = z.strictObject({ host: hostName });
 const address = z.string().max(64);
-const liveSession = z.strictObject({
+const liveSession = z.object({
   /** Absent: loopback. */
   remoteAddress: address.optional(),
   ownAddresses: z.array(address).max(ADDRESSES_MAX).readonly(),
@@ -70,7 +73,13 @@ export interface MeshSessionsDeps extends HostStatusDeps {
   seenByOthers(): Promise<ReadonlySet<string>>;
 }
 
+interface OlderServer {
+  readonly url: string;
+  readonly release: string;
+}
+
 export interface RemoteCapabilities {
+  readonly olderServers: readonly OlderServer[];
   /** The capabilities of the agents that are connected to other servers. */
   readonly capabilities: HostCapabilities;
   /** A sentence for each server whose agents are not included. */
@@ -128,6 +137,7 @@ export class MeshSessions {
 
   /** Never rejects. */
   async remoteCapabilities(): Promise<RemoteCapabilities> {
+    const servers = this.olderServers();
     const response = await this.#deps.others.query({
       topic: "capabilities",
       body: {},
@@ -137,7 +147,15 @@ export class MeshSessions {
     const capabilities = new HostCapabilities();
     for (const { announced, hosts } of response.shares.flatMap(({ share }) => share.builds))
       capabilities.recordAll(hosts, announced);
-    return { capabilities, missing: missingIn(response) };
+    return { capabilities, olderServers: (await servers).older, missing: missingIn(response) };
+  }
+
+  /** The other servers that run an earlier release, and a sentence for each that did not respond. */
+  async olderServers(): Promise<{ older: OlderServer[]; missing: readonly string[] }> {
+    const query = { topic: "server", body: {}, schema: serverStatus, freshMs: SESSIONS_FRESH_MS };
+    const { shares, missing } = await this.#deps.others.query(query);
+    const all = shares.map(({ url, share }) => ({ url, release: share.serverVersion }));
+    return { older: all.filter(({ release }) => compareReleases(release, VERSION) < 0), missing };
   }
 
   /** The hosts that other servers list in the store, a few seconds stale. It may reject. */
@@ -188,7 +206,9 @@ export class MeshSessions {
 export function statusesShareOf(epoch: number, deps: HostStatusDeps) {
   const all = connectedHosts(epoch, deps);
   const hosts = fitting(all);
-  return { hosts, refusals: deps.hub.refusals.recent, isCut: hosts.length < all.length };
+  // Servers of 0.1.0 reject a hint. The agent tries every server, so each has the refusal itself.
+  const refusals = deps.hub.refusals.recent.map(({ host, reason }) => ({ host, reason }));
+  return { hosts, refusals, isCut: hosts.length < all.length };
 }
 
 /** This server's response to the query of `remoteCapabilities()`. Common builds come first. */

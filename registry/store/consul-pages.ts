@@ -40,7 +40,8 @@ const part = z.strictObject({
   sha256: z.string().regex(/^[0-9a-f]{64}$/),
 });
 const headShape = z.strictObject({
-  format: z.literal(2),
+  /** 3 differs only in that 0.1.0 refuses it. That release would ignore the table `requirements`. */
+  format: z.literal([2, 3]),
   epoch: z.int().nonnegative(),
   version: z.int().nonnegative(),
   sequence: z.int().nonnegative(),

@@ -8,6 +8,7 @@
 import { randomBytes } from "node:crypto";
 import { forEachConcurrently } from "#agent/base/for-each-concurrently.ts";
 import type { Log } from "#agent/base/log.ts";
+import { VERSION } from "#agent/base/release.ts";
 import { ok, type Result } from "#agent/base/result.ts";
 import { Serial } from "#agent/base/serial.ts";
 import { ConsulFailure } from "#agent/io/consul/failure.ts";
@@ -45,7 +46,7 @@ import {
   type Store,
   StoreUnavailable,
 } from "./store.ts";
-import { applyRows, buildTables, changedRows } from "./tables.ts";
+import { applyRows, buildTables, changedRows, NEWER_STORE_HINT } from "./tables.ts";
 
 /** The KV prefix of all data of one mesh. */
 export const PREFIX_DEFAULT = "ironmesh";
@@ -327,7 +328,9 @@ export class ConsulStore extends RowStore implements Store {
       pages[number] = await this.#parts.write("page", name, writeBucket(bucket));
     });
     const { epoch, version } = position;
-    const head: Head = { format: 2, epoch, version, sequence, attempt, pages };
+    const next = applyRows(tables, rows);
+    const format = next.requirements.length > 0 ? 3 : 2;
+    const head: Head = { format, epoch, version, sequence, attempt, pages };
     const sealed = this.#sealer.seal(this.#headKey, JSON.stringify(head));
     const auditing = await Promise.all([
       append === undefined ? [] : this.#audit.operations(append, position, attempt),
@@ -342,7 +345,7 @@ export class ConsulStore extends RowStore implements Store {
       return false;
     }
     const now = new Map([...buckets, ...changed]);
-    this.#setLoaded({ head, modifyIndex: index, buckets: now, tables: applyRows(tables, rows) });
+    this.#setLoaded({ head, modifyIndex: index, buckets: now, tables: next });
     // Readers of the older head fall back to the newer one. Pages that cannot be removed here are
     // swept at the next start.
     await this.#parts.remove("page", partsNotIn(before.pages, pages)).catch(() => undefined);
@@ -445,10 +448,10 @@ export class ConsulStore extends RowStore implements Store {
     throw new StoreUnavailable(
       text === undefined
         ? `the data in Consul at ${this.#deps.consul.url} under ${this.#headKey} is not sealed by this mesh's servers: it belongs to another mesh, has another mesh secret, or was tampered with`
-        : `the data in Consul at ${this.#deps.consul.url} under ${this.#headKey} has an unknown format: a newer meshctl wrote it`,
+        : `the data in Consul at ${this.#deps.consul.url} under ${this.#headKey} has a format that this meshctl ${VERSION} does not know`,
       text === undefined
         ? "copy STATE_DIR/ca from a server of that mesh into this one's state directory, or restore Consul's data"
-        : "run the newer meshctl",
+        : NEWER_STORE_HINT,
     );
   }
 

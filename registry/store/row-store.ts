@@ -6,6 +6,7 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import { type AuditDetail, type AuditSearch, auditAfter, searchAudit } from "./audit/reader.ts";
 import type { AuditEntry, AuditSegments } from "./audit/segments.ts";
 import { planJoins } from "./joins.ts";
+import { requirementChanges } from "./requirements.ts";
 import { findRow } from "./sorted-rows.ts";
 import {
   type Access,
@@ -88,10 +89,13 @@ export abstract class RowStore {
   }
 
   commit(change: Commit): Promise<Result<Position, "conflict">> {
-    return this.write<Position, "conflict">(({ head }) => {
+    return this.write<Position, "conflict">(({ head, tables }) => {
       if (head.version !== change.expectVersion) return err("conflict");
       const version = head.version + 1;
-      const changes = commitChanges(change, version);
+      const changes = {
+        ...commitChanges(change, version),
+        ...requirementChanges(change, tables.requirements),
+      };
       return ok({ changes, audit: change, value: { epoch: head.epoch, version } });
     });
   }

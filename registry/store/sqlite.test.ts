@@ -80,7 +80,7 @@ test("an entry in TABLES is enough to store, back up and restore a new table", a
       expect(await restored.state()).toMatchObject({ leases: [{ id: "a" }, { id: "c" }] });
       await restored.close();
       Reflect.deleteProperty(TABLES, "leases");
-      expect(() => new SqliteStore({ path, epoch: 7 })).toThrow("unknown table");
+      expect(() => new SqliteStore({ path, epoch: 7 })).toThrow("does not know");
     });
   } finally {
     Reflect.deleteProperty(TABLES, "leases");

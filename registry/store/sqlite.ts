@@ -5,6 +5,7 @@
 import { DatabaseSync, type SQLInputValue, type StatementSync } from "node:sqlite";
 import type { AuditLogName } from "#agent/api/operator/audit.ts";
 import { assert } from "#agent/base/assert.ts";
+import { VERSION } from "#agent/base/release.ts";
 import { ok, type Result } from "#agent/base/result.ts";
 import {
   type AuditAppend,
@@ -29,11 +30,11 @@ import {
   type RowChange,
   type Store,
   StoreDiskFault,
-  TABLES,
+  StoreUnavailable,
   type Table,
   UNDO_CHANGES_MAX,
 } from "./store.ts";
-import { applyRows, buildTables, changedRows } from "./tables.ts";
+import { applyRows, buildTables, changedRows, NEWER_STORE_HINT } from "./tables.ts";
 
 const SCHEMA_VERSION = 9;
 
@@ -90,8 +91,9 @@ export class SqliteStore extends RowStore implements Store {
       const found = this.#first<{ user_version: number }>("pragma user_version")?.user_version ?? 0;
       const isNew = this.#first("select 1 from sqlite_schema") === undefined;
       if (!isNew && found !== SCHEMA_VERSION) {
-        throw new Error(
-          `the store has schema ${found}, and this meshctl supports only ${SCHEMA_VERSION}: run the meshctl that wrote it`,
+        throw new StoreUnavailable(
+          `the store has schema ${found}, and this meshctl ${VERSION} supports only ${SCHEMA_VERSION}`,
+          NEWER_STORE_HINT,
         );
       }
       if (isNew) {
@@ -142,7 +144,7 @@ export class SqliteStore extends RowStore implements Store {
     return ok(value);
   }
 
-  /** Fills a new store. Throws if the dump has an unknown table. */
+  /** Fills a new store. Throws if the dump needs a later release. */
   restore({ position, rows, audit, undo }: StoreDump): void {
     this.replica = this.#transaction(() => {
       this.#run("update position set version = ?", [position.version]);
@@ -157,10 +159,7 @@ export class SqliteStore extends RowStore implements Store {
     const stored = this.#all<{ table_name: Table; key: string; value: string }>(
       "select * from record",
     );
-    const rows = stored.map(({ table_name: table, key, value }): RowChange => {
-      if (Object.hasOwn(TABLES, table)) return [table, key, JSON.parse(value)];
-      throw new Error("the store has an unknown table: run the meshctl that wrote it");
-    });
+    const rows = stored.map((row): RowChange => [row.table_name, row.key, JSON.parse(row.value)]);
     return { head: this.#position(), tables: buildTables(rows) };
   }
 

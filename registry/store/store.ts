@@ -44,6 +44,8 @@ export const TABLES = {
   secrets: ({ name }: SealedSecret) => name,
   /** At most one row. */
   uptime: (_: UptimeRecord) => "servers",
+  /** See requirements.ts. */
+  requirements: ({ key }: Requirement) => key,
 };
 
 export type Table = keyof typeof TABLES;
@@ -259,6 +261,14 @@ export interface OperatorRecord {
   readonly createdBy?: string;
 }
 
+/** One reason why the store needs a release, or a later one. */
+export interface Requirement {
+  readonly key: string;
+  readonly release: string;
+  /** A clause for operators. */
+  readonly reason: string;
+}
+
 /** See registry/hosts/server-uptime.ts. Times are on the wall clock. */
 export interface UptimeRecord {
   readonly epoch: number;
@@ -283,7 +293,7 @@ export type OperatorAccess = Pick<Access, "operators" | "secrets">;
 export type AccessRows = TableChanges<AccessTable>;
 /** Computes rows that a store writes in the transaction that replaces its epoch. */
 export type OnNewEpoch = (access: Access, restored: Position) => AccessRows;
-export interface AccessChange extends AccessRows {
+export interface AccessChange extends AccessRows, TableChanges<"requirements"> {
   readonly user: string;
   /** Audit lines. If there are any, the change creates a version. */
   readonly actions: readonly string[];
@@ -319,7 +329,9 @@ export type MeshState = Position &
   Partial<Omit<Tables, AccessTable | "uptime">>;
 
 /** The rows that a commit can change, besides resources. */
-export type MeshRows = TableChanges<Exclude<Table, AccessTable | "resources" | "uptime">>;
+export type MeshRows = TableChanges<
+  Exclude<Table, AccessTable | "resources" | "uptime" | "requirements">
+>;
 
 export type DiscoveredChange = Required<TableChanges<"discovered">> & TableChanges<"tasks">;
 

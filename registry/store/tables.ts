@@ -1,11 +1,14 @@
 // Converts between the tables of store.ts and the rows that a backend stores. Names no table. Pure.
 
+import { VERSION } from "#agent/base/release.ts";
+import { whyTooNew } from "./requirements.ts";
 import { withRows } from "./sorted-rows.ts";
 import {
   type Commit,
   keyText,
   type MeshRows,
   type RowChange,
+  StoreUnavailable,
   TABLES,
   type Table,
   type TableChanges,
@@ -15,11 +18,23 @@ import {
 const tableNames = () => Object.keys(TABLES) as Table[];
 const keyFunction = (table: Table) => TABLES[table] as (row: unknown) => string;
 
-/** Rows are not validated, because one of the mesh's servers wrote them. Ignores unknown tables. */
+/**
+ * Rows are not validated, because one of the mesh's servers wrote them. Throws StoreUnavailable if
+ * they need a later release.
+ */
 export function buildTables(rows: readonly RowChange[]): Tables {
   const empty = Object.fromEntries(tableNames().map((table) => [table, []]));
-  return applyRows(empty as Record<Table, never[]>, rows);
+  const tables: Tables = applyRows(empty as Record<Table, never[]>, rows);
+  const [unknown] = rows.find(([table]) => !Object.hasOwn(TABLES, table)) ?? [];
+  const reason =
+    whyTooNew(tables.requirements) ??
+    (unknown && `the store has the table ${unknown}, which this meshctl ${VERSION} does not know`);
+  if (reason !== undefined) throw new StoreUnavailable(reason, NEWER_STORE_HINT);
+  return tables;
 }
+
+export const NEWER_STORE_HINT =
+  "run the release that wrote it, or restore a backup from before the upgrade";
 
 /** Unchanged tables and rows retain their object identity. */
 export function applyRows<T extends Partial<Tables>>(tables: T, rows: readonly RowChange[]): T {

@@ -1,5 +1,5 @@
-// Parses and validates agents' session messages: JSON of bounded size, with no unknown fields and
-// no coercion.
+// Parses and validates agents' session messages: JSON of bounded size, with no coercion. Unknown
+// fields are dropped, here and in all other reports, so that a newer agent can add some.
 
 import * as z from "zod";
 import { RECEIPT_CHARS_MAX } from "#agent/api/session/deltas.ts";
@@ -7,6 +7,7 @@ import { isPoolTag } from "#agent/api/session/gossip.ts";
 import { areLines, isSummary, type Summary } from "#agent/api/session/revocations.ts";
 import { STORAGE_PROBLEM_CHARS_MAX } from "#agent/api/session/session.ts";
 import { tryParseJson } from "#agent/base/format/json.ts";
+import { VERSION_TEXT } from "#agent/base/release.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { edgeReport } from "./edge-report.ts";
 import { taskProblemsReport, warningsReport } from "./host-report.ts";
@@ -27,7 +28,7 @@ export const NACK_REASON_CHARS_MAX = 1024;
 
 const poolTag = z.string().refine(isPoolTag);
 const position = { epoch: z.int().nonnegative(), version: z.int().nonnegative() };
-const storage = z.strictObject({
+const storage = z.object({
   /**
    * Versions from this number on may be missing on the disk. It is 0 while a failed write is being
    * retried. Absent: the running version is stored.
@@ -46,9 +47,9 @@ const storage = z.strictObject({
 export type StorageReport = Parsed<typeof storage>;
 
 const message = z.discriminatedUnion("type", [
-  z.strictObject({
+  z.object({
     type: z.literal("hello"),
-    agentVersion: z.string().regex(/^[\w.+-]{0,64}$/),
+    agentVersion: z.string().regex(VERSION_TEXT),
     host: z.string().max(128),
     /**
      * The agent's capabilities: `APIVERSION/KIND`, `KIND.FIELD` and `KIND.FIELD=WORD`
@@ -67,28 +68,28 @@ const message = z.discriminatedUnion("type", [
      */
     features: z.array(z.string().max(64)).max(FEATURES_MAX),
     /** The gossip member list that the agent already has. Absent: none. */
-    members: z.strictObject({ list: poolTag, access: poolTag }).optional(),
+    members: z.object({ list: poolTag, access: poolTag }).optional(),
     /** The revocations that the agent already has. Absent: it wants none. */
     revocations: z.custom<Summary>(isSummary).optional(),
     storage: storage.optional(),
   }),
-  z.strictObject({
+  z.object({
     type: z.literal("revocations"),
     /** All data threads enforce the entries up to this sequence number. */
     confirmed: z.int().nonnegative().optional(),
     lines: z.custom<readonly string[]>((value) => areLines(value)).optional(),
   }),
   // The version is enforced. The agent does not wait for the disk.
-  z.strictObject({ type: z.literal("ack"), ...position, storage: storage.optional() }),
+  z.object({ type: z.literal("ack"), ...position, storage: storage.optional() }),
   // Sent when the report differs from the last one.
-  z.strictObject({ type: z.literal("storage"), storage }),
+  z.object({ type: z.literal("storage"), storage }),
   taskProblemsReport,
   warningsReport,
   edgeReport,
   rolloutReport,
   stageReport,
   queryReply,
-  z.strictObject({ type: z.literal("nack"), ...position, reasons: z.array(z.string()) }),
+  z.object({ type: z.literal("nack"), ...position, reasons: z.array(z.string()) }),
 ]);
 export type AgentMessage = Parsed<typeof message>;
 

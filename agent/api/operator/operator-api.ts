@@ -12,6 +12,7 @@ import type { LoggedRecord } from "./audit.ts";
 import type { MeshNotice, MeshProblem } from "./mesh-problem.ts";
 import type { Prediction } from "./prediction.ts";
 import type { Role } from "./roles.ts";
+import type { ServerRollback } from "./servers.ts";
 
 export const OPERATOR_BODY_BYTES_MAX = 33_554_432;
 
@@ -308,6 +309,8 @@ export interface MeshStatus {
    * disconnected may then be connected. Absent: none.
    */
   readonly missing?: readonly string[];
+  /** Absent: the responding server's release created the mesh. */
+  readonly rollback?: ServerRollback;
   /** Why the responding server rejects all changes. Absent: it accepts them. */
   readonly storeFailure?: { readonly message: string; readonly hint: string };
   /**

@@ -36,6 +36,8 @@ export interface AgentStatus {
   readonly server: {
     readonly url: string;
     readonly isConnected: boolean;
+    /** Its release. Absent: it is not connected, or runs 0.1.0. */
+    readonly release?: string | undefined;
     readonly lastError: string | undefined;
   };
   /** The first expiry among the certificates of the host and its workloads, in Unix milliseconds. */

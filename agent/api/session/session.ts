@@ -21,6 +21,8 @@ export const UNIT_BYTES_MAX = 1_048_576;
  * lacks it.
  */
 export const SESSION_PROTOCOL = "session/1";
+/** The feature of an agent that reads the message `welcome`. */
+export const WELCOME_FEATURE = "welcome";
 export const MESSAGE_BYTES_MAX = 8_388_608;
 /**
  * WebSocket close code (RFC 6455 7.4.2) for a clone, a second machine that presents a host's
@@ -257,6 +259,8 @@ export interface Manifest {
 export const STORAGE_PROBLEM_CHARS_MAX = 400;
 
 export type ServerMessage =
+  /** The reply to the hello, so that a newer agent can adapt. A server of 0.1.0 sends none. */
+  | { readonly type: "welcome"; readonly serverVersion: string }
   /** Missing units are sent first. The delta then activates them. See deltas.ts. */
   | PacksMessage
   | DeltaMessage

@@ -115,6 +115,7 @@ function statusOf(options: AgentOptions, deps: StatusDeps): AgentStatus {
     server: {
       url: session?.server ?? control?.host.servers[0] ?? "",
       isConnected: session?.state === "open",
+      release: session?.serverVersion,
       lastError: session?.lastError,
     },
     firstExpiryMs: control?.identities.firstExpiryMs,

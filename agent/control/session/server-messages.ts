@@ -6,6 +6,7 @@ import { MESSAGE_BYTES_MAX, type ServerMessage } from "#agent/api/session/sessio
 import { parseTrustUpdate } from "#agent/api/session/trust.ts";
 import { tryParseJson } from "#agent/base/format/json.ts";
 import { isCount } from "#agent/base/format/json-values.ts";
+import { VERSION_TEXT } from "#agent/base/release.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { parseMemberChange } from "#agent/control/gossip/gossip-view.ts";
 import { parseCredentials } from "#agent/control/identity/gateway-secrets.ts";
@@ -18,6 +19,12 @@ export function parseServerMessage(text: string): Result<ServerMessage, string> 
   if (typeof value !== "object" || value === null) return err("message is not an object");
   const message = value as { readonly [name: string]: unknown };
   switch (message["type"]) {
+    case "welcome": {
+      const { serverVersion } = message;
+      if (typeof serverVersion !== "string" || !VERSION_TEXT.test(serverVersion))
+        return err("a welcome is malformed");
+      return ok({ type: "welcome", serverVersion });
+    }
     case "packs":
     case "delta":
       return parseDeltaMessage(message);

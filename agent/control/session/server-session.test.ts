@@ -147,7 +147,7 @@ test("a session sends a hello with its capabilities, and acks an accepted versio
   await world.receiveDelta(4, [MESH.hash]);
   expect(world.last.sent).toEqual([
     {
-      features: [SESSION_PROTOCOL, "decision"],
+      features: [SESSION_PROTOCOL, "welcome", "decision"],
       type: "hello",
       agentVersion: "1",
       host: "vm-1",
@@ -219,7 +219,7 @@ test("a decision query gets a reply with its request id, even if the lookup fail
   world.last.events.onOpen(Number.POSITIVE_INFINITY);
   expect(world.last.sent[0]).toMatchObject({
     type: "hello",
-    features: [SESSION_PROTOCOL, "decision"],
+    features: [SESSION_PROTOCOL, "welcome", "decision"],
   });
   await world.receive({ type: "query", name: "decision", requestId: 7, body: "3h7k2q-0a1b2-c" });
   await world.receive({ type: "query", name: "decision", requestId: 8, body: "bug" });

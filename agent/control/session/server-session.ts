@@ -24,6 +24,7 @@ import {
   originalInCloneReason,
   SESSION_PROTOCOL,
   type ServerMessage,
+  WELCOME_FEATURE,
 } from "#agent/api/session/session.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
 import { type Random, SLACK_MS, type Timer } from "#agent/base/clock.ts";
@@ -115,6 +116,8 @@ const NACK_REASON_CHARS_MAX = 1_024;
 export interface SessionStatus {
   readonly state: "stopped" | "waiting" | "connecting" | "open";
   readonly server: string | undefined;
+  /** From the open session's welcome. Absent: there was none. */
+  readonly serverVersion?: string | undefined;
   /** When the state was entered (monotonic clock). */
   readonly sinceMs: number;
   readonly lastError: string | undefined;
@@ -285,7 +288,7 @@ export class ServerSession {
       agentVersion,
       host,
       capabilities: capabilities(),
-      features: [SESSION_PROTOCOL, ...Object.keys(this.#deps.queries ?? {})],
+      features: [SESSION_PROTOCOL, WELCOME_FEATURE, ...Object.keys(this.#deps.queries ?? {})],
       ...applier.position,
       receipt: applier.receipt,
       chunks: this.#deltas.startSession(applier.unitHashes),
@@ -362,6 +365,8 @@ export class ServerSession {
 
   async #handle(attempt: Attempt, message: ServerMessage): Promise<void> {
     if (message.type === "packs") this.#gatherPacks(attempt, message.packs);
+    else if (message.type === "welcome")
+      this.#status = { ...this.#status, serverVersion: message.serverVersion };
     else if (message.type === "delta") await this.#readDelta(attempt, message);
     else if (message.type === "members") this.#changeMembers(attempt, message);
     else if (message.type === "trust") this.#deps.onTrustUpdate?.(message);
@@ -477,7 +482,8 @@ export class ServerSession {
   }
 
   #setStatus(change: Pick<SessionStatus, "state" | "server"> & Partial<SessionStatus>): void {
-    this.#status = { ...this.#status, ...change, sinceMs: this.#deps.clock.nowMs() };
+    const sinceMs = this.#deps.clock.nowMs();
+    this.#status = { ...this.#status, ...change, sinceMs, serverVersion: undefined };
   }
 }
 

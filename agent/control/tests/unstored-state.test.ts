@@ -28,7 +28,7 @@ afterAll(() => mesh.close());
 async function startAgent(files: StateFiles) {
   const held: { identities: string[]; snapshot?: Snapshot } = { identities: [] };
   const control = await startControl(
-    { agentVersion: "test", slotFirst: 64, slotCapacity: 4_096 },
+    { agentVersion: "1", slotFirst: 64, slotCapacity: 4_096 },
     {
       clock: systemClock(),
       timers: systemTimers(),

@@ -144,8 +144,8 @@ export function closedBodyLimit(spec: unknown, reader: DocumentReader, path: Fie
 
 /**
  * An unsupported process selector is replaced by a user that no host has, so no process gets the
- * identity. The workload's ports stay protected. Other unknown fields are dropped, because they do
- * not affect its identity.
+ * identity. The workload's ports stay protected. Other unknown fields are dropped. One of them
+ * may declare ports, so servers refuse such a Workload (registry/changes/version-skew.ts).
  */
 export function closedWorkload(
   spec: unknown,

@@ -3,7 +3,13 @@
 // built.
 import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
 import { conditionCapability } from "#agent/api/schema/policy-values.ts";
-import { ENFORCED, FIELD_SETS, FIELDS } from "./enforced-fields.ts";
+import {
+  ENFORCED,
+  FIELD_SETS,
+  FIELDS,
+  OWN_FIELD_SET,
+  PREVIOUS_FIELD_SET,
+} from "./enforced-fields.ts";
 import { FORMS, type Form } from "./value-forms.ts";
 
 interface KnownField {
@@ -18,11 +24,16 @@ interface KnownField {
  * `KIND.FIELD`, `KIND.FIELD=WORD` and names of FIELD_SETS.
  */
 export class Capabilities {
+  /** True if the agent lacks NEW_FIELDS. */
+  readonly isPreviousRelease: boolean;
   readonly #kinds = new Set<string>();
   readonly #fields = fieldOf("");
 
   constructor(values: Iterable<string>) {
-    for (const word of [...values].flatMap((one) => FIELD_SETS.get(one) ?? one)) {
+    const entries = [...values];
+    this.isPreviousRelease =
+      entries.includes(PREVIOUS_FIELD_SET) && !entries.includes(OWN_FIELD_SET);
+    for (const word of entries.flatMap((one) => FIELD_SETS.get(one) ?? one)) {
       if (word.includes("/")) this.#kinds.add(word).add(word.slice(word.lastIndexOf("/") + 1));
       else this.#add(word);
     }

@@ -6,7 +6,7 @@ import { isKind, kindsWith, typeOf } from "#agent/api/kinds.ts";
 import { failClosedForm } from "./closed-form.ts";
 import { deriveFields } from "./derive-fields.ts";
 import { Capabilities } from "./document-reader.ts";
-import { ANNOUNCED, ENFORCED, FIELD_SETS, OWN_FIELD_SET } from "./enforced-fields.ts";
+import { ANNOUNCED, ENFORCED, FIELD_SETS, PREVIOUS_FIELD_SET } from "./enforced-fields.ts";
 import { SCHEMA_FIELDS } from "./schema-fields.ts";
 
 interface Shape {
@@ -37,11 +37,10 @@ test("schema-fields.ts is up to date: run `npm run generate`", () => {
   expect(SCHEMA_FIELDS).toEqual(deriveFields());
 });
 
-// Agents announce every field of a schema as enforced, so a new field needs a deliberate step. Before
-// you update this name: test that the field changes traffic. If the old set was released, add it to
-// FIELD_SETS. See docs/development/adding-a-field.md.
-test("the announced fields change only on purpose", () => {
-  expect(OWN_FIELD_SET).toBe("fields@50de3fa4");
+// Agents announce every field of a schema as enforced, so a new field needs a deliberate step: test that
+// it changes traffic, and list it in NEW_FIELDS. The name below changes only after a release.
+test("without the new fields, the announced set is that of the previous release", () => {
+  expect(PREVIOUS_FIELD_SET).toBe("fields@50de3fa4");
 });
 
 test("an unknown field set grants no fields", () => {
@@ -133,7 +132,7 @@ test("the schema accepts each listed condition key", () => {
 
 test("the announced capabilities cover all that this version enforces", () => {
   const announced = ANNOUNCED.flatMap((word) => FIELD_SETS.get(word) ?? word);
-  expect(announced.sort()).toEqual(ENFORCED.toSorted());
+  expect([...new Set(announced)].sort()).toEqual(ENFORCED.toSorted());
 });
 
 test("the announcement has at most 256 entries of 128 characters", () => {

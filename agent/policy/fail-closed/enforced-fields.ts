@@ -4,7 +4,9 @@
 //
 // A new field may only narrow its sibling fields, because an older agent drops it from a DENY rule.
 // A widening change must be a new value or form of an existing field (ADR 40).
+
 import { SUPPORTED_KINDS } from "#agent/api/kinds.ts";
+import { isNewField, NEW_FIELDS } from "#agent/api/new-fields.ts";
 import { hashOfText } from "#agent/policy/packed-table.ts";
 import { SCHEMA_FIELDS } from "./schema-fields.ts";
 import type { FieldForm } from "./value-forms.ts";
@@ -40,17 +42,26 @@ const OWN_FIELDS = [...FIELDS].flatMap(([path, form]) =>
 /** Every kind and field that this build enforces. */
 export const ENFORCED: readonly string[] = [...SUPPORTED_KINDS, ...OWN_FIELDS];
 
-/** A set's name is a hash of its fields, so a new field can never be credited to an older agent. */
-export const OWN_FIELD_SET = `fields@${(hashOfText(OWN_FIELDS.toSorted().join()) >>> 0).toString(16)}`;
+export const FIELD_SET_PREFIX = "fields@";
 
-/**
- * Field sets that are announced as one entry, to keep the hello small. After a
- * release, add that release's set here under its name. Otherwise the server takes its agents for
- * newer ones, and `apply` does not report the fields that they lack.
- */
+/** A set's name is a hash of its fields, so a new field can never be credited to an older agent. */
+const nameOfSet = (fields: readonly string[]): string =>
+  `${FIELD_SET_PREFIX}${(hashOfText(fields.toSorted().join()) >>> 0).toString(16)}`;
+
+/** Announced paths do not name the keys of a map. */
+const NEW_PATHS = NEW_FIELDS.map((entry) => entry.replaceAll(".*", ""));
+const PREVIOUS_FIELDS = OWN_FIELDS.filter((field) => !isNewField(field, NEW_PATHS));
+
+/** It also covers the new fields inside a value that is announced as a whole. */
+export const OWN_FIELD_SET = nameOfSet([...OWN_FIELDS, ...NEW_FIELDS]);
+/** The name under which the previous release's agents and servers know their own fields. */
+export const PREVIOUS_FIELD_SET = nameOfSet(PREVIOUS_FIELDS);
+
+/** Field sets that are announced as one entry, to keep the hello small. */
 export const FIELD_SETS: ReadonlyMap<string, readonly string[]> = new Map([
+  [PREVIOUS_FIELD_SET, PREVIOUS_FIELDS],
   [OWN_FIELD_SET, OWN_FIELDS],
 ]);
 
-/** The capabilities that this build announces in its hello. */
-export const ANNOUNCED: readonly string[] = [...SUPPORTED_KINDS, OWN_FIELD_SET];
+/** The capabilities in this build's hello. A server of the previous release knows one of the sets. */
+export const ANNOUNCED: readonly string[] = [...SUPPORTED_KINDS, ...FIELD_SETS.keys()];

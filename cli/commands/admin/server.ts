@@ -8,6 +8,7 @@ import { addServerRestore } from "#cli/commands/backup/server-restore.ts";
 import { addServerConfirm, addServerReview } from "#cli/commands/backup/server-review.ts";
 import { examples } from "#cli/help/help.ts";
 import { addServerOptions, readServerOptions, typedOptions } from "#cli/options/server-options.ts";
+import { addServerFinalize } from "./server-finalize.ts";
 import { addServerInstall } from "./server-install.ts";
 import { addServerList } from "./server-list.ts";
 import { addServerMigrate } from "./server-migrate.ts";
@@ -42,6 +43,7 @@ export const addServer: AddCommand = (program, cli) => {
   );
   addServerInstall(command, cli);
   addServerList(command, cli);
+  addServerFinalize(command, cli);
   addServerBackupKey(command, cli);
   addServerBackup(command, cli);
   addServerRestore(command, cli);

@@ -1,8 +1,10 @@
 // Implements `meshctl status`: shows all hosts and sources as the config server sees them, or the
 // local agent's status.
+
 import { type Command, Option } from "commander";
 import type { MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
 import { affectedLines, problemText } from "#agent/api/operator/problem-text.ts";
+import type { ServerRollback } from "#agent/api/operator/servers.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { isSetupWarning } from "#agent/api/session/admin.ts";
 import { drainedText } from "#agent/api/session/drain.ts";
@@ -103,9 +105,15 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
     const lasts = `without a config server, the mesh lasts ${timeLeftText(untilMs, nowMs)}; then a certificate of ${place} expires`;
     cli.terminal.out(clean(untilMs > nowMs ? lasts : `a certificate of ${place} has EXPIRED`));
   }
+  if (status.rollback !== undefined) cli.terminal.out(clean(rollbackText(status.rollback)));
   await printSources(cli, status, nowMs);
   printNotices(cli, status);
 }
+
+const rollbackText = ({ release, obstacles }: ServerRollback): string =>
+  obstacles.length === 0
+    ? `the config servers can be rolled back to ${release}, until you run \`meshctl server finalize\` or use a newer feature`
+    : `the config servers cannot be rolled back to ${release}: ${obstacles.join("; ")}`;
 
 function printProblems(cli: CommandContext, { problems }: MeshStatus, nowMs: number): void {
   const timeText = (atMs: number): string =>
@@ -216,7 +224,7 @@ function agentTable(status: AgentStatus, nowMs: number): Table {
     ],
     [
       "server",
-      `${server.url} ${server.isConnected ? "connected" : `NOT connected: ${server.lastError ?? "trying"}`}`,
+      `${server.url}${server.release === undefined ? "" : ` (${server.release})`} ${server.isConnected ? "connected" : `NOT connected: ${server.lastError ?? "trying"}`}`,
     ],
     ...certificateRows(status, nowMs),
     [

@@ -12,7 +12,6 @@ import { versionSkewProblems } from "#registry/changes/version-skew.ts";
 import { TOO_MUCH_WORK } from "#registry/changes/work-limit.ts";
 import { editLines } from "#registry/model/edit-lines.ts";
 import { editsOf, refusedEdits, storedAs } from "#registry/model/edits.ts";
-import { asSentToAgents } from "#registry/model/selected-hosts.ts";
 import { deletedWithPending } from "#registry/pending/other-changes.ts";
 import { withStatuses } from "#registry/rollout/rollout-steps.ts";
 import { keyOf, type MeshState } from "#registry/store/store.ts";
@@ -57,11 +56,7 @@ export function planApply(
   const remove = deleted.map(keyOf);
   const edits = editsOf(state, put, remove);
   const refused = refusedEdits(request.check, edits, state);
-  const skewProblems = versionSkewProblems(
-    put.map(asSentToAgents),
-    agents,
-    request.isForced === true,
-  );
+  const skewProblems = versionSkewProblems(put, agents, request.isForced === true);
   const refusal = refusalOf(request, refused, skewProblems);
   if (refusal !== undefined) return err(refusal);
   const actions = [...lines, ...editLines(edits)];

@@ -102,7 +102,7 @@ export class RotatingMesh {
     files = stateFilesIn(join(this.directory, host)),
   ): Promise<Control> {
     const agent = await startControl(
-      { agentVersion: "test", slotFirst: 64, slotCapacity: 4_096 },
+      { agentVersion: "1", slotFirst: 64, slotCapacity: 4_096 },
       {
         clock: systemClock(),
         timers,
