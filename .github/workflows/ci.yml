@@ -24,6 +24,7 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
+          fetch-depth: 0 # the upgrade test builds the previous release
           persist-credentials: false
       # The checkout belongs to the runner's user, and the tests run git as root.
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"

@@ -148,7 +148,7 @@ function fast(): Stage[] {
     ),
   ];
   const withProductionOptions = files(
-    "test/e2e/lifecycle/{upgrade,executable}",
+    "test/e2e/lifecycle/{releases,upgrade,executable}",
     "test/e2e/demo/rootless",
     "test/e2e/security/token-in-arguments",
   );
@@ -170,7 +170,7 @@ function fast(): Stage[] {
 const WITH_PRODUCTION_OPTIONS = files(
   "test/e2e/faults/stalled-*",
   "test/e2e/hosts/{abi,old-glibc,without-systemd}",
-  "test/e2e/lifecycle/{executable,failed-start,mass-close,old-processes,start-and-stop,thread-growth,upgrade}",
+  "test/e2e/lifecycle/{executable,failed-start,mass-close,old-processes,releases*,start-and-stop,thread-growth,upgrade}",
   "test/e2e/programs/rust-plugins",
   "test/e2e/security/{coraza,plugins,signals,token-in-arguments}",
   "test/e2e/traffic/{bytes,peers,peers-http}",

@@ -148,9 +148,9 @@ export class Mesh {
     this.#commands.set(name, [copyDenoScript(this.hosts.publicDir.directory)]);
   }
 
-  /** Runs this host's agent with another command than `meshctl`, from its next start on. */
-  useCommand(host: Member, command: readonly string[]): void {
-    this.#commands.set(host, command);
+  /** Runs this host's agent, or the server, with another command than `meshctl`, from its next start on. */
+  useCommand(name: Member | "server", command: readonly string[]): void {
+    this.#commands.set(name, command);
   }
 
   agentCommand(host: Member): readonly string[] {
