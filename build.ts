@@ -42,10 +42,12 @@ const { values } = parseArgs({
   },
 });
 const version = (await Bun.file("package.json").json()).version as string;
-const commit =
-  // Fixed at eight digits, because git's default length depends on the number of objects in the
-  // clone.
-  Bun.spawnSync(["git", "rev-parse", "--short=8", "HEAD"]).stdout.toString().trim() || "unknown";
+/** `git archive` writes the hash here (.gitattributes). npm fetches such archives from git hosts. */
+const ARCHIVED_COMMIT = "$Format:%H$";
+// Fixed at eight digits, because git's default length depends on the number of objects in the clone.
+const commit = ARCHIVED_COMMIT.startsWith("$")
+  ? Bun.spawnSync(["git", "rev-parse", "--short=8", "HEAD"]).stdout.toString().trim() || "unknown"
+  : ARCHIVED_COMMIT.slice(0, 8);
 
 const MAIN = "cli/main";
 const WORKERS = ["agent/thread/main", "agent/thread/compiler", "agent/thread/blocking"];

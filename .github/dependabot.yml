@@ -16,8 +16,9 @@ updates:
       peculiar:
         patterns: ["@peculiar/*"]
       tools:
-        dependency-type: development
-        exclude-patterns: [bun, "@types/bun"]
+        patterns: ["@biomejs/*", "@grpc/*", "@protobuf-ts/*", "@types/*", axe-core, fast-check, knip,
+          oidc-provider, playwright-core, protobufjs, spdx-license-list, "typescript*", wabt]
+        exclude-patterns: ["@types/bun"]
   - package-ecosystem: github-actions
     directory: /
     schedule:

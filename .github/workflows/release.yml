@@ -31,10 +31,9 @@ jobs:
             grep -qxE "## $version \([0-9]{4}-[0-9]{2}-[0-9]{2}\)" "$file" || fail "$file" "add the heading '## $version (YYYY-MM-DD)'"
           done
       - name: No dependency has a known vulnerability
-        # Any advisory counts for bundled packages. The others include Bun and the site's generator.
+        # Any advisory counts, because the bundled packages are development dependencies too.
         run: |
-          npm audit --omit=dev
-          npm audit --audit-level=high
+          npm audit
           npm audit --audit-level=high --prefix .github/site
 
   tests:

@@ -57,11 +57,13 @@ test("the guide has five pages of at most 5,000 words, and both indexes lead wit
   }
 });
 
-test("the README's only commands are npm start and npm test", () => {
+test("the README's only commands start, test and install Ironmesh", () => {
   const commands = readShellBlocks("README.md").flatMap((block) => block.commands);
   expect(commands.map((command) => command.replace(/#.*/, "").trim())).toEqual([
     "npm start",
     "npm test",
+    'npm install -g "./$(npm pack --silent)"', // test/e2e/demo/npm-install.test.ts runs these two
+    "meshctl demo",
   ]);
 });
 
