@@ -14,8 +14,8 @@ This page lists every command, as \`meshctl COMMAND --help\` and \`man meshctl\`
 | 1 | the command failed, or found a problem or a difference |
 | 2 | the command line is invalid, whatever the mesh holds; an unknown name gives 1 |
 | 3 | a [checked change](../tasks/safe-changes.md) was rolled back |
-| 4 | a staged change was promoted, but may harm traffic |
-| 5 | a change was promoted but not verified, or traffic remains after a drain |
+| 4 | a change is stored, but \`--wait\` found an agent that rejects it or is late |
+| 5 | a step of \`adopt\` was promoted but not verified, or traffic remains after a drain |
 
 | Variable | Effect |
 | --- | --- |
