@@ -172,9 +172,12 @@ describe.skipIf(!isHere)("docs/operations/removing.md", () => {
     await expectTraffic();
   });
 
-  test("6: a Sidecar hides the services", async () => {
-    mesh.c.write("root/plaintext.yaml", code("kind: Sidecar"));
+  test("6: the clients stop using mTLS, and mesh names still work", async () => {
+    const identities = `for to in web ${REAL_NAME}:8080; do runuser -u client -- curl -s $to/identity; done`;
+    await untilOutput(mesh.a, identities, /^(\S+\/sa\/client\s*){2}$/);
+    mesh.c.write("root/plaintext.yaml", code("kind: PeerAuthentication"));
     await runScript(mesh.c, code("apply -f plaintext.yaml"));
+    await untilOutput(mesh.a, identities, /^(none\s*){2}$/);
     await expectTraffic();
   });
 

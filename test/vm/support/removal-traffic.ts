@@ -21,7 +21,10 @@ const echo = (socket: Socket) =>
     .on("data", () => setTimeout(() => socket.write("ok"), RESPONSE_MS));
 
 function serve(): void {
-  createServer({ keepAliveTimeout: 600_000 }, (_, response) => respond(response))
+  createServer({ keepAliveTimeout: 600_000 }, ({ url, headers }, response) => {
+    if (url === "/identity") response.end(`${headers["x-forwarded-client-cert"] ?? "none"}\n`);
+    else respond(response);
+  })
     .on("upgrade", (_, socket: Socket) =>
       echo(socket).write(`HTTP/1.1 101 Switching Protocols\r\n${UPGRADE}`),
     )
