@@ -1,7 +1,7 @@
 // The phases into which the access log and `meshctl tap` split a request's duration
 // (docs/design/telemetry.md).
 
-/** The order is part of the mesh protocol. docs/tasks/latency.md defines each phase. */
+/** The order is part of the mesh protocol. docs/reference/traffic-figures.md defines each phase. */
 export const PHASES = [
   "queue",
   "connect",
