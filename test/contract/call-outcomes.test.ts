@@ -107,7 +107,7 @@ const CONTROLLERS: Record<string, (call: Call) => Weight> = {
   },
 };
 
-const PAGE = readFileSync(`${import.meta.dir}/../../docs/tasks/safe-changes.md`, "utf8").split(
+const PAGE = readFileSync(`${import.meta.dir}/../../docs/reference/change-checks.md`, "utf8").split(
   "\n",
 );
 

@@ -251,7 +251,9 @@ export const meshConfigSpec = fields(
         ),
     })
       .optional()
-      .describe("Not in Istio. Settings of [staged changes](../tasks/staged-changes.md)."),
+      .describe(
+        "Not in Istio. Settings of [staged changes](../tasks/safe-changes.md#apply-a-change).",
+      ),
     defaultImageRegistry: z
       .string()
       .regex(REGISTRY, { error: "must be HOST or HOST:PORT, such as registry.example.com" })

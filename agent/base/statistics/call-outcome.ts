@@ -1,5 +1,5 @@
 // The one definition of how a request ended, and the weight of each outcome for each controller
-// (docs/tasks/safe-changes.md#outcomes-of-calls). Agents classify, and report counts by outcome.
+// (docs/reference/change-checks.md#outcomes-of-calls). Agents classify, and report counts by outcome.
 import { GRPC_STATUSES } from "#agent/base/net/grpc-status.ts";
 
 /** The outcomes that reports count. All other requests have succeeded. */

@@ -27,7 +27,7 @@ const anyHarmfulVariant = fc.constantFrom(
   ...[...VARIANTS].flatMap(([name, { breaks }]) => (breaks ? name : [])),
 );
 
-/** docs/tasks/safe-changes.md#exit-codes */
+/** docs/reference/change-checks.md#exit-codes */
 const ROLLED_BACK = 3;
 /** A confirmation of broken calls would prevent the rollback. */
 const STAGED = "--confirm unpredicted,weaker-security,prune";
