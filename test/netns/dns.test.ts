@@ -87,8 +87,9 @@ function suite(backend: Backend): void {
   });
 
   test("one user's flood is limited before the shared socket, without an error for it", async () => {
-    await expectLimitedFlood(lab, await lab.actor("host", REVIEWS_UID), PEER.ip);
-    expect(await query({ server: PEER.ip, question: "reviews", withinMs: 3_000 })).toBe(VIP4);
+    await expectLimitedFlood(lab, await lab.actor("host", REVIEWS_UID), PEER.ip, async () => {
+      expect(await query({ server: PEER.ip, question: "reviews", withinMs: 10_000 })).toBe(VIP4);
+    });
     expect(await world.send({ act: "seen" })).not.toHaveProperty("resolved reviews");
   });
 

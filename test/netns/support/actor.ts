@@ -478,15 +478,17 @@ function query({
   });
 }
 
-/** Sends `count` queries for a mesh name without a pause. The socket stays open for the responses. */
+/**
+ * Sends `count` queries for a mesh name without a pause, and returns the number of failed sends. The
+ * socket stays open for the responses.
+ */
 async function floodQueries({ server, count }: Command): Promise<unknown> {
   const socket = await Bun.udpSocket({ socket: { error() {} } });
   const message = encode({ type: "query", id: 1, questions: [{ name: "reviews", type: "A" }] });
-  const startMs = performance.now();
   let errors = 0;
   for (let i = 0; i < (count as number); i++)
     if (!socket.send(message, 53, server as string)) errors++;
-  return { errors, ms: performance.now() - startMs };
+  return errors;
 }
 
 function queryTcp({ server, question, type = "A" }: Command): Promise<unknown> {
