@@ -88,6 +88,7 @@ function world(
     timers: clock,
     log: { error: note, warn: note, info: note } as unknown as Log,
     listRefused: async (seconds) => [`callers of ${seconds} s`],
+    listLeftoverTables: () => [],
     isRemoved: () => kernel.isRemoved,
     remove: async () => {},
     restoreConntrack: async () => void events.push("reminded"),

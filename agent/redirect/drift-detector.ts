@@ -38,6 +38,8 @@ export interface DriftDetectorDeps {
    * version.
    */
   isRemoved(): boolean;
+  /** Lists the tables that carry our name but are not planned. */
+  listLeftoverTables(): readonly string[];
   /** Removes the parts that only this process can remove. */
   remove(): Promise<void>;
   /** Restores the conntrack entries of connections that lost them. */
@@ -470,6 +472,7 @@ export class DriftDetector {
       reading.set(key, state?.isDormant === true ? "-" : `handle ${state?.handle}`);
     }
     reading.set("routes", kernel.routes().join());
+    reading.set("unplanned tables", this.#deps.listLeftoverTables().join());
     return reading;
   }
 

@@ -24,6 +24,7 @@ import type { SupportedInput } from "./guard/capabilities.ts";
 import { restoreConntrackEntries } from "./guard/conntrack-restore.ts";
 import { OpenPorts } from "./guard/fail-open-ports.ts";
 import { listAntiSpoofing, restartGrace, restrictToSupported } from "./guard/guard.ts";
+import { listLeftoverTables } from "./guard/leftover-tables.ts";
 import { MeshNameCapture, removeMeshNames } from "./guard/mesh-names.ts";
 import type { GuardOwnerConfig } from "./guard/owner-process.ts";
 import { listRefused } from "./guard/refused.ts";
@@ -150,6 +151,8 @@ export class RedirectReconciler {
     this.#driftDetector = new DriftDetector({
       ...deps,
       listRefused: (seconds) => listRefused(seconds, deps.runner),
+      listLeftoverTables: () =>
+        this.#applied === undefined ? [] : listLeftoverTables(this.#applied.rules, deps.runner),
       remove: () => this.#open.close(),
       isRemoved: () => isRemoved(this.#guardOwner),
       repair: async () => void (await this.repair()),
@@ -325,6 +328,12 @@ export class RedirectReconciler {
   stop(): void {
     this.#isStopped = true;
     this.#cancel();
+  }
+
+  /** Stops for good. Only this process can remove its fail-open ports, and the successor has its own. */
+  handOver(): void {
+    this.stop();
+    this.#queue.enqueue(() => this.#open.close());
   }
 
   /** Resumes after stop(). */
@@ -526,6 +535,9 @@ export class RedirectReconciler {
     const how = { isRepair, conntrack };
     const done = await applyGuarded(plan, known, this.#guardOwner, this.#runner, how);
     if (!done.ok) return done;
+    const { removedTables: tables } = done.value;
+    if (tables !== undefined)
+      this.#deps.log.warn("removed unplanned nftables tables with the mesh's prefix", { tables });
     const opened = first.ok ? await this.#open.apply(plan) : first;
     if (!opened.ok) return opened;
     this.#applied = planned;

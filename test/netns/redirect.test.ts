@@ -262,7 +262,7 @@ function suite(backend: Backend): void {
       value: { weakness: undefined },
     });
     expect(await guardedStatus(full, small)).toEqual({ ok: true, value: [] });
-    expect((await removeGuarded(lab.guard, small)).ok).toBe(true);
+    expect((await removeGuarded(lab.guard, { ...lab.runner, ...small })).ok).toBe(true);
   });
 
   test("external changes to the rules are reported, and applying repairs them", async () => {

@@ -27,7 +27,7 @@ for (const backend of can ? BACKENDS : [])
     beforeAll(async () => {
       mkdirSync(`${etc}/iptables`);
       lab = await Lab.up();
-      await run("nft 'table inet ironmesh_ports { chain in { tcp dport 4444 accept; }; }'");
+      await run("nft 'table inet ironmesh-ports { chain in { tcp dport 4444 accept; }; }'");
       await run(`${iptables} -A INPUT -p tcp --dport 4445 -j ACCEPT`);
       const owner = { is: "uid", uid: REVIEWS_UID } as const;
       const plan = planned(backend, {

@@ -139,7 +139,7 @@ function fast(): Stage[] {
     suite(
       "tests in network namespaces",
       files(
-        "test/netns/{guard,datagrams,redirect,dns}",
+        "test/netns/{guard,datagrams,redirect,dns,leftovers}",
         "test/netns/{firewall-backend,containers,forgotten,permission,cgroup-rules,own-listeners,local-address,nft-listing}",
       ),
     ),

@@ -333,7 +333,7 @@ export class HostRedirect implements Subsystem {
 
   /** Leaves the rules and the DNS lease to the successor. */
   handOver(): void {
-    this.#reconciler.stop();
+    this.#reconciler.handOver();
     this.#conntrackRefresh.stop();
     this.#lease?.release();
   }

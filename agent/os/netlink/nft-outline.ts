@@ -53,7 +53,12 @@ export interface TableOutline {
 
 type Attributes = ReadonlyMap<number, Uint8Array>;
 
-let socket: NetlinkSocket | undefined;
+let opened: NetlinkSocket | undefined;
+
+function ownSocket(): NetlinkSocket {
+  opened ??= netfilterSocket(REQUEST_BYTES, RESPONSE_BYTES);
+  return opened;
+}
 
 /**
  * `table` is an inet table in this process's network namespace. Returns undefined if it has no
@@ -90,20 +95,25 @@ function baseOf(chain: Attributes): ChainBase | undefined {
 export function dump(
   type: number,
   table: string,
-  query = queryKernel,
+  query = (request: Buffer) => queryKernel(request, ownSocket()),
 ): readonly Attributes[] | undefined {
+  const request = message(type, NLM_F_REQUEST | NLM_F_DUMP, INET, encode([TABLE, text(table)]));
+  return dumpMessages(() => query(request))
+    ?.map((one) => attributesIn(one, HEADER_BYTES))
+    .filter((one) => textOf(one.get(TABLE)) === table); // not every kernel filters
+}
+
+/** Like dump(), for any request. `query` sends it. */
+export function dumpMessages(query: () => readonly Buffer[]): readonly Buffer[] | undefined {
   for (let tries = 0; tries < TRIES_MAX; tries++) {
-    const responses = query(
-      message(type, NLM_F_REQUEST | NLM_F_DUMP, INET, encode([TABLE, text(table)])),
-    );
+    const responses = query();
     // Messages after an error are the rest of an earlier dump.
     if (responses.some((one) => one.readUInt16LE(4) === NLMSG_ERROR)) continue;
     const last = responses.at(-1);
     const isWhole = last?.readUInt16LE(4) === NLMSG_DONE && last.readInt32LE(ERRNO_AT) === 0;
     if (!isWhole) return undefined;
     if (responses.some((one) => (one.readUInt16LE(6) & NLM_F_DUMP_INTR) !== 0)) continue;
-    const all = responses.slice(0, -1).map((one) => attributesIn(one, HEADER_BYTES));
-    return all.filter((one) => textOf(one.get(TABLE)) === table); // not every kernel filters
+    return responses.slice(0, -1);
   }
   return undefined;
 }
@@ -112,8 +122,7 @@ export function dump(
  * Returns all messages of the response. The kernel queues each datagram of a dump during the
  * preceding call, so an empty queue marks the end.
  */
-function queryKernel(request: Buffer): readonly Buffer[] {
-  socket ??= netfilterSocket(REQUEST_BYTES, RESPONSE_BYTES);
+export function queryKernel(request: Buffer, socket: NetlinkSocket): readonly Buffer[] {
   const { bytes } = socket;
   const responses: Buffer[] = [];
   socket.send(request);
@@ -122,19 +131,25 @@ function queryKernel(request: Buffer): readonly Buffer[] {
 }
 
 /**
- * Expressions are a list whose attributes all have the same type. Each holds a name (1) and data
- * (2). A socket expression's data starts with its key (1).
+ * The data of a rule's expressions with this name. Expressions are a list whose attributes all have
+ * the same type. Each holds a name (1) and data (2).
  */
-function matchesCgroup(rule: Attributes): boolean {
+export function expressionsOf(rule: Attributes, name: string): Uint8Array[] {
   const list = rule.get(RULE.expressions) ?? new Uint8Array();
-  let isFound = false;
+  const found: Uint8Array[] = [];
   forEachAttribute(list, 0, list.length, (_, start, end) => {
     const expression = attributesIn(list.subarray(start, end));
-    const data = textOf(expression.get(1)) === "socket" ? expression.get(2) : undefined;
-    isFound ||= data !== undefined && attributesIn(data).get(1)?.at(-1) === SOCKET_CGROUPV2;
+    const data = expression.get(2);
+    if (data !== undefined && textOf(expression.get(1)) === name) found.push(data);
   });
-  return isFound;
+  return found;
 }
+
+/** A socket expression's data starts with its key (1). */
+const matchesCgroup = (rule: Attributes): boolean =>
+  expressionsOf(rule, "socket").some(
+    (data) => attributesIn(data).get(1)?.at(-1) === SOCKET_CGROUPV2,
+  );
 
 /** A rule's user data are entries of a type, a length and a value (libnftnl's udata.h). */
 function commentIn(data: Uint8Array = new Uint8Array()): string {
@@ -146,9 +161,9 @@ function commentIn(data: Uint8Array = new Uint8Array()): string {
   return "";
 }
 
-const numberOf = (bytes: Uint8Array | undefined): number | undefined =>
+export const numberOf = (bytes: Uint8Array | undefined): number | undefined =>
   bytes?.length === 4 ? Buffer.from(bytes).readInt32BE() : undefined;
 
 /** Decodes a string without its terminating zero. */
-const textOf = (bytes: Uint8Array | undefined): string =>
+export const textOf = (bytes: Uint8Array | undefined): string =>
   Buffer.from(bytes?.subarray(0, -1) ?? []).toString();

@@ -4,6 +4,7 @@ import { messageOf } from "#agent/base/errors.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { ExecResult } from "#agent/io/program.ts";
 import { systemEnvironment } from "#agent/io/program.ts";
+import { NetfilterObjects } from "#agent/os/netlink/netfilter-objects.ts";
 import { readCgroupTable, type TableOutline } from "#agent/os/netlink/nft-outline.ts";
 import type { NftTable } from "#agent/os/netlink/nft-socket.ts";
 import { deleteEmptyTable, isDormant } from "#agent/os/netlink/nft-tables.ts";
@@ -32,6 +33,8 @@ export interface Runner {
   /** See nft-tables.ts. Absent like readCgroupTable(). */
   isDormant?(table: NftTable): boolean;
   deleteEmptyTable?(table: NftTable, chains: readonly string[]): boolean;
+  /** Absent like readCgroupTable(). */
+  readonly netfilter?: NetfilterObjects;
 }
 
 /** No firewall command takes this long unless the kernel or another program's lock is stuck. */
@@ -43,6 +46,8 @@ const RUN_MAX_MS = 15_000;
  */
 const WANTS_PIPE = /"\/dev\/stdin"/;
 const BY_PIPE = ["sh", "-c", 'cat | "$@"', "sh"];
+
+const netfilter = new NetfilterObjects();
 
 export function hostRunner(prefix: readonly string[] = []): Runner {
   let wantsPipe = false;
@@ -58,7 +63,7 @@ export function hostRunner(prefix: readonly string[] = []): Runner {
     },
     feed: (argv) => feedProgram([...prefix, ...argv]),
     detach: (argv, descriptors) => detachProgram([...prefix, ...argv], descriptors),
-    ...(prefix.length === 0 ? { readCgroupTable, isDormant, deleteEmptyTable } : {}),
+    ...(prefix.length === 0 ? { readCgroupTable, isDormant, deleteEmptyTable, netfilter } : {}),
   };
 }
 

@@ -14,7 +14,7 @@ import { withoutHolds } from "#agent/redirect/plan/nfqueue.ts";
 import { isByIptables, type RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { removeDeviceRoutes, routeDevices } from "./device-routes.ts";
 import type { EndpointChanges, FirewallBackend } from "./firewall-backend.ts";
-import { dormantTables, iptablesBackend } from "./iptables-kernel.ts";
+import { dormantTables, iptablesBackend, removeUnplanned } from "./iptables-kernel.ts";
 import { failIfKilled } from "./killed-programs.ts";
 import { NFT_TABLE } from "./nft.ts";
 import { nftBackend } from "./nft-kernel.ts";
@@ -66,7 +66,7 @@ export interface Applied {
   readonly weakness?: string | undefined;
 }
 
-/** Applies routes and rules. After an error the host is rolled back. */
+/** Applies routes and rules. If they cannot be applied, the host is rolled back. */
 export async function applyRedirect(
   plan: RedirectPlan,
   runner: Runner,
@@ -84,21 +84,31 @@ export async function applyRedirect(
   if (!routesBefore.ok) return routesBefore;
   // Routes first. With a rule but no route, the kernel rejects a virtual IP as unreachable; with
   // only a route, just the port is closed.
-  const routes = await reconcileRoutes(plannedRoutes(plan), runner, routesBefore);
+  // Unplanned ones go last, because the former rules may still depend on them.
+  const [planned, { lines }] = [plannedRoutes(plan), routesBefore.value];
+  const routes = await reconcileRoutes([...planned, ...lines], runner, routesBefore);
   const rules = routes.ok ? withMessage(await applyRules(plan, runner)) : routes;
   if (routes.ok && rules.ok) {
-    const devices = routeDevices(plan.families, runner);
-    const weaknesses = [...dormantTables(plan, runner), await enableSourcePreservation(runner)];
-    if (isByIptables(plan)) weaknesses.push(await disableEarlyDemux(runner));
-    const weakness = weaknesses.filter((one) => one !== undefined).join("; ");
-    await devices;
-    return ok({ changed: routes.value || rules.value, ...(weakness ? { weakness } : {}) });
+    const hasSurplus = lines.some((line) => !planned.includes(line));
+    const surplus = hasSurplus ? await reconcileRoutes(planned, runner) : ok(false);
+    const changed = routes.value || rules.value || hasSurplus;
+    return surplus.ok ? ok({ changed, ...(await prepareHost(plan, runner)) }) : surplus;
   }
   const error = `${rules.ok ? "" : rules.error}${sliceHint(plan)}`;
-  const back = await reconcileRoutes(routesBefore.value.lines, runner);
+  const back = await reconcileRoutes(lines, runner);
   return err(
     back.ok ? error : `${error}; and the previous routes could not be restored: ${back.error}`,
   );
+}
+
+/** Adds the devices' routes, and changes the kernel's settings. */
+async function prepareHost(plan: RedirectPlan, runner: Runner): Promise<Pick<Applied, "weakness">> {
+  const devices = routeDevices(plan.families, runner);
+  const weaknesses = [...dormantTables(plan, runner), await enableSourcePreservation(runner)];
+  if (isByIptables(plan)) weaknesses.push(await disableEarlyDemux(runner));
+  const weakness = weaknesses.filter((one) => one !== undefined).join("; ");
+  await devices;
+  return weakness ? { weakness } : {};
 }
 
 /** The same plan without the queue rules, for a kernel without NFQUEUE. */
@@ -153,6 +163,15 @@ function sliceHint(plan: RedirectPlan): string {
     ? ""
     : `; a rule can only match a slice that exists: check that ${slices.join(", ")} runs (systemctl start), or select the workload by its user`;
 }
+
+/** Removes our iptables chains and ipsets that the plan does not use. Call it after applyRedirect(). */
+export const removeLeftoverRules = async (
+  plan: RedirectPlan,
+  runner: Runner,
+): Promise<Result<void, string>> =>
+  withMessage(
+    await (plan.backend === "nft" ? iptablesBackend.remove(runner) : removeUnplanned(plan, runner)),
+  );
 
 /** Removes all our rules and routes, from both backends. */
 export async function removeRedirect(runner: Runner): Promise<Result<void, string>> {

@@ -40,7 +40,7 @@ export async function routeDevices(families: readonly Family[], runner: Runner):
 
 export async function removeDeviceRoutes(runner: Runner): Promise<void> {
   for (const flag of ["-4", "-6"]) {
-    const ours = ["table", `${DNS_TABLE}`, "protocol", `${PROTOCOL}`];
-    await runner.run(["ip", flag, "route", "flush", ...ours]); // fails if the table does not exist
+    const ours = ["table", "all", "protocol", `${PROTOCOL}`];
+    await runner.run(["ip", flag, "route", "flush", ...ours]);
   }
 }

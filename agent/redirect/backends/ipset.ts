@@ -1,5 +1,6 @@
 // Manages the ipset(8) sets that our iptables rules match against.
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { installCommand } from "#agent/io/distribution.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { type ExecError, execError } from "#agent/os/process/exec-error.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
@@ -13,11 +14,13 @@ export const byNumber = (line: string): string =>
   line.replace(/,tcp:/g, ",6:").replace(/,udp:/g, ",17:");
 const byName = (line: string): string => line.replace(/,6:/, ",tcp:").replace(/,17:/, ",udp:");
 
+const SET_PREFIX = "ironmesh_";
+
 async function ourSets(runner: Runner): Promise<Result<string[], ExecError>> {
   const argv = ["ipset", "list", "-n"];
   const result = await runner.run(argv);
   if (result.code !== 0) return err(execError(argv, result));
-  return ok(result.stdout.split("\n").filter((name) => name.startsWith("ironmesh_")));
+  return ok(result.stdout.split("\n").filter((name) => name.startsWith(SET_PREFIX)));
 }
 
 /** The commands that turn the kernel's sets into the planned ones, one element at a time. */
@@ -101,14 +104,50 @@ export async function restoreSets(
   return result.code === 0 ? ok(undefined) : err(execError(argv, result));
 }
 
-/** Destroys all our sets. Rules that refer to them must already be removed. */
+/** The kernel releases a deleted rule's sets a moment later. */
+const DESTROY_TRIES_MAX = 20;
+const DESTROY_RETRY_MS = 50;
+
+/**
+ * Destroys all our sets. Rules that refer to them must already be removed. Every redirect by iptables
+ * has such rules, so a failure also reveals those that this process cannot read.
+ */
 export async function destroySets(runner: Runner): Promise<Result<void, ExecError>> {
-  const result = await runner.run(["ipset", "list", "-n"]);
-  if (result.code === 127) return ok(undefined);
-  const doomed = result.stdout.split("\n").filter((name) => name.startsWith("ironmesh_"));
-  if (doomed.length === 0) return ok(undefined);
-  return await restoreSets(
-    doomed.map((name) => `destroy ${name}`),
+  for (let tries = 1; ; tries++) {
+    const done = await destroySetsExcept([], runner);
+    if (done.ok) return done;
+    if (tries === DESTROY_TRIES_MAX) {
+      const message = `iptables rules that this process cannot remove still use the mesh's ipsets: ${installCommand(["iptables"])}, then run \`meshctl host redirect remove\` as root, and restart the agent (${done.error.message})`;
+      return err({ ...done.error, message });
+    }
+    await new Promise((resolve) => setTimeout(resolve, DESTROY_RETRY_MS));
+  }
+}
+
+/** A set that a rule still uses stays, and does no harm by itself. */
+export async function destroyUnplannedSets(plan: RedirectPlan, runner: Runner): Promise<void> {
+  const creates = plan.families.flatMap((family) => createSets(plan, family));
+  await destroySetsExcept(
+    creates.map((create) => create.split(" ")[1] ?? ""),
     runner,
   );
+}
+
+async function destroySetsExcept(
+  kept: readonly string[],
+  runner: Runner,
+): Promise<Result<void, ExecError>> {
+  const { code, stdout } = await runner.run(["ipset", "list", "-n"]);
+  const netfilter = code === 127 ? runner.netfilter : undefined;
+  const names = netfilter?.ipsets() ?? stdout.split("\n");
+  const doomed = names.filter((name) => name.startsWith(SET_PREFIX) && !kept.includes(name));
+  if (doomed.length === 0) return ok(undefined);
+  if (netfilter === undefined)
+    return await restoreSets(
+      doomed.map((name) => `destroy ${name}`),
+      runner,
+    );
+  const left = doomed.filter((name) => netfilter.destroyIpset(name) !== 0);
+  const message = `cannot destroy ${left.join(", ")}`;
+  return left.length === 0 ? ok(undefined) : err({ code: "failed", message, stderr: "" });
 }

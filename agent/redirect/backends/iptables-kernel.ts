@@ -1,13 +1,21 @@
 // Applies, removes and compares the plan with iptables, ip6tables and ipset. Each restore is one
 // transaction per table. A partial failure is rolled back.
 import { err, ok, type Result } from "#agent/base/result.ts";
+import type { NetfilterObjects } from "#agent/os/netlink/netfilter-objects.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { type ExecError, execError } from "#agent/os/process/exec-error.ts";
 import type { Family } from "#agent/os/sys/marks.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import type { EndpointChanges, FirewallBackend } from "./firewall-backend.ts";
-import { applySets, destroySets, restoreSets, setChanges, undoSets } from "./ipset.ts";
+import {
+  applySets,
+  destroySets,
+  destroyUnplannedSets,
+  restoreSets,
+  setChanges,
+  undoSets,
+} from "./ipset.ts";
 import {
   CHAIN_PREFIX,
   chainName,
@@ -22,6 +30,7 @@ import {
   hasMadeTable,
   holdsOurs,
   type IptablesState,
+  MADE_TABLE,
   readState,
   restoreText,
   type TableState,
@@ -147,16 +156,47 @@ async function rollBack(
 }
 
 async function removeIptables(runner: Runner): Promise<Result<void, ExecError>> {
-  let variants: readonly Variant[] = ["nft", "legacy"];
   const probe = await runner.run(["iptables-nft-save", "--version"]);
-  if (probe.code === 127) variants = ["default"];
+  const variants: readonly Variant[] = probe.code === 127 ? ["default", "nft"] : ["nft", "legacy"];
   for (const variant of variants) {
-    for (const family of FAMILIES) {
-      const done = await removeFamily(family, variant, runner);
-      if (!done.ok) return done;
-    }
+    const done = await removeVariant(variant, runner);
+    if (!done.ok) return done;
   }
   return await destroySets(runner);
+}
+
+/** Removes our unplanned ipsets, and our chains in the variant that the plan does not use. */
+export async function removeUnplanned(
+  plan: RedirectPlan,
+  runner: Runner,
+): Promise<Result<void, ExecError>> {
+  const { stdout } = await runner.run([program("ip", plan.variant, "save"), "--version"]);
+  // Only a variant that names itself proves which one is the other.
+  const other = stdout.includes("(nf_tables)") ? "legacy" : stdout.includes("(legacy)") && "nft";
+  const done = other === false ? ok(undefined) : await removeVariant(other, runner);
+  await destroyUnplannedSets(plan, runner);
+  return done;
+}
+
+async function removeVariant(variant: Variant, runner: Runner): Promise<Result<void, ExecError>> {
+  const done = await removeFamily("ip", variant, runner);
+  return done.ok ? await removeFamily("ip6", variant, runner) : done;
+}
+
+/** For a host whose iptables-nft is uninstalled, or cannot read its tables. */
+async function removeByNetlink(
+  family: Family,
+  netfilter: NetfilterObjects,
+  runner: Runner,
+): Promise<Result<void, ExecError>> {
+  const ours = netfilter.chains(family)?.filter(({ name }) => name.startsWith(CHAIN_PREFIX));
+  if (ours === undefined || (ours.length > 0 && netfilter.deleteChains(family, ours) !== 0)) {
+    const message = `cannot remove the chains ${CHAIN_PREFIX}* of family ${family}: install iptables, or remove other programs' references to them`;
+    return err({ code: "failed", message, stderr: "" });
+  }
+  const made = ours.flatMap(({ table, name }) => (name === MADE_TABLE ? table : []));
+  await removeMadeTables(family, made, runner);
+  return ok(undefined);
 }
 
 async function removeFamily(
@@ -166,26 +206,20 @@ async function removeFamily(
 ): Promise<Result<void, ExecError>> {
   const argv = [program(family, variant, "save")];
   const result = await runner.run(argv);
+  // iptables-save also fails on rules that another program wrote into its tables, as Tailscale can.
+  if (result.code !== 0 && variant === "nft" && runner.netfilter !== undefined)
+    return await removeByNetlink(family, runner.netfilter, runner);
   // Only root can read legacy tables, so only root can have put our rules there.
   const isUnreadable = variant === "legacy" && result.stderr.includes("_tables_names");
   if (result.code === 127 || isUnreadable) return ok(undefined);
   // Without IPv6 in the kernel there is nothing to remove.
-  if (result.code !== 0)
-    return family === "ip6" || (variant === "nft" && (await hasNoChains(runner)))
-      ? ok(undefined)
-      : err(execError(argv, result));
+  if (result.code !== 0) return family === "ip6" ? ok(undefined) : err(execError(argv, result));
   const now = readState(result.stdout);
   const done = await restore(family, variant, restoreTextFor(new Map(), now), runner);
   if (!done.ok) return done;
   const made = TABLES.filter((table) => hasMadeTable(now.get(table)));
   if (variant !== "legacy") await removeMadeTables(family, made, runner);
   return ok(undefined);
-}
-
-/** iptables-save fails on rules that another program wrote into its tables, as Tailscale can. */
-async function hasNoChains(runner: Runner): Promise<boolean> {
-  const { code, stdout } = await runner.run(["nft", "list", "chains", "ip"]);
-  return code === 0 && !stdout.includes(CHAIN_PREFIX);
 }
 
 async function iptablesDifferences(

@@ -15,7 +15,7 @@ export type IptablesState = ReadonlyMap<Table, TableState>;
  * An empty marker chain in a table that we created. Removing the redirect also removes such a
  * table.
  */
-const MADE_TABLE = `${CHAIN_PREFIX}MADE_TABLE`;
+export const MADE_TABLE = `${CHAIN_PREFIX}MADE_TABLE`;
 
 interface TableReading {
   readonly chains: Map<string, string[]>;

@@ -110,7 +110,7 @@ function differences(plan: RedirectPlan, table: TableView | undefined): string[]
   const endpoints = endpointChanges(plan, table).map(
     ({ verb, element }) => `endpoint ${element} is ${verb === "add" ? "missing" : "not planned"}`,
   );
-  return [...chainDifferences(plan, table), ...missingSets(plan, table), ...endpoints];
+  return [...chainDifferences(plan, table), ...setDifferences(plan, table), ...endpoints];
 }
 
 function chainDifferences(plan: RedirectPlan, table: TableView): string[] {
@@ -131,11 +131,19 @@ function chainDifferences(plan: RedirectPlan, table: TableView): string[] {
   return [...found, ...surplus.map((name) => `chain ${name} is not planned`)];
 }
 
-const missingSets = (plan: RedirectPlan, { sets }: TableView): string[] =>
-  plan.families.flatMap((family) => {
-    const dns = nftSet("dns", family);
-    return plan.resolvers.length > 0 && !sets.has(dns) ? [`set ${dns} is missing`] : [];
-  });
+const setDifferences = (plan: RedirectPlan, table: TableView): string[] => [
+  ...plan.families
+    .map((family) => nftSet("dns", family))
+    .filter((dns) => plan.resolvers.length > 0 && !table.sets.has(dns))
+    .map((dns) => `set ${dns} is missing`),
+  ...unplannedSets(nftText({ ...plan, endpoints: [] }), table).map(
+    (name) => `set ${name} is not planned`,
+  ),
+];
+
+/** The table's sets that `script` does not declare. */
+export const unplannedSets = (script: string, { sets }: TableView): string[] =>
+  [...sets.keys()].filter((name) => !script.includes(` set ${name} { `));
 
 interface ElementChange {
   readonly verb: "add" | "delete";
@@ -168,7 +176,7 @@ async function applyNft(plan: RedirectPlan, runner: Runner): Promise<Result<bool
 /** The nft script that turns `table` into the plan. Empty if they match. */
 function changeText(plan: RedirectPlan, table: TableView | undefined): string {
   if (table === undefined) return nftText(plan);
-  if (chainDifferences(plan, table).length + missingSets(plan, table).length > 0)
+  if (chainDifferences(plan, table).length + setDifferences(plan, table).length > 0)
     return nftText(plan, table.sets);
   return endpointChanges(plan, table)
     .map(({ verb, set, element }) => `${verb} element ${NFT_TABLE} ${set} { ${element} }\n`)

@@ -1,5 +1,5 @@
 // Reconciles the redirect's routes and routing rules (ip-route(8), ip-rule(8)). A protocol number
-// distinguishes them from those of other programs.
+// distinguishes them from those of other programs, whichever build made them. So does a rule's table.
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { describeFailure } from "#agent/os/process/exec-error.ts";
@@ -54,19 +54,15 @@ const ruleLine = (family: Family, selector: string): string =>
   `${family} rule ${selector} table ${DNS_TABLE}`;
 
 interface ListedRoute {
+  readonly type?: string;
   readonly dst: string;
   readonly table?: string;
 }
 interface ListedRule {
   readonly priority: number;
-  readonly fwmark?: string;
-  readonly fwmask?: string;
-  readonly iif?: string;
-  readonly src?: string;
-  readonly sport?: number;
-  readonly dst?: string;
-  readonly dstlen?: number;
-  readonly table?: string;
+  /** The selectors and the action, as arguments of ip-rule(8). */
+  readonly text: string;
+  readonly isOurs: boolean;
 }
 
 export interface KernelRoutes {
@@ -93,12 +89,8 @@ export async function kernelRoutes(runner: Runner): Promise<Result<KernelRoutes,
  */
 function priorityAmong(rules: readonly ListedRule[]): number {
   const others = rules.filter(
-    (rule) =>
-      rule.priority > 0 &&
-      rule.table !== "local" &&
-      rule.table !== `${DNS_TABLE}` &&
-      // This rule applies only to VRFs, which have their own loopback.
-      !JSON.stringify(rule).includes("l3mdev"),
+    // The rule with l3mdev applies only to VRFs, which have their own loopback.
+    ({ priority, text, isOurs }) => priority > 0 && !isOurs && !/table local\b|l3mdev/.test(text),
   );
   const first = Math.min(...others.map(({ priority }) => priority));
   return Math.max(1, Math.min(DNS_TABLE, first - 1));
@@ -111,48 +103,60 @@ async function routesOf(
   const ours = ["route", "show", "table", "all", "proto", `${ROUTE_PROTOCOL}`];
   const [routes, rules] = await Promise.all([
     list<ListedRoute>(runner, family, ours),
-    list<ListedRule>(runner, family, ["rule", "show"]),
+    listing(runner, family, ["ip", FLAG[family], "rule", "show"]),
   ]);
   if (!routes.ok) return routes;
   if (!rules.ok) return rules;
-  const priority = priorityAmong(rules.value);
-  const withPriority = (rule: ListedRule): string[] =>
-    ourRule(family, rule).map((line) =>
-      rule.priority === priority ? line : `${line} pref ${rule.priority}`,
-    );
+  const all = rules.value.split("\n").flatMap(parseRule);
+  const priority = priorityAmong(all);
   const lines = [
-    ...routes.value.map(({ dst, table }) => `${family} route ${dst} table ${table ?? "main"}`),
-    ...rules.value.flatMap(withPriority),
+    ...routes.value.map(
+      ({ type = "unicast", dst, table = "main" }) =>
+        `${family} route ${dst} table ${table}${type === "local" ? "" : ` type ${type}`}`,
+    ),
+    ...all
+      .filter(({ isOurs }) => isOurs)
+      .map(
+        ({ text, priority: at }) => `${family} rule ${text}${at === priority ? "" : ` pref ${at}`}`,
+      ),
   ];
   return ok({ lines, priority });
 }
 
-function ourRule(family: Family, rule: ListedRule): string[] {
-  const { fwmark, fwmask, iif, table, src = "", sport, dst, dstlen } = rule;
-  if (table !== `${DNS_TABLE}`) return [];
-  if (dst !== undefined)
-    return [ruleLine(family, `to ${dst}${dstlen === undefined ? "" : `/${dstlen}`}`)];
-  if (sport !== undefined) return [ruleLine(family, repliesFrom(src, sport))];
-  const mark = fwmask === undefined ? fwmark : `${fwmark}/${fwmask}`;
-  if (iif !== undefined) return [ruleLine(family, `iif ${iif} fwmark ${mark}`)];
-  return Object.values(MARKS).some((one) => one === mark)
-    ? [ruleLine(family, `fwmark ${mark}`)]
-    : [];
+/** Reads the text form, which ip accepts again. It therefore also suits unknown selectors. */
+function parseRule(line: string): ListedRule[] {
+  const [, priority, listed] = /^(\d+):\s+(.*\S)/.exec(line) ?? [];
+  if (listed === undefined) return [];
+  const text = listed
+    .replace(/from all | \[(detached|unresolved)\]| proto \S+/g, "")
+    .replace(/\blookup /, "table ")
+    .replace("ipproto-17", "udp") // on a host without /etc/protocols
+    .replace(/^(fwmark \S+) (iif \S+)/, "$2 $1");
+  const isOurs = usesOurTable(text) || `${listed} `.includes(` proto ${ROUTE_PROTOCOL} `);
+  return [{ priority: Number(priority), text, isOurs }];
 }
+
+const usesOurTable = (text: string): boolean => `${text} `.includes(`table ${DNS_TABLE} `);
 
 export async function list<T>(
   runner: Runner,
   family: Family,
   args: readonly string[],
 ): Promise<Result<T[], string>> {
-  const argv = ["ip", "-j", FLAG[family], ...args];
+  const json = await listing(runner, family, ["ip", "-j", FLAG[family], ...args]);
+  return json.ok ? ok(json.value.trim() === "" ? [] : (JSON.parse(json.value) as T[])) : json;
+}
+
+async function listing(
+  runner: Runner,
+  family: Family,
+  argv: readonly string[],
+): Promise<Result<string, string>> {
   const result = await runner.run(argv);
+  if (result.code === 0) return ok(result.stdout);
   // A host without IPv6 has no IPv6 tables to list.
-  if (result.code !== 0)
-    return family === "ip6" && result.code !== 127 && !result.isKilled
-      ? ok([])
-      : err(describeFailure(argv, result));
-  return ok(result.stdout.trim() === "" ? [] : (JSON.parse(result.stdout) as T[]));
+  const lacksIpv6 = family === "ip6" && result.code !== 127 && !result.isKilled;
+  return lacksIpv6 ? ok("") : err(describeFailure(argv, result));
 }
 
 /**
@@ -164,19 +168,28 @@ export async function reconcileRoutes(
   wanted: readonly string[],
   runner: Runner,
   now?: Result<KernelRoutes, string>,
+  passesLeft = wanted.length,
 ): Promise<Result<boolean, string>> {
   const found = now ?? (await kernelRoutes(runner));
   if (!found.ok) return found;
   const { lines, priorities } = found.value;
   const surplus = lines.filter((line, i) => !wanted.includes(line) || lines.indexOf(line) !== i);
   const missing = wanted.filter((line) => !lines.includes(line));
+  // The kernel deletes the first rule that has the given selectors, so rules with more go first.
+  surplus.sort((a, b) => b.length - a.length);
   // Add before removing, so that a rule that changes priority is never absent.
   for (const argv of [
     ...missing.map((line) => addition(line, priorities)),
-    ...surplus.map(removal),
+    ...surplus.map((line) => removal(line, priorities)),
   ]) {
     const result = await runner.run(argv);
     if (result.code !== 0) return err(describeFailure(argv, result));
+  }
+  // A deletion may have hit a wanted rule with further selectors. The next pass adds that again,
+  // behind the unwanted one.
+  if (wanted.length > 0 && surplus.length > 0 && passesLeft > 0) {
+    const again = await reconcileRoutes(wanted, runner, undefined, passesLeft - 1);
+    if (!again.ok) return again;
   }
   return ok(missing.length + surplus.length > 0);
 }
@@ -185,14 +198,19 @@ const PROTOCOL = ["protocol", `${ROUTE_PROTOCOL}`];
 /** For programs' connections to the agent. See tuneForLocalPeer() in agent/os/loop/socket.ts. */
 export const CONGESTION_CONTROL = ["congctl", "reno"];
 
+/** The arguments that identify a rule's line. */
+function ruleArguments(line: string, priorities: KernelRoutes["priorities"]): string[] {
+  const [family, , ...words] = line.split(" ");
+  const priority = priorities[family === "ip6" ? "ip6" : "ip"];
+  return words.includes("pref") ? words : [...words, "pref", `${priority}`];
+}
+
 function addition(line: string, priorities: KernelRoutes["priorities"]): string[] {
   const [name, kind, to = "", , table = ""] = line.split(" ");
   const family = name === "ip6" ? "ip6" : "ip";
   const flag = FLAG[family];
-  if (kind === "rule") {
-    const preference = line.includes(" pref ") ? [] : ["pref", `${priorities[family]}`];
-    return ["ip", flag, "rule", "add", ...line.split(" ").slice(2), ...preference, ...PROTOCOL];
-  }
+  if (kind === "rule")
+    return ["ip", flag, "rule", "add", ...ruleArguments(line, priorities), ...PROTOCOL];
   // A program's source would otherwise be the virtual IP that it dials. The agent then sets the
   // host's address (agent/redirect/virtual-sources.ts).
   const source = family === "ip" && table === "local" ? ["src", "127.0.0.1"] : [];
@@ -213,10 +231,10 @@ function addition(line: string, priorities: KernelRoutes["priorities"]): string[
   ];
 }
 
-function removal(line: string): string[] {
-  const [family, kind, to = "", , table = ""] = line.split(" ");
+function removal(line: string, priorities: KernelRoutes["priorities"]): string[] {
+  const [family, kind, to = "", , table = "", , type = "local"] = line.split(" ");
   const flag = FLAG[family === "ip6" ? "ip6" : "ip"];
-  return kind === "rule"
-    ? ["ip", flag, "rule", "del", ...line.split(" ").slice(2)]
-    : ["ip", flag, "route", "del", "local", to, "table", table, ...PROTOCOL];
+  if (kind === "route") return ["ip", flag, "route", "del", type, to, "table", table, ...PROTOCOL];
+  const protocol = usesOurTable(line) ? [] : PROTOCOL;
+  return ["ip", flag, "rule", "del", ...ruleArguments(line, priorities), ...protocol];
 }

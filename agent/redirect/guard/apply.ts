@@ -12,6 +12,7 @@ import type { Family } from "#agent/os/sys/marks.ts";
 import {
   applyRedirect,
   redirectStatus,
+  removeLeftoverRules,
   removeRedirect,
   updateEndpoints,
 } from "#agent/redirect/backends/apply.ts";
@@ -26,12 +27,11 @@ import {
   guardDifferences,
   guardEndpoints,
   narrowGuard,
-  removeGuard,
   unguardEndpoints,
 } from "./guard.ts";
-import { removeMeshNames } from "./mesh-names.ts";
+import { listLeftoverTables, removeLeftoverTables } from "./leftover-tables.ts";
 import { findOlder, olderForEndpoints, olderForPlan } from "./older-connections.ts";
-import type { GuardOwnerConfig } from "./owner-process.ts";
+import { type GuardOwnerConfig, stopGuardOwner } from "./owner-process.ts";
 import { clearRemovedMark, markRemoved } from "./removal.ts";
 import { DECLARED_LABEL, NO_OLDER } from "./ruleset.ts";
 
@@ -93,11 +93,32 @@ async function applyInOrder(
   if (before?.guard.udpPorts.some((port) => !udpPorts.includes(port)))
     await releaseFlows(host.conntrack, udpPorts);
   if (!guarded.ok) return err(`traffic is redirected, but not guarded: ${guarded.error}`);
+  const leftovers = await removeLeftovers(plan, before, host);
+  if (!leftovers.ok) return leftovers;
   const hasChanged = [narrowed, redirected, guarded].some(({ value }) =>
     "changed" in value ? value.changed : value.hasChanged,
   );
   const weaknesses = [redirected.value.weakness, guarded.value.weakness].filter(Boolean);
-  return ok({ weakness: weaknesses.length > 0 ? weaknesses.join("; ") : undefined, hasChanged });
+  return ok({
+    weakness: weaknesses.length > 0 ? weaknesses.join("; ") : undefined,
+    hasChanged,
+    ...leftovers.value,
+  });
+}
+
+/** Call it last, so that the former rules protect each port until the planned ones do. */
+async function removeLeftovers(
+  plan: RedirectPlan,
+  before: RedirectPlan | undefined,
+  { guardOwner, runner }: Host,
+): Promise<Result<GuardResult | undefined, string>> {
+  const tables = await removeLeftoverTables({ plan, guardOwner }, runner);
+  if (!tables.ok) return tables;
+  // This starts several programs, so only a start and a repair pay for it.
+  const rules = before === undefined ? await removeLeftoverRules(plan, runner) : ok(undefined);
+  if (!rules.ok) return rules;
+  const removedTables = tables.value;
+  return ok(removedTables.length === 0 ? undefined : { hasChanged: true, removedTables });
 }
 
 interface Host {
@@ -162,14 +183,15 @@ async function updateGuarded(
   host: Host,
 ): Promise<Result<GuardResult & { readonly growth: Growth }, string>> {
   const { guardOwner, runner } = host;
-  const narrowed = await unguardEndpoints(remove, guardOwner, runner);
+  const inGuard = (some: readonly AddressPort[]) => (isByIptables(plan) ? [] : some);
+  const narrowed = await unguardEndpoints(inGuard(remove), guardOwner, runner);
   if (!narrowed.ok) return narrowed;
   const redirected = await updateEndpoints(plan.backend, { add, remove }, runner);
   if (!redirected.ok) return redirected;
   if (add.length > 0) await settleHandshakes(plan, host);
   const older = isByIptables(plan) ? ok(NO_OLDER) : await olderForEndpoints(add, plan.guard, host);
   if (!older.ok) return older;
-  const guarded = await guardEndpoints(add, older.value, guardOwner, runner);
+  const guarded = await guardEndpoints(inGuard(add), older.value, guardOwner, runner);
   if (!guarded.ok) return guarded;
   const countIp6 = (some: readonly AddressPort[]): number =>
     some.filter(([address]) => isIpv6Text(address)).length;
@@ -193,10 +215,10 @@ export async function removeGuarded(
   runner: Runner,
 ): Promise<Result<void, string>> {
   markRemoved(guardOwner);
-  const names = await removeMeshNames(runner);
-  const guard = await removeGuard(guardOwner, runner);
+  const stopped = await stopGuardOwner(guardOwner, runner);
+  const tables = await removeLeftoverTables(undefined, runner);
   const redirect = await failIfKilled(runner, removeRedirect);
-  return [redirect, guard].find((one) => !one.ok) ?? names;
+  return [redirect, stopped].find((one) => !one.ok) ?? (tables.ok ? ok(undefined) : tables);
 }
 
 export async function guardedStatus(
@@ -206,7 +228,8 @@ export async function guardedStatus(
   const redirect = await failIfKilled(runner, (watched) => redirectStatus(plan, watched));
   if (!redirect.ok) return redirect;
   const guard = await guardDifferences(plan, runner);
-  return guard.ok ? ok([...redirect.value, ...guard.value]) : guard;
+  const tables = listLeftoverTables(plan, runner).map((name) => `table ${name} is not planned`);
+  return guard.ok ? ok([...redirect.value, ...guard.value, ...tables]) : guard;
 }
 
 export const isSameButEndpoints = (a: RedirectPlan, b: RedirectPlan): boolean =>

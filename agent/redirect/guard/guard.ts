@@ -20,12 +20,7 @@ import {
   withMatchableOwners,
 } from "./capabilities.ts";
 import { restartGraceCommands } from "./egress.ts";
-import {
-  type GuardOwnerConfig,
-  isGuardOwnerAlive,
-  sendToGuardOwner,
-  stopGuardOwner,
-} from "./owner-process.ts";
+import { type GuardOwnerConfig, isGuardOwnerAlive, sendToGuardOwner } from "./owner-process.ts";
 import {
   endpointCommands,
   GUARD_TABLE,
@@ -45,18 +40,17 @@ export interface GuardResult {
    * checked.
    */
   readonly weakness?: string | undefined;
+  /** The unplanned nftables tables that were removed, if any. */
+  readonly removedTables?: readonly string[];
 }
 
-export async function applyGuard(
+export const applyGuard = (
   plan: RedirectPlan,
   older: OlderChange,
   guardOwner: GuardOwnerConfig,
   runner: Runner,
-): Promise<Result<GuardResult, string>> {
-  // An earlier plan may have installed an nft guard, which would keep rejecting its ports.
-  const removed = isByIptables(plan) ? await removeTable(GUARD_TABLE.plain, runner) : ok(undefined);
-  return removed.ok ? reconcileAll(plan, older, () => true, guardOwner, runner) : removed;
-}
+): Promise<Result<GuardResult, string>> =>
+  reconcileAll(plan, older, () => true, guardOwner, runner);
 
 /** Only removes the guard from ports and endpoints that are no longer planned. */
 export const narrowGuard = (
@@ -126,7 +120,7 @@ async function changeElements(
   const isOwned = await isGuardOwnerAlive(guardOwner);
   const text = `${commandsFor(isOwned ? "copy" : "plain").join("\n")}\n`;
   const result = await runner.run(["nft", "-f", "-"], text);
-  if (result.isKilled) return err(NFT_KILLED);
+  if (result.isKilled || result.code === 127) return err(describeFailure(["nft"], result));
   if (result.code !== 0 || !isOwned) return ok({ isSentToOwner: false });
   const sent = await sendToGuardOwner(guardOwner, commandsFor("owned"), runner);
   return sent.ok ? ok({ isSentToOwner: true }) : sent;
@@ -321,34 +315,4 @@ function tableDifferences(
   const hooks = hookDifferences(table, guardChains(plan, form), view);
   if (hooks.length > 0) return hooks;
   return guardCommands(plan, form, view).length > 0 ? [`table ${table} is not as planned`] : [];
-}
-
-export async function removeGuard(
-  guardOwner: GuardOwnerConfig,
-  runner: Runner,
-): Promise<Result<void, string>> {
-  const ended = await stopGuardOwner(guardOwner, runner);
-  if (!ended.ok) return ended;
-  for (const form of ["owned", "copy"] as const) {
-    const removed = await removeTable(GUARD_TABLE[form], runner);
-    if (!removed.ok) return removed;
-  }
-  return ok(undefined);
-}
-
-async function removeTable(table: string, runner: Runner): Promise<Result<void, string>> {
-  const startMs = performance.now();
-  for (;;) {
-    const view = await readTable(runner, table);
-    if (!view.ok)
-      return view.error.code === "not_installed" ? ok(undefined) : err(view.error.message);
-    if (view.value === undefined) return ok(undefined);
-    const argv = ["nft", "delete", "table", ...table.split(" ")];
-    const result = await runner.run(argv);
-    // Retry on failure, because the kernel lets no other process delete the table until its owner
-    // has exited.
-    if (result.code === 0) return ok(undefined);
-    if (performance.now() - startMs > TIMEOUT_MS) return err(describeFailure(argv, result));
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-  }
 }

@@ -29,6 +29,7 @@ import { batchesOf } from "./ruleset.ts";
 
 const PLAIN = "ironmesh_names";
 const OWNED = "ironmesh_names_owned";
+export const NAME_TABLES = [`inet ${PLAIN}`, `inet ${OWNED}`];
 const OUTPUT_CHAIN = "hook_out";
 const DELETE_TABLE = `table inet ${PLAIN}\ndelete table inet ${PLAIN}\n`;
 const ADD_SET = "add set names { type classid; }";

@@ -19,7 +19,7 @@ import {
 } from "#agent/os/sys/marks.ts";
 import { nftChains, nftElements, portsText } from "#agent/redirect/backends/nft.ts";
 import { hookDifferences } from "#agent/redirect/backends/nft-hooks.ts";
-import type { TableView } from "#agent/redirect/backends/nft-kernel.ts";
+import { type TableView, unplannedSets } from "#agent/redirect/backends/nft-kernel.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { CALLERS_MAX, CALLERS_SECONDS, hex } from "#agent/redirect/plan/rules.ts";
@@ -774,6 +774,7 @@ function hasSkeleton(plan: RedirectPlan, form: GuardForm, view: TableView | unde
   const planned = guardChains(plan, form);
   return (
     view !== undefined &&
+    unplannedSets(skeleton(plan, form, false).join(), view).length === 0 &&
     view.chains.size === planned.length &&
     hookDifferences(GUARD_TABLE[form], planned, view).length === 0 &&
     planned.every(

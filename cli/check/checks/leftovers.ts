@@ -69,7 +69,7 @@ function own(facts: Facts): readonly Finding[] {
   const { iptables, nft } = firewall.value;
   const isHere =
     iptables.some(({ chains: all }) => all.some(({ name }) => name.startsWith(OURS))) ||
-    nft.some(({ table }) => table.startsWith("inet ironmesh"));
+    nft.some(({ table }) => /^\w+ ironmesh(_|$)/.test(table));
   return isHere
     ? [
         error(

@@ -11,6 +11,7 @@ import type { GuardOwnerConfig } from "#agent/redirect/guard/owner-process.ts";
 import { PATIENCE } from "#test/support/base/patience.ts";
 import { PublicDir } from "#test/support/base/public-dir.ts";
 import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
+import { netfilterIn } from "./namespace-netlink.ts";
 
 export const AGENT_UID = 54_242;
 export const HOST = { ip: "10.77.1.1", ip6: "fd77:1::1" };
@@ -57,7 +58,10 @@ export class Lab {
     this.host = `${name}h`;
     this.peer = `${name}p`;
     this.container = `${name}c`;
-    this.runner = hostRunner(["ip", "netns", "exec", this.host]);
+    this.runner = {
+      ...hostRunner(["ip", "netns", "exec", this.host]),
+      netfilter: netfilterIn(this.host),
+    };
     const state = mkdtempSync(join(tmpdir(), "im-rd-state-"));
     chownSync(state, AGENT_UID, AGENT_UID);
     this.guard = { path: join(state, "guard"), uid: AGENT_UID };
