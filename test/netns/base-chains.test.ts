@@ -159,11 +159,14 @@ describe.skipIf(!canRun("base chains")).each([
     );
     await run(`nft 'table inet trace { ${chains.join(" ")} }'`);
     let trace = "";
-    while (!/hook_out.*hook_in/s.test(trace)) {
+    // On a busy machine, nft needs longer than the first attempts to read these rules.
+    for (let seconds = 0.5; !/hook_out.*hook_in/s.test(trace); seconds *= 2) {
       let isTracing = true;
-      void lab.runner.run(["timeout", "0.5", "nft", "monitor", "trace"]).then(({ stdout }) => {
-        [trace, isTracing] = [stdout, false];
-      });
+      void lab.runner
+        .run(["timeout", `${seconds}`, "nft", "monitor", "trace"])
+        .then(({ stdout }) => {
+          [trace, isTracing] = [stdout, false];
+        });
       for (; isTracing; await Bun.sleep(50))
         for (const [actor, name] of calls)
           expect(await actor.send<string>({ act: "exchange", name, text: "x" })).toBe("x");
