@@ -110,6 +110,7 @@ const UNIT_TESTS = [
     suite("simulations", [...MANY_HOSTS, ...without(files("test/simulation/**/*"), WORLD)]),
   ),
   suite("fuzz", files("test/fuzz/*")),
+  suite("formats", files("test/formats/**/*")),
 ];
 
 /** Its agents need both cores. */
