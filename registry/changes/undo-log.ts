@@ -110,7 +110,8 @@ export async function readChange(
   }: { readonly store: Pick<Store, "auditAfter" | "sealedEdits">; readonly cipher: Sealing },
 ): Promise<RecordedChange | undefined> {
   const records = await store.auditAfter(version - 1, 1, { hasChanges: true });
-  const [first] = records;
+  // A backup's record has the version that it copied, but a later time.
+  const first = records.find(({ event }) => event !== "access") ?? records[0];
   if (first?.version !== version) return undefined;
   const atMs = Date.parse(first.time);
   const sealed = await store.sealedEdits(version);

@@ -2,7 +2,7 @@
 // that the dashboard shows.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { randomBytes } from "node:crypto";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ListResponse, OperatorResponse } from "#agent/api/operator/operator-api.ts";
@@ -176,4 +176,19 @@ test("the list finds operators' changes behind hosts' churn, and pages by versio
   expect((await list("text=shop/c")).changes).toHaveLength(2);
   expect((await list("text=host/a")).changes).toEqual([]);
   expect((await list("text=host/a&all=1")).changes).toMatchObject([{ lineCount: 1_500 }]);
+});
+
+test("a change can be undone after a backup of its version", async () => {
+  await mesh.apply([policy("backed-up", { rules: [{}] })]);
+  const { version } = await stored();
+  mesh.pass(1_000);
+  const { token } = JSON.parse(readFileSync(join(mesh.stateDir, "local-access.json"), "utf8"));
+  const backup = await fetch(`${mesh.registry.url}/v1/server/backup`, {
+    method: "POST",
+    headers: { authorization: `Bearer ${token}` },
+    tls: { ca: [...mesh.registry.trustBundle] },
+  });
+  expect((await backup.bytes()).length).toBeGreaterThan(1_000);
+  expect(await run(`meshctl resource undo ${version} --yes`)).toMatchObject({ exitCode: 0 });
+  expect(JSON.stringify(await stored())).not.toContain("backed-up");
 });
