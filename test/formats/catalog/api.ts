@@ -86,9 +86,10 @@ interface Operation {
 async function documentedRequests(): Promise<Fact[]> {
   const mesh = await ReportingMesh.start();
   type Document = { readonly paths: Record<string, Record<string, Operation>> };
-  const { body } = await mesh
+  const { status, body } = await mesh
     .request<Document>("GET", "/v1/openapi.json")
     .finally(() => mesh.close());
+  if (status !== 200) throw new Error("the server has no OpenAPI document: run `npm run generate`");
   return Object.entries(body.paths).flatMap(([path, methods]) =>
     Object.entries(methods).flatMap(([method, { security, parameters = [], requestBody }]) => {
       const json = requestBody?.content["application/json"].schema;

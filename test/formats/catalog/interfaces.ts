@@ -40,7 +40,8 @@ export const INTERFACES: Formats = {
     "registry/sources/task-services.ts",
   ),
   header: anywhere(/\bx-ironmesh-[a-z-]+/),
-  variable: anywhere(/\bIRONMESH_[A-Z_]+/),
+  // Without those of the build and of tests.
+  variable: anywhere(/\bIRONMESH_(?!COMMIT|NOTICES|POISON|VERSION)[A-Z_]+/),
   path: anywhere(
     /^\/(?:etc|run|var\/lib|var\/log|usr\/libexec)\/ironmesh[\w./-]*$/,
     "cli/service/unit-files.ts",

@@ -41,8 +41,8 @@ function judgeNewFact([path, value]: Fact, before: ReturnType<typeof indexOf>) {
   if (MARKERS.includes(value)) return undefined;
   const isMarked = (marker: string) => prefixesOf(path).some((one) => before.has(one, marker));
   const added = before.firstUnknown(path);
-  // Another name in an enumeration is an addition. Another type, such as null, is not.
-  if (added === undefined && !value.startsWith('"')) return "changed";
+  // Another value of an enumeration is an addition. Another type, such as null, is not.
+  if (added === undefined && !/^["\d]/.test(value)) return "changed";
   if (/\.[^.([{?)]+$/.test(added ?? "") && !isMarked(OUTPUT)) return "required";
   return isMarked(CLOSED) ? "added" : undefined;
 }
