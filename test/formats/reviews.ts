@@ -2,4 +2,14 @@
 // formats.test.ts names the paths. docs/development/formats.md has examples. A release empties the list.
 import type { Review } from "./record/incompatibilities.ts";
 
-export const REVIEWS: readonly Review[] = [];
+export const REVIEWS: readonly Review[] = [
+  {
+    paths: ["session(to agent)(type=welcome)"],
+    olderPeer: "A server sends it only if the agent's hello has the feature `welcome`.",
+  },
+  {
+    paths: ["store(tables)(requirements)", "consul(head).format"],
+    olderPeer:
+      "An upgraded store has no such row, and keeps format 2, until the upgrade is finalized or a resource uses a new field. Then 0.1.0 must refuse the store.",
+  },
+];

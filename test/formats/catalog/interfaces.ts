@@ -18,7 +18,7 @@ import {
   zod,
   zodFacts,
 } from "../readers/format.ts";
-import { calleeOf, checker, constantsOf, findNodes } from "../readers/source-program.ts";
+import { calleeOf, checker, constantsOf, filesOf, findNodes } from "../readers/source-program.ts";
 import { below, entry, type Fact, field } from "../record/facts.ts";
 import { METRICS } from "./metrics.ts";
 
@@ -48,7 +48,7 @@ export const INTERFACES: Formats = {
   ),
   command: { sources: ["cli/commands/"], facts: commandFacts },
   "exit-code": {
-    sources: ["cli/base/failure.ts", "cli/commands/", "agent/api/operator/change-phases.ts"],
+    sources: filesOf(EXIT_SOURCES).filter((file) => /const EXIT/.test(readFileSync(file, "utf8"))),
     facts: exitCodeFacts,
   },
   "api-error": list(["registry/http/errors.ts"], errorCodes),

@@ -33,7 +33,7 @@ const SECRET_OWNERS = [
 
 export const STORED: Formats = {
   "store(tables)": closed(list([STORE], () => Object.keys(TABLES))),
-  "store(rows)": { sources: [STORE], facts: rowFacts },
+  "store(rows)": { sources: [STORE, "registry/store/requirements.ts"], facts: rowFacts },
   "store(undo)": type("registry/changes/undo-log.ts", "Pair"),
   "store(audit segment)": type("registry/store/audit/segments.ts", "Segment"),
   "store(module)": type("registry/store/modules/module-store.ts", "StoredModule"),
