@@ -52,7 +52,7 @@ export class SnapshotActivator {
   readonly #waiters = new Waiters();
   #keyedIdentities = new Set<string>();
   #serving: Pick<Snapshot, "epoch" | "version"> | undefined;
-  #hasServerVersion = false;
+  #hasCompiled = false;
   #isAborted = false;
   /** Those of the latest version. */
   #udpPorts: readonly number[] = [];
@@ -69,7 +69,7 @@ export class SnapshotActivator {
   /** The origin of the served version. Undefined before the first. */
   get source(): "server" | "disk" | undefined {
     if (this.#serving === undefined) return undefined;
-    return this.#hasServerVersion ? "server" : "disk";
+    return this.#deps.control()?.applier.hasServerVersion ? "server" : "disk";
   }
 
   get isReady(): boolean {
@@ -131,7 +131,7 @@ export class SnapshotActivator {
       unpackedServices: services.length,
       unpackedEndpoints: endpoints.length,
     });
-    this.#hasServerVersion = this.#deps.control() !== undefined;
+    this.#hasCompiled = this.#deps.control() !== undefined;
     await portConflicts.apply();
     if (this.#isAborted) return;
     slots.write(FIRST_RULES_SLOT, 0);
@@ -184,7 +184,7 @@ export class SnapshotActivator {
 
   #scheduleTrim({ parts }: Snapshot): void {
     const { memoryTrimmer } = this.#deps;
-    if (this.#hasServerVersion) memoryTrimmer.afterVersion();
+    if (this.#hasCompiled) memoryTrimmer.afterVersion();
     else if (parts === undefined) memoryTrimmer.soon();
     else memoryTrimmer.twice();
   }

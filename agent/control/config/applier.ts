@@ -91,6 +91,8 @@ export async function loadCompiler(input: CompileInput): Promise<Compiled> {
 type FindUnit = (hash: string) => ConfigUnit | undefined;
 
 export class ConfigApplier {
+  /** False while the running version is the stored one, even if this process has compiled it anew. */
+  hasServerVersion = false;
   readonly #config: ConfigApplierConfig;
   readonly #deps: ConfigApplierDeps;
   #slots: SlotAllocator;
@@ -294,6 +296,7 @@ export class ConfigApplier {
         reasons: [verdict?.refusal ?? "this process cannot run pending changes"],
       });
     const accepted = await this.#run(change.value, signed, verdict === "pending");
+    this.hasServerVersion ||= accepted.ok;
     if (accepted.ok) steps?.update(pending);
     if (accepted.ok && verdict === "pending") await this.#storeWithout(manifest);
     return accepted;
