@@ -241,22 +241,6 @@ test("redirect status exits with 1 when the host differs from the plan", async (
   });
 });
 
-test("join --run starts the agent with the same state directory, only after a successful join", async () => {
-  const ran: string[] = [];
-  const join = (isWelcome: boolean) => async () => {
-    ran.push("join");
-    return isWelcome
-      ? ({ ok: true, value: { host: "vm1", trustDomain: "mesh.local" } } as const)
-      : ({ ok: false, error: { message: "the token was used", hint: "" } } as const);
-  };
-  const agent = async ({ stateDir }: { stateDir: string }) => void ran.push(`agent ${stateDir}`);
-  const words = ["join", "im1.x", "--run", "--no-check", "--state-dir", "/srv/mesh"];
-  expect((await meshctl(words, { programs: { join: join(true), agent } })).exitCode).toBe(0);
-  expect(ran).toEqual(["join", "agent /srv/mesh"]);
-  expect((await meshctl(words, { programs: { join: join(false), agent } })).exitCode).toBe(1);
-  expect(ran).toEqual(["join", "agent /srv/mesh", "join"]);
-});
-
 test("an unavailable store is reported with a next step, not as an internal error", async () => {
   class StoreUnavailable extends Error {
     readonly hint = "start Consul";

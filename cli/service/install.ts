@@ -63,9 +63,8 @@ export function refuseSelfInstall(instead: string): void {
   );
 }
 
-/** Throws, before any change, if this host cannot run the service. */
-export function refuseInstall(): void {
-  refuseSelfInstall("join with --no-service and run the agent yourself");
+/** Throws if the redirect lacks its programs. */
+export function refuseMissingFirewall(): void {
   const directories = ["/usr/sbin", "/sbin", "/usr/bin", "/bin"];
   const has = (name: string): boolean => directories.some((d) => existsSync(`${d}/${name}`));
   if (has("nft") || (has("iptables") && has("ipset"))) return;

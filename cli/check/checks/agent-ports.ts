@@ -10,29 +10,32 @@ export interface AgentPort {
   readonly on: "loopback" | "all";
 }
 
-const HOST_LISTENER = 15_001;
-const INBOUND = 15_006;
-const CONTAINERS = 15_007;
 const DNS = 15_053;
+
+const tcp = (purpose: string, port: number, on: AgentPort["on"]): AgentPort => ({
+  purpose,
+  port,
+  on,
+  protocol: "tcp",
+});
+
+/** No agent serves without these. */
+export const LISTENERS: readonly AgentPort[] = [
+  tcp("outbound", 15_001, "loopback"),
+  tcp("inbound", 15_006, "all"),
+  tcp("containers", 15_007, "all"),
+  tcp("mesh", MESH_PORT, "all"),
+];
 
 export function agentPorts(facts: Facts): readonly AgentPort[] {
   const { dns, redirect, metricsListener: metrics } = facts.options;
-  const tcp = (purpose: string, port: number, on: AgentPort["on"]): AgentPort => ({
-    purpose,
-    port,
-    on,
-    protocol: "tcp",
-  });
   // The agent has no listener for a workload without a certificate. The `trust` group reports that.
   const certificates = filesOf(facts)?.certificates;
   const isCertified = ({ identity }: { readonly identity: string }): boolean =>
     certificates === undefined || certificates.some((one) => one.identity === identity);
   const isLoopback = metrics.address.startsWith("127.") || metrics.address === "::1";
   return [
-    tcp("outbound", HOST_LISTENER, "loopback"),
-    tcp("inbound", INBOUND, "all"),
-    tcp("containers", CONTAINERS, "all"),
-    tcp("mesh", MESH_PORT, "all"),
+    ...LISTENERS,
     ...(dns && redirect !== "none" ? [tcp("DNS", DNS, "loopback")] : []),
     tcp("gossip", GOSSIP_PORT, "all"),
     { purpose: "gossip", protocol: "udp", port: GOSSIP_PORT, on: "all" },

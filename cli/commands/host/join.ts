@@ -1,7 +1,11 @@
 // Implements `meshctl join`: makes this host a member of the mesh, and installs and starts the
 // agent's service.
 import { type Command, Option } from "commander";
-import { MANUAL_SETUP_PAGE, STATE_DIR } from "#agent/api/options/agent-options.ts";
+import {
+  type AgentOptions,
+  MANUAL_SETUP_PAGE,
+  STATE_DIR,
+} from "#agent/api/options/agent-options.ts";
 import { isNamePattern, parseJoinToken } from "#agent/api/session/join-token.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { readSecret } from "#cli/base/secret.ts";
@@ -15,12 +19,20 @@ import { joinWhenReady } from "#cli/service/first-boot.ts";
 import {
   installJoinUnit,
   installService,
-  refuseInstall,
+  refuseMissingFirewall,
+  refuseSelfInstall,
   startService,
 } from "#cli/service/install.ts";
 import { readMembership, whyNotServing } from "#cli/service/membership.ts";
-import { isRoot, isSystemdHost } from "#cli/service/system.ts";
-import { AGENT_CONFIG, AGENT_UNIT, JOIN_TOKEN_FILE, JOIN_UNIT } from "#cli/service/unit-files.ts";
+import { refuseForeground, refuseTakenPorts, TOKEN_UNUSED } from "#cli/service/start-checks.ts";
+import { isRoot, isSystemdHost, run as runProgram } from "#cli/service/system.ts";
+import {
+  AGENT_CONFIG,
+  AGENT_UNIT,
+  AGENT_USER,
+  JOIN_TOKEN_FILE,
+  JOIN_UNIT,
+} from "#cli/service/unit-files.ts";
 import { warningFor } from "#cli/token-argument.ts";
 import { printHostProblems } from "./check.ts";
 
@@ -84,6 +96,7 @@ async function join(
   if (given.atBoot ?? given.wait) return joinUnattended(cli, arg, given, installs);
   // The token is single-use, so check for obstacles on this host first.
   if (installs) await preflight(cli);
+  const foreground = run === true ? await foregroundOptions(cli, stateDir) : undefined;
   const token = await readToken(terminal, arg, given.tokenFile);
   if (installs) {
     const parsed = parseJoinToken(token);
@@ -102,7 +115,7 @@ async function join(
     return;
   }
   if (given.check) await printHostProblems(cli, ["--state-dir", stateDir], "to_come");
-  if (run === true) return programs.agent(parseAgentOptions(["--state-dir", stateDir]));
+  if (foreground !== undefined) return programs.agent(foreground);
   const where = stateDir === STATE_DIR ? "" : ` --state-dir ${stateDir}`;
   terminal.err(`next: run \`meshctl agent${where}\` as a dedicated user; see ${MANUAL_SETUP_PAGE}`);
 }
@@ -170,8 +183,28 @@ async function readToken(
   return token;
 }
 
+/** Throws if the agent of --run would not start. */
+async function foregroundOptions(
+  { programs }: CommandContext,
+  stateDir: string,
+): Promise<AgentOptions> {
+  const options = parseAgentOptions(["--state-dir", stateDir]);
+  refuseForeground(options);
+  refuseMissingFirewall();
+  refuseTakenPorts();
+  const known = await programs.refuseHost(options);
+  if (known === undefined) return options;
+  throw new CommandFailure(
+    known,
+    `join with --no-service, then run \`meshctl agent --no-dns\`; ${TOKEN_UNUSED}`,
+  );
+}
+
+/** Throws, before any change, if this host cannot run the service. */
 async function preflight({ programs }: CommandContext): Promise<void> {
-  refuseInstall();
+  refuseSelfInstall("join with --no-service and run the agent yourself");
+  refuseMissingFirewall();
+  refuseTakenPorts(Number.parseInt(runProgram("id", "-u", AGENT_USER).out, 10));
   const options = parseAgentOptions(orInstalledConfig([]));
   // On an old kernel, dry-run the redirect first. Missing features are only warnings, which the
   // check after the join prints.
@@ -180,14 +213,14 @@ async function preflight({ programs }: CommandContext): Promise<void> {
     if (dryRun.is === "fails")
       throw new CommandFailure(
         `the redirect does not work on this kernel: ${dryRun.reason}`,
-        "`meshctl check` lists the missing features; the token is still good",
+        `\`meshctl check\` lists the missing features; ${TOKEN_UNUSED}`,
       );
   }
   const known = await programs.refuseHost(options);
   if (known !== undefined)
     throw new CommandFailure(
       known,
-      `put the agent's options in ${AGENT_CONFIG}, one a line without dashes (\`no-dns\`); the token is still good`,
+      `put the agent's options in ${AGENT_CONFIG}, one a line without dashes (\`no-dns\`); ${TOKEN_UNUSED}`,
     );
 }
 
