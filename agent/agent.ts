@@ -64,6 +64,7 @@ export async function startAgent(options: AgentOptions, manager: ServiceManager)
     unwind.defer(() => agent.files.pause());
     unwind.defer(() => audit.close());
     unwind.defer(() => adminListeners.handOver());
+    upgrade.checkOptions();
     // A predecessor serves the admin listeners until this process is ready.
     if (!upgrade.isSuccessor) {
       adminListeners.open();

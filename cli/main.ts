@@ -3,9 +3,10 @@
 // other's code.
 
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
-import { codeOf } from "#agent/base/errors.ts";
+import { codeOf, messageOf } from "#agent/base/errors.ts";
 import { ignoreHangup, ignoreUserSignals } from "#agent/os/process/signals.ts";
 import type { RedirectVerb } from "#agent/redirect/auto-revert.ts";
+import { CommandFailure } from "./base/failure.ts";
 import { exitAfterOutput, processTerminal } from "./base/terminal.ts";
 import { offlinePrograms } from "./offline-programs.ts";
 import type { ApplyOptions, Programs } from "./options/programs.ts";
@@ -170,6 +171,15 @@ async function startAgent(options: readonly string[]): Promise<number> {
   const { prepareThread } = await import("#agent/os/sys/thread.ts");
   prepareThread();
   const { parseAgentOptions } = await import("./options/agent-options.ts");
-  await PROGRAMS.agent(parseAgentOptions(options));
-  return 0;
+  try {
+    await PROGRAMS.agent(parseAgentOptions(options));
+    return 0;
+  } catch (error) {
+    const reason = messageOf(error);
+    (await import("#agent/os/process/successor.ts")).reportFailedStart(reason);
+    const { EXIT_RESTART_REQUIRED, requiresRestart } = await import("#agent/api/session/admin.ts");
+    throw requiresRestart(reason)
+      ? new CommandFailure(reason, undefined, EXIT_RESTART_REQUIRED)
+      : error;
+  }
 }

@@ -8,11 +8,14 @@ import {
   type AgentCertificate,
   type AgentStatus,
   type DnsNameStatus,
+  EXIT_RESTART_REQUIRED,
+  RESTART_REQUIRED,
+  requiresRestart,
 } from "#agent/api/session/admin.ts";
 import type { MembersResponse } from "#agent/api/session/gossip.ts";
 import { isTooOld, VERSION } from "#agent/base/release.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
-import { CommandFailure } from "#cli/base/failure.ts";
+import { CommandFailure, EXIT_FAILED } from "#cli/base/failure.ts";
 import { exchange } from "./exchange.ts";
 
 const RESPONSE_TIMEOUT_MS = 10_000;
@@ -61,13 +64,19 @@ export class AdminClient {
   }
 
   /** Resolves to the new process's id once it serves. */
-  upgrade(): Promise<{ readonly pid: number }> {
-    return this.#request("PUT", ADMIN_PATHS.upgrade, UPGRADE_TIMEOUT_MS);
-  }
-
-  /** Like upgrade(), but starts the previous build. */
-  rollBack(): Promise<{ readonly pid: number }> {
-    return this.#request("PUT", ADMIN_PATHS.rollback, UPGRADE_TIMEOUT_MS);
+  async upgrade(how: "upgrade" | "rollback" | "reload"): Promise<{ readonly pid: number }> {
+    const request = { method: "PUT", path: ADMIN_PATHS[how], host: "admin" };
+    const { status, body } = await exchange(await this.#dial(), request, UPGRADE_TIMEOUT_MS);
+    if (status === 200) return JSON.parse(body) as { readonly pid: number };
+    const reason =
+      status === 405
+        ? `${RESTART_REQUIRED}: agent ${(await this.status()).agentVersion} does not support --keep-build; run \`systemctl restart ironmesh-agent\``
+        : body.trim().slice(0, 1_000);
+    throw new CommandFailure(
+      reason,
+      "the old process keeps serving; `journalctl -u ironmesh-agent -n 50` shows the log of both",
+      requiresRestart(reason) ? EXIT_RESTART_REQUIRED : EXIT_FAILED,
+    );
   }
 
   async #request<T>(

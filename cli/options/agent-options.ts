@@ -18,6 +18,7 @@ import {
 } from "#agent/api/options/option-table.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { isDemoAddress } from "#agent/base/net/demo-address.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import { orUsage, usage } from "#cli/base/failure.ts";
 import { withConfigFile } from "./config-file.ts";
 
@@ -38,9 +39,18 @@ export function parseAgentOptions(args: readonly string[]): AgentOptions {
     demo:
       address === undefined && ports.length === 0 ? undefined : { address: address ?? "", ports },
     args: ["agent", ...args],
+    reread: () => tryParsing(args),
   };
   checkCombinations(options);
   return options;
+}
+
+function tryParsing(args: readonly string[]): Result<AgentOptions, string> {
+  try {
+    return ok(parseAgentOptions(args));
+  } catch (error) {
+    return err(messageOf(error));
+  }
 }
 
 /** The flags and description of each documented option, or only of those in `names`. */

@@ -63,7 +63,7 @@ const REFUSED: readonly [name: string, text: string, says: string][] = [
   ["an unknown option", "metrix 1", "metrix"],
   ["a line with dashes", "--no-dns", ":1: "],
   ["a value for an option that takes none", "no-dns yes", "no-dns"],
-  ["a wrong value", "\nmode everything", "everything"],
+  ["a wrong value", "\nmode everything", ':2: --mode must be declared or all, not "everything"'],
   ["a nested config option", "config /etc/other.conf", "cannot name another"],
   ["exclusions that would be ignored", "exclude-port 22", "--mode all"],
   [

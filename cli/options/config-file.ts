@@ -9,6 +9,7 @@
 import { readFileSync, statSync } from "node:fs";
 import {
   type GivenOptions,
+  invalidValueText,
   isSwitch,
   type OptionRow,
   optionName,
@@ -64,6 +65,8 @@ function splitLine(rows: readonly OptionRow[], line: string, place: string) {
     );
   if (isSwitch(row) !== (value === undefined))
     throw usage(`${place}: write \`${row.flags.slice(2)}\``);
+  if (value !== undefined && row.type !== undefined && row.type.parse(value) === undefined)
+    throw usage(`${place}: ${invalidValueText(`--${name}`, row.type, value)}`);
   return { name, value };
 }
 

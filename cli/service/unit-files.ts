@@ -144,5 +144,5 @@ export const PACKAGED_FILES: readonly UnitFile[] = [...AGENT_FILES, ...SERVER_FI
 /** Only comments, so that every default is the agent's own. */
 export const AGENT_CONFIG_TEXT = `# Options of this host's agent, one a line, as \`meshctl agent --help\` lists them but without the dashes:
 #   access-log errors
-# Check with \`meshctl agent --check-config ${AGENT_CONFIG}\`; then \`systemctl restart ${AGENT_UNIT}\`.
+# Check with \`meshctl agent --check-config ${AGENT_CONFIG}\`; then \`systemctl reload ${AGENT_UNIT}\`.
 `;

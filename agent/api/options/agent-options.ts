@@ -5,6 +5,7 @@ import { WORKLOAD_API_SOCKET } from "#agent/api/security/svid.ts";
 import { ADMIN_SOCKET, LOG_DIR } from "#agent/api/session/admin.ts";
 import type { DemoHostConfig, DemoPort } from "#agent/base/net/demo-address.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
+import type { Result } from "#agent/base/result.ts";
 import { duration } from "./duration-type.ts";
 import {
   CONFIG_OPTION,
@@ -27,6 +28,8 @@ export interface AgentOptions extends OptionValues<typeof AGENT_OPTIONS> {
   readonly upgradeDrainMs: number;
   /** The command-line arguments. An upgrade starts the successor with the same ones. */
   readonly args: readonly string[];
+  /** Parses `args` again, with the present content of the file of options. */
+  reread(): Result<AgentOptions, string>;
   /** Set only in the demo's rootless mode. */
   readonly demo: DemoHostConfig | undefined;
 }

@@ -195,9 +195,20 @@ export const ADMIN_PATHS = {
   upgrade: "/upgrade",
   /** PUT: like `upgrade`, but switches to the package's previous build. */
   rollback: "/rollback",
+  /** PUT: like `upgrade`, but keeps the package's running build. */
+  reload: "/reload",
   /** Available only if the agent was started with --test-faults. */
   fault: "/fault",
 } as const;
+
+/** Begins the reason of a failed upgrade, if only a restart can apply the options. */
+export const RESTART_REQUIRED = "restart required";
+/** The exit code of the new process and of `meshctl upgrade` in that case. */
+export const EXIT_RESTART_REQUIRED = 6;
+/** An upgrade's failure has no code. Under 0.1.0, its text has only the new process's exit code. */
+export const requiresRestart = (reason: string): boolean =>
+  reason.startsWith(RESTART_REQUIRED) ||
+  reason.startsWith(`the new process exited with ${EXIT_RESTART_REQUIRED}:`);
 
 /**
  * The default time that a gateway keeps accepting after its readiness has failed. HAProxy's default

@@ -24,6 +24,7 @@ import {
   decisionResponse,
   handleAdminRequest,
   handleMetricsRequest,
+  isReload,
   isRollback,
   isUpgrade,
   upgradeResponse,
@@ -133,6 +134,7 @@ export class AdminListeners implements Subsystem {
       admin: async (method, target) => {
         if (isUpgrade(method, target)) return upgradeResponse(await builds.upgrade());
         if (isRollback(method, target)) return upgradeResponse(await builds.rollBack());
+        if (isReload(method, target)) return upgradeResponse(await builds.reload());
         await tryRenewCachedReads(this.#deps.timers); // a command may just have changed a file
         const decision = decisionIdIn(method, target);
         return decision === undefined

@@ -87,6 +87,9 @@ export const isUpgrade = (method: string, target: string): boolean =>
 export const isRollback = (method: string, target: string): boolean =>
   method === "PUT" && target === ADMIN_PATHS.rollback;
 
+export const isReload = (method: string, target: string): boolean =>
+  method === "PUT" && target === ADMIN_PATHS.reload;
+
 export const upgradeResponse = (outcome: Result<number, string>): LocalResponse =>
   outcome.ok ? json({ pid: outcome.value }) : text(500, `${outcome.error}\n`);
 

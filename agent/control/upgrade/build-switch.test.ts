@@ -118,6 +118,22 @@ test("a canary does not move the pin, and `promote` moves it and ends the old pr
   expect(host.agent.status).toMatchObject({ running: "2.0", canarySecondsLeft: undefined });
 });
 
+test("a reload keeps the running build although another is installed", async () => {
+  const host = new Host();
+  expect((await host.agent.reload()).ok).toBe(true);
+  expect(host.processes).toHaveLength(2);
+  expect(host.agent.status).toMatchObject({ running: "1.0", installed: "2.0" });
+  expect(host.pinned).toBe("1.0");
+});
+
+test("a canary refuses a reload, which would pin it, and still rolls back", async () => {
+  const host = new Host();
+  await host.try();
+  expect(await host.agent.reload()).toEqual(err(expect.stringContaining("already running")));
+  await host.wait(60_000);
+  expect([host.agent.running, host.pinned]).toEqual(["1.0", "1.0"]);
+});
+
 test("an unconfirmed canary rolls back at its deadline", async () => {
   const host = new Host();
   await host.try();

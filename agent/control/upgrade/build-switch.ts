@@ -130,6 +130,15 @@ export class BuildSwitch {
     return this.#start({ executable: builds.executableOf(builds.installed) });
   }
 
+  /** Starts the running build again, which applies changed options. Resolves to its pid. */
+  async reload(): Promise<Result<number, string>> {
+    const { builds, start } = this.#deps;
+    if (builds === undefined) return start();
+    // The successor of a canary would pin the build.
+    if (this.#isBusy || this.#canary !== undefined) return err(BUSY);
+    return this.#start({ executable: builds.executableOf(builds.running) });
+  }
+
   /** Starts the build that ran before this one. Resolves to its pid. */
   async rollBack(): Promise<Result<number, string>> {
     const { builds } = this.#deps;

@@ -5,7 +5,7 @@ import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { sleep } from "#agent/base/clock.ts";
 import { VERSION } from "#agent/base/release.ts";
-import { err } from "#agent/base/result.ts";
+import { err, ok } from "#agent/base/result.ts";
 import type { SharedSlots } from "#agent/base/slots.ts";
 import type { GossipPool } from "#agent/control/gossip/gossip-pool.ts";
 import type { Subsystem, Subsystems } from "#agent/control/state/subsystem.ts";
@@ -25,7 +25,9 @@ import {
   startSuccessor,
 } from "#agent/os/process/successor.ts";
 import { offerToOomKiller } from "#agent/os/sys/memory.ts";
+import { closeListener } from "#agent/os/tcp/listening-socket.ts";
 import { BuildSwitch, healthProblemOf } from "./build-switch.ts";
+import { socketsFor } from "./changed-options.ts";
 import { type Generations, type GenerationsDeps, makeGenerations } from "./generations.ts";
 import { holdsRelays, RelayMoves } from "./relay-moves.ts";
 import { Upgrade } from "./upgrade.ts";
@@ -59,11 +61,13 @@ export class UpgradeCoordinator implements Subsystem {
   readonly generations: Generations;
   readonly builds: BuildSwitch;
   readonly #upgrade: Upgrade;
+  readonly #options: AgentOptions;
   readonly #deps: CoordinatorDeps;
   #predecessor: Predecessor | undefined;
 
   constructor(options: AgentOptions, deps: CoordinatorDeps) {
     const { clock, timers, log, slots, threads, subsystems } = deps;
+    this.#options = options;
     this.#deps = deps;
     this.#predecessor = deps.predecessor;
     this.moves = new RelayMoves(
@@ -149,6 +153,16 @@ export class UpgradeCoordinator implements Subsystem {
     await own.close();
   }
 
+  /** Throws if this process cannot take over with its options. Call it before anything changes. */
+  checkOptions(): void {
+    const predecessor = this.#predecessor;
+    if (predecessor === undefined) return;
+    const sockets = socketsFor(this.#options, predecessor);
+    if (!sockets.ok) throw new Error(sockets.error);
+    closeOthers(predecessor.sockets, sockets.value);
+    this.#predecessor = { ...predecessor, sockets: sockets.value };
+  }
+
   /** Completes the upgrade that started this process. Call it once this process is ready. */
   async takeOver(): Promise<void> {
     const predecessor = this.#predecessor;
@@ -175,17 +189,30 @@ export class UpgradeCoordinator implements Subsystem {
     withinMs: number,
     target?: SuccessorTarget,
   ): ReturnType<typeof startSuccessor> {
+    const { stateDir } = this.#options;
+    // Options that are invalid here may be those of a later release, so the successor decides.
+    const wanted = this.#options.reread();
+    const next = wanted.ok ? socketsFor(wanted.value, { sockets, stateDir }) : ok(sockets);
+    if (!next.ok) return next;
     const options = {
       withinMs,
+      stateDir,
+      invalidOptions: wanted.ok ? undefined : wanted.error,
       seed: this.#deps.seed,
       unstored: this.#deps.files.unstored,
       readiness: this.#deps.threads.ownReadiness,
       // These were removed from our environment, and the successor needs them.
       env: managerEnv(this.#deps.manager),
     };
-    const handed = [...sockets, ...this.moves.openMailbox()];
+    const handed = [...next.value, ...this.moves.openMailbox()];
     const outcome = await startSuccessor(args, handed, options, target);
+    closeOthers(next.value, sockets);
     this.moves.settleMailbox(outcome.ok);
     return outcome;
   }
+}
+
+function closeOthers(all: readonly NamedDescriptor[], kept: readonly NamedDescriptor[]): void {
+  const keptFds = new Set(kept.map(({ fd }) => fd));
+  for (const { fd } of all) if (!keptFds.has(fd)) closeListener(fd);
 }

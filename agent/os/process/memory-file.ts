@@ -36,6 +36,11 @@ export function createMemoryFile(
   return undefined;
 }
 
+/** Returns false if memory has run out. */
+export const appendToMemoryFile = (fd: number, bytes: Uint8Array): boolean =>
+  memoryFileBytes(fd) >= 0 && calls().write(fd, bytes, bytes.length) === bytes.length;
+
+/** Also moves the offset to the end. */
 export const memoryFileBytes = (fd: number): number => Number(calls().lseek(fd, 0, SEEK_END));
 
 /** Throws if the file is too short. */

@@ -7,6 +7,11 @@
 //
 //   parent --spawn, sockets--> child: loads, adopts, serves --"serving"--> parent: stops accepting, drains, exits
 //                                 \--exits, or times out--> parent kills the child and continues
+//
+// Every release keeps this much, so that any two can name each other: COUNT, the channel, and a JSON
+// file as the first descriptor, with `version` and `successorVersionMin`. A child that cannot start
+// appends its reason to that file.
+import { compareReleases, isTooOld, PREVIOUS_VERSION, VERSION } from "#agent/base/release.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { ownCommand } from "#agent/io/own-command.ts";
 import type { FileGroup } from "#agent/io/state-files.ts";
@@ -14,7 +19,7 @@ import { F_SETFD, FD_CLOEXEC, openLibc } from "#agent/os/sys/libc.ts";
 import { FDS_MAX, FdPassing } from "#agent/os/tcp/fd-passing.ts";
 import { callBlocking } from "./blocking-calls.ts";
 import { signalProcess } from "./builds.ts";
-import { readMemoryFile } from "./memory-file.ts";
+import { appendToMemoryFile, readMemoryFile } from "./memory-file.ts";
 import type { NamedDescriptor } from "./sd-notify.ts";
 
 /** Variable with the number of the passed sockets. */
@@ -32,6 +37,8 @@ const NO_RESOURCES =
 /** The main thread has no event loop of ours that could watch the pair. */
 const POLL_MS = 5;
 
+/** The predecessor's file, until this process serves. */
+let received: number | undefined;
 let shared: FdPassing | undefined;
 function fdPassing(): FdPassing {
   shared ??= new FdPassing();
@@ -59,7 +66,12 @@ export interface SuccessorTarget {
 /** See Snapshot.ownReadiness. */
 type ProbeResults = Readonly<Record<string, boolean>>;
 
+/** A successor ignores the fields that it does not know. 0.1.0 sends none of the first three. */
 interface HandedOver {
+  readonly version?: string;
+  /** The oldest release that can read the rest. */
+  readonly successorVersionMin?: string;
+  readonly stateDir?: string | undefined;
   readonly unstored: readonly FileGroup[];
   readonly readiness?: ProbeResults | undefined;
   /** In the order of sending. */
@@ -70,6 +82,9 @@ interface SuccessorOptions {
   readonly withinMs: number;
   readonly env: Readonly<Record<string, string>>;
   readonly seed: readonly [number, number];
+  readonly stateDir?: string;
+  /** The error in the options, if there is one. It stands in if the successor reports no reason. */
+  readonly invalidOptions?: string | undefined;
   /** State that could not be written. The new process uses it instead of the older files. */
   readonly unstored: readonly FileGroup[];
   readonly readiness?: ProbeResults | undefined;
@@ -82,14 +97,17 @@ interface SuccessorOptions {
 export async function startSuccessor(
   args: readonly string[],
   sockets: readonly NamedDescriptor[],
-  { withinMs, env, seed, unstored, readiness }: SuccessorOptions,
+  { withinMs, env, seed, stateDir, invalidOptions, unstored, readiness }: SuccessorOptions,
   target?: SuccessorTarget,
 ): Promise<Result<number, string>> {
   if (sockets.length > SOCKETS_MAX) return err(`too many sockets to hand over: ${sockets.length}`);
   const passing = fdPassing();
   const channel = passing.openMailbox();
-  const handed: HandedOver = { unstored, readiness, names: sockets.map(({ name }) => name) };
-  const state = passing.createFile(UNSTORED, [Buffer.from(JSON.stringify(handed))]);
+  const names = sockets.map(({ name }) => name);
+  const versions = { version: VERSION, successorVersionMin: PREVIOUS_VERSION };
+  const handed: HandedOver = { ...versions, stateDir, unstored, readiness, names };
+  const json = Buffer.from(JSON.stringify(handed));
+  const state = passing.createFile(UNSTORED, [json]);
   try {
     if (channel === undefined || state === undefined) return err(NO_RESOURCES);
     const fds = [state, ...sockets.map(({ fd }) => fd)];
@@ -108,12 +126,20 @@ export async function startSuccessor(
       },
     });
     if (!child.ok) return err(`${program} cannot be started: ${child.error}`);
-    return await untilServing(child.value, channel.writer, withinMs);
+    const outcome = await untilServing(child.value, channel.writer, withinMs);
+    if (outcome.ok) return outcome;
+    return err(
+      `the new process ${outcome.error}: ${readReason(state, json.length, invalidOptions)}`,
+    );
   } finally {
     for (const fd of [state, channel?.reader, channel?.writer])
       if (fd !== undefined) passing.close(fd);
   }
 }
+
+/** See reportFailedStart(). */
+const readReason = (state: number, offset: number, otherwise = "see its log"): string =>
+  Buffer.from(readMemoryFile(state).subarray(offset)).toString() || otherwise;
 
 /** Kills the child unless it sends a message on `channel` in time. */
 async function untilServing(
@@ -123,10 +149,7 @@ async function untilServing(
 ): Promise<Result<number, string>> {
   const { promise, resolve } = Promise.withResolvers<Result<number, string>>();
   const fail = (reason: string): void => resolve(err(reason));
-  const limit = setTimeout(
-    () => fail(`the new process did not serve within ${withinMs / 1_000} s: see its log`),
-    withinMs,
-  );
+  const limit = setTimeout(() => fail(`did not serve within ${withinMs / 1_000} s`), withinMs);
   const poll = setInterval(() => {
     const isServing = typeof fdPassing().receiveDescriptors(channel) === "object";
     if (isServing) resolve(ok(pid));
@@ -135,9 +158,9 @@ async function untilServing(
   callBlocking("waitForProgram", pid).then(
     ({ status }) => {
       hasExited = true;
-      fail(`the new process exited with ${status}: see its log`);
+      fail(`exited with ${status}`);
     },
-    (cause) => fail(String(cause)),
+    (cause) => fail(`cannot be watched (${String(cause)})`),
   );
   const outcome = await promise;
   clearTimeout(limit);
@@ -147,6 +170,7 @@ async function untilServing(
 }
 
 export interface Predecessor {
+  readonly stateDir: string | undefined;
   readonly sockets: readonly NamedDescriptor[];
   /** State that the predecessor could not write. */
   readonly unstored: readonly FileGroup[];
@@ -174,7 +198,23 @@ function receiveAll(count: number): readonly number[] {
   return fds;
 }
 
-/** Returns undefined if this process was not started by an agent. Call it once. */
+const cannotTakeOver = (predecessor: string): Error =>
+  new Error(
+    `agent ${VERSION} cannot take over from ${predecessor}: stop the agent, then start it (\`systemctl stop ironmesh-agent; systemctl start ironmesh-agent\`)`,
+  );
+
+/** Passes the reason to the predecessor, if there is one, which shows it to the operator. */
+export function reportFailedStart(reason: string): void {
+  // The options are parsed before findPredecessor() runs.
+  const first = COUNT in process.env ? fdPassing().receiveDescriptors(CHANNEL_FD) : undefined;
+  const state = typeof first === "object" ? first.fds[0] : received;
+  if (state !== undefined) appendToMemoryFile(state, Buffer.from(reason));
+}
+
+/**
+ * Returns undefined if this process was not started by an agent. Throws if the two cannot work
+ * together. Call it once.
+ */
 export function findPredecessor(): Predecessor | undefined {
   const text = process.env[COUNT];
   delete process.env[COUNT]; // our own children are not successors
@@ -183,21 +223,28 @@ export function findPredecessor(): Predecessor | undefined {
   const [, low, high] = /^(-?\d+),(-?\d+)$/.exec(process.env[SEED] ?? "") ?? [];
   delete process.env[SEED];
   if (text === undefined) return undefined;
+  if (!/^\d+$/.test(text)) throw cannotTakeOver("an agent of an unknown build before 0.1.0");
+  openLibc().fcntl(CHANNEL_FD, F_SETFD, FD_CLOEXEC);
+  const [state = -1, ...fds] = receiveAll(1 + Number(text));
+  received = state;
+  const handed = JSON.parse(Buffer.from(readMemoryFile(state)).toString()) as HandedOver;
+  const { version = "0.1.0", successorVersionMin = VERSION } = handed;
+  if (isTooOld(version) || compareReleases(VERSION, successorVersionMin) < 0)
+    throw cannotTakeOver(`agent ${version}`);
   if (low === undefined)
     throw new Error(`${SEED} is missing or malformed: start meshctl agent without ${COUNT}`);
-  openLibc().fcntl(CHANNEL_FD, F_SETFD, FD_CLOEXEC);
-  if (!/^\d+$/.test(text)) throw new Error(`${COUNT} is malformed: start meshctl agent without it`);
-  const [state = -1, ...fds] = receiveAll(1 + Number(text));
-  const { unstored, readiness, names } = JSON.parse(
-    Buffer.from(readMemoryFile(state)).toString(),
-  ) as HandedOver;
-  fdPassing().close(state);
+  const { stateDir, unstored, readiness, names } = handed;
   return {
+    stateDir,
     sockets: names.map((name, at) => ({ name, fd: fds[at] ?? -1 })),
     unstored,
     readiness,
     canaryMs,
     seed: [Number(low), Number(high)],
-    notifyServing: () => void fdPassing().sendDescriptors(CHANNEL_FD, []),
+    notifyServing() {
+      fdPassing().close(state);
+      received = undefined;
+      fdPassing().sendDescriptors(CHANNEL_FD, []);
+    },
   };
 }

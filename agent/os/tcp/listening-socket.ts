@@ -5,7 +5,7 @@ import { chmodSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import { dirname } from "node:path";
 import { SMALL_MSS } from "#agent/base/net/small-mss.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { readPort, SOCKADDR_BYTES, writeSockaddr } from "#agent/os/loop/address.ts";
+import { addressBytes, readAddress, readPort, writeSockaddr } from "#agent/os/loop/address.ts";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
 import type { Scratch } from "#agent/os/loop/shared-socket.ts";
 import { type Arena, errnoReader, mapArena } from "#agent/os/sys/ffi.ts";
@@ -18,6 +18,7 @@ import {
   openLibc,
   SHUT_RDWR,
   SO_REUSEADDR,
+  SO_REUSEPORT,
   SOCK_FLAGS,
   SOCK_STREAM,
   SOL_IPV6,
@@ -61,10 +62,56 @@ export function listenLocally(path: string): number {
 }
 
 /** Throws CannotListen when the port is taken. */
-export function listenOn(address: string, port: number): number {
-  const opened = openTcpSocket(address, port);
+export function listenOn(address: string, port: number, isShared = false): number {
+  const opened = openTcpSocket(address, port, isShared);
   if (!opened.ok) throw new CannotListen(address, port, opened.error);
   return opened.value;
+}
+
+/**
+ * Returns `fd` if it listens on this address, and otherwise a new listener. `fd` stays open, so the
+ * two share their port during the bind: one of them may have a wildcard address. Throws CannotListen.
+ */
+export function moveListener(fd: number, address: string, port: number): number {
+  const bound = boundAddress(fd);
+  if (bound?.port === port && addressBytes(bound.address).join() === addressBytes(address).join())
+    return fd;
+  setPortShared(fd, true);
+  try {
+    const moved = listenOn(address, port, bound?.port === port);
+    setPortShared(moved, false);
+    return moved;
+  } finally {
+    setPortShared(fd, false);
+  }
+}
+
+function setPortShared(fd: number, isShared: boolean): void {
+  const { base, words } = mainScratch().arena;
+  words[VALUE_AT >> 2] = Number(isShared);
+  openLibc().setsockopt(fd, SOL_SOCKET, SO_REUSEPORT, base + VALUE_AT, 4);
+}
+
+/** Undefined unless it is an IP socket. */
+export function boundAddress(fd: number): { address: string; port: number } | undefined {
+  const name = readSockaddr(fd);
+  if (name[0] !== AF_INET && name[0] !== AF_INET6) return undefined;
+  return { address: readAddress(name, 0), port: readPort(name, 0) };
+}
+
+/** The path of a unix socket. */
+export function boundPath(fd: number): string {
+  const name = readSockaddr(fd);
+  return Buffer.from(name.subarray(2, name.indexOf(0, 2))).toString();
+}
+
+/** The result is valid until the next call in this file. */
+function readSockaddr(fd: number): Uint8Array {
+  const { base, bytes, words } = mainScratch().arena;
+  bytes.fill(0, 0, VALUE_AT);
+  words[VALUE_AT >> 2] = 2 + PATH_BYTES_MAX;
+  openLibc().getsockname(fd, base, base + VALUE_AT);
+  return bytes;
 }
 
 /**
@@ -79,13 +126,8 @@ export function clampMss(fd: number): void {
 
 /** Like clampMss(), for a listener that the runtime opened. Deno does not expose its descriptor. */
 export function clampMssOfPort(port: number): void {
-  memory ??= mapArena(4_096);
-  const { base, bytes, words } = memory;
-  for (const fd of readdirSync("/proc/self/fd").map(Number)) {
-    words[VALUE_AT >> 2] = SOCKADDR_BYTES;
-    const isSocket = openLibc().getsockname(fd, base, base + VALUE_AT) === 0;
-    if (isSocket && readPort(bytes, 0) === port) clampMss(fd);
-  }
+  for (const fd of readdirSync("/proc/self/fd").map(Number))
+    if (boundAddress(fd)?.port === port) clampMss(fd);
 }
 
 /** Shuts a listener down for every process that has a copy, and closes our descriptor. */
@@ -99,12 +141,12 @@ export function closeListener(fd: number): void {
   openLibc().close(fd);
 }
 
-/** Without SO_REUSEPORT, so a port that another process uses is an error. */
-function openTcpSocket(address: string, port: number): Result<number, string> {
+/** Unless `isShared`, a port that another process uses is an error. */
+function openTcpSocket(address: string, port: number, isShared: boolean): Result<number, string> {
   memory ??= mapArena(4_096);
   const length = writeSockaddr(memory.bytes, 0, address, port);
   if (length === 0) return err(`${address} is not an IP address`);
-  return open(memory, length === 16 ? AF_INET : AF_INET6, length);
+  return open(memory, length === 16 ? AF_INET : AF_INET6, length, isShared);
 }
 
 /** The path must not exist. */
@@ -120,7 +162,12 @@ function openUnixSocket(path: string): Result<number, string> {
   return open(memory, AF_UNIX, 2 + bytes.length + 1);
 }
 
-function open({ base, words }: Arena, family: number, length: number): Result<number, string> {
+function open(
+  { base, words }: Arena,
+  family: number,
+  length: number,
+  isShared = false,
+): Result<number, string> {
   const libc = openLibc();
   const errno = errnoReader();
   const fd = libc.socket(family, SOCK_STREAM | SOCK_FLAGS, 0);
@@ -128,6 +175,7 @@ function open({ base, words }: Arena, family: number, length: number): Result<nu
   words[VALUE_AT >> 2] = 1;
   libc.setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, base + VALUE_AT, 4);
   if (family === AF_INET6) libc.setsockopt(fd, SOL_IPV6, IPV6_V6ONLY, base + VALUE_AT, 4);
+  if (isShared) setPortShared(fd, true);
   if (libc.bind(fd, base, length) === 0 && libc.listen(fd, BACKLOG) === 0) return ok(fd);
   const reason = errnoName(errno());
   libc.close(fd);

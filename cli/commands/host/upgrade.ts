@@ -1,7 +1,7 @@
 // Implements `meshctl upgrade`: upgrades or rolls back the local agent in place, or runs a canary
 // upgrade of the fleet.
 
-import type { Command, CommandUnknownOpts } from "commander";
+import { type Command, type CommandUnknownOpts, Option } from "commander";
 import { duration } from "#agent/api/options/duration-type.ts";
 import type { AgentStatus } from "#agent/api/session/admin.ts";
 import { messageOf } from "#agent/base/errors.ts";
@@ -23,17 +23,23 @@ import { examples } from "#cli/help/help.ts";
 
 /** Shorter observations see no traffic of the new build, because agents report every 5 s. */
 const STAGE_DURATION = duration("20s", "24h");
-const LOCAL_OPTIONS = ["admin", "rollback"];
+const LOCAL_OPTIONS = ["admin", "rollback", "keepBuild"];
 
 const defineUpgrade = (program: Command) =>
   program
     .command("upgrade")
     .summary("upgrade this host's agent, or all hosts with --canary")
     .description(
-      "Restarts this host's agent from the installed executable, with the same options. The new process takes over the listening sockets and TCP connections. Other connections, such as gRPC streams, stay in the old process until they close. If the new process fails, the old one keeps serving.",
+      "Replaces this host's agent with a new process of the installed executable, which reads the file of options again. The new process takes over the listening sockets and TCP connections. Other connections, such as gRPC streams, stay in the old process until they close. If the new process fails, the old one keeps serving. Exits with 6 if only a restart can apply a changed option.",
     )
     .addOption(adminOption())
     .option("--rollback", "return to the previous build, which the package keeps")
+    .addOption(
+      new Option(
+        "--keep-build",
+        "apply changed options with the running build, even if the package has installed another",
+      ).conflicts("rollback"),
+    )
     .option(
       "--canary",
       "upgrade all hosts to their installed packages in waves, and roll back if errors rise",
@@ -77,6 +83,7 @@ export const addUpgrade: AddCommand = (program, cli) => {
     command,
     "meshctl upgrade",
     "meshctl upgrade --rollback",
+    "meshctl upgrade --keep-build",
     "meshctl upgrade --canary",
     "meshctl upgrade --canary --hosts web-1,db-2 --stage-duration 10m",
   );
@@ -100,7 +107,9 @@ function refuseMixed(command: CommandUnknownOpts, isCanary: boolean): void {
 async function upgradeHere(cli: CommandContext, options: UpgradeOptions): Promise<void> {
   const agent = adminOf(cli, options);
   const before = await agent.status();
-  const { pid } = await (options.rollback === true ? agent.rollBack() : agent.upgrade());
+  const { pid } = await agent.upgrade(
+    options.rollback ? "rollback" : options.keepBuild ? "reload" : "upgrade",
+  );
   // The first request competes with the handover, and its failure says nothing about the upgrade.
   const status = agent.status().catch(() => agent.status());
   const after = await status.catch((cause: unknown) => {
