@@ -169,7 +169,12 @@ const versionsServed = (): Promise<string[]> =>
     ),
   );
 
-test.skipIf(!isHere)("a rolling update restarts every agent, and no request fails", async () => {
+/** Changes with each start of the unit, but not with a reload. */
+const invocationOn = (name: string): Promise<string> =>
+  machine(name).sh("systemctl show -P InvocationID ironmesh-agent");
+
+test.skipIf(!isHere)("a rolling update reloads every agent, and no request fails", async () => {
+  const invocations = await Promise.all(NAMES.map(invocationOn));
   const before = await versionsServed();
   // The same program with another hash: the loader ignores the padding of the ELF header.
   const newer = `${hosts.directory}/meshctl-newer`;
@@ -190,6 +195,29 @@ test.skipIf(!isHere)("a rolling update restarts every agent, and no request fail
   const running = `cd /proc/$(systemctl show -p MainPID --value ironmesh-agent)
     find exe fd -ignore_readdir_race -lname '*/meshctl*' -printf %l`;
   for (const name of NAMES) expect(await machine(name).sh(running)).toBe("/usr/local/bin/meshctl");
+  expect(await Promise.all(NAMES.map(invocationOn))).toEqual(invocations);
+});
+
+test.skipIf(!isHere)("a failed reload stops the play, and the next play repeats it", async () => {
+  const [b, invocation] = [machine("b"), await invocationOn("b")];
+  const variables = JSON.stringify({ mesh_agent_options: ["metrics 192.0.2.1:15020"] });
+  const { code, stdout } = await play(SITE, "--limit", "store-2", "-e", variables);
+  expect(code).not.toBe(0);
+  expect(stdout).toContain("--metrics: cannot listen on 192.0.2.1:15020");
+  await b.sh("ip address add 192.0.2.1/32 dev lo");
+  await siteOn("store-2", "-e", variables);
+  expect(await b.sh("curl -s http://192.0.2.1:15020/healthz/ready")).toBe("ready");
+  expect(await invocationOn("b")).toBe(invocation);
+  await b.sh("ip address del 192.0.2.1/32 dev lo");
+});
+
+test.skipIf(!isHere).each([
+  ["an option that a reload refuses", { mesh_agent_options: ["no-dns"] }],
+  ["a new environment", { mesh_agent_environment: { NO_PROXY: "example.com" } }],
+])("the role restarts the agent for %s", async (_, variables) => {
+  const invocation = await invocationOn("b");
+  await siteOn("store-2", "-e", JSON.stringify(variables));
+  expect(await invocationOn("b")).not.toBe(invocation);
 });
 
 test.skipIf(!isHere)("an invalid agent configuration is not installed", async () => {

@@ -77,7 +77,7 @@
     mode: "0755"
     validate: sh -c 'chmod 0700 "$0" && "$0" --version >/dev/null' %s
   when: mesh_agent_deno | length > 0
-  notify: Restart the agent
+  notify: Update the agent
 
 - name: Install the executable
   ansible.builtin.copy:
@@ -89,7 +89,7 @@
     # Keeps the installed executable if the new one cannot run on this host.
     validate: sh -c 'chmod 0700 "$0" && "$0" version >/dev/null' %s
   when: not mesh_agent_is_packaged
-  notify: Restart the agent
+  notify: Update the agent
 
 # On a host that also runs a config server, the role mesh_server has already replaced the executable.
 # Under Deno, meshctl is an open file of the process.
@@ -103,7 +103,7 @@
   failed_when: false
   check_mode: false
   when: not mesh_agent_is_packaged
-  notify: Restart the agent
+  notify: Update the agent
 
 - name: Create the configuration directories
   ansible.builtin.file:
@@ -152,7 +152,7 @@
   # The package contains all of these files except the sysctl settings.
   when: not mesh_agent_is_packaged or item.src is search('sysctl')
   register: mesh_agent_units
-  notify: Restart the agent
+  notify: Update the agent
 
 - name: Check whether NSS queries systemd-resolved
   ansible.builtin.command:
@@ -206,14 +206,16 @@
   when: mesh_agent_environment | length > 0
   no_log: true
   diff: false
-  notify: Restart the agent
+  register: mesh_agent_environment_file
+  notify: Update the agent
 
 - name: Remove an unused environment
   ansible.builtin.file:
     path: /etc/ironmesh/agent.env
     state: absent
   when: mesh_agent_environment | length == 0
-  notify: Restart the agent
+  register: mesh_agent_environment_removal
+  notify: Update the agent
 
 - name: Install the configuration
   ansible.builtin.template:
@@ -223,7 +225,7 @@
     group: root
     mode: "0644"
     validate: "{{ mesh_agent_executable }} agent --check-config %s"
-  notify: Restart the agent
+  notify: Update the agent
 
 - name: Check whether the host has joined
   ansible.builtin.stat:
@@ -305,9 +307,10 @@
     name: ironmesh-agent.service
     enabled: true
     state: started
+  register: mesh_agent_service
   when: not (ansible_check_mode and mesh_agent_units is changed)
 
-- name: Run pending restarts
+- name: Run pending reloads and restarts
   ansible.builtin.meta: flush_handlers
 
 # The health check of the rolling update: a failure stops the play.
