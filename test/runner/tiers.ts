@@ -183,7 +183,7 @@ function full(): Stage[] {
     eachFile(paths).map((job) => (short.includes(job.name) ? shortProcesses(job) : job));
   const elsewhere = [...RUN_ALONE, ...DEMOS, ...FRESH_MACHINES, ...MORE_HOSTS];
   const long = files(
-    "test/vm/{ansible,packages,canary}",
+    "test/vm/{ansible,packages,canary,previous-release}",
     "test/vm/**/*",
     "test/soak/soak",
     "test/deno/**/*",
