@@ -1,5 +1,7 @@
 // Implements `meshctl server finalize`: ends an upgrade, and with it the servers' way back.
+
 import { formatList } from "#agent/base/format/list-format.ts";
+import { yesOption } from "#cli/change/change-options.ts";
 import { requireConfirmation } from "#cli/change/risks.ts";
 import {
   type AddCommand,
@@ -15,11 +17,11 @@ const HOSTS_LISTED_MAX = 10;
 export const addServerFinalize: AddCommand = (server, cli) => {
   const command = server
     .command("finalize")
-    .summary("end an upgrade, after which the servers cannot be rolled back")
+    .summary("make an upgrade final, which prevents a rollback of the servers")
     .description(
       "Marks the mesh's store, so that the previous release refuses it. Every config server and every connected agent must run the new release. `meshctl status` shows whether the servers can still be rolled back.",
     )
-    .option("-y, --yes", "do not ask for a confirmation")
+    .addOption(yesOption())
     .addOption(outputOption())
     .addOption(contextOption())
     .action(async (options) => {
