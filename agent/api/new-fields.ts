@@ -5,7 +5,7 @@ import { isMapping, type ResourceDocument } from "./schema/document.ts";
 
 /**
  * Each entry is `KIND`, `KIND.FIELD.FIELD` or `KIND.FIELD=VALUE`, at any depth. A list's items share
- * its path, and `*` stands for the keys of a map. new-fields.test.ts fails if an entry is missing.
+ * its path, and `*` stands for the keys of a map. A test of the formats fails if an entry is missing.
  * The list becomes empty again after each release.
  */
 export const NEW_FIELDS: readonly string[] = [];

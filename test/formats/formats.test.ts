@@ -1,6 +1,8 @@
 // Fails when a sent or stored format, or an interface, changes. See docs/development/formats.md.
+
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
+import { isNewField } from "#agent/api/new-fields.ts";
 import { PREVIOUS } from "#test/support/releases/previous.ts";
 import { deriveRecord, FORMATS, samplePath } from "./catalog/all-formats.ts";
 import { SAMPLES } from "./catalog/samples.ts";
@@ -23,6 +25,24 @@ test("each change that can break the previous release has a review", () => {
   const advice = `These changes can break ${PREVIOUS.version}. The reviews are in test/formats/reviews.ts, and docs/development/formats.md explains them.`;
   const records = { previous: previous.lines, current: tree };
   expect(findUnreviewed(records, REVIEWS, unreleased), advice).toEqual([]);
+});
+
+/** The resources' kinds, fields and values in a record, in the syntax of NEW_FIELDS. */
+const resourceFields = (lines: readonly string[]): Set<string> =>
+  new Set(
+    factsOf(lines).flatMap(([path, value]) => {
+      const [, kind, rest = ""] = /^resource\((\w+)\)(.*)/.exec(path) ?? [];
+      const field = kind + rest.replaceAll("{}", ".*").replace(/\?|\[\d*\]|\(.*?\)/g, "");
+      const word = rest === "" ? undefined : /^"(.*)"$/.exec(value)?.[1];
+      return kind === undefined ? [] : word === undefined ? field : `${field}=${word}`;
+    }),
+  );
+
+test("NEW_FIELDS covers exactly the resource fields that the previous release lacks", () => {
+  const [before, now] = [resourceFields(readPrevious().lines), resourceFields(tree)];
+  expect(before).toContain("PeerAuthentication.portLevelMtls.*.mode=STRICT");
+  const wrong = [...now].filter((field) => before.has(field) === isNewField(field));
+  expect(wrong, "Correct the list in agent/api/new-fields.ts.").toEqual([]);
 });
 
 test.each(Object.entries(SAMPLES).filter(([, { read }]) => read !== undefined))(
