@@ -216,11 +216,11 @@ test("an older or hostile server adds nothing, and none of its text is shown", a
   };
   const responseOf = (share: unknown) => Response.json({ server: idOf("b"), share });
   expect(await graphWith(responseOf(good))).toEqual([1, undefined]);
+  expect(await graphWith(responseOf({ ...good, ofNewerServer: 1 }))).toEqual([1, undefined]);
   const old = new Response("", { status: 404 });
   expect(await graphWith(old)).toEqual([0, "it runs an older version."]);
   for (const share of [
     null,
-    { ...good, more: 1 },
     { ...good, edges: Array(EDGES_MAX + 1).fill(edge) },
     { ...good, edges: [{ ...edge, sum: [[FIELDS, 1]] }] },
     { ...good, edges: [{ ...edge, sum: [[0, -1]] }] },
