@@ -273,6 +273,10 @@ export class MixedMesh {
       [["auth", "audit"], 0, /join host b/],
       [denial, 1, /^DENIED/],
     ] as const;
+    // A restarted server has no traffic until the agents' next reports.
+    const hasEdges = async () =>
+      (await this.mesh.operate("edges", ...args)).stdout.includes("client");
+    await eventually("the agents report their traffic", hasEdges, WITHIN_MS);
     for (const [words, code, output] of cases) {
       const ran = await this.mesh.operate(...words, ...args);
       expect([words, ran.code, ran.stdout], ran.stderr).toEqual([
