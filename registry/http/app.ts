@@ -79,24 +79,19 @@ export function createApp(deps: AppDeps) {
     });
   });
   app.use(async (c, next) => {
+    // Also on a 429, because the CLI takes a response without it for one of 0.1.0.
+    if (c.req.path.startsWith("/v1/")) c.header(VERSION_FIELD, VERSION);
     const waitMs = deps.limits.request(c.env);
     return waitMs > 0 ? tooSoon(c, waitMs, "too many requests from this address") : next();
   });
   app.use("/v1/*", async (c, next) => {
-    c.header(VERSION_FIELD, VERSION);
     // Scripts name no version.
     const client = c.req.header(VERSION_FIELD) ?? VERSION;
     if (!isTooOld(client)) return next();
     const name = VERSION_TEXT.test(client) ? client : "of an unknown version";
-    return refuse(
-      c,
-      400,
-      "release_unsupported",
-      `meshctl ${name} cannot work with server ${VERSION}`,
-      {
-        hint: `install meshctl ${PREVIOUS_VERSION} or ${VERSION}`,
-      },
-    );
+    const message = `meshctl ${name} cannot work with server ${VERSION}`;
+    const hint = `install meshctl ${PREVIOUS_VERSION} or ${VERSION}`;
+    return refuse(c, 400, "release_unsupported", message, { hint });
   });
   app.notFound(noSuchRoute);
   return app
