@@ -268,4 +268,4 @@ const REVEALS =
 const EXCEEDS = "nothing was changed: resources that writers control depend on it";
 const EDIT_OR_FORCE = "change or delete those resources first, or skip this check with --force";
 const UPGRADE_OR_FORCE =
-  "upgrade those agents, or store it with `meshctl apply --force`: they then deny the traffic that they cannot check";
+  "upgrade those programs. Unless an error demands that, you can store it with `meshctl apply --force`: the agents then deny the traffic that they cannot check";

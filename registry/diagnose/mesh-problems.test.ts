@@ -71,6 +71,15 @@ test("an absent host is an error, unless it still runs or its absence is expecte
   expect(list("unknown", {}, { missing: ["b"] })).toEqual(["warning server_missing"]);
 });
 
+test("an agent that lacks a Workload's field is an error, and one that fails closed a warning", () => {
+  const listFor = (document: string) => {
+    const host = { ...ABSENT, isConnected: true, failClosed: [{ document, unknown: ["spec.x"] }] };
+    return list("alive", {}, { hosts: [host] });
+  };
+  expect(listFor("Workload shop/db")).toEqual(["error workload_unsupported"]);
+  expect(listFor("AuthorizationPolicy shop/db")).toEqual(["warning fail_closed"]);
+});
+
 test("a gateway without a running host is an error, also in a scaling group", () => {
   const listFor = (status: MemberReport["status"], ...names: string[]) => {
     const hosts: ReadonlySet<string> = new Set(names);

@@ -271,7 +271,9 @@ function absentHosts({ hosts, missing }: Facts, inputs: ProblemInputs): MeshProb
 function sessionProblems({ name, nack, failClosed, copies }: HostStatus): MeshProblem[] {
   const place = `host ${name}`;
   const hint = `run \`meshctl host describe ${name}\``;
-  const workload = failClosed?.find(({ document }) => document.startsWith("Workload "));
+  const { workloads: [workload] = [], others } = Object.groupBy(failClosed ?? [], ({ document }) =>
+    document.startsWith("Workload ") ? "workloads" : "others",
+  );
   return [
     nack && error("config_rejected", place, `its agent rejected version ${nack.version}`, hint),
     workload &&
@@ -281,7 +283,7 @@ function sessionProblems({ name, nack, failClosed, copies }: HostStatus): MeshPr
         `its agent does not support ${workload.unknown.join(", ")} of ${workload.document}, whose ports may be unprotected`,
         "upgrade the agent, or remove that field",
       ),
-    failClosed &&
+    others &&
       warning(
         "fail_closed",
         place,

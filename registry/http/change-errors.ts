@@ -10,7 +10,7 @@ export function errorResponseOf({
 
 const RESPONSES = {
   invalid_resource: [400, "nothing was applied: correct the listed problems"],
-  agents_cannot_run: [409, "nothing was applied: connected agents cannot enforce all of it"],
+  agents_cannot_run: [409, "nothing was applied: older agents or servers cannot enforce all of it"],
   forbidden: [403, "nothing was changed: your roles do not allow all of it"],
   not_found: [404, "there is no such resource: see `meshctl get all`"],
   changed_since: [409, "nothing was undone: undo the later changes first, the newest first"],
