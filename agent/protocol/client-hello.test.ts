@@ -49,7 +49,7 @@ describe("the ClientHello of a real client", () => {
   test("gives its server name in lower case", async () => {
     const bytes = await helloOf({ servername: "API.Example.com", ALPNProtocols: ["h2"] });
     const hello = readClientHello(bytes, 0, bytes.length);
-    expect(hello).toEqual({ is: "hello", serverName: "api.example.com" });
+    expect(hello).toEqual({ is: "hello", serverName: "api.example.com", offersOnlyHttp2: true });
   });
 
   test("gives no server name without SNI", async () => {

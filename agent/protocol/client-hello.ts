@@ -21,6 +21,8 @@ export type ClientHello =
       readonly ticketKeyName?: string | undefined;
       /** The client offers the ALPN protocol `istio`, as sidecars do. */
       readonly offersIstio?: true;
+      /** The client offers only `h2`, as the tunnels of HBONE and `meshctl port-forward` do. */
+      readonly offersOnlyHttp2?: true;
     };
 
 /**
@@ -172,15 +174,16 @@ function readExtensions(extensions: Fields): ClientHello {
     is: "hello",
     serverName,
     ticketKeyName: ticket?.take(KEY_NAME_BYTES)?.text(),
-    ...(hasIstio(seen.get(ALPN)?.vector(2)) && { offersIstio: true }),
+    ...readOffers(seen.get(ALPN)?.vector(2)),
   };
 }
 
 /** RFC 7301 3.1. The server that terminates TLS rejects a malformed list. */
-function hasIstio(protocols: Fields | undefined): boolean {
-  for (let name = protocols?.vector(1); name?.length; name = protocols?.vector(1))
-    if (name.text() === "istio") return true;
-  return false;
+function readOffers(list: Fields | undefined): { offersIstio?: true; offersOnlyHttp2?: true } {
+  const names: string[] = [];
+  for (let name = list?.vector(1); name?.length; name = list?.vector(1)) names.push(name.text());
+  if (names.includes("istio")) return { offersIstio: true };
+  return names.join() === "h2" ? { offersOnlyHttp2: true } : {};
 }
 
 /**

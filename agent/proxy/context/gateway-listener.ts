@@ -28,6 +28,8 @@ export interface ClientInfo {
   /** Absent if the client uses no TLS, or if its ClientHello is not read yet. */
   readonly tls?: {
     readonly serverName: string | undefined;
+    /** See ClientHello. */
+    readonly offersOnlyHttp2?: true;
     /** An element of x-forwarded-client-cert. Absent if the client presented no certificate. */
     readonly certificate?: string | undefined;
     /** Absent until the gateway has completed the handshake. */

@@ -138,10 +138,10 @@ function inspectTls(
       refuseHandshake(proxy, accepted, stream, sni.is);
       return;
     }
-    const { serverName, ticketKeyName } = sni;
+    const { serverName, ticketKeyName, offersOnlyHttp2 } = sni;
+    const tls = { serverName, ...(offersOnlyHttp2 && { offersOnlyHttp2 }) };
     const offer = { destinationKey: options.destinationKey, serverName, ticketKeyName };
-    const listener =
-      proxy.view && gatewayListenerFor(proxy.view, { ...clientInfo, tls: { serverName } }); // the snapshot may have changed meanwhile
+    const listener = proxy.view && gatewayListenerFor(proxy.view, { ...clientInfo, tls }); // the snapshot may have changed meanwhile
     const settings = listener && tlsSettingsOf(listener);
     // A member's agent already uses mTLS. TLS inside it can only be meant for passthrough.
     if (listener === undefined || (settings !== undefined && clientInfo.member !== undefined))

@@ -371,7 +371,10 @@ class OutboundTcp implements RelayHooks, DialledConnection {
     return target !== undefined && this.#tcpPlan.cluster.shouldFailOver(target);
   }
   isLost(): boolean {
-    return this.#dialler.isLost;
+    // Unlike an agent's streams, a tunnel cannot resume after a reset. Its own PINGs detect a dead host.
+    const isTunnel =
+      this.#gateway?.clientInfo.tls?.offersOnlyHttp2 && this.#tcpPlan.cluster.view.endsWithHost;
+    return !isTunnel && this.#dialler.isLost;
   }
 
   #familyOf(target: Target | undefined): ConnectionCounters {

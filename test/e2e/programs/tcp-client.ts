@@ -1,5 +1,6 @@
 // A TCP client for a forwarded port. Its last line is `end`, `reset` or another error, and the time.
 //   PORT say TEXT       half-closes after the text, and prints the reply
+//   PORT reply TEXT     sends the text after the server's greeting
 //   PORT echo BYTES     checks the echo of random bytes
 //   PORT hold           prints `open` after one echo, and waits
 //   PORT abort          resets the connection after one byte
@@ -24,6 +25,8 @@ if (verb === "echo") {
 } else {
   socket.on("end", () => finish("end"));
   if (verb === "say") socket.end(argument).pipe(process.stdout, { end: false });
+  // Node can report a reset as an end if it arrives together with data.
+  else if (verb === "reply") socket.once("data", () => socket.end(argument));
   else socket.write("\0");
   if (verb === "hold") socket.once("data", () => console.log("open"));
   if (verb === "abort")

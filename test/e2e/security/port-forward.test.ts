@@ -199,7 +199,7 @@ describe("a person who is named", () => {
         .find(({ details }) => details["receivedBytes"] === 1 && details["sentBytes"] === 0),
     );
     expect(record.details["port"]).toBe(BACKEND.counter);
-    expect(await talk(raw.ports[1], "say", "RESET")).toEndWith("reset");
+    expect(await talk(raw.ports[1], "reply", "RESET")).toEndWith("reset");
   });
 
   meshTest(
@@ -388,6 +388,25 @@ spec: { targetRefs: [{ kind: Service, name: primary }], rules: [${naming("user:a
     await runOrThrow(["ip", "netns", "exec", mesh.hosts.namespaceOf("c"), "nft", firewall]);
     expect(await talk(raw.ports[0], "say", "y")).toBe("yend");
   });
+
+  fullTierTest(
+    "keeps its connection while the gateway briefly takes the destination for down",
+    async () => {
+      const { child, output } = ann.spawn([...client, `${raw.ports[0]}`, "hold"]);
+      await eventually("the connection opens", () => output().includes("open"));
+      const count = (text: string): number => mesh.log("agent-a").split(text).length;
+      const [downs, ups] = [count("host is down"), count("host is up again")];
+      const { pid } = await mesh.untilServing("b");
+      process.kill(pid, "SIGSTOP");
+      await eventually("b is down", () => count("host is down") > downs, 30_000).finally(() =>
+        process.kill(pid, "SIGCONT"),
+      );
+      await eventually("b is up", () => count("host is up again") > ups, 30_000);
+      expect(await talk(raw.ports[0], "say", "x")).toBe("xend");
+      expect(output()).not.toContain("reset");
+      child.kill();
+    },
+  );
 
   fullTierTest("keeps its connection in upgrades, and the old process still ends it", async () => {
     const ended = await hold(raw);
