@@ -78,7 +78,8 @@ describe.skipIf(cannot || lacksConsul())("two servers on Consul", () => {
     await fleet.switchAgent("a", "current");
     expect(await releasesWithAgents()).toContain(previous);
     await fleet.expectStagedChange();
-    await Promise.all([fleet.expectCommands(), fleet.expectProbes()]);
+    await fleet.expectCommands();
+    await fleet.expectProbes();
     await fleet.expectTraffic();
   });
 
@@ -89,7 +90,8 @@ describe.skipIf(cannot || lacksConsul())("two servers on Consul", () => {
     second = await startSecondServer(fleet.mesh);
     expect(await releasesWithAgents()).toEqual([current]);
     await fleet.expectStagedChange(...SECOND);
-    await Promise.all([fleet.expectCommands(...SECOND), fleet.expectProbes()]);
+    await fleet.expectCommands(...SECOND);
+    await fleet.expectProbes();
     await fleet.expectTraffic();
   });
 

@@ -59,7 +59,8 @@ describe.skipIf(isSkipped("upgrade from the previous release", reason))(
 
     test("works after the rollback of the client's agent, through the new CLI", async () => {
       await fleet.switchAgent("a", "previous");
-      await Promise.all([fleet.expectTraffic(), fleet.expectProbes(), fleet.expectCommands()]);
+      await fleet.expectCommands();
+      await Promise.all([fleet.expectTraffic(), fleet.expectProbes()]);
     });
 
     test("is back on the previous release without a failed call or a lost connection", async () => {

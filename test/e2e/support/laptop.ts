@@ -2,7 +2,7 @@
 import type { ChildProcess } from "node:child_process";
 import { chownSync, mkdirSync, readFileSync } from "node:fs";
 import { ADDRESS, type As, eventually } from "#test/support/hosts/hosts.ts";
-import type { Mesh } from "./mesh.ts";
+import type { Member, Mesh } from "./mesh.ts";
 import { UID } from "./ports.ts";
 
 /** The YAML blocks of docs/tasks/port-forward.md, with the hosts and addresses of a Mesh. */
@@ -16,10 +16,10 @@ export function pageExamples() {
   return { gateway, login, policy, incident };
 }
 
-/** Makes host a the gateway, as that page does. */
-export async function addAccessGateway(mesh: Mesh): Promise<void> {
-  await mesh.meshctl("host", "grant", "add", "a", "istio-system/access-gateway");
-  await mesh.apply(pageExamples().gateway);
+/** Makes the host the gateway, as that page does. */
+export async function addAccessGateway(mesh: Mesh, host: Member = "a"): Promise<void> {
+  await mesh.meshctl("host", "grant", "add", host, "istio-system/access-gateway");
+  await mesh.apply(pageExamples().gateway.replace("[a]", `[${host}]`));
 }
 
 export interface Forward {

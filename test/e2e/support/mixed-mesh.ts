@@ -110,7 +110,8 @@ export class MixedMesh {
     }
     const rpc = [...(await this.#program("grpc-peer")), "serve", `${PEERS.grpc}`];
     mesh.hosts.spawn("b", rpc, { uid: UID.grpc, log: "rpc" });
-    await addAccessGateway(mesh);
+    // A gateway of 0.1.0 resets its tunnels to another host that is starved of CPU for a second.
+    await addAccessGateway(mesh, "b");
     await mesh.apply(RESOURCES);
     await eventually("the gRPC server listens", () => mesh.log("rpc").includes("serving"));
     const isUp = async () => (await mesh.curl("http://probed/")).code === "200";
