@@ -164,6 +164,8 @@ export interface Service {
    * `instances`. A ServiceEntry's `*.x` has neither.
    */
   readonly names: readonly string[];
+  /** By a name without a namespace: the local namespaces for which it means their own service. */
+  readonly namesakes?: Readonly<Record<string, readonly string[]>> | undefined;
   readonly vip4: string | undefined;
   readonly vip6: string | undefined;
   /** A ServiceEntry's own addresses, which also identify this service when dialled. */

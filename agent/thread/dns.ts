@@ -74,7 +74,7 @@ export function startDns(
   const names = new DnsServer(
     config, // read at each query
     {
-      resolveName: (name) => resolve(name),
+      resolveName: (name, findNamespace) => resolve(name, findNamespace),
       realHostAt: (address) => realHostAt(address),
       timers: loop.wheel,
       randomId,
@@ -90,7 +90,7 @@ export function startDns(
   });
   const listeners: (TcpListener | UdpListener)[] = [];
   const begin = (): void => {
-    const streams = new DnsTcpServer({ names, timers: loop.wheel, network });
+    const streams = new DnsTcpServer({ names, timers: loop.wheel, network, findSender });
     const { scheduler } = loop;
     const queries = new QueryQueue({ names, scheduler, nowMs: () => loop.nowMs(), findSender });
     for (const socket of datagrams) listeners.push(serveDnsDatagrams(loop, socket, queries));

@@ -74,7 +74,7 @@ export function openListeners(path: DataPath) {
     startDns(
       loop,
       store,
-      { network, findSender: (ends) => findDnsSender(plane, ends) },
+      { network, findSender: (ends, transport) => findDnsSender(plane, ends, transport) },
       Object.assign(config, { dns }),
     );
   const demoPorts = config.demo && new DemoPorts(config.demo, loop, plane);

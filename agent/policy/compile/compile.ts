@@ -13,7 +13,7 @@ import type { Problem } from "#agent/base/result.ts";
 import { hasNoProcess, type LocalWorkload, mtlsOf } from "#agent/policy/local-workload.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { isPublic, namespaceOf } from "#agent/policy/match/exported.ts";
-import { dnsNames, HostResolver, meshHost } from "#agent/policy/match/hosts.ts";
+import { dnsNames, HostResolver, meshHost, namesakesOf } from "#agent/policy/match/hosts.ts";
 import { isPublicTopLevel } from "#agent/policy/match/public-top-level.ts";
 import type { PortView, Service, ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
 import { compileGateways } from "./gateways/gateways.ts";
@@ -389,11 +389,13 @@ function compileServices(
   viewsOf: (service: number, port: PortSource) => Views,
 ): Service[] {
   const names = dnsNames(services, namespaces);
+  const namesakes = namesakesOf(services, names, namespaces);
   return services.map((source, i) => ({
     host: source.host,
     name: source.name,
     namespace: source.namespace,
     names: names[i] ?? [source.host],
+    ...(namesakes[i] && { namesakes: namesakes[i] }),
     vip4: source.vip4,
     vip6: source.vip6,
     ...(source.addresses.length === 0 ? {} : { addresses: source.addresses }),

@@ -1,4 +1,5 @@
 // The names that an agent resolves by itself (agent/proxy/dns/server.ts).
+import { meshHost } from "#agent/policy/match/hosts.ts";
 import { idsOf, readRow } from "#agent/policy/packed-table.ts";
 import type { Service, Snapshot } from "#agent/policy/snapshot.ts";
 import type { Part } from "./snapshot-parts.ts";
@@ -37,3 +38,13 @@ export const instanceNames = ({ names, instances = [] }: Service): (readonly [st
       .filter((name) => host !== "" && name.includes(".") && !name.endsWith(".service.consul"))
       .map((name) => [`${host.toLowerCase()}.${name}`, address] as const),
   );
+
+/** The host that one of the service's names means in `namespace`, if that is another service. */
+export const namesakeIn = (
+  service: Service,
+  name: string,
+  namespace: string | undefined,
+): string | undefined =>
+  namespace !== undefined && service.namesakes?.[name]?.includes(namespace)
+    ? meshHost(service.name, namespace)
+    : undefined;

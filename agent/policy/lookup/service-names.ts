@@ -1,6 +1,8 @@
 // Finds a service by Host, SNI or DNS name, or by an address that no service or endpoint owns.
+
 import { type AddressBlocks, addressBlocks } from "#agent/policy/match/address-block.ts";
 import type { Service, ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
+import { namesakeIn } from "./dns-names.ts";
 import { HostTable } from "./host-table.ts";
 
 /** A service and one of its ports. */
@@ -15,6 +17,8 @@ export interface ServiceAt {
 
 /** A client. With one, a lookup skips hidden services, so that they shadow no visible service. */
 export interface ServiceScope {
+  /** Of its workload. */
+  readonly namespace?: string | undefined;
   isHidden(at: ServiceAt): boolean;
 }
 
@@ -79,7 +83,10 @@ export class ServiceNames {
 
   /** A plaintext request is not for a port that carries TLS, whatever its Host is. */
   #byName(name: string, port: number, isTls: boolean, scope?: ServiceScope): ServiceAt | undefined {
-    return this.#names(name).find(name, (service) => {
+    const table = this.#names(name);
+    return table.find(name, (holder) => {
+      const own = namesakeIn(this.#snapshot.services[holder] as Service, name, scope?.namespace);
+      const service = own === undefined ? holder : (table.get(own) ?? -1);
       const at = portOf(this.#snapshot, service, port, false);
       return at && this.#isTls(at) === isTls && !scope?.isHidden(at) ? at : undefined;
     });

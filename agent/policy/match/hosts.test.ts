@@ -2,7 +2,7 @@
 import { describe, expect, test } from "bun:test";
 import { portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
 import { canonicalAddress } from "./address-block.ts";
-import { dnsNames, HostResolver, wildcardMatches, wireName } from "./hosts.ts";
+import { dnsNames, HostResolver, namesakesOf, wildcardMatches, wireName } from "./hosts.ts";
 
 const mesh = (name: string, namespace: string) => ({
   host: `${name}.${namespace}.mesh`,
@@ -85,6 +85,20 @@ describe("DNS names of services", () => {
       );
     expect(short(["team-a"])).toEqual([[], ["db", "db.service.consul"]]);
     expect(short(["other"])).toEqual([["db", "db.service.consul"], []]);
+  });
+
+  test("a short name means its own service in each local namespace, unless that was only discovered", () => {
+    const services = [
+      mesh("db", "default"),
+      mesh("db", "team-a"),
+      { ...mesh("db", "team-b"), isDiscovered: true as const },
+      mesh("db", "far"),
+      mesh("web", "team-a"),
+    ];
+    const local = ["team-a", "team-b"];
+    const [first, ...others] = namesakesOf(services, dnsNames(services, local), local);
+    expect(first).toEqual({ db: ["team-a"], "db.service.consul": ["team-a"] });
+    expect(others.filter(Boolean)).toEqual([]);
   });
 
   test("a namespace that is a public top-level domain resolves only under .mesh", () => {

@@ -80,6 +80,32 @@ export function dnsNames(
 }
 
 /**
+ * Returns Service.namesakes for each service. `names` is the result of dnsNames(). As there, a
+ * discovered service takes no name from a declared one.
+ */
+export function namesakesOf(
+  services: readonly Named[],
+  names: readonly (readonly string[])[],
+  localNamespaces: readonly string[],
+): readonly (Readonly<Record<string, readonly string[]>> | undefined)[] {
+  const local = new Set(localNamespaces.filter((one) => !isPublicTopLevel(one)));
+  const byName = Map.groupBy(
+    services.filter((one) => isMeshHost(one) && local.has(one.namespace)),
+    ({ name }) => name,
+  );
+  return services.map((holder, at) => {
+    const others = (isMeshHost(holder) ? (byName.get(holder.name) ?? []) : []).filter(
+      (one) => one !== holder && (holder.isDiscovered === true || one.isDiscovered !== true),
+    );
+    if (others.length === 0) return undefined;
+    const found = [holder.name, `${holder.name}.service.consul`]
+      .filter((name) => names[at]?.includes(name))
+      .map((name) => [name, others.map(({ namespace }) => namespace)] as const);
+    return found.length === 0 ? undefined : Object.fromEntries(found);
+  });
+}
+
+/**
  * The services eligible for `NAME.service.consul`. A task's author must not take that name from a
  * declared service of any namespace.
  */

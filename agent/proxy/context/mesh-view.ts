@@ -301,6 +301,7 @@ export class ClientView {
   readonly outboundPort: number | undefined;
   /** `NAMESPACE/NAME`. Undefined: no workload. */
   readonly workloadName: string | undefined;
+  readonly namespace: string | undefined;
   /** The name of its processes in logs. */
   readonly name: string;
   readonly #clusterCache: ClusterCache;
@@ -328,6 +329,7 @@ export class ClientView {
     this.telemetry = (local ?? mesh.snapshot.host).telemetry;
     this.identity = local?.identity ?? mesh.snapshot.host.identity;
     this.outboundPort = local?.outboundPort;
+    this.namespace = local?.namespace;
     this.workloadName = local && `${local.namespace}/${local.name}`;
     this.name = local === undefined ? NO_WORKLOAD : `workload ${this.workloadName}`;
     this.party =

@@ -17,9 +17,11 @@ export interface DnsSender {
   /** Equal for all sockets of one workload, or of one user outside any workload. */
   readonly name: string;
   readonly group: SchedulingGroup;
+  /** Of its workload. */
+  readonly namespace?: string | undefined;
 }
 
-interface Ends {
+export interface Ends {
   readonly from: OriginalDestination;
   readonly to: OriginalDestination;
 }
@@ -29,7 +31,7 @@ export interface QueryQueueDeps {
   readonly scheduler: Scheduler;
   nowMs(): number;
   /** Costs system calls. */
-  findSender(ends: Ends): DnsSender;
+  findSender(ends: Ends, transport: "udp" | "tcp"): DnsSender;
 }
 
 export class QueryQueue {
@@ -47,8 +49,9 @@ export class QueryQueue {
   add(query: Uint8Array, ends: Ends, reply: Reply): void {
     const { names, scheduler } = this.#deps;
     const resolver = ends.to.address;
+    const findNamespace = () => this.#deps.findSender(ends, "udp").namespace;
     if (!scheduler.isBusy && names.pending < FORWARDS_MAX / 8) {
-      names.handleQuery(query, "udp", resolver, reply);
+      names.handleQuery(query, "udp", resolver, reply, undefined, findNamespace);
       return;
     }
     const { name, group } = this.#senderOf(ends);
@@ -58,7 +61,7 @@ export class QueryQueue {
     this.#quota.take(name, bytes);
     scheduler.enqueue(group, () => {
       this.#quota.take(name, -bytes);
-      names.handleQuery(copy, "udp", resolver, reply, name);
+      names.handleQuery(copy, "udp", resolver, reply, name, findNamespace);
     });
   }
 
@@ -69,7 +72,7 @@ export class QueryQueue {
       this.#sendersUntilMs = nowMs + SENDER_MS;
     }
     const key = `${ends.from.address} ${ends.from.port}`;
-    const sender = this.#senders.get(key) ?? this.#deps.findSender(ends);
+    const sender = this.#senders.get(key) ?? this.#deps.findSender(ends, "udp");
     this.#senders.set(key, sender);
     return sender;
   }

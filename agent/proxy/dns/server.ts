@@ -3,7 +3,7 @@
 // are down. RFC 1035; RFC 5452 (random ids and ports).
 import { FairSet } from "#agent/base/fair-set.ts";
 import { isIpv6Text, isVirtual } from "#agent/base/net/ip-text.ts";
-import { instanceNames } from "#agent/policy/lookup/dns-names.ts";
+import { instanceNames, namesakeIn } from "#agent/policy/lookup/dns-names.ts";
 import { labelOf, PART_KEYS, type Part } from "#agent/policy/lookup/snapshot-parts.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { idsAt, type PackedTable, readRow } from "#agent/policy/packed-table.ts";
@@ -41,8 +41,13 @@ const NXDOMAIN = 3;
 
 /** Of both families. */
 type ServiceAddresses = readonly string[];
-/** `name` is lower case, without a trailing dot. */
-export type ResolveName = (name: string) => ServiceAddresses | "not_ours";
+/** Finds the namespace of the query's sender, which costs system calls. */
+export type FindNamespace = () => string | undefined;
+/** `name` is lower case, without a trailing dot. It calls `findNamespace` only if the result depends on it. */
+export type ResolveName = (
+  name: string,
+  findNamespace?: FindNamespace,
+) => ServiceAddresses | "not_ours";
 
 /** May change at any time; it is read for each query. */
 export interface DnsServerConfig {
@@ -108,6 +113,7 @@ export class DnsServer {
     originalResolver: string,
     reply: Reply,
     sender = "",
+    findNamespace?: FindNamespace,
   ): void {
     const query = parseQuery(bytes, 0, bytes.length);
     const questionEnd = findQuestionEnd(bytes);
@@ -125,7 +131,8 @@ export class DnsServer {
       // A message that is not a query may be a zone update, which is meant for one specific server.
       resolvers: query.ok ? this.#order(originalResolver) : [originalResolver],
     };
-    const ours = query.ok && query.value.isPlain ? this.#find(query.value.name) : undefined;
+    const ours =
+      query.ok && query.value.isPlain ? this.#find(query.value.name, findNamespace) : undefined;
     if (query.ok && ours !== undefined) this.#respondForMeshName(pending, query.value, ours);
     else if (query.ok && query.value.isPlain && query.value.typeNumber === TYPE_PTR)
       this.#respondForAddress(pending, query.value);
@@ -147,13 +154,19 @@ export class DnsServer {
     });
   }
 
-  #find(name: string): Found | undefined {
-    const found = this.#deps.resolveName(name);
-    if (found !== "not_ours") return { addresses: found, isAppended: false };
+  #find(name: string, findNamespace: FindNamespace | undefined): Found | undefined {
+    let dependsOnSender = false;
+    const resolve = (wanted: string) =>
+      this.#deps.resolveName(wanted, () => {
+        dependsOnSender = true;
+        return findNamespace?.();
+      });
+    const found = resolve(name);
+    if (found !== "not_ours") return { addresses: found, isAppended: false, dependsOnSender };
     for (const domain of this.#config.searchDomains) {
       if (!name.endsWith(`.${domain}`)) continue;
-      const addresses = this.#deps.resolveName(name.slice(0, -domain.length - 1));
-      if (addresses !== "not_ours") return { addresses, isAppended: true };
+      const addresses = resolve(name.slice(0, -domain.length - 1));
+      if (addresses !== "not_ours") return { addresses, isAppended: true, dependsOnSender };
     }
     return undefined;
   }
@@ -167,7 +180,7 @@ export class DnsServer {
   #respondForMeshName(
     pending: PendingQuery,
     query: DnsQuery,
-    { addresses, isAppended }: Found,
+    { addresses, isAppended, dependsOnSender }: Found,
   ): void {
     const { transport, reply } = pending;
     const fromMesh = (found: readonly string[], aliases: readonly string[] = []): void => {
@@ -177,7 +190,7 @@ export class DnsServer {
         addresses: found,
         aliases,
         // A cache would give the virtual IP to the canonical name's clients, or its real address to ours.
-        ttlSeconds: aliases.length === 0 ? MESH_NAME_TTL_SECONDS : 0,
+        ttlSeconds: aliases.length === 0 && !dependsOnSender ? MESH_NAME_TTL_SECONDS : 0,
       } as const;
       reply(writeResponse(query, meshResponse, transport));
     };
@@ -273,6 +286,8 @@ interface Found {
   readonly addresses: ServiceAddresses;
   /** True if the name matched after removing a search domain. */
   readonly isAppended: boolean;
+  /** True if the name means another service in some namespace, so no cache may share the response. */
+  readonly dependsOnSender: boolean;
 }
 
 /**
@@ -297,30 +312,42 @@ function findQuestionEnd(bytes: Uint8Array): number | undefined {
  * kernel lets it bind the IPv4 address, which is local on every host, but not an IPv6 address that
  * no interface has. So local services get no IPv6 address here.
  */
-export function namesOf({
-  services,
-  workloads = [],
-  parts,
-}: Pick<Snapshot, "services" | "parts"> & Partial<Pick<Snapshot, "workloads">>): ResolveName {
-  const table = new Map<string, ServiceAddresses>();
-  const ofInstances = new Map<string, ServiceAddresses>();
+export function namesOf(snapshot: NamedServices): ResolveName {
+  const find = indexNames(snapshot);
+  return (name, findNamespace) => {
+    const found = find(name);
+    const own =
+      found?.service.namesakes?.[name] && namesakeIn(found.service, name, findNamespace?.());
+    return (own === undefined ? found : find(own))?.addresses ?? "not_ours";
+  };
+}
+
+type NamedServices = Pick<Snapshot, "services" | "parts"> & Partial<Pick<Snapshot, "workloads">>;
+interface Named {
+  readonly service: Service;
+  readonly addresses: ServiceAddresses;
+}
+type FindName = (name: string) => Named | undefined;
+
+function indexNames({ services, workloads = [], parts }: NamedServices): FindName {
+  const table = new Map<string, Named>();
+  const ofInstances = new Map<string, Named>();
   const own = new Set(
     workloads.flatMap(({ ports }) =>
       ports.flatMap((port) => port.services.map(({ service }) => service)),
     ),
   );
   for (const [at, service] of services.entries()) {
-    const found = addressesOf(service, own.has(at));
-    if (found === undefined) continue;
+    const addresses = addressesOf(service, own.has(at));
+    if (addresses === undefined) continue;
+    const found = { service, addresses };
     // The first service with a name wins; the compiler orders them.
     for (const name of service.names) if (!table.has(name)) table.set(name, found);
-    for (const [name, address] of instanceNames(service)) ofInstances.set(name, [address]);
+    for (const [name, address] of instanceNames(service))
+      ofInstances.set(name, { service, addresses: [address] });
   }
   const packed = parts && packedNames(parts.table);
-  return (name) => {
-    const found = table.get(name) ?? packed?.(name) ?? "not_ours";
-    return found === "not_ours" ? (ofInstances.get(name) ?? found) : found;
-  };
+  return (name) => table.get(name) ?? packed?.(name) ?? ofInstances.get(name);
 }
 
 /** Undefined: the resolvers answer for the service's names. */
@@ -341,20 +368,20 @@ function addressesOf(
  */
 const PARTS_MAX = 256;
 
-function packedNames(table: PackedTable): ResolveName {
-  const byPart = new Map<number, ResolveName>();
+function packedNames(table: PackedTable): FindName {
+  const byPart = new Map<number, FindName>();
   return (name) => {
     for (const id of idsAt(table, labelOf(name))) {
       let resolve = byPart.get(id);
       if (resolve === undefined) {
-        resolve = namesOf({ services: readRow<Part>(table, id)?.services ?? [] });
+        resolve = indexNames({ services: readRow<Part>(table, id)?.services ?? [] });
         if (byPart.size >= PARTS_MAX) byPart.clear();
         byPart.set(id, resolve);
       }
       const found = resolve(name);
-      if (found !== "not_ours") return found;
+      if (found !== undefined) return found;
     }
-    return "not_ours";
+    return undefined;
   };
 }
 

@@ -1,5 +1,6 @@
 // DNS over TCP (RFC 7766). Reads length-prefixed queries and writes responses as they become ready.
 // Also forwards single queries to a resolver over TCP.
+
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { CloseReason, Network, Stream, StreamHandler } from "#agent/base/net/net.ts";
 import {
@@ -10,6 +11,7 @@ import {
   readTcpFrame,
 } from "#agent/protocol/dns.ts";
 import type { Forward, ForwardEvents } from "./forwarder.ts";
+import type { QueryQueueDeps } from "./query-queue.ts";
 import { relayDns } from "./relay.ts";
 import type { DnsServer } from "./server.ts";
 
@@ -27,6 +29,7 @@ export interface DnsTcpServerDeps {
   readonly names: DnsServer;
   readonly timers: Timers;
   readonly network: Pick<Network, "dial">;
+  readonly findSender?: QueryQueueDeps["findSender"];
 }
 
 export class DnsTcpServer {
@@ -139,8 +142,15 @@ class DnsTcpConnection implements StreamHandler {
   #take(query: Uint8Array): boolean {
     if (query.length > 0 && isPlainQuery(query)) {
       this.#pendingQueries++;
-      this.#deps.names.handleQuery(query, "tcp", this.#originalResolver, (message) =>
-        this.#onResponse(message),
+      const from = { address: this.#stream.peerAddress, port: this.#stream.peerPort };
+      const to = { address: this.#originalResolver, port: 53 };
+      this.#deps.names.handleQuery(
+        query,
+        "tcp",
+        to.address,
+        (message) => this.#onResponse(message),
+        undefined,
+        () => this.#deps.findSender?.({ from, to }, "tcp").namespace,
       );
       return true;
     }
