@@ -46,8 +46,10 @@ export interface RelayMovesDeps {
  * relays stay with the old process.
  */
 const MAILBOX = `mailbox.${RELAY_BATCH_FORMAT}`;
+/** A stored batch of the old process whose mailbox precedes it. */
+const OLD_BATCH = `batch.${RELAY_BATCH_FORMAT}`;
 export const holdsRelays = ({ name }: NamedDescriptor): boolean =>
-  name === MAILBOX || name === STORED_RELAYS_NAME;
+  name === MAILBOX || name === OLD_BATCH || name === STORED_RELAYS_NAME;
 
 /**
  * In a restart, how long peers may take to pause. A stalled stream needs 1.5 s before it reads
@@ -72,8 +74,8 @@ export class RelayMoves {
   readonly #releases = new Map<number, (holder: LinkHolder) => void>();
   #releaseId = 0;
   #lazyFdPassing: FdPassing | undefined;
-  /** The mailbox of each old process, with the stored batches that it has sent. */
-  readonly #inboxes: Map<number, number[]>;
+  /** The mailbox of each old process, the youngest first, with the stored batches that it has sent. */
+  readonly #inboxes = new Map<number, number[]>();
   #outbox: ReturnType<FdPassing["openMailbox"]>;
   readonly #poll: PeriodicTask;
   #receivedAtMs = 0;
@@ -109,7 +111,9 @@ export class RelayMoves {
         },
       },
     );
-    this.#inboxes = new Map(kept.filter(({ name }) => name === MAILBOX).map(({ fd }) => [fd, []]));
+    for (const { name, fd } of kept)
+      if (name === MAILBOX) this.#inboxes.set(fd, []);
+      else if (name === OLD_BATCH) [...this.#inboxes.values()].at(-1)?.push(fd);
     const stored = kept.filter(({ name }) => name === STORED_RELAYS_NAME).map(({ fd }) => fd);
     this.#recover(stored);
     this.#parked.checkpoint();
@@ -255,12 +259,16 @@ export class RelayMoves {
     }
   }
 
-  /** If the old process was killed, its batches have the relays that it had not sent. */
+  /**
+   * If the old process was killed, its batches have the relays that it had not sent. A younger old
+   * process may have some of them, so they are then only discarded, which resets the others.
+   */
   #onInboxClosed(inbox: number, batches: readonly number[]): void {
+    const [youngest] = this.#inboxes.keys();
     this.#fdPassing.close(inbox);
     this.#inboxes.delete(inbox);
     if (this.#areInboxesShutDown) return; // it may be alive, and the next process reads the store
-    this.#recover(batches);
+    if (inbox === youngest) this.#recover(batches);
     for (const fd of batches) this.#checkpoints.retain(fd);
   }
 
@@ -280,9 +288,11 @@ export class RelayMoves {
    */
   openMailbox(): readonly NamedDescriptor[] {
     this.#outbox = this.#fdPassing.openMailbox();
-    const readers =
-      this.#outbox === undefined ? [] : [this.#outbox.reader, ...this.#inboxes.keys()];
-    return readers.map((fd) => ({ name: MAILBOX, fd }));
+    if (this.#outbox === undefined) return [];
+    return [[this.#outbox.reader, []] as const, ...this.#inboxes].flatMap(([inbox, batches]) => [
+      { name: MAILBOX, fd: inbox },
+      ...batches.map((fd) => ({ name: OLD_BATCH, fd })),
+    ]);
   }
 
   /** `isInUse` is true if the successor serves. */
@@ -319,7 +329,7 @@ export class RelayMoves {
         "the new agent cannot take over TCP connections: they stay with this process",
       );
     } else {
-      // The successor reads the inboxes now. It could not tell which relays are with us.
+      // The successor reads the inboxes now.
       for (const fd of [...this.#inboxes].flat(2)) this.#fdPassing.close(fd);
       this.#inboxes.clear();
       this.#broadcast({ type: "move_out", limitMs: undefined });

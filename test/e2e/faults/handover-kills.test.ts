@@ -172,4 +172,22 @@ timed(isFullTier && (await canRun("kills during a handover")), "relays survive",
       LIMIT_MS,
     );
   }
+
+  test(
+    "a kill of an old agent after a further upgrade",
+    () =>
+      expectNoLoss(async () => {
+        const [oldest, peer] = [await pidOf("a"), await pidOf("b")];
+        process.kill(peer, "SIGSTOP");
+        await mesh.upgrade("a");
+        process.kill(oldest, "SIGSTOP");
+        if (isRunning(peer)) process.kill(peer, "SIGCONT");
+        const second = await pidOf("a");
+        await mesh.upgrade("a");
+        await agentOf("a").untilReplaced(second);
+        process.kill(oldest, "SIGKILL");
+        await agentOf("a").untilReplaced(oldest);
+      }),
+    LIMIT_MS,
+  );
 });
