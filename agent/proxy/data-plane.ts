@@ -233,8 +233,8 @@ export class DataPlane implements ProxyContext {
     const isEgressListener = client.listenerAt(original) !== undefined;
     const dynamicOwner = isEgressListener ? undefined : dynamicOwnerAt(this, original);
     if (dynamicOwner !== undefined || entersDirectly(client, original)) {
-      const caller = client.identity;
-      this.#acceptInbound(stream, { is: "plain", ...original, isOwn: true, caller, dynamicOwner });
+      const from = { caller: client.identity, isFromContainer: is === "container" };
+      this.#acceptInbound(stream, { is: "plain", ...original, isOwn: true, ...from, dynamicOwner });
       return;
     }
     const peers = isEgressListener ? undefined : dynamicPeersAt(client.mesh, original);
@@ -357,7 +357,8 @@ export class DataPlane implements ProxyContext {
     const client = view.client(workload);
     if (!this.#identify(stream, client, original, "container")) return;
     // The app must see the container's address, so the agent does not connect to itself.
-    this.#acceptInbound(stream, { is: "plain", ...original, caller: client.identity });
+    const caller = client.identity;
+    this.#acceptInbound(stream, { is: "plain", ...original, caller, isFromContainer: true });
   }
 
   /** Port 15008: accepts an mTLS connection. stream.mesh is set and the peer is authenticated. */

@@ -43,6 +43,8 @@ export type Arrival =
   | ({
       readonly is: "plain";
       readonly caller?: string;
+      /** firewalld accepts all translated connections, so it has not judged a container's. */
+      readonly isFromContainer?: boolean;
       /** For a dynamic port: `NAMESPACE/NAME` of the workload that listened on it at the arrival. */
       readonly dynamicOwner?: string | undefined;
       /**

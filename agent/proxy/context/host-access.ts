@@ -20,7 +20,7 @@ import {
 } from "#agent/policy/authz/kept-out.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
 import type { DataPlaneDeps } from "#agent/proxy/connection/deps.ts";
-import { appTarget, dialledAddress, type Inbound } from "./arrival.ts";
+import { type Arrival, appTarget, dialledAddress, type Inbound } from "./arrival.ts";
 
 /**
  * Waits between attempts. Another CPU may deliver a probe, and a firewall that is being reloaded
@@ -67,7 +67,7 @@ export class HostAccess {
       !at.port.isGateway &&
       appTarget(inbound, arrival, { address: from }).address !== address;
     if (port === undefined || isMoved) return isLocalAddress(from) ? undefined : "bind_address";
-    const isDirect = (arrival.is === "plain" || arrival.is === "sidecar") && port === arrival.port;
+    const isDirect = hasPassedFirewall(arrival, port);
     const isForwarded = isContainerPort(workload, at.port);
     if ((isDirect && !isForwarded) || firewall === undefined) return undefined;
     const path = { from, address, port, isUdp: reached.isUdp, isForwarded, isDirect };
@@ -98,6 +98,10 @@ export class HostAccess {
     return true;
   }
 }
+
+const hasPassedFirewall = (arrival: Arrival, port: number): boolean =>
+  (arrival.is === "sidecar" || (arrival.is === "plain" && !arrival.isFromContainer)) &&
+  arrival.port === port;
 
 export const keptOutBy = (barrier: Barrier | undefined): KeptOutBy | undefined =>
   typeof barrier !== "object" ? barrier : barrier.isAdmitted ? undefined : "host_firewall";

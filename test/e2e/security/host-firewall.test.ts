@@ -132,6 +132,26 @@ describe.skipIf(!can)("a declared port", () => {
     },
   );
 
+  test("stays closed to the host's containers if the firewall accepts translated connections", async () => {
+    const container = await addContainer(mesh.hosts, "b", 1);
+    const inside = await container.remote();
+    const until = (rules: string, isReached: boolean) =>
+      setFirewall(mesh, `ct status dnat accept; ${rules}`).then(() =>
+        eventually(`the verdict under ${rules}`, async () => {
+          const calls = [PORTS.undeclared, PORTS.http, PORTS.tcp].map((port) =>
+            inside.run(call, ADDRESS.b, port),
+          );
+          return (await Promise.all(calls)).every((reply) => isOk(reply) === isReached);
+        }),
+      );
+    await eventually("the bridge is redirected", async () =>
+      (await container.exec("dig", "+short", "+time=1", "db").catch(() => "")).startsWith("240."),
+    );
+    await until('iifname "docker1" accept; reject', true);
+    await until("reject", false);
+    await container.remove();
+  });
+
   test("of a container is closed by DOCKER-USER, also to clients without an agent", async () => {
     await setFirewall(mesh, "accept");
     const container = await addContainer(mesh.hosts, "b");
