@@ -127,10 +127,12 @@ export async function findGaps(
   { runner, hasOnlyCgroupV1 }: { readonly runner: Runner; readonly hasOnlyCgroupV1: boolean },
 ): Promise<readonly Gap[]> {
   const [owners, bound] = await Promise.all([probeOwners(runner), probeBoundSockets(runner)]);
+  // Old versions of nft reject the flag in several wordings, so every other failure counts.
+  const lacksOwners = ![0, 127].includes(owners.code) && !/not permitted/i.test(owners.stderr);
   const gaps: readonly (readonly [applies: boolean, gap: Gap])[] = [
     [owners.code === 127, MISSING_NFT],
-    [isUnsupported(owners) && (await rejectsGuard(sample, runner)), NO_NFT_GUARD],
-    [isUnsupported(owners), NO_OWNERS],
+    [lacksOwners && (await rejectsGuard(sample, runner)), NO_NFT_GUARD],
+    [lacksOwners, NO_OWNERS],
     [isUnsupported(bound), NO_BOUND_SOCKETS],
     [hasOnlyCgroupV1, NO_CGROUP_V2],
   ];
