@@ -210,7 +210,7 @@ after_removal() {
     notice "keys and options stay: reinstalling the package restores a host that has not left the mesh. To free its name, run \`meshctl host remove HOST\` on another machine"
   is_booted || return 0
   systemctl daemon-reload
-  systemctl reset-failed $units 2>/dev/null || :
+  systemctl reset-failed $units ironmesh-saved-firewall.service 2>/dev/null || :
   systemctl try-restart systemd-resolved.service 2>/dev/null || :
 }
 
