@@ -17,7 +17,7 @@ const REAL_NAME = "apps.example.org";
 const LOCAL_APP = `
 apiVersion: ironmesh.dev/v1
 kind: Workload
-metadata: { name: local }
+metadata: { name: local, labels: { app: local } }
 spec:
   hosts: [b]
   serviceAccount: local
@@ -26,6 +26,13 @@ spec:
   services: [{ name: local, ports: [{ port: 9000, protocol: HTTP }] }]`;
 const RESOURCES = `${STRICT}
 ---${LOCAL_APP}
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: local }
+spec:
+  selector: { matchLabels: { app: local } }
+  rules: [{ from: [{ source: { principals: [mesh.local/ns/default/sa/client] } }] }]
 ---
 apiVersion: ironmesh.dev/v1
 kind: Workload
