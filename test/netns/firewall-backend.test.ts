@@ -73,6 +73,22 @@ function contract(variant: Backend): void {
     }
   });
 
+  if (variant.backend === "nft")
+    test("a change keeps the queue rule that nft cannot write, so no SYN passes unchecked", async () => {
+      const nft = async (line: string) => (await lab.runner.run(["nft", line])).stdout;
+      const queue = "inet ironmesh nfqueue";
+      await nft(`add rule ${queue} counter comment "ironmesh:0123abcd"`);
+      const other = planned(variant, { workloads: [], resolvers: [PEER.ip] });
+      for (const plan of [{ ...other, chains: withoutHolds(other.chains) }, plain]) {
+        expect(await backend.apply(plan, lab.runner)).toEqual(ok(true));
+        expect(await nft(`list chain ${queue}`)).toContain("0123abcd");
+        expect(await differences(plan)).toBe(1);
+      }
+      await nft(`add rule ${queue} counter`);
+      await backend.apply(plain, lab.runner);
+      expect(await differences()).toBe(0);
+    });
+
   test("a missing program gives the code not_installed", async () => {
     const withoutPrograms = hostRunner(["/nonexistent/program"]);
     const failure = { ok: false, error: { code: "not_installed" } };

@@ -6,6 +6,7 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { type ExecError, execError } from "#agent/os/process/exec-error.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
+import { isQueue } from "#agent/redirect/plan/nfqueue.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { readStamp } from "#agent/redirect/plan/stamp.ts";
 import type { EndpointChanges, FirewallBackend } from "./firewall-backend.ts";
@@ -169,8 +170,29 @@ async function applyNft(plan: RedirectPlan, runner: Runner): Promise<Result<bool
   const text = changeText(plan, table.value);
   if (text === "") return ok(false);
   const argv = ["nft", "-f", "-"];
+  const inPlace = table.value && keepingQueueRules(text, plan, table.value);
+  if (inPlace !== undefined && (await runner.run(argv, inPlace)).code === 0) return ok(true);
   const result = await runner.run(argv, text);
   return result.code === 0 ? ok(true) : err(execError(argv, result));
+}
+
+/**
+ * Makes a script keep the rules of queueByTarget(), which nft cannot write. Without them, the SYNs
+ * that must wait would pass after each change. Undefined if the table has none.
+ */
+function keepingQueueRules(text: string, plan: RedirectPlan, table: TableView): string | undefined {
+  const isQueued = (name: string): boolean =>
+    plan.chains.some((one) => one.name === name && isQueue(one) && one.rules.length === 0) &&
+    table.chains.get(name)?.includes("foreign") === false;
+  const others = [...table.chains.keys()].filter((name) => !isQueued(name));
+  if (table.isDormant || others.length === table.chains.size) return undefined;
+  const deletions = [
+    ...["flush", "delete"].flatMap((verb) =>
+      others.map((one) => `${verb} chain ${NFT_TABLE} ${one}`),
+    ),
+    ...[...table.sets.keys()].map((name) => `delete set ${NFT_TABLE} ${name}`),
+  ];
+  return text.replace(`delete table ${NFT_TABLE}`, () => deletions.join("\n"));
 }
 
 /** The nft script that turns `table` into the plan. Empty if they match. */

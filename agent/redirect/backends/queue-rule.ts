@@ -13,6 +13,8 @@ import {
 import { HOLD_QUEUE } from "#agent/os/sys/marks.ts";
 
 const NEW_RULE = (10 << 8) | 6;
+const DELETE_RULES = (10 << 8) | 8;
+const REQUEST = 1;
 /** NLM_F_REQUEST, NLM_F_CREATE, NLM_F_APPEND */
 const APPENDED = 0xc01;
 const INET = 1;
@@ -20,8 +22,8 @@ const INET = 1;
 const kernel = new NetfilterSocket();
 
 /**
- * Appends the rule to one of our chains. Returns false if the kernel lacks NFQUEUE too, or the
- * chain does not exist.
+ * Atomically replaces the rules of one of our chains. Returns false if the kernel lacks NFQUEUE too,
+ * or the chain does not exist.
  */
 export function addQueueRule(
   table: string,
@@ -29,8 +31,10 @@ export function addQueueRule(
   comment: string,
   bypasses = true,
 ): boolean {
-  const rule = ruleOf(table, chain, comment, bypasses).flatMap(encode);
-  return kernel.send(transaction(message(NEW_RULE, APPENDED, INET, rule))) === 0;
+  const rule = ruleOf(table, chain, comment, bypasses);
+  const flush = message(DELETE_RULES, REQUEST, INET, rule.slice(0, 2).flatMap(encode));
+  const append = message(NEW_RULE, APPENDED, INET, rule.flatMap(encode));
+  return kernel.send(transaction(flush, append)) === 0;
 }
 
 const ruleOf = (

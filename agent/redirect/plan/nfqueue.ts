@@ -128,8 +128,8 @@ export function withRefused(
   return { ...chain, rules: [...refusals, ...chain.rules] };
 }
 
+export const isQueue = ({ name }: Chain): boolean => ["nfqueue", "nfqueue_required"].includes(name);
+
 /** For kernels that do not support the queue rule. */
 export const withoutHolds = (chains: readonly Chain[]): Chain[] =>
-  chains.map((chain) =>
-    ["nfqueue", "nfqueue_required"].includes(chain.name) ? { ...chain, rules: [] } : chain,
-  );
+  chains.map((chain) => (isQueue(chain) ? { ...chain, rules: [] } : chain));
