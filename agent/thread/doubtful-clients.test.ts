@@ -21,9 +21,11 @@ interface Case {
   readonly owner?: SocketOwner;
   readonly reported?: Partial<ContainerNames>;
   readonly to?: string;
+  readonly isNewTask?: boolean;
 }
 
-function isInDoubt({ unmatched, arrivesAs, owner, reported, to = "10.0.0.2" }: Case): boolean {
+function isInDoubt(given: Case): boolean {
+  const { unmatched, arrivesAs, owner, reported, to = "10.0.0.2", isNewTask = false } = given;
   const containers = new ContainerCallers(new VirtualClock());
   containers.update({ containers: [], isLive: true, ...reported });
   const rivals = unmatched ? [{ selector: unmatched }] : [];
@@ -32,9 +34,10 @@ function isInDoubt({ unmatched, arrivesAs, owner, reported, to = "10.0.0.2" }: C
     clientChanges: { unmatched: rivals },
     deps: { ownerOf: () => owner },
   };
-  const snapshot = { workloads: [...(arrivesAs ? [arrivesAs] : []), ...rivals] };
+  const snapshot = { workloads: [...(arrivesAs ? [arrivesAs] : []), ...rivals], taskHost: {} };
   const mesh = { snapshot, isOwnAddress: (address: string) => address === OWN };
-  return doubtfulClients(plane as unknown as DataPlane, {} as NewTasks)(
+  const tasks = { isWaiting: () => isNewTask };
+  return doubtfulClients(plane as unknown as DataPlane, tasks as unknown as NewTasks)(
     { mesh, workload: arrivesAs && 0 } as unknown as ClientView,
     {
       from: { address: CONTAINER, port: 1 },
@@ -59,6 +62,17 @@ test("a missing user or slice costs no other process its identity", () => {
     expect(isInDoubt({ ...owner, unmatched: { is: "user", user: "no-such-user" } })).toBe(false);
     expect(isInDoubt({ ...owner, unmatched: { is: "slice", slice: "nosuch.slice" } })).toBe(false);
   }
+});
+
+test("a new task whose SYN missed the queue gets no identity other than its own", () => {
+  const inCgroup = (path: string): Case => ({
+    isNewTask: true,
+    arrivesAs: { selector: { is: "cgroups", cgroups: [path] } },
+  });
+  expect(isInDoubt({ isNewTask: true })).toBe(true);
+  expect(isInDoubt({ isNewTask: true, reported: {} })).toBe(true);
+  expect(isInDoubt(inCgroup("mesos"))).toBe(true);
+  expect(isInDoubt(inCgroup("mesos/73728949-7714-181a-9f7c-6558b33c0798"))).toBe(false);
 });
 
 test("a closed workload has no identity on connections to its own host", () => {

@@ -11,7 +11,7 @@ import { cgroupIdsBelow, childrenOf } from "#agent/os/host/process-cgroup.ts";
 import { slicePath } from "#agent/os/host/slice.ts";
 import { isUntraceable } from "#agent/os/host/task-cgroups.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
-import { cgroupsOf, containersOf } from "#agent/policy/lookup/process-selectors.ts";
+import { cgroupsOf, containersOf, taskIdsOf } from "#agent/policy/lookup/process-selectors.ts";
 import { CONTAINER_CGROUP, type NewTasks } from "#agent/proxy/connect-check/new-tasks.ts";
 import type { ClientSocket } from "#agent/proxy/context/client-changes.ts";
 import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
@@ -29,11 +29,12 @@ export function doubtfulClients(plane: DataPlane, tasks: NewTasks): DataPlane["i
   return (client, socket, isUdp) => {
     const { mesh, workload = -1 } = client;
     const { from, to, is } = socket;
+    const own = mesh.snapshot.workloads[workload];
     // Its other calls fail by themselves, because they need a certificate.
-    const isClosed = mesh.snapshot.workloads[workload]?.isClosed;
-    if (isClosed && !isVirtual(to.address) && mesh.isOwnAddress(to.address)) return true;
-    // A task's SYNs wait for its rules instead.
-    if (isUdp && tasks.isWaiting({ from, to, isLocal: is === "udp" })) return true;
+    if (own?.isClosed && !isVirtual(to.address) && mesh.isOwnAddress(to.address)) return true;
+    // A task's SYNs wait for its rules, unless the queue was full or had no reader.
+    const mayBeTask = mesh.snapshot.taskHost && (isUdp || !own || taskIdsOf([own]).length === 0);
+    if (mayBeTask && tasks.isWaiting({ from, to, isLocal: is !== "container" }, isUdp)) return true;
     if (is !== "container") return hasRival(plane, client, socket);
     const link = plane.containers.reported.links?.[from.address];
     return link === undefined ? plane.containers.mayLackName(mesh) : !namespaces.hasLink(link);

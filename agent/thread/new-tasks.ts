@@ -2,7 +2,7 @@
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import type { PendingConnect } from "#agent/base/net/pending-connect.ts";
 import { NetworkNamespaces } from "#agent/os/host/network-namespaces.ts";
-import { TaskCgroups } from "#agent/os/host/task-cgroups.ts";
+import { networkOwnerOf, TaskCgroups } from "#agent/os/host/task-cgroups.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { listenerAt } from "#agent/os/netlink/socket-owner.ts";
 import { taskIdsOf } from "#agent/policy/lookup/process-selectors.ts";
@@ -14,8 +14,6 @@ import type { DataPlane } from "#agent/proxy/data-plane.ts";
 export function makeNewTasks(loop: Loop, plane: DataPlane): NewTasks {
   const cgroups = new TaskCgroups();
   const namespaces = new NetworkNamespaces();
-  /** By cgroup. Each lookup lists all links, so its result lasts until the next second. */
-  let networks = { second: 0, addresses: new Map<string, readonly string[]>() };
   let declared: { readonly of: object; readonly ids: readonly string[] } | undefined;
   return new NewTasks({
     timers: loop.wheel,
@@ -29,18 +27,12 @@ export function makeNewTasks(loop: Loop, plane: DataPlane): NewTasks {
       return declared.ids;
     },
     containers: () => plane.containers.reported,
+    lacksNames: () => plane.view !== undefined && plane.containers.mayLackName(plane.view),
     cgroups: (where, isWanted) => cgroups.list(where, isWanted),
-    addressesOf: (path) => {
-      const second = Math.floor(loop.nowMs() / 1_000);
-      if (networks.second !== second) networks = { second, addresses: new Map() };
-      const found =
-        networks.addresses.get(path) ??
-        namespaces
-          .read([{ cgroups: [path] }])
-          .flatMap((one) => (one.is === "bridged" ? one.addresses : []));
-      networks.addresses.set(path, found);
-      return found;
-    },
+    addressesOf: (paths) =>
+      (paths.length === 0 ? [] : namespaces.read(paths.map(networkOwnerOf))).map((one) =>
+        one.is === "bridged" ? one.addresses : [],
+      ),
     clientOf: ({ from, to }, isUdp) => plane.deps.ownerOf(from, to, isUdp),
     listenerAt: (to) => listenerAt(loop, to),
     kindOf: (call) => {

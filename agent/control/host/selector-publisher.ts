@@ -77,6 +77,7 @@ function appliedTasks(
   const owners = redirected.flatMap(ownersOf);
   return {
     ids: taskIdsOf(workloads),
+    workloads: workloads.map(nameOf),
     cgroupIds: owners.flatMap((owner) => (owner.is === "cgroup" ? owner.inode : [])),
     classIds: owners.flatMap((owner) => (owner.is === "class" ? owner.classId : [])),
   };

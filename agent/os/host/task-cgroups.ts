@@ -1,16 +1,26 @@
 // Lists the cgroups that Mesos, Nomad and Docker have created for tasks, and tells the host's own services
 // from them.
 import { statSync } from "node:fs";
-import { join } from "node:path";
+import { basename, join } from "node:path";
 import type { TaskCgroup } from "#agent/base/net/pending-connect.ts";
 import { isInRanges, type PortRange } from "#agent/base/net/port-ranges.ts";
+import { taskIdOf } from "#agent/base/task-host.ts";
 import type { TaskLocations } from "#agent/base/task-mark.ts";
+import { namesIn } from "#agent/io/host-files.ts";
 import { type CgroupMounts, cgroupMounts, classIdOf } from "./cgroup.ts";
 import type { ListeningSockets } from "./listening.ts";
 import { cgroupIdsBelow, childrenOf } from "./process-cgroup.ts";
 
 /** Nomad 1.7 and later start tasks in these children of their root. */
 const PARTITIONS = ["", "share.slice", "reserve.slice"];
+/** With cgroups v1, Nomad before 1.7 names a task's cgroup by a random UUID, which no source reports. */
+const RANDOM_NAME = /^nomad\/[-0-9a-f]{36}$/;
+/** Nomad names an allocation's network namespace there by its id. */
+const NAMESPACES = "/run/netns";
+
+/** For a path from TaskCgroups. */
+export const networkOwnerOf = (path: string) =>
+  path.startsWith("/") ? { cgroups: [], networkNamespace: basename(path) } : { cgroups: [path] };
 
 export class TaskCgroups {
   #mounts: CgroupMounts | undefined;
@@ -19,32 +29,35 @@ export class TaskCgroups {
 
   /**
    * Returns the children of `roots`, and the cgroups at `paths`, for which `isWanted` is true.
-   * It reads cgroups v2 and the net_cls controller, and costs one stat(2) for each other cgroup.
-   * `inode` is undefined with cgroups v1.
+   * It costs one stat(2) for each other cgroup. `inode` is undefined with cgroups v1. There it also
+   * returns network namespaces, with absolute paths.
    */
   list(
     { roots, paths }: Record<"roots" | "paths", readonly string[]>,
     isWanted: (path: string, ageMs: number, inode: number | undefined) => boolean,
   ): TaskCgroup[] {
     this.#mounts ??= cgroupMounts();
-    const { unified, netCls } = this.#mounts;
+    const { unified, netCls, freezer } = this.#mounts;
     const before = this.#createdMs;
     this.#createdMs = new Map();
     const parents = roots.flatMap((root) => PARTITIONS.map((part) => join(root, part)));
-    return [unified, netCls].flatMap((mount) => {
+    const inCgroups = [unified, netCls, freezer].flatMap((mount) => {
       if (mount === undefined) return [];
       const children = parents.flatMap((parent) =>
         childrenOf(join(mount, parent)).map((name) => join(parent, name)),
       );
-      return [...new Set([...children, ...paths])].flatMap((path): TaskCgroup[] => {
-        const directory = join(mount, path);
-        const { ageMs, ino } = this.#stat(directory, before) ?? {};
-        if (ageMs === undefined || !isWanted(path, ageMs, mount === unified ? ino : undefined))
-          return [];
-        return mount === unified
-          ? [{ path, ageMs, cgroupIds: [...(cgroupIdsBelow(directory) ?? [])] }]
-          : [{ path, ageMs, cgroupIds: [], classId: classIdOf(directory) || undefined }];
-      });
+      return [...new Set([...children, ...paths])].map((path) => ({ mount, path }));
+    });
+    const namespaces = freezer === undefined ? [] : namesIn(NAMESPACES).filter(taskIdOf);
+    const places = namespaces.map((name) => ({ mount: "/", path: join(NAMESPACES, name) }));
+    return [...inCgroups, ...places].flatMap(({ mount, path }): TaskCgroup[] => {
+      const directory = join(mount, path);
+      const { ageMs, ino } = (!RANDOM_NAME.test(path) && this.#stat(directory, before)) || {};
+      if (ageMs === undefined || !isWanted(path, ageMs, mount === unified ? ino : undefined))
+        return [];
+      return mount === unified
+        ? [{ path, ageMs, cgroupIds: [...(cgroupIdsBelow(directory) ?? [])] }]
+        : [{ path, ageMs, cgroupIds: [], classId: classIdOf(directory) || undefined }];
     });
   }
 

@@ -20,6 +20,8 @@ export interface AppliedSelectors {
 export interface AppliedTasks {
   /** As from taskIdOf(). */
   readonly ids: readonly string[];
+  /** `NAMESPACE/NAME` of all workloads. */
+  readonly workloads: readonly string[];
   readonly cgroupIds: readonly number[];
   readonly classIds: readonly number[];
 }

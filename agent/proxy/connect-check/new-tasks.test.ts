@@ -9,7 +9,7 @@ const ID = "73728949-7714-181a-9f7c-6558b33c0798";
 /** Each is a port, and also the cgroup id of the socket at that port. */
 const [TASK, OTHER, CLOSED] = [1, 2, 3];
 const PORTS = { ranges: [], open: [], closed: [], hasStaticPorts: true };
-const NOTHING: AppliedTasks = { ids: [], cgroupIds: [], classIds: [] };
+const NOTHING: AppliedTasks = { ids: [], workloads: [], cgroupIds: [], classIds: [] };
 
 function host(
   cgroup: Omit<TaskCgroup, "ageMs"> = { path: `nomad.slice/${ID}.app.scope`, cgroupIds: [TASK] },
@@ -23,6 +23,8 @@ function host(
     ports: [] as number[],
     cgroups: [] as [string, string][],
     addresses: [] as string[],
+    containers: [] as [string, string][],
+    lacksNames: false,
     server: { selected: [] } as Pick<TaskHost, "selected" | "ports">,
   };
   type Kind = ReturnType<NewTasksDeps["kindOf"]>;
@@ -38,21 +40,24 @@ function host(
     declared: () => state.declared,
     applied: () => state.applied,
     redirectedPorts: () => state.ports,
-    containers: () => ({ containers: [], cgroups: state.cgroups, isLive: true }),
+    containers: () => ({ containers: state.containers, cgroups: state.cgroups, isLive: true }),
+    lacksNames: () => state.lacksNames,
     cgroups: (_, isWanted) =>
       [{ ...cgroup, ageMs: clock.nowMs() - startMs }].filter(({ path, ageMs, cgroupIds }) =>
         isWanted(path, ageMs, cgroupIds[0]),
       ),
-    addressesOf: () => state.addresses,
+    addressesOf: (paths) => paths.map(() => state.addresses),
     clientOf: ({ from }) => ({ uid: 0, cgroupId: from.port }),
     listenerAt: ({ port }) =>
       port === CLOSED ? undefined : { uid: 0, cgroupId: port, classId: cgroup.classId },
     kindOf: ({ to }) => to.address as Kind,
   });
-  /** The result lets some time pass, and returns the SYN's state. */
-  const connect = (from: number, address: Kind, port = 80) => {
+  /** `from` is a local port or a container's address. The result lets time pass, and returns the SYN's state. */
+  const connect = (from: number | string, address: Kind, port = 80) => {
     let result = "held";
-    const call = { from: { address: "", port: from }, to: { address, port }, isLocal: true };
+    const isLocal = typeof from === "number";
+    const client = isLocal ? { address: "", port: from } : { address: from, port: 1 };
+    const call = { from: client, to: { address, port }, isLocal };
     tasks.hold(
       call,
       () => (result = "passed"),
@@ -81,6 +86,31 @@ test("a new task's port waits for its redirect, and its call also for its cgroup
   expect([call, ...toPorts].map((one) => one())).toEqual(["held", "passed", "passed", "passed"]);
   state.applied = { ...state.applied, cgroupIds: [TASK] };
   expect(call()).toBe("passed");
+});
+
+test("a bridged task waits until the data threads know both its address and its workload", () => {
+  const address = "172.26.64.2";
+  const claim: [string, string][] = [["default/app-1", address]];
+  const applied = { ids: [ID], workloads: ["default/app-1"], cgroupIds: [TASK], classIds: [] };
+  for (const first of [{ containers: claim }, { applied }]) {
+    const { state, connect } = host();
+    state.addresses = [address];
+    const call = connect(address, "mesh");
+    expect(connect("172.26.64.3", "mesh")(0)).toBe("passed");
+    Object.assign(state, first);
+    expect(call(5_000)).toBe("held");
+    Object.assign(state, { containers: claim, applied });
+    expect(call()).toBe("passed");
+  }
+});
+
+test("a container without a name waits for as long as no runtime reports names", () => {
+  const { state, connect, clock } = host({ path: `n/${"0".repeat(64)}`, cgroupIds: [TASK] });
+  clock.pass(3_600_000);
+  state.lacksNames = true;
+  expect(connect(TASK, "mesh")()).toBe("held");
+  state.applied = { ...NOTHING, cgroupIds: [TASK] };
+  expect(connect(TASK, "mesh")(0)).toBe("passed");
 });
 
 test("other programs do not wait for a new task, nor does its call to its platform's agent", () => {
@@ -117,7 +147,7 @@ test("a task that no source reports stays closed and without an identity, and de
     to: { address: "", port: 53 },
     isLocal: true,
   });
-  expect([TASK, OTHER].map((port) => tasks.isWaiting(flowOf(port)))).toEqual([true, false]);
+  expect([TASK, OTHER].map((port) => tasks.isWaiting(flowOf(port), true))).toEqual([true, false]);
 });
 
 test("a port without a listener waits for an unknown task on a bridge, unless another task has it", () => {

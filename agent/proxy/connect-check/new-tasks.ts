@@ -13,8 +13,6 @@ import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts"
 export const TASK_WAIT_MS = 20_000;
 /** The same for a task that the snapshot has. Its rules take long only on an overloaded host. */
 export const RULES_WAIT_MS = 120_000;
-/** The time in which a runtime reports a container. It never reports the cgroup of one on a bridge. */
-const NAME_WAIT_MS = 5_000;
 const POLL_MS = 50;
 /** Lifetime of a list of cgroups. No platform starts a task's program that soon after its cgroup. */
 const SCAN_MS = 20;
@@ -33,13 +31,15 @@ export interface NewTasksDeps {
   /** The ids of the tasks in the snapshot. */
   declared(): readonly string[];
   containers(): ContainerNames;
+  /** True if a workload selects containers by name, and no runtime reports names. */
+  lacksNames(): boolean;
   /** The wanted ones among the children of `roots`, and the cgroups at `paths`. */
   cgroups(
     where: Record<"roots" | "paths", readonly string[]>,
     isWanted: (path: string, ageMs: number, inode: number | undefined) => boolean,
   ): readonly TaskCgroup[];
-  /** The addresses of a cgroup's processes on a container bridge. */
-  addressesOf(path: string): readonly string[];
+  /** For each cgroup, the addresses of its processes on a container bridge. It lists all links. */
+  addressesOf(paths: readonly string[]): readonly (readonly string[])[];
   clientOf(call: PendingConnect, isUdp: boolean): SocketOwner | undefined;
   listenerAt(to: OriginalDestination): SocketOwner | undefined;
   /** The kind of destination: a port of this host, or anything else that the redirect captures. */
@@ -48,13 +48,13 @@ export interface NewTasksDeps {
 
 /** A task whose rules are missing. */
 interface Waiting extends Partial<TaskCgroup> {
-  /** Those of its container, or those that the kernel shows for a task that is not new. */
-  readonly addresses?: readonly string[];
+  /** As a runtime or the main thread has reported it. */
+  readonly address?: string;
   /** It is younger than TASK_WAIT_MS, or than RULES_WAIT_MS if the snapshot has it. */
   readonly isNew: boolean;
   /** It has an address, and the server has not reported its ports. */
   readonly mayPublish?: boolean;
-  /** `identity`: its ports are declared. `name`: a container that the runtime has not reported. */
+  /** `identity`: its ports need not wait. `name`: a container that the runtime has not reported. */
   readonly lacks: "workload" | "identity" | "name";
 }
 
@@ -69,9 +69,9 @@ export class NewTasks {
   readonly #deps: NewTasksDeps;
   readonly #held = new Set<Held>();
   #timer: Timer | undefined;
-  #scan:
-    | { readonly atMs: number; readonly names: ContainerNames; readonly tasks: readonly Waiting[] }
-    | undefined;
+  #scan = { atMs: 0, of: [] as readonly unknown[], tasks: [] as readonly Waiting[] };
+  /** The kernel's results of this second: the cgroups at an address, or the addresses of a cgroup. */
+  #located = { second: 0, results: new Map<string, readonly string[]>() };
   /** When each container with an address was first seen, by name. */
   #seenMs = new Map<string, number>();
 
@@ -91,10 +91,10 @@ export class NewTasks {
     }
   }
 
-  /** True if a new UDP flow may be that of a task without its rules. */
-  isWaiting(flow: PendingConnect): boolean {
+  /** True if the client of a new connection or flow is a task without its rules. */
+  isWaiting(call: PendingConnect, isUdp: boolean): boolean {
     const tasks = this.#waitingTasks();
-    return tasks.length > 0 && this.#clientConditionOf(flow, true, true)?.(tasks) === true;
+    return tasks.length > 0 && this.#clientConditionOf(call, isUdp)?.(tasks) === true;
   }
 
   /** Drops the held SYNs, so that their retransmissions reach the next agent. */
@@ -133,44 +133,48 @@ export class NewTasks {
       );
     };
     if (kind === "undeclared_port") return forPort;
-    const forClient = this.#clientConditionOf(call, kind === "mesh");
+    const forClient = this.#clientConditionOf(call, false);
     // The snapshot declares a port before the kernel has its rule.
     if (kind === "mesh" || this.#deps.redirectedPorts().includes(call.to.port)) return forClient;
     return (tasks) => forPort(tasks) || forClient?.(tasks) === true;
   }
 
-  #clientConditionOf(
-    call: PendingConnect,
-    isOutbound: boolean,
-    isUdp = false,
-  ): Held["isWaiting"] | undefined {
+  #clientConditionOf(call: PendingConnect, isUdp: boolean): Held["isWaiting"] | undefined {
     if (call.isLocal) {
       const client = this.#deps.clientOf(call, isUdp);
       return client && ((tasks) => tasks.some((task) => owns(task, client)));
     }
     const { address } = call.from;
-    const earlier = new Set(this.#waitingTasks().map(({ path }) => path));
     return (tasks) => {
-      // No runtime reports an address that CNI assigned, so an unnamed one may be any task's.
-      const mayBeAny =
-        isOutbound && this.#deps.containers().containers.every(([, at]) => at !== address);
-      return tasks.some(
-        (task) =>
-          task.addresses?.includes(address) ||
-          (mayBeAny && earlier.has(task.path) && mayHaveAnyAddress(task)),
-      );
+      if (this.#deps.containers().containers.some(([, at]) => at === address))
+        return tasks.some((task) => task.address === address);
+      // No runtime reports an address that CNI assigned, and the main thread only a selected task's.
+      const paths = tasks.flatMap(({ path }) => path ?? []);
+      const owners = this.#locate(address, () => {
+        const found = this.#deps.addressesOf(paths);
+        return paths.filter((_, i) => found[i]?.includes(address));
+      });
+      return owners.some((path) => paths.includes(path));
     };
+  }
+
+  #locate(key: string, read: () => readonly string[]): readonly string[] {
+    const second = Math.floor(this.#deps.nowMs() / 1_000);
+    if (this.#located.second !== second) this.#located = { second, results: new Map() };
+    const found = this.#located.results.get(key) ?? read();
+    this.#located.results.set(key, found);
+    return found;
   }
 
   #waitingTasks(): readonly Waiting[] {
     const host = this.#deps.host();
     if (host === undefined) return [];
     const atMs = this.#deps.nowMs();
-    const names = this.#deps.containers();
-    if (this.#scan?.names !== names || atMs - this.#scan.atMs >= SCAN_MS)
+    const of = [host, this.#deps.containers(), this.#deps.applied()];
+    if (of.some((one, i) => one !== this.#scan.of[i]) || atMs - this.#scan.atMs >= SCAN_MS)
       this.#scan = {
         atMs,
-        names,
+        of,
         tasks: [...this.#inCgroups(host), ...this.#inContainers(host, atMs)],
       };
     return this.#scan.tasks;
@@ -181,28 +185,33 @@ export class NewTasks {
     const { cgroups = [] } = this.#deps.containers();
     const names = new Map(cgroups.map(([name, path]) => [path, name]));
     const [unselected, ruled] = [new Set(host.unselected), new Set(applied?.cgroupIds)];
+    const lacksNames = this.#deps.lacksNames();
     const isWanted = (path: string, ageMs: number, inode: number | undefined): boolean => {
       const id = taskIdOf(names.get(path) ?? path);
-      if (id === undefined)
-        return ageMs < TASK_WAIT_MS && !names.has(path) && CONTAINER_CGROUP.test(path);
-      const isApplied = applied?.ids.includes(id) === true;
-      if (isApplied ? ruled.has(inode ?? 0) : unselected.has(id)) return false;
-      return (
-        this.#isNew(id, ageMs) ||
-        (host.selected !== undefined && !(isApplied && inode === undefined))
-      );
+      const isRuled = ruled.has(inode ?? 0);
+      if (id === undefined) {
+        const isUnnamed = !isRuled && !names.has(path) && CONTAINER_CGROUP.test(path);
+        return isUnnamed && (lacksNames || ageMs < TASK_WAIT_MS);
+      }
+      // The main thread may still be looking for a new task's address.
+      if (applied?.ids.includes(id))
+        return isRuled ? ageMs < TASK_WAIT_MS : inode !== undefined || this.#isNew(id, ageMs);
+      return !unselected.has(id) && (this.#isNew(id, ageMs) || host.selected !== undefined);
     };
     return this.#deps
       .cgroups({ roots: host.cgroupRoots, paths: [...names.keys()] }, isWanted)
-      .flatMap((cgroup): Waiting[] => {
-        const id = taskIdOf(names.get(cgroup.path) ?? cgroup.path);
-        if (id === undefined) return [{ ...cgroup, lacks: "name", isNew: true }];
-        const isNew = this.#isNew(id, cgroup.ageMs);
+      .map((cgroup): Waiting => {
+        const { path, ageMs } = cgroup;
+        const id = taskIdOf(names.get(path) ?? path);
+        const isNew = this.#isNew(id ?? "", ageMs);
+        if (id === undefined) return { ...cgroup, lacks: isNew ? "name" : "identity", isNew };
         if (applied?.ids.includes(id) === true)
-          return hasRule(cgroup, applied) ? [] : [{ ...cgroup, lacks: "identity", isNew }];
-        const addresses = isNew ? [] : this.#deps.addressesOf(cgroup.path);
-        const mayPublish = addresses.length > 0 && !host.selected?.includes(id);
-        return [{ ...cgroup, lacks: "workload", isNew, addresses, mayPublish }];
+          return { ...(hasRule(cgroup, applied) ? { path } : cgroup), lacks: "identity", isNew };
+        // A crashed Nomad client can leave a task's network namespace behind.
+        const mayPublish =
+          !(isNew || path.startsWith("/") || host.selected?.includes(id)) &&
+          this.#locate(path, () => this.#deps.addressesOf([path]).flat()).length > 0;
+        return { ...cgroup, lacks: "workload", isNew, mayPublish };
       });
   }
 
@@ -212,22 +221,21 @@ export class NewTasks {
 
   #inContainers({ unselected, selected }: TaskHost, nowMs: number): Waiting[] {
     const { containers } = this.#deps.containers();
-    const known = new Set([...unselected, ...(this.#deps.applied()?.ids ?? [])]);
+    const { ids = [], workloads = [] } = this.#deps.applied() ?? {};
+    const known = new Set([...unselected, ...ids]);
     this.#seenMs = new Map(containers.map(([name]) => [name, this.#seenMs.get(name) ?? nowMs]));
     return containers.flatMap(([name, address]): Waiting[] => {
+      // The main thread reports an address before the data threads know its workload.
+      if (name.includes("/"))
+        return workloads.includes(name) ? [] : [{ address, lacks: "identity", isNew: true }];
       const id = taskIdOf(name);
       if (id === undefined || known.has(id)) return [];
       const isNew = this.#isNew(id, nowMs - (this.#seenMs.get(name) ?? 0));
       const mayPublish = !selected?.includes(id);
-      return isNew || selected
-        ? [{ addresses: [address], lacks: "workload", isNew, mayPublish }]
-        : [];
+      return isNew || selected ? [{ address, lacks: "workload", isNew, mayPublish }] : [];
     });
   }
 }
-
-const mayHaveAnyAddress = ({ lacks, path, isNew, ageMs = 0 }: Waiting): boolean =>
-  lacks === "name" ? ageMs < NAME_WAIT_MS : lacks === "workload" && isNew && path !== undefined;
 
 const hasRule = ({ cgroupIds: [own = 0], classId }: TaskCgroup, applied: AppliedTasks): boolean =>
   classId === undefined ? applied.cgroupIds.includes(own) : applied.classIds.includes(classId);

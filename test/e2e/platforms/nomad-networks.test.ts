@@ -275,7 +275,7 @@ suite("Nomad tasks", () => {
     }
   });
 
-  test.each(["docker-host", "docker-bridge", "docker-cni", "exec-cni"] as const)(
+  test.each(["docker-host", "docker-bridge", "docker-cni", "exec-cni", "v1-cni"] as const)(
     "%s has its identity in its first call, also if it starts before the server reports it",
     async (name) => {
       const { vip4 } = await mesh.vipOf("v1-host");
