@@ -189,3 +189,26 @@ test("a headless service has no virtual IP, lists hosts that are not ready, and 
   expect(endpoints.get("peers.default.mesh")?.some(({ isUnready }) => isUnready)).toBe(false);
   expect(warnings).toMatchObject([{ document: "Workload default/v2", path: "spec.services[0]" }]);
 });
+
+test("a Workload that only a ServiceEntry selects keeps an unready endpoint on a host without its grant", () => {
+  const entry: ResourceDocument = {
+    apiVersion: "networking.istio.io/v1",
+    kind: "ServiceEntry",
+    metadata: { name: "db", namespace: "default" },
+    spec: {
+      hosts: ["db.example"],
+      resolution: "STATIC",
+      ports: [{ number: 5432, name: "tcp" }],
+      workloadSelector: { labels: { app: "reviews" } },
+    },
+  };
+  const found = view(
+    [workload("v1", { hosts: ["a", "b", "absent"] }), entry],
+    [host("a", "10.0.0.1", []), host("b", "10.0.0.2")],
+  );
+  const endpoints = found.ok ? found.value.endpoints.get("db.example") : [];
+  expect(endpoints?.map(({ host, isUnready }) => `${host} ${isUnready}`)).toEqual([
+    "b undefined",
+    "a true",
+  ]);
+});

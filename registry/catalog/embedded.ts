@@ -414,16 +414,15 @@ function addSelected(
       );
     if (isDiscovered || !isPicked) continue;
     const account = `${metadata.namespace}/${spec.serviceAccount}`;
-    const placed = spec.hosts.filter(
-      (name) => noEndpointReason(hosts.get(name), name, account) === undefined,
-    );
     const own = new Map(Object.entries(spec.ports ?? {}));
     const listened = ports.map((port) => ({
       ...port,
       targetPort: own.get(port.name) ?? port.targetPort,
     }));
-    const endpoints = endpointsOn(document, placed, hosts, listened, (host) =>
-      readinessOf(document, spec, host, gathered),
+    const endpoints = endpointsOn(document, spec.hosts, hosts, listened, (host) =>
+      host?.serviceAccounts.includes(account)
+        ? readinessOf(document, spec, host, gathered)
+        : { isUnready: true },
     );
     for (const written of names)
       gathered.drafts.get(canonicalHost(written))?.endpoints.push(...endpoints);

@@ -57,11 +57,15 @@ const host = (name: string, address: string, ...serviceAccounts: string[]) => ({
 const HOSTS = [host("vm1", "10.0.0.1", "default/api"), host("vm2", "10.0.0.2")];
 
 /** Also checks that every host's agent compiles the result: an error would freeze the whole source. */
-function meshOf(documents: readonly ResourceDocument[], tasks: readonly DiscoveredTask[]) {
+function meshOf(
+  documents: readonly ResourceDocument[],
+  tasks: readonly DiscoveredTask[],
+  hosts: MeshState["hosts"] = HOSTS,
+) {
   const stored: MeshState = {
     epoch: 1,
     version: 1,
-    hosts: HOSTS,
+    hosts,
     allocations: [],
     discovered: [],
     secrets: [],
@@ -143,6 +147,13 @@ test("a task on a host without the grant, or without an agent, is not an endpoin
   expect(reasons).toEqual([
     "task f/1 has no identity: host vm2 is not granted default/api: run `meshctl host grant add vm2 default/api`",
     "task f/2 has no identity: no joined host has the address 10.0.0.3",
+  ]);
+});
+
+test("a task keeps an unready endpoint after its host has lost the grant, so members send no plaintext", () => {
+  const revoked = { ...host("vm1", "10.0.0.1"), withdrawnAtMs: { "default/api": 1 } };
+  expect(meshOf([rule()], [task(1)], [revoked]).endpoints).toMatchObject([
+    { host: "vm1", isUnready: true, ports: [{ targetPort: 31_001 }] },
   ]);
 });
 

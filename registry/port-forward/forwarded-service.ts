@@ -52,6 +52,7 @@ export function findForwardedService(
     const to = ports.find((own) => own.port === port && own.isUdp !== true)?.targetPort;
     if (!hasAgent || record === undefined || known?.isGateway !== false || to === undefined)
       return [];
+    if (!known.hosts.has(host)) return []; // the host lacks the grant
     const target = { port: to, service: calledAs ?? wireName(service), workload, namespace };
     return {
       host,

@@ -146,6 +146,7 @@ test("a service's endpoints come with the gateways of their network that expose 
   });
   await apply({ ...twin, metadata: { name: "db", namespace: "a" } });
   expect((await find("db.service.consul")).service).toBe("db.default.mesh");
+  expect((await find("db", 443, "a")).error.code).toBe("no_endpoint"); // web-1 lacks that grant
   await apply(gateway({ "topology.istio.io/network": "north" }));
   expect((await find("db")).error.code).toBe("no_gateway");
 });

@@ -89,7 +89,12 @@ export class TrafficMonitor {
     const facts = this.#deps.facts();
     if (kind === "workload") return [...(facts.workloadNamed(name)?.hosts ?? [])];
     const endpoints = kind === "service" ? (facts.endpoints.get(name) ?? []) : [];
-    return endpoints.map(({ host, hasAgent }) => (hasAgent ? host : ""));
+    return endpoints
+      .filter(
+        ({ host, namespace, workload }) =>
+          facts.workload(namespace, workload)?.hosts.has(host) !== false,
+      )
+      .map(({ host, hasAgent }) => (hasAgent ? host : ""));
   }
 
   hasCarriedTraffic(host: string): boolean {
