@@ -45,6 +45,8 @@ export interface Snapshot {
   readonly gatewayIdentities?: readonly string[] | undefined;
   /** Absent: no Workload has `dynamicPorts`. */
   readonly dynamicPeers?: readonly DynamicPeer[] | undefined;
+  /** The server's list is full, so clients may not know this host's dynamic ports. */
+  readonly mayLackDynamicPeers?: true | undefined;
   readonly services: readonly Service[];
   readonly clusters: readonly Cluster[];
   readonly endpoints: readonly Endpoint[];

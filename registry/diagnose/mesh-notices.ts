@@ -59,7 +59,7 @@ export async function listGaps(
       severity: "error",
       code: "dynamic_ports_exceeded",
       place: "mesh",
-      message: `\`dynamicPorts\` have ${excess} addresses beyond the limit of ${DYNAMIC_ADDRESSES_MAX}, to which clients use no mTLS`,
+      message: `\`dynamicPorts\` have ${excess} addresses beyond the limit of ${DYNAMIC_ADDRESSES_MAX}, at which they are closed`,
       hint: "give some apps fixed ports",
     });
   return {

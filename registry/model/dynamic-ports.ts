@@ -12,13 +12,13 @@ import type { MeshState } from "#registry/store/store.ts";
 type State = Pick<MeshState, "resources" | "hosts">;
 
 /**
- * A host needs the grant of the Workload's account, and cannot take another host's address. Primary
- * addresses come first, so that no host displaces them at the limit.
+ * A host cannot take another host's address. Primary addresses come first, so that no host displaces
+ * them at the limit. Hosts without the grant come last: they fail the handshake, and get no plaintext.
  */
 export const dynamicEndpoints = (state: State): readonly DynamicEndpoint[] =>
   allDynamicEndpoints(state).slice(0, DYNAMIC_ADDRESSES_MAX);
 
-/** The number of addresses that `mesh` omits, and to which clients therefore use no mTLS. */
+/** The number of addresses that `mesh` omits, and at which agents therefore close the ports. */
 export const excessDynamicAddresses = ({
   state,
   mesh,
@@ -44,15 +44,21 @@ function allDynamicEndpoints({ resources, hosts }: State): readonly DynamicEndpo
     const { serviceAccount, dynamicPorts: ports = "", hosts: names } = readWorkload(document);
     return names.flatMap((name) => {
       const [host, network] = [owners.get(name), networks.get(name)];
-      if (host?.serviceAccounts.includes(`${namespace}/${serviceAccount}`) !== true) return [];
+      if (host === undefined) return [];
+      const lacksGrant = Number(!host.serviceAccounts.includes(`${namespace}/${serviceAccount}`));
       const common = { workload, namespace, serviceAccount, ports, ...(network && { network }) };
       return host.addresses
         .filter((address) => held.get(name)?.includes(address))
-        .map((address, rank) => ({ rank, endpoint: { ...common, address } }));
+        .map((address, rank) => ({ lacksGrant, rank, endpoint: { ...common, address } }));
     });
   });
   return found
-    .sort((a, b) => a.rank - b.rank || (keyOf(a.endpoint) < keyOf(b.endpoint) ? -1 : 1))
+    .sort(
+      (a, b) =>
+        a.lacksGrant - b.lacksGrant ||
+        a.rank - b.rank ||
+        (keyOf(a.endpoint) < keyOf(b.endpoint) ? -1 : 1),
+    )
     .map(({ endpoint }) => endpoint);
 }
 

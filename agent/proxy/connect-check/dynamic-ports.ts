@@ -42,8 +42,12 @@ function localVerdict(proxy: ProxyContext, view: MeshView, call: PendingConnect)
   const dynamicOwner = dynamicOwnerAt(proxy, call.to);
   const inbound = inboundFor(view, { is: "plain", ...call.to, dynamicOwner });
   if (inbound === undefined) return "up";
-  if (call.isLocal || inbound.at.port.mtls !== "strict" || isOfWorkload(proxy, view, call))
-    return "redirect";
+  if (call.isLocal || isOfWorkload(proxy, view, call)) return "redirect";
+  if (isClosed(view, inbound.at.workload, call.to.address)) {
+    proxy.countRefusal("denied");
+    return "refused";
+  }
+  if (inbound.at.port.mtls !== "strict") return "redirect";
   proxy.countRefusal("plaintext_to_strict");
   proxy.deps.decisions.record({
     ...deniedAt(inbound),
@@ -52,6 +56,15 @@ function localVerdict(proxy: ProxyContext, view: MeshView, call: PendingConnect)
     request: undefined,
   });
   return "refused";
+}
+
+/** True if members cannot use mTLS there: the workload lacks its grant, or its address is unlisted. */
+function isClosed({ snapshot, tables }: MeshView, workload: number, address: string): boolean {
+  const { name, namespace, isClosed } = snapshot.workloads[workload] ?? {};
+  const isListed = tables.dynamicPeers
+    .get(address)
+    ?.some((peer) => peer.workload === name && peer.namespace === namespace);
+  return isClosed === true || (snapshot.mayLackDynamicPeers === true && !isListed);
 }
 
 /** True also in doubt, as on a host with a `gid` selector. */

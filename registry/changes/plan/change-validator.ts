@@ -236,7 +236,7 @@ function excessProblems(
   candidate: Candidate,
 ): Problem[] {
   if (review === undefined || !current.ok) return [];
-  const reason = `\`dynamicPorts\` would have more than ${DYNAMIC_ADDRESSES_MAX} addresses, and clients would use no mTLS to the others: give some apps fixed ports`;
+  const reason = `\`dynamicPorts\` would have more than ${DYNAMIC_ADDRESSES_MAX} addresses, and the others would be closed: give some apps fixed ports`;
   const isWorse = excessDynamicAddresses(candidate) > excessDynamicAddresses(current.value);
   return isWorse ? [{ path: "", reason, severity: "error" }] : [];
 }

@@ -2,7 +2,7 @@
 import { dynamicRangesOf } from "#agent/api/ironmesh/dynamic-ports.ts";
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
 import { spiffeIdOf } from "#agent/api/schema/spiffe.ts";
-import type { MeshSettings } from "#agent/api/session/session.ts";
+import { DYNAMIC_ADDRESSES_MAX, type MeshSettings } from "#agent/api/session/session.ts";
 import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { PeerAuthentications } from "#agent/policy/compile/services/peer-authentication.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
@@ -25,7 +25,7 @@ export function compileOtherPorts(
 export function compileDynamicPeers(
   { dynamicEndpoints = [], networkGateways = [], trustDomain }: MeshSettings,
   ownNetwork: string | undefined,
-): Pick<Snapshot, "dynamicPeers"> {
+): Pick<Snapshot, "dynamicPeers" | "mayLackDynamicPeers"> {
   const dynamicPeers = dynamicEndpoints
     .filter(({ network }) => !needsGateway(ownNetwork, network, networkGateways))
     .map(({ address, workload, namespace, serviceAccount, ports }) => ({
@@ -35,5 +35,8 @@ export function compileDynamicPeers(
       identity: spiffeIdOf({ trustDomain, namespace, serviceAccount }),
       ranges: dynamicRangesOf(ports),
     }));
-  return dynamicPeers.length === 0 ? {} : { dynamicPeers };
+  return {
+    ...(dynamicPeers.length > 0 && { dynamicPeers }),
+    ...(dynamicEndpoints.length >= DYNAMIC_ADDRESSES_MAX && { mayLackDynamicPeers: true }),
+  };
 }
