@@ -44,7 +44,7 @@ function localVerdict(proxy: ProxyContext, view: MeshView, call: PendingConnect)
   if (inbound === undefined) return "up";
   if (call.isLocal || isOfWorkload(proxy, view, call)) return "redirect";
   if (isClosed(view, inbound.at.workload, call.to.address)) {
-    proxy.countRefusal("denied");
+    proxy.countRefusal("no_identity");
     return "refused";
   }
   if (inbound.at.port.mtls !== "strict") return "redirect";
