@@ -18,7 +18,13 @@ import {
   SO_RCVBUFFORCE,
   SOL_SOCKET,
 } from "#agent/os/sys/libc.ts";
-import { DYNAMIC_MARK, HOLD_QUEUE, REFUSED_MARK, UNREACHABLE_MARK } from "#agent/os/sys/marks.ts";
+import {
+  DYNAMIC_MARK,
+  HOLD_QUEUE,
+  REFUSED_MARK,
+  REQUIRED_QUEUE,
+  UNREACHABLE_MARK,
+} from "#agent/os/sys/marks.ts";
 import { type PacketEnds, readIpPacket } from "./ip-packet.ts";
 import { HEADER_BYTES } from "./netfilter.ts";
 import {
@@ -58,6 +64,9 @@ const WITH_UID = 8;
 /** Further SYNs pass unchecked. The socket's default buffer would hold only about 200. */
 const QUEUED_MAX = 8_192;
 const BYTES_PER_MESSAGE = 1_024;
+
+/** Each queue numbers its own packets, so this is added to the ids of REQUIRED_QUEUE. */
+const REQUIRED_IDS = 2 ** 32;
 
 const DROP = 0;
 const ACCEPT = 1;
@@ -138,6 +147,9 @@ export class ConnectQueue implements Watcher {
 
   #use(fd: number): void {
     this.#fd = fd;
+    // An inherited socket may have packets to read, and this queue too, so no reply is awaited.
+    for (const attributes of [[BINDING], settingsOf(WITH_UID)])
+      this.#send(fd, this.#write(MESSAGE_AT, CONFIG, NLM_F_REQUEST, attributes, REQUIRED_QUEUE));
     this.#loop.watch(fd, this, "level");
   }
 
@@ -157,16 +169,10 @@ export class ConnectQueue implements Watcher {
 
   /** Binds the queue. Returns 0 or an errno. */
   #bind(fd: number): number {
-    const error = this.#configure(fd, [[COMMAND, [BIND << 24]]]);
+    const error = this.#configure(fd, [BINDING]);
     if (error !== 0) return error;
     setOption(this.#loop, fd, SOL_SOCKET, SO_RCVBUFFORCE, QUEUED_MAX * BYTES_PER_MESSAGE);
-    // struct nfqnl_msg_config_params is packed: 4 bytes and 1.
-    return this.#configure(fd, [
-      [PARAMS, [COPY_BYTES, COPY_PACKET << 24], 5],
-      [QUEUE_LENGTH, [QUEUED_MAX]],
-      [MASK, [FAIL_OPEN | WITH_UID]],
-      [FLAGS, [FAIL_OPEN | WITH_UID]],
-    ]);
+    return this.#configure(fd, settingsOf(FAIL_OPEN | WITH_UID));
   }
 
   #configure(fd: number, attributes: readonly Attribute[]): number {
@@ -177,7 +183,13 @@ export class ConnectQueue implements Watcher {
   }
 
   /** Writes one message, and returns its end. */
-  #write(start: number, type: number, flags: number, attributes: readonly Attribute[]): number {
+  #write(
+    start: number,
+    type: number,
+    flags: number,
+    attributes: readonly Attribute[],
+    queue = HOLD_QUEUE,
+  ): number {
     const view = this.#view;
     let at = start + HEADER_BYTES;
     for (const [name, values, bytes = values.length * 4] of attributes) {
@@ -189,7 +201,7 @@ export class ConnectQueue implements Watcher {
       at += 4 + values.length * 4;
     }
     writeHeader(this.#loop.arena.bytes, start, at - start, type, flags);
-    view.setUint32(start + 16, HOLD_QUEUE);
+    view.setUint32(start + 16, queue);
     return at;
   }
 
@@ -216,12 +228,13 @@ export class ConnectQueue implements Watcher {
     const view = this.#view;
     const { bytes } = this.#loop.arena;
     if (typeAt(bytes, RECEIVE_AT) !== PACKET) return;
+    const firstId = view.getUint16(RECEIVE_AT + 18) === REQUIRED_QUEUE ? REQUIRED_IDS : 0;
     let id: number | undefined;
     let isLocal = true;
     let uid: number | undefined;
     let packet: PacketEnds | undefined;
     forEachAttribute(bytes, RECEIVE_AT + HEADER_BYTES, end, (type, start, stop) => {
-      if (type === PACKET_HEAD) id = view.getUint32(start);
+      if (type === PACKET_HEAD) id = firstId + view.getUint32(start);
       else if (type === INDEV) isLocal = false;
       else if (type === UID) uid = view.getUint32(start);
       else if (type === PAYLOAD) packet = readIpPacket(bytes, start, stop);
@@ -256,9 +269,12 @@ export class ConnectQueue implements Watcher {
     let end = MESSAGE_AT;
     for (const { id, result } of this.#verdicts.splice(0)) {
       const mark = MARKS[result];
-      const attributes: Attribute[] = [[VERDICT_HEAD, [result === "silent" ? DROP : ACCEPT, id]]];
+      const attributes: Attribute[] = [
+        [VERDICT_HEAD, [result === "silent" ? DROP : ACCEPT, id >>> 0]],
+      ];
       if (mark !== undefined) attributes.push([MARK, [mark]]);
-      end = this.#write(end, VERDICT, NLM_F_REQUEST, attributes);
+      const queue = id < REQUIRED_IDS ? HOLD_QUEUE : REQUIRED_QUEUE;
+      end = this.#write(end, VERDICT, NLM_F_REQUEST, attributes, queue);
     }
     if (end > MESSAGE_AT) this.#send(this.#fd, end);
   }
@@ -276,10 +292,10 @@ export class ConnectQueue implements Watcher {
     this.#loop.wheel.after(HANDOVER_MS, () => this.close("silent"));
   }
 
-  /** Gives all pending connects this verdict. Without a successor, later ones pass unchecked. */
+  /** Gives this verdict to the pending connects of HOLD_QUEUE. Without a successor, later ones pass unchecked. */
   close(verdict: SynVerdict = "up"): void {
     if (this.isClosed) return;
-    for (const id of this.#waiting) this.#decide(id, verdict);
+    for (const id of this.#waiting) this.#decide(id, id < REQUIRED_IDS ? verdict : "silent");
     this.#waiting.clear();
     this.#sendVerdicts();
     this.#state = "closed";
@@ -291,3 +307,11 @@ export class ConnectQueue implements Watcher {
 
 /** Values are 32 bits each, in network byte order. `bytes` is the payload length, if shorter. */
 type Attribute = readonly [name: number, values: readonly number[], bytes?: number];
+
+const BINDING: Attribute = [COMMAND, [BIND << 24]];
+const settingsOf = (flags: number): Attribute[] => [
+  [PARAMS, [COPY_BYTES, COPY_PACKET << 24], 5], // struct nfqnl_msg_config_params is packed
+  [QUEUE_LENGTH, [QUEUED_MAX]],
+  [MASK, [flags]],
+  [FLAGS, [flags]],
+];

@@ -129,6 +129,8 @@ export const REWRITTEN_PORT = 15_005;
 
 /** Number of the NFQUEUE in which SYNs wait for the agent's verdict. */
 export const HOLD_QUEUE = 15_006;
+/** The same for SYNs that must not pass without a verdict. It drops them when it is full. */
+export const REQUIRED_QUEUE = 15_007;
 
 /**
  * Routing table and rule priority for packets with one of the marks: after `local`, before `main`.

@@ -3,7 +3,7 @@
 import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import type { Owner } from "#agent/os/host/cgroup.ts";
 import { slicePath } from "#agent/os/host/slice.ts";
-import { type Family, HOLD_QUEUE } from "#agent/os/sys/marks.ts";
+import { type Family, HOLD_QUEUE, REQUIRED_QUEUE } from "#agent/os/sys/marks.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import { TASK_CHAINS } from "#agent/redirect/plan/new-tasks.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
@@ -257,7 +257,7 @@ function verdictText(verdict: Verdict, family: Family): string {
     case "unreachable":
       return `-j REJECT --reject-with ${family === "ip" ? "icmp-host" : "icmp6-addr"}-unreachable`;
     case "hold":
-      return `-j NFQUEUE --queue-num ${HOLD_QUEUE}${verdict.isRequired ? "" : " --queue-bypass"}`;
+      return `-j NFQUEUE --queue-num ${verdict.isRequired ? REQUIRED_QUEUE : `${HOLD_QUEUE} --queue-bypass`}`;
   }
 }
 

@@ -2,7 +2,7 @@
 import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import type { Owner } from "#agent/os/host/cgroup.ts";
 import { slicePath } from "#agent/os/host/slice.ts";
-import { type Family, HOLD_QUEUE } from "#agent/os/sys/marks.ts";
+import { type Family, HOLD_QUEUE, REQUIRED_QUEUE } from "#agent/os/sys/marks.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import {
@@ -275,7 +275,7 @@ function verdictText(verdict: Exclude<Verdict, { readonly is: "tproxy" }>, famil
     case "unreachable":
       return "reject with icmpx type host-unreachable";
     case "hold":
-      return `queue num ${HOLD_QUEUE}${verdict.isRequired ? "" : " bypass"}`;
+      return `queue num ${verdict.isRequired ? REQUIRED_QUEUE : `${HOLD_QUEUE} bypass`}`;
   }
 }
 

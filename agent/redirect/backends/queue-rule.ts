@@ -10,7 +10,7 @@ import {
   transaction,
   word,
 } from "#agent/os/netlink/netfilter.ts";
-import { HOLD_QUEUE } from "#agent/os/sys/marks.ts";
+import { HOLD_QUEUE, REQUIRED_QUEUE } from "#agent/os/sys/marks.ts";
 
 const NEW_RULE = (10 << 8) | 6;
 const DELETE_RULES = (10 << 8) | 8;
@@ -64,5 +64,10 @@ const targetOf = (bypasses: boolean): readonly Attribute[] => [
   [1, text("NFQUEUE")],
   [2, word(3)], // its revision
   // struct xt_NFQ_info_v3: queue number, queue count, NFQ_FLAG_BYPASS.
-  [3, new Uint8Array(Uint16Array.of(HOLD_QUEUE, 1, Number(bypasses), 0).buffer)],
+  [
+    3,
+    new Uint8Array(
+      Uint16Array.from(bypasses ? [HOLD_QUEUE, 1, 1, 0] : [REQUIRED_QUEUE, 1, 0, 0]).buffer,
+    ),
+  ],
 ];

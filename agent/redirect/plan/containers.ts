@@ -39,7 +39,11 @@ export const holdContainers = (input: RedirectInput): Rule[] =>
 export function planContainers(input: RedirectInput, withDns: boolean): Chain[] {
   if (input.containerBridges.length === 0) return [];
   const apps = appPorts(input);
-  const held = [...toOthers(input, { is: "call", chain: "nfqueue" }), ...holdPeerRanges(input)];
+  // No rule tells a workload's container from another, so all count if the host may have one.
+  const mayBeWorkload =
+    input.runsTasks !== undefined || input.workloads.some(({ owner }) => !owner);
+  const toPeers = holdPeerRanges(input, mayBeWorkload ? "nfqueue_required" : "nfqueue");
+  const held = [...toOthers(input, { is: "call", chain: "nfqueue" }), ...toPeers];
   const verdict = { is: "redirect", port: input.containerPort } as const;
   return [
     {

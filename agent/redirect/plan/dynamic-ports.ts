@@ -30,7 +30,7 @@ export const holdOwnRanges = (input: RedirectInput): Rule[] =>
 
 export const holdPeerRanges = (
   { dynamicPeers = [] }: RedirectInput,
-  chain: "nfqueue" | "nfqueue_owner" = "nfqueue",
+  chain: "nfqueue" | "nfqueue_owner" | "nfqueue_required",
 ): Rule[] =>
   [...Map.groupBy(dynamicPeers, ({ address }) => address)].map(([cidr, peers]) => ({
     matches: [

@@ -257,6 +257,37 @@ spec:
       await mesh.untilServing("a");
     });
 
+    test("a workload's container sends no plaintext while its agent is dead", async () => {
+      const box = await addContainer(mesh.hosts, "a", 0);
+      const line = `echo hi | socat -t10 - TCP:${ADDRESS.b}:${FOREIGN},connect-timeout=3 || :`;
+      try {
+        await eventually("the bridge has its rules", async () =>
+          (await root("a", "nft list ruleset; iptables-save")).includes("containers"),
+        );
+        expect(await box.exec("sh", "-c", line)).toContain("hi");
+        await mesh.kill("a");
+        expect(await box.exec("sh", "-c", line)).not.toContain("hi");
+      } finally {
+        await box.remove();
+        mesh.startAgent("a");
+        await mesh.untilServing("a");
+      }
+    });
+
+    test("a workload sends no plaintext while its agent's queue is full", async () => {
+      const fill = `for (let i = 0; i < 9_000; i++) require("net").connect(${FOREIGN}, "${ADDRESS.b}").on("error", () => {});
+        setImmediate(() => process.exit());`;
+      process.kill((await mesh.untilServing("a")).pid, "SIGSTOP");
+      try {
+        await mesh.hosts.run("a", ["prlimit", "--nofile=10000", "node", "-e", fill], { uid: APP });
+        expect(await reaches("a", APP, FOREIGN)).toBe(false);
+      } finally {
+        await mesh.kill("a");
+        mesh.startAgent("a");
+        await mesh.untilServing("a");
+      }
+    });
+
     test("a new listener is closed without an agent and after a flush", async () => {
       await mesh.kill("b");
       await root("b", "nft flush ruleset");
