@@ -10,7 +10,7 @@ import { NetworkNamespaces } from "#agent/os/host/network-namespaces.ts";
 import { cgroupIdsBelow, childrenOf } from "#agent/os/host/process-cgroup.ts";
 import { slicePath } from "#agent/os/host/slice.ts";
 import { isUntraceable } from "#agent/os/host/task-cgroups.ts";
-import type { LocalWorkload } from "#agent/policy/local-workload.ts";
+import type { Unmatched } from "#agent/policy/lookup/applied-selectors.ts";
 import { cgroupsOf, containersOf, taskIdsOf } from "#agent/policy/lookup/process-selectors.ts";
 import { CONTAINER_CGROUP, type NewTasks } from "#agent/proxy/connect-check/new-tasks.ts";
 import type { ClientSocket } from "#agent/proxy/context/client-changes.ts";
@@ -47,14 +47,28 @@ function hasRival(
   { mesh, workload = -1 }: ClientView,
   { from, to, is }: ClientSocket,
 ): boolean {
-  const rank = RANKS[mesh.snapshot.workloads[workload]?.selector.is ?? "others"] ?? 0;
+  const own = mesh.snapshot.workloads[workload];
+  const rank = RANKS[own?.selector.is ?? "others"] ?? 0;
+  // Of two selectors of one kind, only the outer one can match the other's processes.
+  const mayYield = ({ selector }: Unmatched, path: string): boolean =>
+    own?.selector.is !== selector.is || pathsOf(own).some((outer) => path.startsWith(`${outer}/`));
   const rivals = plane.clientChanges.unmatched.filter(
     (one) =>
       (RANKS[one.selector.is] ?? 0) <= rank &&
+      (one.ruled?.some((rule) => mayYield(one, rule[0]) && isRecreated(rule)) ?? true) &&
       !containersOf(one).some((name) => plane.containers.isBridged(name)),
   );
   const owner = rivals.length === 0 ? undefined : plane.deps.ownerOf(from, to, is === "udp");
   return rivals.some((one) => maySelect(plane, one, owner, rank === RANKS["others"]));
+}
+
+const pathsOf = (workload: Unmatched): readonly string[] =>
+  workload.selector.is === "slice" ? [slicePath(workload.selector.slice)] : cgroupsOf(workload);
+
+/** Costs one stat(2). */
+function isRecreated([path, inode]: readonly [string, number]): boolean {
+  cachedMounts ??= cgroupMounts();
+  return (inodeOf(`${cachedMounts.unified}/${path}`) ?? inode) !== inode;
 }
 
 /**
@@ -63,7 +77,7 @@ function hasRival(
  */
 function maySelect(
   { containers }: DataPlane,
-  workload: Pick<LocalWorkload, "selector" | "task">,
+  workload: Unmatched,
   owner: SocketOwner | undefined,
   byDefault: boolean,
 ): boolean {
@@ -83,7 +97,7 @@ function maySelect(
     .flatMap((parent) => childrenOf(join(roots[0] ?? "", parent)).map((one) => join(parent, one)))
     .filter((path) => CONTAINER_CGROUP.test(path) && !reported.some(([, at]) => at === path));
   const paths = [
-    ...(selector.is === "slice" ? [slicePath(selector.slice)] : cgroupsOf(workload)),
+    ...pathsOf(workload),
     ...reported.flatMap(([name, path]) => (names.includes(name) ? path : [])),
   ];
   const has = (path: string, otherwise: boolean): boolean => {

@@ -8,6 +8,7 @@ import type {
   AppliedSelectors,
   AppliedTasks,
   OwnerRule,
+  Unmatched,
 } from "#agent/policy/lookup/applied-selectors.ts";
 import { isNamed, taskIdsOf } from "#agent/policy/lookup/process-selectors.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
@@ -39,9 +40,7 @@ export class SelectorPublisher {
     const tasks = snapshot.taskHost && appliedTasks(snapshot, redirected);
     const ports = redirected.flatMap(({ appPorts }) => appPorts);
     const udpPorts = redirected.flatMap((workload) => workload.udpPorts ?? []);
-    const unmatched = snapshot.workloads
-      .filter(({ selector }, at) => isNamed(selector) && redirected[at] && !redirected[at].owner)
-      .map(({ selector, task }) => ({ selector, task }));
+    const unmatched = snapshot.workloads.flatMap((one, at) => unmatchedOf(one, redirected[at]));
     const text = JSON.stringify([owners, definitions, ports, udpPorts, tasks, unmatched]);
     if (text === this.#published) return;
     this.#published = text;
@@ -67,6 +66,19 @@ export class SelectorPublisher {
     await this.#deps.owners.prefetchUsers?.(usersOf(snapshot));
     this.update(this.#newest);
   }
+}
+
+function unmatchedOf({ selector, task }: LocalWorkload, rules?: RedirectWorkload): Unmatched[] {
+  if (!isNamed(selector) || rules === undefined) return [];
+  if (rules.owner === undefined) return [{ selector, task }];
+  const ruled = ownersOf(rules).flatMap((owner): [string, number][] => {
+    if (owner.is === "cgroup") return [[owner.path, owner.inode]];
+    return owner.is === "slice" && owner.cgroup ? [[slicePath(owner.slice), owner.cgroup]] : [];
+  });
+  // NewTasks watches the cgroups of tasks.
+  return ruled.length === 0 || taskIdsOf([{ selector, task }]).length > 0
+    ? []
+    : [{ selector, task, ruled }];
 }
 
 /** Uses the owners of the applied rules, because a cgroup may have appeared since their planning. */

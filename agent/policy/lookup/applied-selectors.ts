@@ -12,8 +12,13 @@ export interface AppliedSelectors {
   readonly ports: readonly number[];
   readonly udpPorts?: readonly number[] | undefined;
   readonly tasks?: AppliedTasks | undefined;
-  /** The workloads whose processes no rule matches, although they may run. */
-  readonly unmatched?: readonly Pick<LocalWorkload, "selector" | "task">[];
+  readonly unmatched?: readonly Unmatched[];
+}
+
+/** A workload whose processes may run without a rule that matches them. */
+export interface Unmatched extends Pick<LocalWorkload, "selector" | "task"> {
+  /** It has rules for these cgroups v2, which hold until one is created again with another inode. */
+  readonly ruled?: readonly (readonly [path: string, inode: number])[];
 }
 
 /** The tasks whose ports are redirected, and the cgroups whose sockets have a rule. */

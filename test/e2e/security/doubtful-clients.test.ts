@@ -45,15 +45,20 @@ const run = async (script: string, uid = 0): Promise<string> =>
   (await mesh.hosts.run("b", ["sh", "-c", script], { uid })).stdout;
 
 describe.skipIf(!can)("a process in doubt", () => {
-  test("never has the host's identity in a slice that has just been created", async () => {
-    await untilText("app called by", () => run(CALL));
-    const slice = `/sys/fs/cgroup/${SLICE}`;
-    const calls = `for i in $(seq 300); do r=$(${CALL}); echo "$r"; case $r in *sliced) break;; esac; sleep 0.02; done`;
-    const lines = await run(`mkdir ${slice}; echo $$ >${slice}/cgroup.procs; ${calls}`);
-    expect(lines.split("\n").filter((line) => line.includes("called by"))).toEqual([
-      "app called by sliced",
-    ]);
-  });
+  test.each(["created", "created again"])(
+    "never has the host's identity in a slice that has just been %s",
+    async () => {
+      await untilText("app called by", () => run(CALL));
+      const slice = `/sys/fs/cgroup/${SLICE}`;
+      const calls = `for i in $(seq 300); do r=$(${CALL}); echo "$r"; case $r in *sliced) break;; esac; sleep 0.02; done`;
+      const lines = await run(
+        `rmdir ${slice}; mkdir ${slice}; echo $$ >${slice}/cgroup.procs; ${calls}`,
+      );
+      expect(lines.split("\n").filter((line) => line.includes("called by"))).toEqual([
+        "app called by sliced",
+      ]);
+    },
+  );
 
   test("has no identity on local connections until its Workload has the grant", async () => {
     await mesh.apply(workload("ungranted", `uid: ${UID.unmanaged}`));
