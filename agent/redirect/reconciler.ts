@@ -280,11 +280,15 @@ export class RedirectReconciler {
   async #closeContainers(): Promise<void> {
     if (!this.settled?.guard.hasBridges || this.#snapshot === undefined) return;
     const { kernel, owners, log } = this.#deps;
-    const addresses = closedAddresses(this.#snapshot.workloads, owners.containers?.() ?? []);
+    const addresses = closedAddresses(
+      this.#snapshot.workloads,
+      owners.containers?.() ?? [],
+      owners.bridges(),
+    );
     const handles = ["ironmesh_guard", "ironmesh_guard_copy"].map(
       (table) => kernel.tableState({ family: "inet", table })?.handle,
     );
-    const key = `${handles} ${addresses}`;
+    const key = `${handles} ${JSON.stringify(addresses)}`;
     if (key === this.#closedContainers) return;
     const done = await closeContainers(addresses, this.#guardOwner, this.#runner);
     if (done.ok) this.#closedContainers = key;

@@ -9,6 +9,8 @@ import { namesIn } from "#agent/io/host-files.ts";
 export interface ContainerBridge {
   readonly name: string;
   readonly addresses: readonly string[];
+  /** Those addresses with their prefix lengths, except for link-local ones. */
+  readonly networks?: readonly string[];
 }
 
 /** Interface names that the rules of every firewall backend accept. */
@@ -24,9 +26,11 @@ export function containerBridges(root = "/sys/class/net"): readonly ContainerBri
   );
   if (names.length === 0) return [];
   const all = networkInterfaces();
-  return names
-    .sort()
-    .map((name) => ({ name, addresses: (all[name] ?? []).map(({ address }) => address) }));
+  return names.sort().map((name) => ({
+    name,
+    addresses: (all[name] ?? []).map(({ address }) => address),
+    networks: (all[name] ?? []).flatMap(({ cidr, scopeid }) => (cidr && !scopeid ? cidr : [])),
+  }));
 }
 
 /** Also counts the bridges that lead to other machines. */

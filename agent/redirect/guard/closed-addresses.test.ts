@@ -24,10 +24,22 @@ test("only the containers of workloads with ports and something to enforce are c
   ];
   const names = ["strict", "open", "client", "listed", "default/task", "unselected"];
   const containers = names.map((name, i) => [name, `10.0.0.${i}`] as const);
-  expect(closedAddresses(workloads, containers)).toEqual([
+  expect(closedAddresses(workloads, containers, []).closed).toEqual([
     "10.0.0.0",
     "10.0.0.3",
     "10.0.0.4",
     "10.1.0.0/24",
   ]);
+});
+
+test("a container that is selected by name puts its runtime's unreported addresses in doubt", () => {
+  const bridges = ["docker0", "lxcbr0"].map((name, i) => ({ name, networks: [`10.${i}.0.1/24`] }));
+  const addressesWith = (mtls: string) =>
+    closedAddresses([workload("web", mtls)], [["other", "10.0.0.2"]], bridges);
+  expect(addressesWith("strict")).toEqual({
+    closed: [],
+    doubtful: ["10.0.0.1/24"],
+    open: ["10.0.0.2"],
+  });
+  expect(addressesWith("permissive")).toEqual({ closed: [], doubtful: [], open: [] });
 });

@@ -8,20 +8,35 @@ import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { type GuardChain, type MakeRule, SHARED } from "./chain.ts";
 
 const FAMILIES = { ip: "ipv4_addr", ip6: "ipv6_addr" };
+const KINDS = ["doubtful", "closed", "open"] as const;
+const SETS = KINDS.flatMap((kind) =>
+  Object.entries(FAMILIES).map(([ip, type]) => ({
+    kind,
+    ip,
+    type,
+    name: `${kind}_containers_${ip}`,
+  })),
+);
+
+/** Addresses and networks. A `doubtful` address gets no packet until it is listed as `open`. */
+export type ContainerAddresses = Record<(typeof KINDS)[number], readonly string[]>;
 
 export const closedContainerSets = (): string[] =>
-  Object.entries(FAMILIES).map(
-    ([ip, type]) => `set closed_containers_${ip} { type ${type}; flags interval; auto-merge; }`,
-  );
+  SETS.map(({ name, type }) => `set ${name} { type ${type}; flags interval; auto-merge; }`);
 
 /** The commands that replace the sets' elements. */
-export const closedContainerCommands = (table: string, addresses: readonly string[]): string[] => [
-  ...Object.keys(FAMILIES).map((ip) => `flush set ${table} closed_containers_${ip}`),
-  ...addresses.map(
-    (one) =>
-      `add element ${table} closed_containers_${one.includes(":") ? "ip6" : "ip"} { ${one} }`,
+export const closedContainerCommands = (table: string, addresses: ContainerAddresses): string[] => [
+  ...SETS.map(({ name }) => `flush set ${table} ${name}`),
+  ...SETS.flatMap(({ kind, ip, name }) =>
+    addresses[kind]
+      .filter((one) => one.includes(":") === (ip === "ip6"))
+      .map((one) => `add element ${table} ${name} { ${one} }`),
   ),
 ];
+
+/** The sets' elements, for a table that replaces this one. */
+export const keptContainers = (sets?: ReadonlyMap<string, ReadonlySet<string>>) =>
+  SETS.map(({ name }) => [name, [...(sets?.get(name) ?? [])]] as const);
 
 /** They see a flow's first packet before NAT, so a call to a published port does not match. */
 export const closedContainerChains = ({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] => [
@@ -33,6 +48,8 @@ export const closedContainerChains = ({ guard }: RedirectPlan, rule: MakeRule): 
       ...Object.keys(FAMILIES).flatMap((ip) => [
         `${ip} daddr . meta l4proto . th dport @endpoints_${ip} return`,
         `meta l4proto { tcp, udp } ${ip} daddr @closed_containers_${ip} goto reject_packet`,
+        // After a drop, the client of a new container connects with its next SYN.
+        `meta l4proto { tcp, udp } ${ip} daddr @doubtful_containers_${ip} ${ip} daddr != @open_containers_${ip} drop`,
       ]),
     ].map((text) => rule(text, "own addresses of containers")),
   },

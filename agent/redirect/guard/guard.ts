@@ -19,7 +19,7 @@ import {
   type SupportedInput,
   withMatchableOwners,
 } from "./capabilities.ts";
-import { closedContainerCommands } from "./closed-containers.ts";
+import { type ContainerAddresses, closedContainerCommands } from "./closed-containers.ts";
 import { restartGraceCommands } from "./egress.ts";
 import { type GuardOwnerConfig, isGuardOwnerAlive, sendToGuardOwner } from "./owner-process.ts";
 import {
@@ -162,7 +162,7 @@ export const restartGrace = (
 
 /** See closed-containers.ts. Each line is one transaction, so only a very long list is briefly incomplete. */
 export const closeContainers = (
-  addresses: readonly string[],
+  addresses: ContainerAddresses,
   guardOwner: GuardOwnerConfig,
   runner: Runner,
 ): Promise<Result<unknown, string>> =>

@@ -35,7 +35,7 @@ import {
   SHARED,
   selectedChains,
 } from "./chain.ts";
-import { closedContainerChains, closedContainerSets } from "./closed-containers.ts";
+import { closedContainerChains, closedContainerSets, keptContainers } from "./closed-containers.ts";
 import { defaultDenyChains } from "./default-deny.ts";
 import { dnsCaptureChains, dnsCaptureSets } from "./dns.ts";
 import { dynamicChains, dynamicSets } from "./dynamic-ports.ts";
@@ -864,8 +864,11 @@ export function guardCommands(
       ...linesOf(`delete ${name}`, texts(surplus)),
     ];
   });
+  const kept = keptContainers(view?.sets).flatMap(([set, some]) =>
+    linesOf(`add element ${GUARD_TABLE[form]} ${set}`, some),
+  );
   return [
-    ...(isSkeletonCurrent ? [] : skeleton(plan, form, view !== undefined)),
+    ...(isSkeletonCurrent ? [] : [...skeleton(plan, form, view !== undefined), ...kept]),
     ...(elements.some((line) => line.startsWith("add ")) ? olderCommands(older, form) : []),
     ...elements,
   ];

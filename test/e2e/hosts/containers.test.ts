@@ -79,6 +79,7 @@ spec: { selector: { matchLabels: { app: phones } }, mtls: { mode: ${mode} } }`;
 
 const VAULT = 7300;
 const CURL_REFUSED = 7;
+const CURL_TIMED_OUT = 28;
 const vault = (mode: string): string =>
   phones(VAULT, mode)
     .replaceAll("phones", "vault")
@@ -182,6 +183,13 @@ for (const backend of can ? ["iptables", "nft"] : [])
       );
       await mesh.apply(vault("PERMISSIVE"));
       await until("the address is open again", 0);
+      // This host has no helper, so any container may be the named one.
+      const named = (mode: string) => vault(mode).replace(/network: \S+/, "container: vault");
+      await mesh.apply(named("STRICT"));
+      await until("an unreported address is closed", CURL_TIMED_OUT);
+      expect(await curl(0, server.address)).toBe(0);
+      await mesh.apply(vault("PERMISSIVE"));
+      await until("the address is open without the name", 0);
     });
 
     test("a call that the host's firewall drops fails, and the agent reports it", async () => {
