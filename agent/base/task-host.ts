@@ -24,6 +24,8 @@ export interface TaskPorts {
   readonly ranges: readonly PortRange[];
   /** The ports of unselected tasks. */
   readonly open: readonly PortRange[];
+  /** The same by the tasks' ids, so that the agent can close those of a task that has ended. */
+  readonly openByTask?: { readonly [id: string]: readonly PortRange[] };
   /** The ports of selected tasks, which are closed unless declared, also outside `ranges`. */
   readonly closed: readonly PortRange[];
   /** A task can get a port outside `ranges`. Nomad allows that, and Mesos does not. */

@@ -6,6 +6,7 @@ import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import { parseListenAddress } from "#agent/base/net/listen-address.ts";
 import type { PortRange } from "#agent/base/net/port-ranges.ts";
+import type { TaskHost } from "#agent/base/task-host.ts";
 import type { Owner } from "#agent/os/host/cgroup.ts";
 import type { ContainerBridge } from "#agent/os/host/container-bridges.ts";
 import type { SliceState } from "#agent/os/host/slice.ts";
@@ -90,6 +91,8 @@ export interface HostOwners {
   bridges(): readonly ContainerBridge[];
   /** The ports in these ranges on which only the host's own services listen. */
   servicePorts?(ranges: readonly PortRange[]): readonly number[];
+  /** The ports of the unselected tasks that have ended. */
+  endedPorts?(host: TaskHost): readonly PortRange[];
   /** True if this host has a bridge of any kind. */
   hasBridges?(): boolean;
 }
@@ -183,10 +186,11 @@ export function redirectInputOf(
 /** The host's own services keep their ports in a platform's range, and so does the Mesos agent. */
 export function tasksOf(
   { taskHost }: Snapshot,
-  owners: Pick<HostOwners, "servicePorts">,
+  owners: Pick<HostOwners, "servicePorts" | "endedPorts">,
 ): Pick<RedirectInput, "runsTasks" | "taskPorts"> {
   if (taskHost?.ports === undefined) return taskHost ? { runsTasks: true } : {};
-  const { ranges, open, closed, hasStaticPorts } = taskHost.ports;
+  const { ranges, open, hasStaticPorts } = taskHost.ports;
+  const closed = [...taskHost.ports.closed, ...(owners.endedPorts?.(taskHost) ?? [])];
   const own = [...taskHost.agentPorts, ...(owners.servicePorts?.(ranges) ?? [])];
   return {
     runsTasks: hasStaticPorts,
@@ -393,6 +397,6 @@ export const ownersText = (snapshot: Snapshot, owners: HostOwners): string =>
   JSON.stringify([
     bridgesOf(snapshot, owners),
     owners.hasBridges?.(),
-    tasksOf(snapshot, owners).taskPorts?.open,
+    tasksOf(snapshot, owners).taskPorts,
     ...snapshot.workloads.map((one) => [ownersFor(one, owners), lackOf(one, owners)]),
   ]);

@@ -42,6 +42,11 @@ export function taskHosts(state: MeshState, roots: CgroupRoots): ReadonlyMap<str
     const ports: TaskPorts = {
       ranges: portsOf(nodes),
       open: portsOf(unselected),
+      openByTask: Object.fromEntries(
+        unselected
+          .slice(0, TASKS_PER_HOST_MAX)
+          .flatMap((task) => idsOf([task]).map((id) => [id, portsOf([task])])),
+      ),
       closed: portsOf(selected),
       hasStaticPorts: nodes.some(({ agentPort }) => agentPort === undefined),
     };

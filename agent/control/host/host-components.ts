@@ -11,6 +11,7 @@ import type { StateFiles } from "#agent/io/state-files.ts";
 import { renewCachedReads, tryRenewCachedReads } from "#agent/os/files/cached-reads.ts";
 import { ContainerCgroups } from "#agent/os/host/container-cgroups.ts";
 import { watchContainers } from "#agent/os/host/container-names.ts";
+import { EndedTasks } from "#agent/os/host/ended-tasks.ts";
 import { hostAddresses } from "#agent/os/host/host-facts.ts";
 import { readHostResolvers } from "#agent/os/host/host-resolvers.ts";
 import { ownersOfHost } from "#agent/os/host/host-users.ts";
@@ -91,6 +92,7 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
   const cgroups = new ContainerCgroups(deps.files);
   const owners = ownersOfHost(hostRunner(), cgroups);
   const namespaces = new NetworkNamespaces();
+  const endedTasks = new EndedTasks();
   const taskNetworks = new TaskNetworks({
     ...common,
     read: (owners) => namespaces.read(owners),
@@ -119,6 +121,11 @@ export function makeHostComponents(options: AgentOptions, deps: HostDeps): HostC
         ...owners,
         isBridged: (workload) => taskNetworks.bridged.includes(workload),
         containers: () => taskNetworks.names.containers,
+        endedPorts: (host) => {
+          const { containers, cgroups = [], lacksRuntime } = taskNetworks.names;
+          const names = [...containers, ...cgroups].map(([name]) => name);
+          return endedTasks.portsOf(host, lacksRuntime ? undefined : names);
+        },
       },
     },
   );

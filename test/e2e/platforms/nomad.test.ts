@@ -311,6 +311,9 @@ suite("Nomad allocations", () => {
     await mesh.apply(nomadRule("late") + nomadRule("fixed") + onlyCallers("late", "client"));
     await submit("free", { task });
     await untilText("free called", async () => asStranger((await allocationOf("free")).port));
+    await submit("gone", {});
+    await untilText("gone called", async () => asStranger((await allocationOf("gone")).port));
+    const { port: gone } = await allocationOf("gone");
     await mesh.kill("server");
     await submit("late", { task });
     await submit("fixed", {
@@ -326,6 +329,13 @@ suite("Nomad allocations", () => {
       expect(await datagramTo(free)).toBe("echo");
     };
     await expectOnlyUnselected();
+    // Nomad may give the open port of a task that has ended to a selected one.
+    await request("DELETE", "/v1/job/gone");
+    await untilText("closed", async () => {
+      const curl = ["curl", "-sm1", `${ADDRESS.b}:${gone}`];
+      const { code } = await mesh.hosts.run("c", curl, { uid: UID.outside });
+      return code === 28 ? "closed" : "open"; // 28: a timeout instead of a refusal
+    });
     await mesh.kill("b");
     await expectOnlyUnselected();
     mesh.startServer();
