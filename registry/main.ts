@@ -22,6 +22,7 @@ import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { collectOnGrowth } from "#agent/os/sys/memory.ts";
 import type { RegistryConfig, RegistryDeps } from "./core/config.ts";
 import { readDashboardCredentials } from "./core/dashboard-port.ts";
+import { withCaLock } from "./core/state.ts";
 import { VaultClient, VaultRejection } from "./credentials/vault/vault-client.ts";
 import { vaultConfigOf } from "./credentials/vault/vault-config.ts";
 import { requestCa, type VaultCaConfig } from "./credentials/vault/vault-pki.ts";
@@ -198,6 +199,7 @@ export async function openCa(options: ServerOptions) {
   const user = process.env["SUDO_USER"] ?? process.env["USER"] ?? `${process.getuid?.()}`;
   return new CaCommands({
     switchToOwnerOf,
+    withLock: withCaLock,
     audit: (action) => leaveCommandRecord(resolve(stateDir), user, action, systemClock().wallMs()),
     stateDir: resolve(stateDir),
     trustDomain,

@@ -1,7 +1,7 @@
 // Implements `meshctl ca` on a server's state directory. A running server reloads the files: see
 // Issuer.renew(). Each method validates before it writes, and throws an error for the operator.
 import { X509Certificate } from "node:crypto";
-import { existsSync, realpathSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, realpathSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { BACKDATE_MS } from "#agent/base/clock.ts";
 import { createParent, flushSync } from "#agent/io/atomic-file.ts";
@@ -23,6 +23,8 @@ export interface CaCommandsConfig extends ChainUse {
   audit(action: string): void;
   /** Takes the ids of the directory's owner. Returns the function that restores the previous ones. */
   switchToOwnerOf(directory: string): () => void;
+  /** Runs `change` while no server is starting in the directory. */
+  withLock<T>(directory: string, change: () => T | Promise<T>): Promise<T>;
 }
 
 export class CaCommands {
@@ -41,8 +43,8 @@ export class CaCommands {
   async csr(): Promise<string> {
     const pending = this.#withFiles((files) => files.readCsrKey());
     const { csrPem, keyPem } = await createCaCsr(this.#trustDomain, pending);
-    createParent(this.#config.stateDir);
-    this.#withFiles((files) => {
+    await this.#change((files) => {
+      if (files.isInUse) files.readTrustDomain(this.#trustDomain);
       files.writeTrustDomain(this.#trustDomain);
       if (pending === undefined) this.#config.audit("ca csr: create a key for an intermediate");
       files.writeCsrKey(keyPem);
@@ -67,8 +69,7 @@ export class CaCommands {
       root === undefined ||
       trustDomain !== this.#trustDomain ||
       before.join() !== given.chain.certificates.join();
-    createParent(this.#config.stateDir);
-    await this.#withFiles((files) => {
+    await this.#change((files) => {
       if (files.readCaSha256() !== caSha256)
         throw new Error("the server's root changed during the import: run the command again");
       files.writeTrustDomain(this.#trustDomain);
@@ -90,11 +91,11 @@ export class CaCommands {
   }
 
   /** Removes the root key from the server, but only after `file` durably holds it. */
-  moveRootKey(file: string): void {
+  async moveRootKey(file: string): Promise<void> {
     const { certificatePem, keyPem } = this.#builtInRoot();
     if (keyPem === undefined) throw new Error("this server has no root key: it is already offline");
     this.#exportRootKey(certificatePem, keyPem, file);
-    this.#withFiles((files) => {
+    await this.#change((files) => {
       this.#config.audit("ca move-root-key: remove the root key from this server");
       files.writeRoot({ certificatePem });
     });
@@ -175,7 +176,7 @@ export class CaCommands {
     const refusal = await chain.refusalAt(nowMs);
     if (refusal !== undefined)
       throw new Error(`the root is not valid (${refusal}): check this machine's clock`);
-    await this.#withFiles((files) => {
+    await this.#change((files) => {
       this.#auditInstall("renew", chain);
       return files.writeIntermediate(intermediate);
     });
@@ -204,6 +205,13 @@ export class CaCommands {
         "this mesh has an imported root: use `meshctl ca csr` and `meshctl ca import`",
       );
     return root;
+  }
+
+  #change<T>(write: (files: CaFiles) => T | Promise<T>): Promise<T> {
+    const { stateDir, withLock } = this.#config;
+    createParent(stateDir);
+    this.#withFiles(() => mkdirSync(stateDir, { recursive: true, mode: 0o700 }));
+    return withLock(stateDir, () => this.#withFiles(write));
   }
 
   /** `use` must access the files synchronously. */

@@ -4,6 +4,7 @@ import { join } from "node:path";
 import { CA_HASH_FILE } from "#agent/api/operator/operator-api.ts";
 import { createParent, removeDrafts } from "#agent/io/atomic-file.ts";
 import { StateFiles } from "#agent/io/state-files.ts";
+import { withDirectoryLock } from "#agent/os/files/directory-lock.ts";
 import { suspendAccess } from "#registry/backup/suspension.ts";
 import { CaFiles } from "#registry/ca/ca-files.ts";
 import { Issuer } from "#registry/ca/issuer.ts";
@@ -34,15 +35,17 @@ export async function openState(
   const caFiles = new CaFiles(config.stateDir, files);
   const meter = new ServerMeter();
   const vault = config.vault && new VaultRenewal(config.vault, { ...deps, files: caFiles });
-  await vault?.ensureCa();
-  const issuer = await Issuer.open(config.trustDomain, {
-    files: caFiles,
-    vault,
-    onRequest: (refusal) => meter.certificateRequested(refusal),
-    nowMs: () => clock.wallMs(),
-    leafLifetimeMs: config.certificateLifetimeMs,
+  const [issuer, meshKeys] = await withCaLock(config.stateDir, async () => {
+    await vault?.ensureCa();
+    const opened = await Issuer.open(config.trustDomain, {
+      files: caFiles,
+      vault,
+      onRequest: (refusal) => meter.certificateRequested(refusal),
+      nowMs: () => clock.wallMs(),
+      leafLifetimeMs: config.certificateLifetimeMs,
+    });
+    return [opened, openMeshKeys(config.stateDir)] as const;
   });
-  const meshKeys = openMeshKeys(config.stateDir);
   const store = await openStore(config, deps, meshKeys);
   stack.defer(() => store.close());
   const cipher = new SecretCipher(meshKeys.secrets);
@@ -71,6 +74,12 @@ export async function openState(
     operatorTokenFile,
   };
 }
+
+/** Excludes `meshctl ca` from a starting server, which may create the CA. Rejects if the lock stays taken. */
+export const withCaLock = <T>(directory: string, change: () => T | Promise<T>): Promise<T> =>
+  withDirectoryLock({ directory, subject: "the CA" }, change, (reason) => {
+    throw new Error(reason);
+  });
 
 /** Opens the embedded store or the Consul store. The Consul code is loaded only if it is needed. */
 async function openStore(

@@ -74,7 +74,7 @@ beforeAll(async () => {
   cpSync(join(root, "one/ca"), join(root, "two/ca"), { recursive: true });
   // It then has its own intermediate, and no root key.
   const ca = await openCa(serverOptions({ stateDir: join(root, "two") }));
-  ca.moveRootKey(join(root, "root-key.pem"));
+  await ca.moveRootKey(join(root, "root-key.pem"));
   await ca.renew(join(root, "root-key.pem"));
   second = await start(join(root, "two"));
   operatorToken = readFileSync(first.operatorTokenFile, "utf8").trim();

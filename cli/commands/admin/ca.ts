@@ -61,7 +61,7 @@ const addMoveRootKey: AddCommand = (ca, cli) => {
     )
     .argument("<file>", "new file, or one that already holds this key")
     .action(async (file, _, own) => {
-      (await open(cli, own)).moveRootKey(file);
+      await (await open(cli, own)).moveRootKey(file);
       cli.terminal.out(`moved the root key to ${file}`);
       cli.terminal.err(
         "next: store two copies offline; `meshctl ca renew` needs the key every year",

@@ -4,6 +4,7 @@ import { expect, setSystemTime } from "bun:test";
 import {
   cpSync,
   existsSync,
+  mkdirSync,
   mkdtempSync,
   readFileSync,
   renameSync,
@@ -13,11 +14,15 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { SILENT_LOG } from "#agent/base/log.ts";
+import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { verifyChain } from "#agent/pki/verify-chain.ts";
 import { collectCommandRecords } from "#registry/audit/command-records.ts";
 import { caWarningsOf } from "#registry/ca/ca-expiry.ts";
 import { CaFiles } from "#registry/ca/ca-files.ts";
 import { Issuer } from "#registry/ca/issuer.ts";
+import type { RegistryConfig } from "#registry/core/config.ts";
+import { openState, withCaLock } from "#registry/core/state.ts";
 import { openMeshKeys } from "#registry/keys/mesh-secret.ts";
 import { openCa } from "#registry/main.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
@@ -261,4 +266,30 @@ test("each command that changes the CA leaves one audit record for the server", 
   for (const words of [["csr"], ["import", cacerts], ["import", cacerts]]) await ca(...words);
   expect(await collected()).toEqual(["ca csr", "ca import"]);
   expect(await collected()).toEqual([]);
+});
+
+test("an import waits for a first start, and then keeps the root that the server created", async () => {
+  mkdirSync(state);
+  const cacerts = under(root);
+  const [imported, issuer] = await withCaLock(state, async () => {
+    const running = ca("import", cacerts);
+    await Promise.race([running, Bun.sleep(1_000)]);
+    return [running, await open()] as const;
+  });
+  expect(await imported).toMatchObject({ exitCode: 1, err: expect.stringContaining("root") });
+  expect(issuer.hasRootKey).toBe(true);
+  expect((await open()).anchor).toBe(issuer.anchor);
+});
+
+test("a first start waits for a command that is changing the CA", async () => {
+  mkdirSync(state);
+  await using stack = new AsyncDisposableStack();
+  const deps = { clock: systemClock(), timers: systemTimers(), log: SILENT_LOG };
+  const config = { stateDir: state, trustDomain: "mesh.local" } as RegistryConfig;
+  const [started, hadRoot] = await withCaLock(state, async () => {
+    const running = openState(config, deps, stack);
+    await Promise.race([running, Bun.sleep(1_000)]);
+    return [running, new CaFiles(state).readRoot() !== undefined] as const;
+  });
+  expect([hadRoot, (await started).issuer.hasRootKey]).toEqual([false, true]);
 });
