@@ -1,12 +1,13 @@
 // Tests `meshctl resource secret` against a real server. Only the hosts that need a certificate receive its
 // private key.
-import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, spyOn, test } from "bun:test";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { HostCredential } from "#agent/api/session/credentials.ts";
 import type { ServerMessage } from "#agent/api/session/session.ts";
 import { ANNOUNCED } from "#agent/policy/fail-closed/enforced-fields.ts";
+import { Mesh } from "#registry/changes/mesh.ts";
 import { meshctl as runMeshctl } from "#test/support/base/cli-terminal.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
@@ -205,6 +206,19 @@ test("a certificate for another name replaces one in use only with a confirmatio
   expect((await meshctl("resource", "secret", "list")).out).toMatch(/^shop +shop\.example/m);
   expect((await meshctl(...wrong, "--confirm", "broken-calls")).exitCode).toBe(0);
   expect((await meshctl(...create, ...files)).exitCode).toBe(0);
+});
+
+test("a deletion is checked against the secret that another server has just stored", async () => {
+  const put = (body: object) => mesh.request("PUT", "/v1/secrets/shop?confirm=broken-calls", body);
+  await mesh.request("DELETE", "/v1/secrets/shop?confirm=broken-calls");
+  const { changeAccess } = Mesh.prototype;
+  using commit = spyOn(Mesh.prototype, "changeAccess");
+  commit.mockImplementationOnce(async function (this: Mesh, compute) {
+    expect((await put({ certificate: pem.cert, key: pem.key })).status).toBe(200);
+    return changeAccess.call(this, compute);
+  } as Mesh["changeAccess"]);
+  const { exitCode, err } = await meshctl("resource", "secret", "delete", "shop");
+  expect([exitCode, err]).toEqual([1, expect.stringContaining("it has no certificate")]);
 });
 
 test("hosts drop a secret that is deleted or that no Gateway names any more", async () => {

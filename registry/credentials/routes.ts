@@ -13,15 +13,10 @@ import {
   type CredentialsResponse,
   LETS_ENCRYPT,
 } from "#agent/api/session/credentials.ts";
-import { err, ok, type Result } from "#agent/base/result.ts";
+import { err, ok } from "#agent/base/result.ts";
 import { checkCredential } from "#registry/ca/check-credential.ts";
 import type { ServerCore } from "#registry/core/core.ts";
-import {
-  confirmQuery,
-  inTurn,
-  isConfirmed,
-  refuseUnconfirmed,
-} from "#registry/http/broken-calls.ts";
+import { confirmQuery, isConfirmed, refuseUnconfirmed } from "#registry/http/broken-calls.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
@@ -76,13 +71,13 @@ const orderBody = z.strictObject({
 export type OrderRequest = JsonInput<typeof orderBody>;
 
 export function credentialRoutes(deps: CredentialRoutesDeps) {
-  const { store, mesh, secrets: secretCodec, clock } = deps;
+  const { store, secrets: secretCodec, clock } = deps;
   return new Hono<OperatorEnv>()
     .get("/v1/secrets", async (c) => {
       const credentials = secretCodec.views(await store.state(), clock.wallMs());
       return reply<CredentialsResponse>(c, { credentials });
     })
-    .put("/v1/secrets/:name", confirmQuery, jsonBody(credentialBody), inTurn(deps), async (c) => {
+    .put("/v1/secrets/:name", confirmQuery, jsonBody(credentialBody), async (c) => {
       const name = c.req.param("name");
       if (!CREDENTIAL_NAME.test(name)) return refuse(c, 400, ...BAD_NAME);
       const by = { user: c.get("operator"), atMs: clock.wallMs() };
@@ -94,59 +89,28 @@ export function credentialRoutes(deps: CredentialRoutesDeps) {
         secretOf(name),
       );
       const { cookieSecret, isUnchanged } = chooseCookieSecret(checkedParts, stored);
-      const unconfirmed = await checkUses(c, { name, after: checkedParts }, deps);
-      if (unconfirmed !== undefined) return unconfirmed;
-      const put = isUnchanged
-        ? ok(false)
-        : await replace(
-            deps,
-            name,
-            by,
-            secretCodec.seal(secretOf(name), { ...checkedParts, cookieSecret, ...by }),
-          );
-      if (!put.ok) return refuse(c, 409, ...TOO_MANY);
+      const sealed = secretCodec.seal(secretOf(name), { ...checkedParts, cookieSecret, ...by });
+      const isNew = !isUnchanged && (await replace(c, { name, after: checkedParts }, sealed, deps));
+      if (typeof isNew !== "boolean") return isNew;
       const credential = secretCodec
         .views(await store.state(), clock.wallMs())
         .find((one) => one.name === name);
       if (credential === undefined) return refuse(c, 409, ...DELETED);
       return reply<CredentialResponse>(c, {
         credential,
-        isNew: put.value,
+        isNew,
         warnings,
         ...(isUnchanged && { isUnchanged }),
       });
     })
-    .post("/v1/secrets/:name/order", confirmQuery, jsonBody(orderBody), inTurn(deps), (c) =>
+    .post("/v1/secrets/:name/order", confirmQuery, jsonBody(orderBody), (c) =>
       order(c, c.req.valid("json"), deps),
     )
-    .delete("/v1/secrets/:name", confirmQuery, inTurn(deps), async (c) => {
-      const name = c.req.param("name");
-      const unconfirmed = await checkUses(c, { name, after: undefined }, deps);
-      if (unconfirmed !== undefined) return unconfirmed;
-      const by = { user: c.get("operator"), atMs: clock.wallMs() };
-      const deleted = await mesh.changeAccess<"not_found">(({ secrets }) => {
-        const removeSecrets = allOf(name, secrets);
-        if (removeSecrets.length === 0) return err("not_found");
-        return ok({ removeSecrets, actions: [`delete secret ${name}`], ...by });
-      });
-      if (deleted.ok) return reply(c, {});
-      return refuse(c, 404, "not_found", `there is no secret ${JSON.stringify(name)}`, {
-        hint: "`meshctl resource secret list` shows them",
-      });
+    .delete("/v1/secrets/:name", confirmQuery, async (c) => {
+      const change = { name: c.req.param("name"), after: undefined };
+      const outcome = await replace(c, change, undefined, deps);
+      return typeof outcome === "boolean" ? reply(c, {}) : outcome;
     });
-}
-
-/** Returns the rejection of a change that would break handshakes or logins, unless it is confirmed. */
-async function checkUses(
-  c: Context,
-  change: Omit<SecretChange, "stored">,
-  { store, secrets: secretCodec, clock }: CredentialRoutesDeps,
-) {
-  if (isConfirmed(c)) return undefined;
-  const { secrets, resources } = await store.state();
-  const stored = (name: string) => secretCodec.read<StoredCredential>(secrets, secretOf(name));
-  const effects = findBrokenUses({ ...change, stored }, resources, clock.wallMs());
-  return effects.length === 0 ? undefined : refuseUnconfirmed(c, effects);
 }
 
 /** Sessions survive an upload of the same client secret. */
@@ -169,11 +133,6 @@ const TOO_MANY = [
 ] as const;
 const DELETED = ["conflict", "another operator deleted it meanwhile"] as const;
 
-interface By {
-  readonly user: string;
-  readonly atMs: number;
-}
-
 /** The names of all stored secrets that belong to a credential. */
 const allOf = (name: string, secrets: readonly SealedSecret[]): string[] =>
   secrets
@@ -184,25 +143,42 @@ const allOf = (name: string, secrets: readonly SealedSecret[]): string[] =>
     );
 
 /**
- * Replaces a credential with an uploaded certificate or an ACME order. True: the credential is new.
+ * Replaces a credential with an uploaded certificate or an ACME order, or without `secret` deletes it.
+ * Returns whether it is new, or the rejection. The transaction itself checks for broken handshakes and
+ * logins, so it sees the changes of other servers.
  */
 async function replace(
-  { mesh }: CredentialRoutesDeps,
-  name: string,
-  by: By,
-  secret: SealedSecret,
-): Promise<Result<boolean, "too_many">> {
-  let isNew = false;
-  const put = await mesh.changeAccess<"too_many">(({ secrets }) => {
+  c: Context<OperatorEnv>,
+  change: Omit<SecretChange, "stored">,
+  secret: SealedSecret | undefined,
+  { store, mesh, secrets: secretCodec, clock }: CredentialRoutesDeps,
+) {
+  const { name } = change;
+  const by = { user: c.get("operator"), atMs: clock.wallMs() };
+  const { resources } = await store.state();
+  let [isNew, effects] = [false, [] as string[]];
+  const done = await mesh.changeAccess<"not_found" | "too_many" | "unconfirmed">(({ secrets }) => {
+    const stored = (one: string) => secretCodec.read<StoredCredential>(secrets, secretOf(one));
+    effects = isConfirmed(c) ? [] : findBrokenUses({ ...change, stored }, resources, by.atMs);
+    if (effects.length > 0) return err("unconfirmed");
     const before = allOf(name, secrets);
     isNew = before.length === 0;
+    if (secret === undefined)
+      return isNew
+        ? err("not_found")
+        : ok({ removeSecrets: before, actions: [`delete secret ${name}`], ...by });
     if (isNew && new Set(listCredentials(secrets)).size >= CREDENTIALS_MAX) return err("too_many");
     // An existing certificate stays in use until the ordered one arrives.
     const removeSecrets = before.filter((one) => one !== secretOf(name));
     const actions = [`${isNew ? "create" : "replace"} secret ${name}`];
     return ok({ removeSecrets, putSecrets: [secret], actions, ...by });
   });
-  return put.ok ? ok(isNew) : put;
+  if (done.ok) return isNew;
+  if (done.error === "unconfirmed") return refuseUnconfirmed(c, effects);
+  if (done.error === "too_many") return refuse(c, 409, ...TOO_MANY);
+  return refuse(c, 404, "not_found", `there is no secret ${JSON.stringify(name)}`, {
+    hint: "`meshctl resource secret list` shows them",
+  });
 }
 
 async function order(
@@ -228,8 +204,6 @@ async function order(
   }
   const { authorities } = secretCodec.read<StoredCredential>(state.secrets, secretOf(name)) ?? {};
   const after = { ...(authorities && { authorities }), orderedNames: named };
-  const unconfirmed = await checkUses(c, { name, after }, deps);
-  if (unconfirmed !== undefined) return unconfirmed;
   const by = { user: c.get("operator"), atMs: clock.wallMs() };
   const sealed = secretCodec.seal(orderOf(name), {
     ...wanted,
@@ -238,15 +212,15 @@ async function order(
     isFirst: true,
     ...by,
   });
-  const put = await replace(deps, name, by, sealed);
-  if (!put.ok) return refuse(c, 409, ...TOO_MANY);
+  const isNew = await replace(c, { name, after }, sealed, deps);
+  if (typeof isNew !== "boolean") return isNew;
   void orders.reconcile();
   const credential = secretCodec
     .views(await store.state(), clock.wallMs())
     .find((one) => one.name === name);
   if (credential === undefined) return refuse(c, 409, ...DELETED);
   const warnings = servesPort80(state.resources) ? [] : [NO_PORT];
-  return reply<CredentialResponse>(c, { credential, isNew: put.value, warnings });
+  return reply<CredentialResponse>(c, { credential, isNew, warnings });
 }
 
 const NO_HOSTS = "no Gateway names this credential yet, so its hosts are not known";
