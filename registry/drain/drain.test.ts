@@ -1,6 +1,7 @@
 // Tests drains through the CLI and a real config server. test/vm/drain.test.ts has real traffic.
 import { afterAll, beforeAll, beforeEach, expect, spyOn, test } from "bun:test";
 import type { AppHealth, RemainingTraffic } from "#agent/api/messages/drain-reports.ts";
+import { Mesh } from "#registry/changes/mesh.ts";
 import { OtherServers } from "#registry/peers/other-servers.ts";
 import { RECONNECT_MAX_MS } from "#registry/push/clone-detector.ts";
 import { from, getting, istio, RECORDING_HELLO, recordOf } from "#test/support/replay/records.ts";
@@ -123,6 +124,19 @@ test.each([
   expect((await repo.admin(`${command} --confirm broken-calls`)).exitCode).toBe(0);
   expect(stalls).toBe(1); // it queried no agent
   await restore();
+});
+
+test("a removal is checked again if another server removes a host during its check", async () => {
+  const confirmed = "/v1/hosts/b?confirm=broken-calls";
+  const { changeHosts } = Mesh.prototype;
+  using commit = spyOn(Mesh.prototype, "changeHosts");
+  // Like a request at another server, a confirmed one does not wait for this server's checks.
+  commit.mockImplementationOnce(async function (this: Mesh, ...change) {
+    expect((await repo.mesh.request("DELETE", confirmed)).status).toBe(200);
+    return changeHosts.call(this, ...change);
+  });
+  expect((await repo.admin("host remove a")).err).toContain("a has its last healthy endpoint");
+  await join("b");
 });
 
 test("only one of two concurrent removals of the last two endpoints succeeds", async () => {
@@ -397,4 +411,43 @@ test("if another server does not reply, a drain checks this one's clients and wa
   expect((await drain("a")).err).toContain("that a can reach");
   reachable = ["10.0.0.1", "10.0.0.2"];
   expect((await drain("a")).err).toContain(": the clients at other config servers (s2 is down.);");
+});
+
+test.each([
+  ["host grant remove b b", "host grant add b b"],
+  ["host set b --unlabel role", "host set b --label role=b"],
+])("after `%s`, `%s` asks if no app listens for the live calls", async (remove, add) => {
+  const { hosts: _, ...spec } = backend("b").spec;
+  const selecting = (more = {}) => ({
+    ...backend("b"),
+    spec: { ...spec, hostSelector: { matchLabels: { role: "b" } }, ...more },
+  });
+  const addAgain = async (options = "") => {
+    await repo.admin(`${remove} --yes`);
+    return repo.admin(add + options);
+  };
+  await repo.admin("host set b --label role=b --yes");
+  await repo.mesh.apply([selecting()]);
+  await repo.mesh.steady({ a: [sample("a", "a", { service: "hello.default.mesh" })] });
+  expect((await addAgain()).exitCode).toBe(0);
+  reachable = [];
+  const { exitCode, err } = await addAgain();
+  expect([exitCode, err.split("\n")[0]]).toEqual([
+    1,
+    "fails some calls to hello.default.mesh (no app listens on port 8080 of b)",
+  ]);
+  expect((await addAgain(" --confirm broken-calls")).exitCode).toBe(0);
+  await repo.mesh.apply([selecting({ probe: { tcpSocket: { port: 8080 } } })]);
+  expect((await addAgain()).exitCode).toBe(0);
+});
+
+test("a grant for a service without calls needs no app", async () => {
+  reachable = [];
+  const idle = (host: string) => ({
+    ...backend(host),
+    spec: { ...backend(host).spec, services: app("idle").spec.services },
+  });
+  await repo.mesh.apply(HOSTS.map(idle));
+  await repo.admin("host grant remove b b --yes");
+  expect((await repo.admin("host grant add b b")).exitCode).toBe(0);
 });

@@ -11,7 +11,7 @@ import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { type JsonInput, jsonBody } from "#registry/http/validation.ts";
-import { checkLostWorkloads, type LossCheckDeps } from "./lost-workloads.ts";
+import { changeHostChecked, type LossCheckDeps } from "./lost-workloads.ts";
 
 const grantBody = z.strictObject({
   change: z
@@ -22,7 +22,7 @@ const grantBody = z.strictObject({
 export type GrantRequest = JsonInput<typeof grantBody>;
 
 export function grantRoutes(deps: ServerCore & LossCheckDeps) {
-  const { store, mesh } = deps;
+  const { store } = deps;
   return new Hono<OperatorEnv>()
     .get("/v1/grants", async (c) => {
       const { hosts } = await store.state();
@@ -52,9 +52,8 @@ export function grantRoutes(deps: ServerCore & LossCheckDeps) {
               accounts = CHANGES[change](requested)(now);
               return accounts;
             });
-      const unconfirmed = await checkLostWorkloads(c, host, compute, deps);
-      if (unconfirmed !== undefined) return unconfirmed;
-      const changed = await mesh.changeHosts(c.get("operator"), compute);
+      const changed = await changeHostChecked(c, host, compute, deps);
+      if (changed instanceof Response) return changed;
       if (changed.ok) {
         const isChanged = accounts.join() !== before.join();
         const serviceAccounts = [...accounts].sort();

@@ -23,7 +23,7 @@ import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { type JsonInput, jsonBody } from "#registry/http/validation.ts";
 import type { HostRecord, HostSettings } from "#registry/store/store.ts";
 import type { AbsentHosts } from "./absent-hosts.ts";
-import { checkLostWorkloads, type LossCheckDeps, workloadsByHost } from "./lost-workloads.ts";
+import { changeHostChecked, type LossCheckDeps, workloadsByHost } from "./lost-workloads.ts";
 
 export type HostRoutesDeps = ServerCore & LossCheckDeps & { readonly absent: AbsentHosts };
 
@@ -55,10 +55,12 @@ export function hostRoutes(deps: HostRoutesDeps) {
   return new Hono<OperatorEnv>()
     .delete("/v1/hosts/:name", confirmQuery, inTurn(deps), async (c) => {
       const name = c.req.param("name");
-      const unconfirmed = await checkLostWorkloads(c, name, removeHost(name), deps);
-      if (unconfirmed !== undefined) return unconfirmed;
       const token = await validGroupTokenOf(name, deps);
-      const removed = await deps.mesh.removeHost(name, c.get("operator"));
+      // A host that has left makes no calls, but its certificates can still be revoked.
+      const removed = (await deps.store.host(name))
+        ? await changeHostChecked(c, name, removeHost(name), deps)
+        : await deps.mesh.removeHost(name, c.get("operator"));
+      if (removed instanceof Response) return removed;
       if (removed.ok) {
         const { epoch, version } = removed.value;
         return reply<RemoveHostResponse>(c, { epoch, version, ...token });
@@ -117,9 +119,8 @@ async function configure(
   const [issue] = hostLabels.safeParse(after.labels ?? {}).error?.issues ?? [];
   if (issue !== undefined)
     return refuse(c, 400, "invalid_labels", [...issue.path, issue.message].join(" "));
-  const unconfirmed = body.isDryRun ? undefined : await checkLostWorkloads(c, name, compute, deps);
-  if (unconfirmed !== undefined) return unconfirmed;
-  const stored = body.isDryRun || (await deps.mesh.changeHosts(c.get("operator"), compute));
+  const stored = body.isDryRun || (await changeHostChecked(c, name, compute, deps));
+  if (stored instanceof Response) return stored;
   if (stored !== true && !stored.ok)
     return refuse(c, 409, stored.error.code, "the host was not changed", {
       hint: "correct the problems, if any, and try again",

@@ -57,9 +57,7 @@ export const addGrant: AddCommand = (program, cli) => {
     });
   examples(list, "meshctl host grant list", "meshctl host grant list db-1 -o json");
   for (const change of ["add", "remove", "set"] as const) {
-    const command = grant.command(change);
-    if (change !== "add") withConfirmOptions(command);
-    command
+    const command = withConfirmOptions(grant.command(change))
       .summary(VERBS[change])
       .argument("<host>", "name of the host")
       .argument(

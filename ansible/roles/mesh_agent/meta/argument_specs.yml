@@ -37,7 +37,7 @@ argument_specs:
       mesh_agent_confirm_broken_calls:
         type: bool
         default: false
-        description: Revokes a service account, upgrades, or removes some of the agents, even if live calls would fail. Set it for one run.
+        description: Grants or revokes a service account, upgrades, or removes some of the agents, even if live calls would fail. Set it for one run.
       mesh_agent_address:
         type: str
         default: ""

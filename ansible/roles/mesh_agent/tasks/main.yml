@@ -282,7 +282,7 @@
       {{
         ['meshctl', 'host', 'grant', 'set' if mesh_agent_exclusive_service_accounts | bool else 'add', '-o', 'json', mesh_agent_host]
         + mesh_agent_service_accounts
-        + (['--yes'] if mesh_agent_exclusive_service_accounts | bool and mesh_agent_confirm_broken_calls | bool else [])
+        + (['--yes'] if mesh_agent_confirm_broken_calls | bool else [])
       }}
   environment:
     PATH: "{{ mesh_agent_path }}"
