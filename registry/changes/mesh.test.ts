@@ -640,7 +640,15 @@ test("a forced change reports the problems that it overrides", async () => {
   const request = { documents: [policy], user: "ann", isDryRun: false, check: () => [problem] };
   expect(await mesh.apply(request)).toMatchObject({ ok: false, error: { code: "forbidden" } });
   const forced = await mesh.apply({ ...request, isForced: true });
-  expect(forced.ok && forced.value.warnings).toContainEqual({ ...problem, severity: "warning" });
+  expect(forced.ok && forced.value.warnings).toEqual([
+    { ...problem, severity: "warning" },
+    {
+      document: "AuthorizationPolicy default/a",
+      path: "spec",
+      reason: expect.stringContaining("selects no workload (namespace default)"),
+      severity: "warning",
+    },
+  ]);
 });
 
 describe("a request with a work limit", () => {
