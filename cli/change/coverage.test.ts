@@ -239,7 +239,7 @@ test("status lists open ports and protections that were confirmed to select noth
     return out.match(/(?<=^notice: )[^;]*/gm);
   };
   const open = (name: string) =>
-    `workload team/${name}: port 80 is open to all members of the mesh`;
+    `workload team/${name}: no policy restricts which members may call port 80`;
   const office = expect.stringMatching(
     /istio-system\/office: .* no token is verified at team\/api/,
   );
@@ -257,7 +257,7 @@ test("status lists open ports and protections that were confirmed to select noth
     ...["crm", "shop", "wiki"].map(open),
   ]);
   await repo.admin("apply -f - --yes", edited("api", "HTTP", "HTTP, whileAgentIsDown: OPEN"));
-  expect(await notices()).toContainEqual(expect.stringMatching(/team\/api: port 80 .* down/));
+  expect(await notices()).toContainEqual(expect.stringMatching(/team\/api: .* port 80 .* down/));
 });
 
 test("a writer cannot relabel a TCP port that a login closes", async () => {

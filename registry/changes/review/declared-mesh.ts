@@ -31,6 +31,14 @@ export const configuresGateways = (document: ResourceDocument): boolean =>
 export const affectsAccess = (document: ResourceDocument): boolean =>
   ACCESS_KINDS.includes(document.kind) || configuresGateways(document);
 
+/** As `NAMESPACE/ACCOUNT`. */
+export const declaredAccounts = (documents: readonly ResourceDocument[]): string[] =>
+  documents.flatMap(({ metadata, spec = {} }) => {
+    type Spec = { readonly serviceAccount?: string; readonly template?: Spec };
+    const { template, serviceAccount = template?.serviceAccount } = spec as Spec;
+    return serviceAccount === undefined ? [] : `${metadata.namespace}/${serviceAccount}`;
+  });
+
 export class DeclaredMesh {
   /** Each WorkloadGroup and TaskWorkload is one Workload here. */
   readonly documents: readonly ResourceDocument[];

@@ -26,7 +26,7 @@ import type { Labels } from "#agent/policy/match/labels.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import { hostsIn } from "#registry/changes/rule-references.ts";
 import { listCredentials } from "#registry/model/gateway-secrets.ts";
-import { DeclaredMesh } from "./declared-mesh.ts";
+import { DeclaredMesh, declaredAccounts } from "./declared-mesh.ts";
 import { suggestName } from "./name-advice.ts";
 
 /** Each suggestion reads all names of its type. */
@@ -196,7 +196,7 @@ export class KnownNames {
     const { catalog, mesh } = this.#candidate;
     return [
       ...[".", "~", SYSTEM_NAMESPACE, mesh.rootNamespace],
-      ...[...knownAccounts(this.#candidate)].map((account) => account.split("/")[0] ?? ""),
+      ...knownAccounts(this.#candidate).map((account) => account.split("/")[0] ?? ""),
       ...this.#candidate.publication.facts.pods.trustedNamespaces,
       ...catalog.services.map(({ namespace }) => namespace),
       ...this.#documents.map(({ metadata }) => metadata.namespace),
@@ -263,16 +263,9 @@ const pairsOf = ({ labels = {} }: { readonly labels?: Labels | undefined }): str
   Object.entries(labels).map((pair) => pair.join("="));
 
 /** As `NAMESPACE/ACCOUNT`. */
-function knownAccounts({ state, mesh }: Candidate): Set<string> {
-  const accounts = new Set<string>();
-  for (const { document } of state.resources) {
-    type Spec = { readonly serviceAccount?: string; readonly template?: Spec };
-    const { template, serviceAccount = template?.serviceAccount } = (document.spec ?? {}) as Spec;
-    if (serviceAccount !== undefined)
-      accounts.add(`${document.metadata.namespace}/${serviceAccount}`);
-  }
-  for (const { name, serviceAccounts } of state.hosts)
-    for (const one of [...serviceAccounts, accountOf(hostIdentity(mesh.trustDomain, name))])
-      if (one !== undefined) accounts.add(one);
-  return accounts;
-}
+const knownAccounts = ({ state, mesh }: Candidate): string[] => [
+  ...declaredAccounts(state.resources.map(({ document }) => document)),
+  ...state.hosts.flatMap(({ name, serviceAccounts }) =>
+    serviceAccounts.concat(accountOf(hostIdentity(mesh.trustDomain, name)) ?? []),
+  ),
+];

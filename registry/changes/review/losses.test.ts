@@ -170,6 +170,9 @@ describe("ALLOW rules", () => {
     }
     expect(await lost([app], [app, allow(from(ANN))])).toEqual([]);
     expect(await lost([], [app])).toEqual([]);
+    expect((await lost([app, STRICT], [DB, STRICT]))[0]).toStartWith("the restriction to loopback");
+    const wide = [STRICT, allow(from('principals: ["*"]'))];
+    expect((await lost([app, ...wide], [DB, ...wide]))[0]).toContain("its hosts' firewalls");
   });
 
   test("a first rule for all members lifts the hosts' firewalls", async () => {
@@ -191,6 +194,27 @@ describe("ALLOW rules", () => {
       'notPrincipals: ["*"]',
     ])
       expect(await lost([DB], [DB, allow(from(source))])).toEqual([]);
+  });
+
+  test.each([
+    ["a new Workload", []],
+    ["a new host", [DB.replace(", vm2", "")]],
+    ["a new port", [DB.replace(/, services.*\]/, "")]],
+  ])("a rule for all members lifts the firewall of %s", async (_, before) => {
+    const [wide, named] = [allow(from('principals: ["*"]')), allow(from(ANN))];
+    expect(await lost([...before, wide], [DB, wide])).toEqual([
+      expect.stringContaining("its hosts' firewalls"),
+    ]);
+    expect(await lost([...before, named], [DB, named])).toEqual([]);
+  });
+
+  test("the end of DISABLE admits the members that no rule names", async () => {
+    const enabling = (...policies: string[]) =>
+      lost([DB, STRICT.replace("STRICT", "DISABLE"), ...policies], [DB, STRICT, ...policies]);
+    expect(await enabling(allow(from('principals: ["*"]')))).toHaveLength(1);
+    expect(await enabling(deny(from("notNamespaces: [a]")))).toHaveLength(1);
+    expect(await enabling(allow(from(ANN)))).toEqual([]);
+    expect(await enabling()).toEqual([]);
   });
 });
 
@@ -254,19 +278,70 @@ describe("TLS origination", () => {
     expect(await lost([entry, tls], after)).toEqual(["TLS origination from calls to api.test"]);
   });
 
+  describe("at one port", () => {
+    const both = entry.replace("HTTP}", "HTTP}, {number: 443, name: tls, protocol: HTTP}");
+    const at443 = rule(
+      "a",
+      "trafficPolicy: {portLevelSettings: [{port: {number: 443}, tls: {mode: SIMPLE}}]}",
+    );
+    const istio = (port: number, more = "", host = "api.test") =>
+      networking(
+        "VirtualService",
+        "v",
+        `hosts: [api.test], ${more}http: [{route: [{destination: {host: ${host}, port: {number: ${port}}}}]}]`,
+      );
+    const attached = (port: number) =>
+      `{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: r}, spec: {parentRefs: [{group: networking.istio.io, kind: ServiceEntry, name: api}], rules: [{backendRefs: [{group: networking.istio.io, kind: Hostname, name: api.test, port: ${port}}]}]}}`;
+    const moved = (before: string[], after: string[]) =>
+      lost([DB, both, at443, ...before], [DB, both, at443, ...after]);
+
+    test.each([
+      [[istio(443)], [istio(80)]],
+      [[istio(443)], []],
+      [[], [istio(80)]],
+      [[istio(443)], [istio(443, "exportTo: [.], ")]],
+      [[istio(443, "gateways: [egress], ")], [istio(80, "gateways: [egress], ")]],
+      [[attached(443)], [attached(80)]],
+    ])("is lost if a route moves calls to another: %#", async (before, after) => {
+      expect(await moved(before, after)).toEqual(["TLS origination from calls to api.test"]);
+    });
+
+    test.each([
+      [[], [istio(443)]],
+      [[istio(443)], [attached(443)]],
+      [[istio(443)], [istio(80, "", "db")]],
+      [[istio(443, "gateways: [egress], ")], []],
+    ])("stays if the calls stay encrypted, or end: %#", async (before, after) => {
+      expect(await moved(before, after)).toEqual([]);
+    });
+  });
+
   test("stays with a renamed rule, and with a second one that merges", async () => {
     expect(await lost([entry, tls], [entry, tls.replace("name: a", "name: c")])).toEqual([]);
     expect(await lost([entry, tls], [entry, tls, rule("b", "subsets: [{name: v1}]")])).toEqual([]);
   });
 });
 
-test("a client under REGISTRY_ONLY may get one more host, but not all", async () => {
+test.each([
+  ["./a.test", "./a.test, ./b.test, '*/c.test'", 0],
+  ["'*/*'", "'shop/*'", 0],
+  ["'./*'", "'default/*', './*.test'", 0],
+  ["./a.test", "'*/*'", 1],
+  ["./a.test", "./a.test, 'shop/*'", 1],
+  ["'./*.a.test'", "'./*.test'", 1],
+  ["'*/*', '~shop/*'", "'*/*'", 1],
+])("under REGISTRY_ONLY, importing %p and then %p has %d losses", async (old, now, count) => {
   const importing = (hosts: string) => [
     DB,
-    networking("Sidecar", "s", `outboundTrafficPolicy: {}, egress: [{hosts: [${hosts}]}]`),
+    networking(
+      "Sidecar",
+      "s",
+      `workloadSelector: {labels: {app: db}}, outboundTrafficPolicy: {}, egress: [{hosts: [${hosts}]}]`,
+    ),
   ];
-  expect(await lost(importing("./a.test"), importing("./a.test, ./b.test"))).toEqual([]);
-  expect((await lost(importing("./a.test"), importing("'*/*'")))[0]).toContain("list of hosts");
+  expect(await lost(importing(old), importing(now))).toEqual(
+    Array(count).fill("a Sidecar's list of hosts from workload default/db"),
+  );
 });
 
 test("a first route lets anonymous clients reach an app that required mTLS", async () => {

@@ -7,6 +7,7 @@ import type { MeshSettings } from "#agent/api/session/session.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import { WorkExceeded, WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
+import { meshHost } from "#agent/policy/match/hosts.ts";
 import { withAllWorkloads } from "#registry/changes/candidates.ts";
 import { isGateway } from "#registry/changes/dry-compile-slice.ts";
 import { TOO_MUCH_WORK, WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
@@ -95,7 +96,7 @@ async function roleProblems(outcomes: readonly Versions[], writableNamespaces: r
 
 /** Throws WorkExceeded. */
 async function reviewPlan(
-  { hosts }: MeshState,
+  { hosts, discovered }: MeshState,
   request: ReviewRequest,
   versions: Versions,
   warnings: readonly Problem[],
@@ -108,7 +109,8 @@ async function reviewPlan(
   const shared = isReviewed ? newlySharedNamespaces(versions.before, versions.after, hosts) : [];
   const weakened = [...losses.weakened, ...shared];
   const deleted = edits.flatMap(({ subject, after }) => (after ? [] : refOf(subject)));
-  const gaps = how ? await newGaps(how, request.openEgressHosts ?? []) : [];
+  const sourced = discovered.map(({ name, namespace = "default" }) => meshHost(name, namespace));
+  const gaps = how ? await newGaps(how, request.openEgressHosts ?? [], new Set(sourced)) : [];
   const ineffective = gaps.map(({ place, message }) => ({ place, message }));
   const planId = sha256Hex(JSON.stringify([deleted, opened, weakened, ...ineffective]));
   if ((request.planId ?? planId) !== planId) return err({ code: "plan_changed", problems: [] });

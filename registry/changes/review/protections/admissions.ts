@@ -25,6 +25,12 @@ export const WITH_IDENTITY: Clause = { attribute: "principals", patterns: ["*"],
 export const isIdentity = ({ attribute }: Clause): boolean =>
   ["principals", "namespaces", "trustDomains"].includes(attribute);
 
+/** The part of the sets that clients without an identity can match. */
+export const withoutIdentity = (sets: readonly RequestSet[]): RequestSet[] =>
+  sets
+    .filter((set) => set.every((clause) => clause.isNegated || !isIdentity(clause)))
+    .map((set) => set.filter((clause) => !isIdentity(clause)));
+
 /** The patterns that name a namespace, or a network smaller than all addresses. */
 const NAMES_SOME: { readonly [attribute: string]: RegExp | undefined } = {
   principals: /^[^*]+$|\/ns\/[^/*]+\//,

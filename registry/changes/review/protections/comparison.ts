@@ -46,16 +46,18 @@ export interface Loss {
 
 export const ALLOW_POLICY = "an ALLOW policy";
 const HOST_FIREWALL = "any restriction by its hosts' firewalls";
+const LOOPBACK = "the restriction to loopback";
 const CLIENT_CERTIFICATES = "the verification of client certificates";
 const NAMES = { DENY: "a DENY policy", CUSTOM: "a CUSTOM policy", login: "an OIDCAuthentication" };
 const ALL: readonly RequestSet[] = [[]];
 
 /** `old` is undefined for a port that enters the mesh, and `now` for one that leaves it. */
 export function lossesBetween(
-  old: Traffic | undefined,
+  earlier: Traffic | undefined,
   now: Traffic | undefined,
   how: Comparison,
 ): Loss[] {
+  const old = earlier && { ...earlier, isPlaintext: gainsMtls(earlier, now, how) };
   // A login protects an app's opaque port by closing it.
   const countsDenials = old !== undefined && isOpaque(old.entry) && old.entry.server === undefined;
   const had = old && coverageOf(how.before, old, how, countsDenials);
@@ -85,10 +87,16 @@ export function lossesBetween(
   ].flatMap(([protection, part]) => (part ? { protection, example: describeRequests(part) } : []));
 }
 
+/** With mTLS, the rules on identities begin to match, and members no longer pass the firewall. */
+const gainsMtls = (old: Traffic, now: Traffic | undefined, { before, after }: Comparison) =>
+  before.mtlsAt(old.entry) === "disable" &&
+  now !== undefined &&
+  after.mtlsAt(now.entry) !== "disable";
+
 /**
  * Without an ALLOW policy, a port admits the clients that could reach it without the mesh. On loopback
  * those are none. Elsewhere the server does not know the host's firewall, so only a rule for all members
- * counts.
+ * counts, whether the rule or the port is new.
  */
 function widerAdmission(
   old: Traffic | undefined,
@@ -97,19 +105,21 @@ function widerAdmission(
   { before, after }: Comparison,
 ) {
   const { localEndpoint } = now.entry;
-  const isSameApp = localEndpoint === undefined || localEndpoint === old?.entry.localEndpoint;
-  const had = old && isSameApp ? admittedAt(before, old) : undefined;
+  const isSameApp = localEndpoint === old?.entry.localEndpoint;
+  const had = old && (isSameApp || !localEndpoint) ? admittedAt(before, old) : undefined;
   const has = admittedAt(after, now);
-  if (has === undefined) return [];
-  if ((had ?? localEndpoint) === undefined)
-    return old && !now.entry.server ? [[HOST_FIREWALL, has.find(admitsAllMembers)] as const] : [];
-  const protection = had ? "a restriction of its ALLOW policies" : "the restriction to loopback";
+  if (has === undefined) return isSameApp || localEndpoint || had ? [] : [[LOOPBACK, []] as const];
+  const isFirst = !localEndpoint && !now.entry.server && !(had && isSameApp);
+  const firewall = isFirst ? [[HOST_FIREWALL, has.find(admitsAllMembers)] as const] : [];
+  if ((had ?? localEndpoint) === undefined) return firewall;
+  const protection = had ? "a restriction of its ALLOW policies" : LOOPBACK;
   const isStrict = after.mtlsAt(now.entry) === "strict" && (had ?? []).length > 0;
   const sets = has.map((set) =>
     isStrict && !set.some(isIdentity) ? [...set, WITH_IDENTITY] : set,
   );
   const isUnchanged = JSON.stringify(had) === JSON.stringify(has);
-  return isUnchanged ? [] : [[protection, findWider(had ?? [], sets, denied, after.work)] as const];
+  const wider = isUnchanged ? undefined : findWider(had ?? [], sets, denied, after.work);
+  return [...firewall, [protection, wider] as const];
 }
 
 /** Undefined: no ALLOW policy applies. Other resources decide which tokens and addresses are believed. */
@@ -121,6 +131,7 @@ function admittedAt(mesh: MeshCoverage, traffic: Traffic): RequestSet[] | undefi
       ...set,
       ...(set.some((one) => needsUser(one) && !one.isNegated) ? [issuersAt(mesh, entry)] : []),
       ...proxiesFor(set, entry),
+      ...(traffic.isPlaintext ? [{ ...WITH_IDENTITY, isNegated: true }] : []),
     ]);
 }
 

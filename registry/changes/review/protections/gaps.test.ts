@@ -1,5 +1,6 @@
 // Tests which new resources count as a protection without effect.
 import { expect, test } from "bun:test";
+import { WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
 import { GATEWAY_WORKLOAD } from "#test/support/gateway/gateway-mesh.ts";
 import {
   ANN,
@@ -10,10 +11,14 @@ import {
   from,
   networking,
   own,
+  parseAll,
   reviewOf,
+  SETTINGS,
   STRICT,
   security,
 } from "#test/support/policy/reviewed-change.ts";
+import { atHosts, findGaps } from "./gaps.ts";
+import { MeshCoverage } from "./mesh-coverage.ts";
 
 const gaps = async (before: readonly string[], after: readonly string[]) =>
   ((await reviewOf(before, after)).ineffective ?? []).map(({ message }) => message);
@@ -29,6 +34,15 @@ const GATEWAY = networking(
   "g",
   'selector: {istio: ingressgateway}, servers: [{port: {number: 80, name: a, protocol: HTTP}, hosts: ["*"]}]',
 );
+const API = networking(
+  "ServiceEntry",
+  "api",
+  "hosts: [api.test], resolution: DNS, ports: [{number: 80, name: http, protocol: HTTP}]",
+);
+const SIMPLE = "trafficPolicy: {tls: {mode: SIMPLE}}";
+const rule = (spec: string, name = "r") => networking("DestinationRule", name, spec);
+const atPort = (port: number) =>
+  `trafficPolicy: {portLevelSettings: [{port: {number: ${port}}, tls: {mode: SIMPLE}}]}`;
 const OPAQUE = "does not apply to connections that do not begin with HTTP at port 80 of default/db";
 
 test.each<[string, string[], string]>([
@@ -51,6 +65,23 @@ test.each<[string, string[], string]>([
   ["match literally: /admin/.*", [DB], deny(to('paths: ["/admin/.*"]'))],
   ["match literally: /a|/b", [DB], allow(to('notPaths: ["/a|/b"]'))],
   ["names ports that no selected workload has", [DB], deny(to('ports: ["81"]'))],
+  ["keeps none of them out: default/bd", [DB], deny(from("serviceAccounts: [db, bd]"))],
+  ["keeps none of them out: default/ann", [DB], deny(from(ANN))],
+  ["keeps none of them out: defualt", [DB], allow(from("notNamespaces: [defualt]"))],
+  ["no call to apj.test gets", [API], rule(`host: apj.test, ${SIMPLE}`)],
+  ["no call to *.tset gets", [API], rule(`host: "*.tset", ${SIMPLE}`)],
+  ["no call to bd.default.mesh gets", [DB], rule(`host: bd, ${SIMPLE}`)],
+  ["no call to api.test gets", [API], rule(`host: api.test, ${atPort(443)}`)],
+  [
+    "no call to api.test gets",
+    [API, DB],
+    rule(`host: api.test, workloadSelector: {matchLabels: {app: bd}}, ${SIMPLE}`),
+  ],
+  [
+    "no call to api.test gets",
+    [API, rule("host: api.test, trafficPolicy: {loadBalancer: {simple: RANDOM}}", "a")],
+    rule(`host: api.test, ${SIMPLE}`),
+  ],
   [OPAQUE, [AUTO], LIMIT],
   [OPAQUE, [AUTO], own("BodyLimit", "l", "maxSize: 1Mi")],
   [OPAQUE, [LIMIT], AUTO],
@@ -79,6 +110,23 @@ test.each<[string[], string]>([
   [[], mtls("p, namespace: istio-system")],
   [[DB, mtls("a")], STRICT],
   [[DB], deny(to('paths: ["/admin/*", "*.php", "/a/{*}/b", "/a/{**}"]'))],
+  [[DB], deny(`${from("namespaces: [default]")}, ${from("serviceAccounts: [db]")}`)],
+  [
+    [DB],
+    deny(from('principals: ["*/sa/x", other.test/ns/a/sa/b, mesh/ns/ironmesh-system/sa/host.a]')),
+  ],
+  [[DB], deny(from("notServiceAccounts: [later]"))],
+  [[API], rule(`host: api.test, ${atPort(80)}`)],
+  [[API], rule(`host: "*.test", exportTo: [shop], subsets: [{name: a, ${SIMPLE}}]`)],
+  [[API.replace("[api.test], resolution: DNS", '["*.test"]')], rule(`host: api.test, ${SIMPLE}`)],
+  [[API, DB], rule(`host: api.test, workloadSelector: {matchLabels: {app: db}}, ${SIMPLE}`)],
+  [
+    [],
+    rule(
+      'host: "*.local", trafficPolicy: {tls: {mode: ISTIO_MUTUAL}}',
+      "r, namespace: istio-system",
+    ),
+  ],
   [[DB], LIMIT],
   [[AUTO, allow(from(ANN, "methods: [GET]"))], LIMIT],
   [[DB, TOKENS], deny(when("request.auth.claims[role]"))],
@@ -91,4 +139,32 @@ test("a policy that loses its last workload has a gap, and one with another work
   const [moved, twin] = [DB.replace("app: db", "app: x"), DB.replace("name: db,", "name: twin,")];
   expect(await gaps([DB, STRICT], [moved, STRICT])).toHaveLength(1);
   expect(await gaps([DB, twin, STRICT], [moved, twin, STRICT])).toEqual([]);
+});
+
+test("a DENY has a gap once the last Workload with its account is deleted", async () => {
+  const client = own("Workload", "ann", "hosts: [x], serviceAccount: ann, process: {uid: 1}");
+  const policy = deny(from(ANN));
+  expect(await gaps([DB, client, policy], [DB, policy])).toHaveLength(1);
+});
+
+test("a rule may set TLS for a discovered service", async () => {
+  const discovered = [{ name: "legacy", protocol: "", endpoints: [] }];
+  const added = [rule(`host: legacy, ${SIMPLE}`)];
+  expect((await reviewOf([], added, {}, { discovered })).ineffective).toBeUndefined();
+});
+
+test("the server's --outbound-policy has a gap at each host without --mode all", async () => {
+  const settings = { ...SETTINGS, outboundPolicy: "registry_only" } as const;
+  const found = async (documents: readonly string[], hosts: readonly string[]) => {
+    const mesh = new MeshCoverage(parseAll(documents), settings, new WorkMeter(1e6, 1e6));
+    return atHosts(await findGaps(mesh, [], []), hosts).map(({ place, hint }) => [place, hint]);
+  };
+  expect(await found([DB], ["vm1"])).toEqual([
+    ["--outbound-policy", expect.stringContaining("run the agents of vm1 with `--mode all`")],
+  ]);
+  expect(await found([DB], [])).toEqual([]);
+  const open = "outboundTrafficPolicy: {mode: ALLOW_ANY}";
+  expect(await found([own("MeshConfig", "mesh, namespace: istio-system", open)], ["vm1"])).toEqual(
+    [],
+  );
 });

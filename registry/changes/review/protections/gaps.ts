@@ -1,7 +1,14 @@
 // Finds the protections that have no effect, or less than they state. Pure. The review asks before
 // a change adds such a gap, and `meshctl status` lists them all.
 
+import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { suggest } from "#agent/api/schema/suggest.ts";
+import { trustedNamespacesIn } from "#agent/api/security/trusted-namespaces.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
+import type { DestinationRule } from "#agent/policy/compile/inputs/sources.ts";
+import { policyOf } from "#agent/policy/compile/services/traffic-policy.ts";
+import { coversHost, meshHost } from "#agent/policy/match/hosts.ts";
 import { PROXY_HEADERS } from "#agent/policy/proxy-headers.ts";
 import { timeSlices } from "#registry/changes/check-documents.ts";
 import type { DeclaredWorkload } from "#registry/changes/review/declared-mesh.ts";
@@ -9,6 +16,7 @@ import { hostListText } from "#registry/push/mesh-sessions.ts";
 import type { Comparison } from "./comparison.ts";
 import { DYNAMIC, type EntryPoint, isTask } from "./entry-points.ts";
 import type { MeshCoverage, Protection } from "./mesh-coverage.ts";
+import { type Call, clientsOf, portSettingsOf, setsTls } from "./outbound-calls.ts";
 import { MATCH_WORK, needsUser, overlaps } from "./request-sets.ts";
 
 export interface Gap {
@@ -27,16 +35,26 @@ const LISTED_MAX = 5;
 export const keyOfGap = ({ place, message }: Pick<Gap, "place" | "message">): string =>
   `${place} ${message}`;
 
-/** The gaps that a change adds. Yields to the event loop. Throws WorkExceeded. */
-export async function newGaps(how: Comparison, openEgressHosts: readonly string[]): Promise<Gap[]> {
+/** The gaps that a change adds. See findGaps(). */
+export async function newGaps(
+  how: Comparison,
+  openEgressHosts: readonly string[],
+  discovered: ReadonlySet<string>,
+): Promise<Gap[]> {
   const { before, after, edited, affected } = how;
   const applied = [before, after].flatMap((mesh) =>
     mesh.workloadsNamed(affected).flatMap((workload) => mesh.protectionsOf(workload)),
   );
-  const titles = new Set([...edited, ...applied.map(({ title }) => title)]);
+  const losesClients =
+    !before.clients.isSubsetOf(after.clients) ||
+    !isSameJson(before.sources.KubernetesCluster, after.sources.KubernetesCluster);
+  const naming = losesClients
+    ? after.protections.filter((one) => unknownClients(after, one)[0])
+    : [];
+  const titles = new Set([...edited, ...[...applied, ...naming].map(({ title }) => title)]);
   const gapsIn = async (mesh: MeshCoverage) => {
     const protections = mesh.protections.filter(({ title }) => titles.has(title));
-    const gaps = await findGaps(mesh, protections, mesh.workloadsNamed(affected));
+    const gaps = await findGaps(mesh, protections, mesh.workloadsNamed(affected), discovered);
     return atHosts(gaps, openEgressHosts);
   };
   const found = await gapsIn(after);
@@ -51,7 +69,7 @@ export const atHosts = (gaps: readonly Gap[], openEgressHosts: readonly string[]
     const open = new Set(
       openEgressHosts.filter((host) => egressHosts === "all" || egressHosts.has(host)),
     );
-    const hint = `run the agents of ${hostListText([...open].sort())} with \`--mode all\``;
+    const hint = `run the agents of ${hostListText([...open].sort())} with \`--mode all\`${gap.hint}`;
     return open.size === 0 ? [] : { ...gap, hint };
   });
 
@@ -60,18 +78,29 @@ const OPEN_EGRESS = {
   hint: "",
 };
 
-/** Yields to the event loop. Throws WorkExceeded. */
+/**
+ * Yields to the event loop. Throws WorkExceeded. `discovered` has the hosts of the sources' services.
+ * Without it, any name in the mesh may be one.
+ */
 export async function findGaps(
   mesh: MeshCoverage,
   protections: readonly Protection[],
   workloads: readonly DeclaredWorkload[],
+  discovered?: ReadonlySet<string>,
 ): Promise<Gap[]> {
-  const gaps: Gap[] = mesh.sources.MeshConfig.filter(
-    ({ spec }) => spec.outboundTrafficPolicy?.mode === "REGISTRY_ONLY",
-  ).map(({ title }) => ({ ...OPEN_EGRESS, place: title, egressHosts: "all" }));
-  const add = ({ title: place }: Protection, findings: readonly Finding[]) =>
+  const gaps: Gap[] = [];
+  const add = ({ title: place }: { title: string }, findings: readonly Finding[]) =>
     gaps.push(...findings.map((finding) => ({ ...finding, place })));
+  if (mesh.isRegistryOnly()) {
+    const config = mesh.sources.MeshConfig.find(({ spec }) => spec.outboundTrafficPolicy?.mode);
+    const hint = config ? "" : ", or replace that option by a MeshConfig";
+    add(config ?? { title: "--outbound-policy" }, [{ ...OPEN_EGRESS, hint, egressHosts: "all" }]);
+  }
   const yieldIfDue = timeSlices();
+  for (const rule of mesh.sources.DestinationRule.filter(setsTls)) {
+    await yieldIfDue();
+    add(rule, unusedTls(mesh, rule, discovered));
+  }
   for (const protection of protections) {
     await yieldIfDue();
     add(protection, gapsOf(mesh, protection));
@@ -103,7 +132,12 @@ function gapsOf(mesh: MeshCoverage, protection: Protection): Finding[] {
     return [{ message, hint: "correct its namespace, `selector` or `targetRefs`, or delete it" }];
   }
   if (is === "mTLS") return outranked(mesh, protection);
-  if (is !== "ports") return [...regexPaths(protection), ...unusedValues(mesh, protection)];
+  if (is !== "ports")
+    return [
+      ...regexPaths(protection),
+      ...unknownClients(mesh, protection),
+      ...unusedValues(mesh, protection),
+    ];
   const hosts = mesh.selectedBy(protection).flatMap((workload) => workload.spec.hosts);
   const egressHosts = isMeshWide ? "all" : new Set(hosts);
   return [...outranked(mesh, protection), { ...OPEN_EGRESS, egressHosts }];
@@ -144,12 +178,77 @@ function outranked(mesh: MeshCoverage, protection: Protection): Finding[] {
 /** Templates, and `*` at either end, are the only wildcards of a path. */
 const REGEX = /\.[*+]|[\^[\\|]|\$$|\(\?/;
 
-function regexPaths({ is, rules }: Protection): Finding[] {
-  const paths = rules()
-    .flat(2)
-    .filter(({ attribute, isNegated }) => attribute === "paths" && isNegated === (is === "ALLOW"))
-    .flatMap(({ patterns }) => patterns.filter((path) => REGEX.test(path)));
-  const message = `has paths that look like regular expressions, but match literally: ${formatList([...new Set(paths)], LISTED_MAX)}`;
+/** The patterns in the lists that restrict access: those of a DENY, and the exceptions of an ALLOW. */
+const restricting = ({ is, rules }: Protection, wanted: string): string[] => [
+  ...new Set(
+    rules()
+      .flat(2)
+      .filter(({ attribute, isNegated }) => attribute === wanted && isNegated === (is === "ALLOW"))
+      .flatMap(({ patterns }) => patterns),
+  ),
+];
+
+/** The accounts of hosts, of pods and of other trust domains are unknown. */
+function unknownClients(mesh: MeshCoverage, protection: Protection): Finding[] {
+  const accounts = restricting(protection, "principals").flatMap((principal) => {
+    const [, domain = "", account = ""] = /^([^/]+)\/ns\/([^/]+\/sa\/[^/]+)$/.exec(principal) ?? [];
+    const { trustDomain } = mesh.settings;
+    if ([trustDomain, "cluster.local", "*"].includes(domain)) return account.replace("/sa/", "/");
+    return domain && suggest(domain, [trustDomain]) ? principal : [];
+  });
+  const foreign = [SYSTEM_NAMESPACE, ...trustedNamespacesIn(mesh.sources.KubernetesCluster)];
+  const unknown = [...accounts, ...restricting(protection, "namespaces")].filter(
+    (name) =>
+      !name.includes("*") && !mesh.clients.has(name) && !foreign.includes(name.split("/")[0] ?? ""),
+  );
+  const message = `names clients that no Workload has, so it keeps none of them out: ${formatList(unknown, LISTED_MAX)}`;
+  return unknown.length === 0 ? [] : [{ message, hint: "correct or remove these names" }];
+}
+
+/** The TLS settings of a rule, or of one of its subsets, that no call gets. */
+function unusedTls(mesh: MeshCoverage, rule: DestinationRule, discovered?: ReadonlySet<string>) {
+  const { namespace, spec } = rule;
+  const host = mesh.calls.hosts.resolve(spec.host, namespace);
+  const alone = { namespace, titles: [], policy: spec.trafficPolicy, subsets: spec.subsets ?? [] };
+  const named = [0, ...portSettingsOf(rule).map(({ port }) => port.number)];
+  const declared = mesh.calls.portsAt(host);
+  const isInMesh = host.endsWith(".mesh") || coversHost(host, meshHost("*", namespace));
+  const sourced = discovered?.keys().find((one) => coversHost(host, one)) ?? (!discovered && host);
+  const calls: readonly Call[] = [
+    ...declared,
+    ...named.flatMap((port) => (isInMesh && sourced ? { host: sourced, port } : [])),
+  ];
+  const selector = { matchLabels: spec.workloadSelector?.matchLabels };
+  const hasClient =
+    !spec.workloadSelector ||
+    !mesh.selectedBy({ is: "ports", namespace, spec: { selector } }).next().done;
+  return [undefined, ...alone.subsets].flatMap((subset) => {
+    const stated = (port: number) => policyOf(alone, subset, port);
+    // Calls in the mesh use mTLS anyway.
+    const protects = (port: number) =>
+      stated(port).tls === "external" || (stated(port).tls === "mutual" && !isInMesh);
+    const holds = (call: Call) =>
+      protects(call.port) &&
+      clientsOf(rule).some((client) => {
+        mesh.work.spend(1);
+        const { tls, clientTls } = stated(call.port);
+        return isSameJson(
+          { tls, clientTls },
+          mesh.calls.tlsOf(client, { ...call, subset: subset?.name }),
+        );
+      });
+    if (!named.some(protects) || (hasClient && calls.some(holds))) return [];
+    const message = `sets TLS that no call to ${host} gets`;
+    return {
+      message,
+      hint: "correct its host, port or selector, or merge it with the rule that applies",
+    };
+  });
+}
+
+function regexPaths(protection: Protection): Finding[] {
+  const paths = restricting(protection, "paths").filter((path) => REGEX.test(path));
+  const message = `has paths that look like regular expressions, but match literally: ${formatList(paths, LISTED_MAX)}`;
   return paths.length === 0
     ? []
     : [{ message, hint: "write a prefix such as `/admin/*`, or a template with `{*}`" }];

@@ -30,9 +30,12 @@ import {
   affectsAccess,
   DeclaredMesh,
   type DeclaredWorkload,
+  declaredAccounts,
 } from "#registry/changes/review/declared-mesh.ts";
+import { withoutIdentity } from "./admissions.ts";
 import { DYNAMIC, type EntryPoint, entryPointsOf, isOpaque, rangesOf } from "./entry-points.ts";
 import { ANY_PATH, GatewayRoutes } from "./gateway-routes.ts";
+import { OutboundCalls } from "./outbound-calls.ts";
 import {
   type Clause,
   MATCH_WORK,
@@ -81,10 +84,14 @@ export interface Protection extends Policy {
   readonly sidecar?: Sources["Sidecar"][number];
 }
 
+type Selector = Pick<Protection, "is" | "namespace" | "spec">;
+
 /** Patterns for a part of an entry point's requests. */
 export interface Requests {
   readonly host: string;
   readonly path: string;
+  /** No client has an identity. */
+  readonly isPlaintext?: boolean;
 }
 
 /** It evaluates only the workloads that a caller asks for, so a small change costs little in a large mesh. */
@@ -94,6 +101,8 @@ export class MeshCoverage {
   readonly protections: readonly Protection[];
   /** The labels that TaskWorkloads copy from tasks. */
   readonly copiedLabels: ReadonlySet<string>;
+  /** Each declared `NAMESPACE/ACCOUNT`, and each namespace that has one. */
+  readonly clients: ReadonlySet<string>;
   readonly sources: Sources;
   readonly settings: MeshSettings;
   /** Every method spends on it, and may therefore throw WorkExceeded. */
@@ -108,6 +117,7 @@ export class MeshCoverage {
   readonly #applied = new WeakMap<PolicyTarget, readonly Protection[]>();
   readonly #entryPoints = new Map<DeclaredWorkload, EntryPoint[]>();
   #routes: GatewayRoutes | undefined;
+  #calls: OutboundCalls | undefined;
 
   constructor(documents: readonly ResourceDocument[], settings: MeshSettings, work: WorkMeter) {
     const { sources } = new DeclaredMesh(documents, affectsCoverage);
@@ -117,6 +127,9 @@ export class MeshCoverage {
     this.protections = protectionsIn(sources);
     const tasks = documents.filter(({ kind }) => kind === "TaskWorkload");
     this.copiedLabels = new Set(tasks.flatMap((one) => readTaskWorkload(one).copyLabels ?? []));
+    this.clients = new Set(
+      declaredAccounts(documents).flatMap((one) => [one, one.split("/")[0] ?? ""]),
+    );
     this.sources = sources;
     this.settings = settings;
     this.work = work;
@@ -138,7 +151,7 @@ export class MeshCoverage {
     });
   }
 
-  *selectedBy(protection: Protection): Generator<DeclaredWorkload, undefined> {
+  *selectedBy(protection: Selector): Generator<DeclaredWorkload, undefined> {
     if (this.#titlesByKey.size === 0)
       for (const [title, { namespace, labels, spec }] of this.declarations) {
         const target = { namespace, labels, backs: spec.services, isGateway: spec.process.agent };
@@ -153,7 +166,7 @@ export class MeshCoverage {
   backendsOf(service: string): EntryPoint[] {
     const [name = "", namespace = ""] = service.split(".");
     const spec = { targetRefs: [{ kind: "Service", name }] } as const;
-    return [...this.selectedBy({ is: "filter", title: "", namespace, spec, rules: () => [] })]
+    return [...this.selectedBy({ is: "filter", namespace, spec })]
       .flatMap((workload) => this.entryPointsOf(workload))
       .filter(
         ({ port, target }) =>
@@ -203,6 +216,11 @@ export class MeshCoverage {
     return this.#routes;
   }
 
+  get calls(): OutboundCalls {
+    this.#calls ??= new OutboundCalls(this.sources, this.#rootNamespace, this.work);
+    return this.#calls;
+  }
+
   /** The protections whose selector or targets include a workload, or an entry point's `target`. */
   protectionsOf(target: PolicyTarget): readonly Protection[] {
     const known = this.#applied.get(target);
@@ -217,7 +235,7 @@ export class MeshCoverage {
     return applied;
   }
 
-  #selects(protection: Protection, target: PolicyTarget): boolean {
+  #selects(protection: Selector, target: PolicyTarget): boolean {
     const { is, namespace, spec } = protection;
     this.work.spend((spec.targetRefs?.length ?? 1) * MATCH_WORK);
     if (is === "login") return oidcScopeOf(protection, target) !== undefined;
@@ -276,7 +294,7 @@ export class MeshCoverage {
       if (protection.is === "ALLOW") return rule.flat().some(needsHttp) ? [] : rule;
       return rule.map((set) => set.filter((clause) => !needsHttp(clause)));
     });
-    return within(sets, known, this.work);
+    return within(requests.isPlaintext ? withoutIdentity(sets) : sets, known, this.work);
   }
 
   /** The requests that the ALLOW policies admit. Undefined: none applies. */
