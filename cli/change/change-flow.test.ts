@@ -17,8 +17,13 @@ const ending = (exitCode: number, text: string) => ({
 });
 const readers = policy("readers", admitting("shop"));
 const SET = "-f REPO -R --applyset mesh --prune";
+const VISITORS = { ipBlocks: ["192.0.2.0/24"] };
 const deny = (name: string, namespace?: string) =>
-  policy(name, { ...admitting("visitor"), action: "DENY" }, namespace);
+  policy(
+    name,
+    { ...admitting(""), action: "DENY", rules: [{ from: [{ source: VISITORS }] }] },
+    namespace,
+  );
 
 beforeEach(async () => {
   await repo.reset();
@@ -126,6 +131,20 @@ test.each(["delete ap readers", `apply ${SET}`])(
     expect(await repo.names()).not.toContain("readers");
   },
 );
+
+test("a missing role is reported before any confirmation", async () => {
+  const open = input(policy("readers", { ...admitting("shop"), rules: [{}] }));
+  const confirm = () => Promise.reject(new Error("the command prompted"));
+  const reader = await repo.logInReader();
+  const { version } = await repo.stored();
+  for (const user of [reader, repo.writer])
+    for (const prompts of [{}, { confirm }]) {
+      const { exitCode, err } = await user("apply -f -", { ...open, ...prompts });
+      expect([exitCode, err]).toEqual([1, expect.stringMatching(/^error: .*role/m)]);
+      expect(err).not.toMatch(/--confirm|prompted/);
+    }
+  expect((await repo.stored()).version).toBe(version);
+});
 
 test("apply and undo open a workload only with --yes", async () => {
   const refusal = ending(1, "this change weakens security");

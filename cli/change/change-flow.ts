@@ -54,6 +54,7 @@ export async function runChange(
     return printEffects(terminal, plan);
   }
   const risks = findRisks(plan, change.isPrune);
+  if (risks.length > 0 && !options.yes) await requireRole(terminal, change, common);
   for (const { ref, change } of risks.length > 0 ? plan.results : [])
     if (change !== "unchanged") terminal.err(clean(`${titleOfRef(ref)} will be ${change}`));
   printEffects(terminal, plan);
@@ -80,6 +81,13 @@ export async function runChange(
   } finally {
     throwIfFailed(staged); // takes precedence over a slow agent
   }
+}
+
+/** A dry run needs no role. A commit of a plan that cannot match checks the role, and stores nothing. */
+async function requireRole(terminal: Terminal, change: Change, { force }: ChangeQuery) {
+  await send(terminal, change, { force, now: "1", planId: "none" }, []).catch((error: unknown) => {
+    if (!(error instanceof Refusal && error.code === "plan_changed")) throw error;
+  });
 }
 
 /** Runs the change on the server without storing it, and prints its warnings. */

@@ -20,12 +20,16 @@ export async function openRepository() {
         programs: { testPolicies },
         ...options,
       });
-  const [admin, writer] = [runAs("admin"), runAs("writer")];
-  const roles = { name: "team", roles: ["write:team"] };
-  const { token } = (await mesh.request<OperatorResponse>("POST", "/v1/operators", roles)).body;
+  const [admin, writer, reader] = [runAs("admin"), runAs("writer"), runAs("reader")];
   const login = `auth login ${mesh.registry.url} --ca-sha256 ${mesh.registry.caSha256}`;
+  const logInAs = async (user: typeof admin, name: string, role: string) => {
+    const body = { name, roles: [role] };
+    const { token } = (await mesh.request<OperatorResponse>("POST", "/v1/operators", body)).body;
+    await user(login, { stdin: token });
+    return user;
+  };
   await admin(login, { stdin: mesh.operatorToken });
-  await writer(login, { stdin: token });
+  await logInAs(writer, "team", "write:team");
   const stored = async () => (await mesh.request<ListResponse>("GET", "/v1/resources")).body;
   return {
     mesh,
@@ -33,6 +37,7 @@ export async function openRepository() {
     admin,
     /** Has the role `write:team`. */
     writer,
+    logInReader: () => logInAs(reader, "reader", "read"),
     stored,
     names: async () => (await stored()).resources.map(({ metadata }) => metadata.name).sort(),
     write(file: string, ...documents: readonly object[]): void {
