@@ -119,7 +119,7 @@ test.each<Case>([
   ["gateway", "443", "445", "external clients -> edge:443"],
   ["gateway", "443", "444", "no such port or server"],
   ["gateway", "[hello]", "[helo]", "no such port or server"],
-  ["gateway", ALL, "", "there is no such Gateway"],
+  ["gateway", ALL, "", "names the Gateway default/"],
   ["site", "uri: /new", "uri: /old", "the redirects form a loop"],
   ["site", "{exact: /old}", "{prefix: /}", "the redirects form a loop"],
   ["site", "uri: /new", "scheme: http", "the redirects form a loop"],
@@ -204,7 +204,7 @@ test("a deletion warns about the stored resources that name its target", async (
   const warnings = async (stdin: string) =>
     (await repo.admin("delete --dry-run -f -", { stdin })).err;
   expect(await warnings(MESH.gateway)).toMatch(/default\/site.*spec.gateways\[0\]/);
-  expect(await warnings(MESH.hello)).toMatch(/default\/strict.*matches no Workload/);
+  expect(await warnings(MESH.hello)).toMatch(/default\/strict.*which no Workload/);
 });
 
 test("a failed prediction needs its own confirmation", async () => {

@@ -12,19 +12,13 @@ import {
 import type { VirtualServiceSpec } from "#agent/api/networking/virtual-service.ts";
 import { qualifiedNameOf, readKubernetesGateway, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import { suggest } from "#agent/api/schema/suggest.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { readServerHost } from "#agent/policy/compile/gateways/gateway-servers.ts";
 import { serves, withServers } from "#agent/policy/compile/routes/listeners.ts";
 import { qualifiedGateway } from "#agent/policy/compile/routes/routes.ts";
 import { kubernetesHost, meshHost, wildcardMatches } from "#agent/policy/match/hosts.ts";
 
-const MESH = "mesh";
-
-/**
- * Warns about a VirtualService that would get no traffic because its Gateway is missing or serves
- * other hosts.
- */
+/** Warns about a VirtualService that would get no traffic, because its Gateways serve other hosts. */
 export function lintGatewayBindings(
   document: ResourceDocument,
   all: readonly ResourceDocument[],
@@ -39,15 +33,9 @@ export function lintGatewayBindings(
     reason,
     severity: "warning",
   });
-  const missing = names.flatMap((name, i) => {
-    if (name === MESH || known.some((one) => qualifiedNameOf(one) === name)) return [];
-    const meant = suggest(name, known.map(qualifiedNameOf));
-    const advice = meant === undefined ? "" : `: did you mean \`${meant}\`?`;
-    return warn(`spec.gateways[${i}]`, `is ${name}, and there is no such Gateway${advice}`);
-  });
-  // A host may be meant only for clients inside the mesh.
-  if (missing.length > 0 || names.length === 0 || names.includes(MESH)) return missing;
   const named = known.filter((one) => names.includes(qualifiedNameOf(one)));
+  // KnownNames reports a missing Gateway. With `mesh`, a host may be meant only for clients inside it.
+  if (names.length === 0 || named.length < new Set(names).size) return [];
   const offered = named.flatMap((one) => hostsFor(document.metadata.namespace, one));
   const wanted = new Set(named.flatMap(({ spec }) => (spec as GatewaySpec).servers.map(rulesFor)));
   const idle = RULES.filter((kind) => hasRules(document, kind) && !wanted.has(kind)).map((kind) =>

@@ -176,7 +176,7 @@ test("a policy for a service that no Workload backs is accepted with a warning",
   };
   expect(await reasons("reviews")).toEqual([]);
   expect(await reasons("reviws")).toEqual([
-    "is not a Service of a Workload in namespace default, so this target has no effect: did you mean `reviews`?",
+    "names the Service reviws, which a policy in namespace default cannot target: it must be a service of a Workload there: did you mean `reviews`?",
   ]);
   expect((await reasons("reviews", "shop"))[0]).toContain("in namespace shop");
   expect((await reasons("reviews", "default", "ServiceEntry"))[0]).toContain("workloadSelector");
@@ -202,7 +202,7 @@ test("a policy for a Gateway that is not there, or for a class outside the root 
   expect((await reasons("Gateway", "public", "shop"))[0]).toContain("in namespace shop");
   expect(await reasons("GatewayClass", "istio", "istio-system")).toEqual([]);
   expect((await reasons("GatewayClass", "isti", "istio-system"))[0]).toContain(
-    "not a GatewayClass",
+    "names the GatewayClass isti",
   );
   expect((await reasons("GatewayClass", "istio", "default"))[0]).toContain(
     "namespace istio-system",
@@ -240,10 +240,10 @@ test("an unserved Gateway, and rules for a missing Gateway, are accepted with a 
   };
   expect(await reasons(served, gateway("ingressgateway"), rules("public"))).toEqual([]);
   expect(await reasons(gateway("egressgateway"))).toEqual([
-    "spec.selector matches no Workload with `process: {agent: true}`, so this Gateway is served by no host: did you mean `istio: ingressgateway`?",
+    "spec.selector names the labels istio: egressgateway, which no Workload with `process: {agent: true}` has, so this Gateway is served by no host: did you mean `istio: ingressgateway`?",
   ]);
   expect(await reasons(rules("publik"))).toEqual([
-    "spec.gateways[0] is default/publik, and there is no such Gateway: did you mean `default/public`?",
+    "spec.gateways[0] names the Gateway default/publik, which does not exist: did you mean `default/public`?",
   ]);
   expect(await reasons(rules("public.default.svc.cluster.local"))).toEqual([]);
 });
@@ -406,7 +406,7 @@ test("a selector that matches no Workload is accepted with a warning that names 
   expect(await reasons({ ...labelled, metadata }, selecting("reviews"))).toEqual([]);
   expect(await reasons(selecting("reviews", "istio-system"))).toEqual([]);
   expect(await reasons(selecting("reviws"))).toEqual([
-    "matches no Workload of namespace default, so this AuthorizationPolicy has no effect: did you mean `app: reviews`?",
+    "names the labels app: reviws, which no Workload of namespace default has, so this AuthorizationPolicy has no effect: did you mean `app: reviews`?",
   ]);
   expect((await reasons(selecting("reviews", "shop")))[0]).toContain("of namespace shop");
   const entry = (app: string) => ({
@@ -626,7 +626,7 @@ test("the selector of a ProxyConfig in the root namespace matches only that name
       spec: { selector: { matchLabels: { app: "a" } }, concurrency: 1 },
     },
   ]);
-  expect(problems.map(({ reason }) => reason).join()).toContain("matches no Workload of namespace");
+  expect(problems.map(({ reason }) => reason).join()).toContain("no Workload of namespace");
 });
 
 test("a forced change reports the problems that it overrides", async () => {

@@ -231,7 +231,7 @@ test("apply rejects a script with the line of its error", async () => {
   ]);
 });
 
-test("apply warns about TCP ports, and about a mesh-wide selector that writers can avoid", async () => {
+test("apply warns about TCP ports that a plug-in does not see", async () => {
   const services = [{ name: "db", ports: [{ port: 5_432, protocol: "TCP" }] }];
   await apply(
     resource(
@@ -247,7 +247,7 @@ test("apply warns about TCP ports, and about a mesh-wide selector that writers c
     { namespace: "istio-system" },
   );
   expect(JSON.stringify((await apply(plugin, "?dryRun=1")).body.warnings)).toMatch(
-    /writers can change.*does not see port 5432/,
+    /does not see port 5432/,
   );
 });
 

@@ -275,6 +275,7 @@ export const virtualServiceSpec = fields(
         "Hosts that these rules apply to. Omit it only in a delegate VirtualService. A short name is looked up in this resource's namespace. Clients in the mesh can only reach hosts that are mesh services. `*` is allowed only at Gateways.",
       ),
     gateways: gateways
+      .meta({ refersTo: "gateway" })
       .optional()
       .describe(
         "Gateways that these rules apply to, as NAME or NAMESPACE/NAME. `mesh` stands for clients in the mesh. Default: only `mesh`.",

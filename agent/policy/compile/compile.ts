@@ -318,7 +318,7 @@ function compileInbound(input: CompileInput, model: Model, routing: Routing) {
 function applyScopes(input: CompileInput, model: Model, workloads: readonly LocalWorkload[]) {
   const { host, sources, services, hosts, clients, peerAuthentications, problems } = model;
   const { rootNamespace } = input.mesh;
-  const scopes = new SidecarScopes(sources.Sidecar, services, clients, problems);
+  const scopes = new SidecarScopes(services, clients);
   const hostScope = scopes.of({ namespace: COMMON_NAMESPACE, labels: {} });
   const telemetries = new Telemetries(sources, { services, hosts, rootNamespace }, problems);
   const scopedWorkloads = workloads.map((workload) => ({

@@ -2,6 +2,7 @@
 // on this view give the same result offline, and no host or source can influence them.
 import { isKindWith, kindOf } from "#agent/api/kinds.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { suggest } from "#agent/api/schema/suggest.ts";
 import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import { type Sources, sortSources } from "#agent/policy/compile/inputs/sources.ts";
 import { policyTargetOf } from "#agent/policy/compile/workloads/workloads.ts";
@@ -38,6 +39,14 @@ export const declaredAccounts = (documents: readonly ResourceDocument[]): string
     const { template, serviceAccount = template?.serviceAccount } = spec as Spec;
     return serviceAccount === undefined ? [] : `${metadata.namespace}/${serviceAccount}`;
   });
+
+/** `account` is `NAMESPACE/ACCOUNT`, if the principal is of this mesh. */
+export function readPrincipal(principal: string, trustDomain: string) {
+  const [, domain, account] = /^([^/]+)\/ns\/([^/]+\/sa\/[^/]+)$/.exec(principal) ?? [];
+  if ([trustDomain, "cluster.local", "*"].includes(domain ?? ""))
+    return { account: account?.replace("/sa/", "/") };
+  return { mistypedDomain: domain && suggest(domain, [trustDomain]) && domain };
+}
 
 export class DeclaredMesh {
   /** Each WorkloadGroup and TaskWorkload is one Workload here. */

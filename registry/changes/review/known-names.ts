@@ -3,18 +3,23 @@
 
 import { PLUGIN_KINDS } from "#agent/api/extensions/plugin-resources.ts";
 import type { RateLimitSpec } from "#agent/api/ironmesh/rate-limit.ts";
-import { kindOf } from "#agent/api/kinds.ts";
+import { isKindWith, kindOf } from "#agent/api/kinds.ts";
 import { type Reference, referencesIn } from "#agent/api/references.ts";
 import {
   qualifiedNameOf,
   readDestinationRule,
   readGateway,
+  readKubernetesGateway,
   readVirtualService,
+  readWorkload,
+  specOf,
   titleOf,
 } from "#agent/api/resource.ts";
+import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity, SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
-import { suggest } from "#agent/api/schema/suggest.ts";
+import type { TargetRef } from "#agent/api/schema/target-refs.ts";
+import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
 import { unreachable } from "#agent/base/assert.ts";
 import { caCredentialOf } from "#agent/base/net/tls-settings.ts";
 import type { Problem } from "#agent/base/result.ts";
@@ -24,9 +29,10 @@ import { type Policy, policyScopeOf } from "#agent/policy/compile/workloads/poli
 import { HostResolver } from "#agent/policy/match/hosts.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
+import { isGateway as isGatewayWorkload } from "#registry/changes/dry-compile-slice.ts";
 import { hostsIn } from "#registry/changes/rule-references.ts";
 import { listCredentials } from "#registry/model/gateway-secrets.ts";
-import { DeclaredMesh, declaredAccounts } from "./declared-mesh.ts";
+import { DeclaredMesh, declaredAccounts, readPrincipal } from "./declared-mesh.ts";
 import { suggestName } from "./name-advice.ts";
 
 /** Each suggestion reads all names of its type. */
@@ -38,6 +44,8 @@ const LISTS_MAX = 256;
 interface Lookup {
   readonly noun: string;
   readonly name: string;
+  /** Another name that satisfies the reference. */
+  readonly alias?: string;
   /** Continues "which". */
   readonly absence: string;
   /** Lookups with the same noun and scope share their list. */
@@ -49,6 +57,7 @@ interface Lookup {
 export class KnownNames {
   readonly #candidate: Candidate;
   readonly #documents: readonly ResourceDocument[];
+  readonly #byKind: ReadonlyMap<string, ResourceDocument[]>;
   readonly #lists = new Map<string, ReadonlySet<string> | undefined>();
   #suggestionsLeft = SUGGESTIONS_MAX;
   #resolver: HostResolver | undefined;
@@ -57,27 +66,83 @@ export class KnownNames {
   constructor(candidate: Candidate) {
     this.#candidate = candidate;
     this.#documents = candidate.state.resources.map(({ document }) => document);
+    this.#byKind = Map.groupBy(this.#documents, kindOf);
   }
 
   lint(document: ResourceDocument): Problem[] {
     const found: Problem[] = [];
-    for (const reference of referencesIn(document)) {
-      const lookup = this.#lookup(reference, document);
+    for (const [path, lookup] of this.#lookupsIn(document)) {
       if (lookup === undefined || lookup.name.includes("*")) continue;
-      const { noun, name, absence } = lookup;
+      const { noun, name, absence, alias = name } = lookup;
       const known = this.#names(lookup);
-      if (known === undefined || known.has(name)) continue;
-      if (reference.type === "caSecret" && known.has(caCredentialOf(name))) continue;
+      if (known === undefined || known.has(name) || known.has(alias)) continue;
       const reason = `names the ${noun} ${name}, which ${absence}${this.#advice(name, known)}`;
-      found.push({
-        document: titleOf(document),
-        path: reference.path,
-        reason,
-        severity: "warning",
-      });
+      found.push({ document: titleOf(document), path, reason, severity: "warning" });
       if (found.length === WARNINGS_PER_RESOURCE_MAX) break;
     }
     return found;
+  }
+
+  *#lookupsIn(document: ResourceDocument): Iterable<[path: string, Lookup | undefined]> {
+    const [path, labels] = selectorOf(document);
+    if (Object.keys(labels).length > 0) yield [path, this.#selector(labels, document)];
+    const { targetRefs = [] } = document.spec as Pick<AuthorizationPolicySpec, "targetRefs">;
+    // A BackendTLSPolicy applies at the client, so its target needs no Workload. Its compiler checks it.
+    for (const [i, target] of document.kind === "BackendTLSPolicy" ? [] : targetRefs.entries())
+      yield [`spec.targetRefs[${i}].name`, this.#target(target, document.metadata.namespace)];
+    for (const one of referencesIn(document)) yield [one.path, this.#lookup(one, document)];
+  }
+
+  #selector(wanted: Labels, { kind, metadata: { namespace } }: ResourceDocument): Lookup {
+    const isRoot = namespace === this.#candidate.mesh.rootNamespace;
+    const isGateway = kind === "Gateway";
+    const isEverywhere = isGateway || (isRoot && !isKindWith(kind, "rootSelector", "namespace"));
+    const keys = Object.keys(wanted);
+    const textOf = (labels: Labels, all = keys) =>
+      all.map((key) => `${key}: ${labels[key]}`).join(", ");
+    const list = () =>
+      [
+        ...this.#ofKind("Workload"),
+        ...(kind === "ServiceEntry" ? this.#ofKind("WorkloadEntry") : []),
+      ]
+        .filter((one) =>
+          isGateway ? isGatewayWorkload(one) : isEverywhere || one.metadata.namespace === namespace,
+        )
+        .flatMap(({ metadata, spec }) => {
+          const labels = { ...metadata.labels, ...(spec as { labels?: Labels }).labels };
+          // The single labels are suggestions for a mistyped key.
+          return [textOf(labels), ...Object.keys(labels).map((key) => textOf(labels, [key]))];
+        });
+    const which = isGateway
+      ? " with `process: {agent: true}`"
+      : isEverywhere
+        ? ""
+        : ` of namespace ${namespace}`;
+    const absence = `no Workload${which} has, so this ${kind} ${WITHOUT_WORKLOAD[kind] ?? "has no effect"}`;
+    return { noun: "labels", name: textOf(wanted), absence, scope: `${absence} ${keys}`, list };
+  }
+
+  #target({ kind, name }: TargetRef, namespace: string): Lookup {
+    const inNamespace = (own: string) =>
+      this.#ofKind(own).filter(({ metadata }) => metadata.namespace === namespace);
+    const isRoot = namespace === this.#candidate.mesh.rootNamespace;
+    const list = {
+      Service: () =>
+        inNamespace("Workload").flatMap(
+          (one) => readWorkload(one).services?.map((it) => it.name) ?? [],
+        ),
+      ServiceEntry: () =>
+        inNamespace(kind).flatMap((one) =>
+          specOf(one, "ServiceEntry").workloadSelector ? one.metadata.name : [],
+        ),
+      Gateway: () => inNamespace("KubernetesGateway").map(({ metadata }) => metadata.name),
+      GatewayClass: () =>
+        (isRoot ? this.#ofKind("KubernetesGateway") : []).map(
+          (one) => readKubernetesGateway(one).gatewayClassName,
+        ),
+    }[kind];
+    const absence = `a policy in namespace ${namespace} cannot target: it must be ${TARGETS[kind]}`;
+    return { noun: kind, name, absence, scope: namespace, list };
   }
 
   #advice(name: string, known: ReadonlySet<string>): string {
@@ -105,17 +170,14 @@ export class KnownNames {
             ? "logins fail"
             : "TLS fails unless the hosts have it as files";
         const absence = `the config server does not store, so ${effect}`;
-        return { noun: "secret", name, absence, list: () => listCredentials(state.secrets) };
+        const alias = type === "caSecret" ? caCredentialOf(name) : name;
+        return { noun: "secret", name, alias, absence, list: () => listCredentials(state.secrets) };
       }
       case "principal": {
-        const [, domain = "", account = ""] = /^([^/]+)\/ns\/([^/]+\/sa\/[^/]+)$/.exec(name) ?? [];
-        const isLocal = [mesh.trustDomain, "cluster.local", "*"].includes(domain);
-        if (isLocal) return this.#account(account.replace("/sa/", "/"));
+        const { account, mistypedDomain } = readPrincipal(name, mesh.trustDomain);
+        if (mistypedDomain === undefined) return account ? this.#account(account) : undefined;
         const list = () => [mesh.trustDomain];
-        const isTypo = suggest(domain, list()) !== undefined;
-        return isTypo
-          ? { noun: "trust domain", name: domain, absence: "is not this mesh's", list }
-          : undefined;
+        return { noun: "trust domain", name: mistypedDomain, absence: "is not this mesh's", list };
       }
       case "account":
         return this.#account(name.includes("/") ? name : `${namespace}/${name}`);
@@ -223,10 +285,10 @@ export class KnownNames {
   #calledPorts(document: ResourceDocument): string[] | undefined {
     const { namespace } = document.metadata;
     const { hosts = [], gateways = [] } = readVirtualService(document);
-    const ofMatches = referencesIn(document).flatMap(({ type, name }) =>
+    const named = referencesIn(document).flatMap(({ type, name }) =>
       type === "gateway" ? name : [],
     );
-    const bound = new Set([...(gateways.length === 0 ? ["mesh"] : gateways), ...ofMatches]);
+    const bound = new Set(gateways.length === 0 ? ["mesh", ...named] : named);
     const meshHosts = bound.delete("mesh") ? hosts : [];
     const hostNames = new Set(meshHosts.map((host) => this.#resolve(host, namespace)));
     const gatewayNames = new Set([...bound].map((name) => qualifiedGateway(name, namespace)));
@@ -248,13 +310,38 @@ export class KnownNames {
   }
 
   #ofKind(kind: string): ResourceDocument[] {
-    return this.#documents.filter((document) => kindOf(document) === kind);
+    return this.#byKind.get(kind) ?? [];
   }
 }
 
 /** The ports of outbound requests belong to other workloads. */
 const limitsOutbound = (spec: unknown): boolean =>
   (spec as RateLimitSpec | undefined)?.limits?.some(({ outbound }) => outbound) === true;
+
+/** By kind: the consequence if a selector matches no Workload. */
+const WITHOUT_WORKLOAD: { readonly [kind: string]: string } = {
+  ServiceEntry: "finds no endpoint",
+  Gateway: "is served by no host",
+};
+
+const TARGETS: Readonly<Record<TargetRef["kind"], string>> = {
+  Service: "a service of a Workload there",
+  ServiceEntry: "a ServiceEntry with a workloadSelector there",
+  Gateway: "a Gateway of the Gateway API there",
+  GatewayClass: `the class of a Gateway, and the policy in namespace ${ROOT_NAMESPACE}`,
+};
+
+/** The selector's field path and labels. No labels: the document does not select by label. */
+function selectorOf({ kind, spec }: ResourceDocument): readonly [path: string, wanted: Labels] {
+  type Selector = { readonly labels?: Labels; readonly matchLabels?: Labels };
+  const { selector = {}, workloadSelector: own } = spec as Record<string, Selector | undefined>;
+  if (kind === "Gateway") return ["spec.selector", selector as Labels];
+  if (own?.labels) return ["spec.workloadSelector.labels", own.labels];
+  return [
+    `spec.${own ? "workloadSelector" : "selector"}.matchLabels`,
+    (own ?? selector).matchLabels ?? {},
+  ];
+}
 
 const MISSING = "does not exist";
 const NO_OWNER = "no Workload or host has";

@@ -1,10 +1,9 @@
-// Finds all protections that a change removes, and those that its author's role may not remove.
+// Finds all protections that a change removes.
 
 import type { LostProtection } from "#agent/api/operator/operator-api.ts";
 import { titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
-import type { Problem } from "#agent/base/result.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
 import type { WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
 import type { Edit } from "#registry/model/edits.ts";
@@ -64,18 +63,4 @@ export async function findLosses(how: Comparison) {
     opened,
     weakened: [...new Map(all.map((loss) => [JSON.stringify(loss), loss])).values()],
   };
-}
-
-/** Errors for the lost protections that a writer of these namespaces cannot edit. Throws WorkExceeded. */
-export async function forbiddenLosses(
-  versions: Versions,
-  writableNamespaces: readonly string[],
-): Promise<Problem[]> {
-  const how = comparisonOf(versions);
-  const lost = how && (await findLosses({ ...how, writableNamespaces }));
-  return (lost?.weakened ?? []).map(({ subject, protection }) => ({
-    path: "",
-    reason: `the change removes ${protection} from ${subject}, which an admin requires; only an admin may do this`,
-    severity: "error",
-  }));
 }

@@ -15,7 +15,7 @@ import type { Edit } from "#registry/model/edits.ts";
 import { type PendingChange, withOverlay } from "#registry/pending/pending-change.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import { affectsAccess, configuresGateways, WORKLOAD_KINDS } from "./declared-mesh.ts";
-import { comparisonOf, findLosses, forbiddenLosses, type Versions } from "./losses.ts";
+import { comparisonOf, findLosses, type Versions } from "./losses.ts";
 import { clientOf, isPolicyTest, PolicyTestRunner } from "./policy-tests.ts";
 import { newGaps } from "./protections/gaps.ts";
 import { isRoute } from "./protections/mesh-coverage.ts";
@@ -59,7 +59,8 @@ export async function reviewChange(
     return err({ code: "tests_failed", problems: errors.slice(0, LISTED_FAILURES_MAX) });
   const warnings = [...found.values()].slice(0, LISTED_FAILURES_MAX);
   const { edits, workLimit } = request;
-  const work = meterFor(workLimit);
+  const unitsMax = workLimit === undefined ? Number.POSITIVE_INFINITY : WORK_MAX;
+  const work = new WorkMeter(unitsMax, unitsMax);
   const versionsOf = (base: MeshState): Versions => {
     const [before, after] = [resolvedDocuments(base, []), resolvedDocuments(base, edits)];
     return { before, after, edits, settings: mesh, work };
@@ -80,16 +81,16 @@ export async function reviewChange(
   }
 }
 
-function meterFor(workLimit: WorkLimit | undefined): WorkMeter {
-  const unitsMax = workLimit === undefined ? Number.POSITIVE_INFINITY : WORK_MAX;
-  return new WorkMeter(unitsMax, unitsMax);
-}
-
-/** Throws WorkExceeded. */
+/** Errors for the lost protections that a writer of these namespaces cannot edit. Throws WorkExceeded. */
 async function roleProblems(outcomes: readonly Versions[], writableNamespaces: readonly string[]) {
   for (const versions of outcomes) {
-    const problems = await forbiddenLosses(versions, writableNamespaces);
-    if (problems.length > 0) return problems.slice(0, LISTED_FAILURES_MAX);
+    const how = comparisonOf(versions);
+    const { weakened = [] } = how ? await findLosses({ ...how, writableNamespaces }) : {};
+    if (weakened.length > 0)
+      return weakened.slice(0, LISTED_FAILURES_MAX).map(({ subject, protection }): Problem => {
+        const reason = `the change removes ${protection} from ${subject}, which an admin requires; only an admin may do this`;
+        return { path: "", reason, severity: "error" };
+      });
   }
   return [];
 }
@@ -114,18 +115,11 @@ async function reviewPlan(
   const ineffective = gaps.map(({ place, message }) => ({ place, message }));
   const planId = sha256Hex(JSON.stringify([deleted, opened, weakened, ...ineffective]));
   if ((request.planId ?? planId) !== planId) return err({ code: "plan_changed", problems: [] });
+  const ofGaps = gaps.slice(0, LISTED_FAILURES_MAX).map(({ place, message, hint }): Problem => {
+    return { document: place, path: "spec", reason: `${message}: ${hint}`, severity: "warning" };
+  });
   return ok({
-    warnings: [
-      ...warnings,
-      ...gaps.slice(0, LISTED_FAILURES_MAX).map(
-        ({ place, message, hint }): Problem => ({
-          document: place,
-          path: "spec",
-          reason: `${message}: ${hint}`,
-          severity: "warning",
-        }),
-      ),
-    ],
+    warnings: [...warnings, ...ofGaps],
     ...(ineffective.length > 0 && { ineffective }),
     ...(opened.length > 0 && { opened }),
     ...(weakened.length > 0 && { weakened }),

@@ -196,7 +196,7 @@ test("a Telemetry of the root namespace warns if it selects only workloads of ot
       selector: { matchLabels: labels },
     }),
   ]);
-  expect(JSON.stringify(applied)).toContain("matches no Workload of namespace istio-system");
+  expect(JSON.stringify(applied)).toContain("no Workload of namespace istio-system");
 });
 
 test("a new service warns of a delegate's route to it, but not of a route that the delegate hides", async () => {

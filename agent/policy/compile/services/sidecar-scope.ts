@@ -1,9 +1,7 @@
 // Computes which services a workload can see: those exported to its namespace that its Sidecar
 // imports.
 // https://istio.io/latest/docs/reference/config/networking/sidecar/
-import type { SidecarSpec } from "#agent/api/networking/sidecar.ts";
 import { portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
-import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { EgressListener, SidecarScope } from "#agent/policy/local-workload.ts";
 import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import {
@@ -23,21 +21,9 @@ export class SidecarScopes {
   readonly #services: readonly ServiceSource[];
   readonly #clients: Clients;
 
-  constructor(
-    sidecars: readonly Rule<SidecarSpec>[],
-    services: readonly ServiceSource[],
-    clients: Clients,
-    problems: ProblemList,
-  ) {
+  constructor(services: readonly ServiceSource[], clients: Clients) {
     this.#services = services;
     this.#clients = clients;
-    const forAll = new Map<string, string>();
-    for (const { namespace, title, spec } of sidecars) {
-      if (spec.workloadSelector !== undefined) continue;
-      const first = forAll.get(namespace);
-      if (first === undefined) forAll.set(namespace, title);
-      else problems.warn(title, "spec", `is ignored: ${first} applies to the same workloads`);
-    }
   }
 
   of(viewer: Viewer): SidecarScope {

@@ -2,6 +2,7 @@
 // policies, so a renamed or split one loses nothing.
 
 import type { GatewayTlsSpec } from "#agent/api/networking/gateway-tls.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
 import {
   admitsAllMembers,
   findWider,
@@ -93,33 +94,32 @@ const gainsMtls = (old: Traffic, now: Traffic | undefined, { before, after }: Co
   now !== undefined &&
   after.mtlsAt(now.entry) !== "disable";
 
-/**
- * Without an ALLOW policy, a port admits the clients that could reach it without the mesh. On loopback
- * those are none. Elsewhere the server does not know the host's firewall, so only a rule for all members
- * counts, whether the rule or the port is new.
- */
+/** Without an ALLOW policy, a port admits the clients that could reach it without the mesh: on loopback, none. */
 function widerAdmission(
   old: Traffic | undefined,
   now: Traffic,
   denied: readonly RequestSet[],
   { before, after }: Comparison,
-) {
-  const { localEndpoint } = now.entry;
+): (readonly [protection: string, part: RequestSet | undefined])[] {
+  const { localEndpoint, server } = now.entry;
   const isSameApp = localEndpoint === old?.entry.localEndpoint;
   const had = old && (isSameApp || !localEndpoint) ? admittedAt(before, old) : undefined;
   const has = admittedAt(after, now);
-  if (has === undefined) return isSameApp || localEndpoint || had ? [] : [[LOOPBACK, []] as const];
-  const isFirst = !localEndpoint && !now.entry.server && !(had && isSameApp);
-  const firewall = isFirst ? [[HOST_FIREWALL, has.find(admitsAllMembers)] as const] : [];
-  if ((had ?? localEndpoint) === undefined) return firewall;
-  const protection = had ? "a restriction of its ALLOW policies" : LOOPBACK;
-  const isStrict = after.mtlsAt(now.entry) === "strict" && (had ?? []).length > 0;
+  if (has === undefined) return isSameApp || localEndpoint || had ? [] : [[LOOPBACK, []]];
+  const isStrict = after.mtlsAt(now.entry) === "strict" && Boolean(had?.length);
   const sets = has.map((set) =>
     isStrict && !set.some(isIdentity) ? [...set, WITH_IDENTITY] : set,
   );
-  const isUnchanged = JSON.stringify(had) === JSON.stringify(has);
-  const wider = isUnchanged ? undefined : findWider(had ?? [], sets, denied, after.work);
-  return [...firewall, [protection, wider] as const];
+  const isCompared = (had ?? localEndpoint) !== undefined && !isSameJson(had, has);
+  // The server does not know a host's firewall, so only a rule for all members counts against it.
+  const liftsFirewall = !localEndpoint && !server && !(had && isSameApp);
+  return [
+    [HOST_FIREWALL, has.find((set) => liftsFirewall && admitsAllMembers(set))],
+    [
+      had ? "a restriction of its ALLOW policies" : LOOPBACK,
+      isCompared ? findWider(had ?? [], sets, denied, after.work) : undefined,
+    ],
+  ];
 }
 
 /** Undefined: no ALLOW policy applies. Other resources decide which tokens and addresses are believed. */

@@ -62,6 +62,11 @@ test.each<[string, string[], string]>([
     [DB, networking("Sidecar", "a", "egress: [{hosts: ['*/*']}]")],
     networking("Sidecar", "b", "outboundTrafficPolicy: {}"),
   ],
+  [
+    "is ignored where Sidecar default/a",
+    [DB, networking("Sidecar", "a", "egress: [{hosts: ['*/*']}]")],
+    networking("Sidecar", "b", "egress: [{hosts: [./db]}]"),
+  ],
   ["match literally: /admin/.*", [DB], deny(to('paths: ["/admin/.*"]'))],
   ["match literally: /a|/b", [DB], allow(to('notPaths: ["/a|/b"]'))],
   ["names ports that no selected workload has", [DB], deny(to('ports: ["81"]'))],

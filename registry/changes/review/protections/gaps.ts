@@ -2,7 +2,6 @@
 // a change adds such a gap, and `meshctl status` lists them all.
 
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
-import { suggest } from "#agent/api/schema/suggest.ts";
 import { trustedNamespacesIn } from "#agent/api/security/trusted-namespaces.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
@@ -11,7 +10,7 @@ import { policyOf } from "#agent/policy/compile/services/traffic-policy.ts";
 import { coversHost, meshHost } from "#agent/policy/match/hosts.ts";
 import { PROXY_HEADERS } from "#agent/policy/proxy-headers.ts";
 import { timeSlices } from "#registry/changes/check-documents.ts";
-import type { DeclaredWorkload } from "#registry/changes/review/declared-mesh.ts";
+import { type DeclaredWorkload, readPrincipal } from "#registry/changes/review/declared-mesh.ts";
 import { hostListText } from "#registry/push/mesh-sessions.ts";
 import type { Comparison } from "./comparison.ts";
 import { DYNAMIC, type EntryPoint, isTask } from "./entry-points.ts";
@@ -120,7 +119,8 @@ const hasSelector = (protection: Protection) => Object.keys(labelsOf(protection)
 function gapsOf(mesh: MeshCoverage, protection: Protection): Finding[] {
   const { is, namespace, spec, sidecar } = protection;
   const policy = sidecar?.spec.outboundTrafficPolicy;
-  if (is === "ports" && (policy === undefined || policy.mode === "ALLOW_ANY")) return [];
+  if (is === "ports" && (policy === undefined || policy.mode === "ALLOW_ANY"))
+    return sidecar && !hasSelector(protection) ? outranked(mesh, protection) : [];
   const isMeshWide =
     namespace === mesh.settings.rootNamespace &&
     !spec.targetRefs &&
@@ -191,10 +191,8 @@ const restricting = ({ is, rules }: Protection, wanted: string): string[] => [
 /** The accounts of hosts, of pods and of other trust domains are unknown. */
 function unknownClients(mesh: MeshCoverage, protection: Protection): Finding[] {
   const accounts = restricting(protection, "principals").flatMap((principal) => {
-    const [, domain = "", account = ""] = /^([^/]+)\/ns\/([^/]+\/sa\/[^/]+)$/.exec(principal) ?? [];
-    const { trustDomain } = mesh.settings;
-    if ([trustDomain, "cluster.local", "*"].includes(domain)) return account.replace("/sa/", "/");
-    return domain && suggest(domain, [trustDomain]) ? principal : [];
+    const { account = [], mistypedDomain } = readPrincipal(principal, mesh.settings.trustDomain);
+    return mistypedDomain ? principal : account;
   });
   const foreign = [SYSTEM_NAMESPACE, ...trustedNamespacesIn(mesh.sources.KubernetesCluster)];
   const unknown = [...accounts, ...restricting(protection, "namespaces")].filter(
