@@ -4,6 +4,7 @@ import type { RefersTo } from "./schema/refers-to.ts";
 /** By `KIND.FIELD.FIELD`. The items of a list share its path. */
 // biome-ignore format: generated, with one field on each line
 export const REFERENCE_FIELDS: Readonly<Record<string, RefersTo>> = {
+  "VirtualService.gateways": "gateway",
   "VirtualService.http.match.port": "calledPort",
   "VirtualService.http.match.sourceLabels": "workloadLabel",
   "VirtualService.http.match.sourceNamespace": "namespace",
