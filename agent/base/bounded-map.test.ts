@@ -24,6 +24,16 @@ test("a cache of size 0 stores nothing", () => {
   expect(sessions.get("k")).toBeUndefined();
 });
 
+test("getOrInsert and getOrInsertComputed keep a present value, and respect the limit", () => {
+  const map = new BoundedMap<string, number>(2);
+  expect(map.getOrInsert("a", 1)).toBe(1);
+  expect(map.getOrInsertComputed("a", () => 9)).toBe(1);
+  map.getOrInsertComputed("b", () => 2);
+  map.getOrInsert("c", 3);
+  map.getOrInsertComputed("d", () => 4);
+  expect([...map.keys()]).toEqual(["c", "d"]);
+});
+
 /** The runtime's verification result at the end of a handshake. */
 interface Verdict {
   readonly code: string | undefined;

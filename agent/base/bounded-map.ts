@@ -15,4 +15,16 @@ export class BoundedMap<K, V> extends Map<K, V> {
     if (this.size > this.#sizeMax) this.delete(this.keys().next().value as K);
     return this;
   }
+
+  /** Map's own two methods would insert without set(), and so without the limit. */
+  override getOrInsertComputed(key: K, compute: (key: K) => V): V {
+    if (this.has(key)) return this.get(key) as V;
+    const value = compute(key);
+    this.set(key, value);
+    return value;
+  }
+
+  override getOrInsert(key: K, value: V): V {
+    return this.getOrInsertComputed(key, () => value);
+  }
 }

@@ -260,11 +260,7 @@ export class MemberTable {
   }
 
   #track(listed: MemberAddress): Member {
-    let member = this.#members.get(listed.name);
-    if (member === undefined) {
-      member = new Member(listed);
-      this.#members.set(listed.name, member);
-    }
+    const member = this.#members.getOrInsertComputed(listed.name, () => new Member(listed));
     member.idleSweeps = 0;
     return member;
   }

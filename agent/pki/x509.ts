@@ -148,15 +148,13 @@ const extensionsByUse = new Map<string, readonly Uint8Array[]>();
 function leafExtensions(isServer: boolean, isClient: boolean): readonly Uint8Array[] {
   const { serverAuth, clientAuth } = x509.ExtendedKeyUsage;
   const uses = [...(isServer ? [serverAuth] : []), ...(isClient ? [clientAuth] : [])];
-  const extensions =
-    extensionsByUse.get(uses.join()) ??
+  return extensionsByUse.getOrInsertComputed(uses.join(), () =>
     [
       new x509.BasicConstraintsExtension(false, undefined, true),
       new x509.KeyUsagesExtension(x509.KeyUsageFlags.digitalSignature, true),
       new x509.ExtendedKeyUsageExtension(uses),
-    ].map(derOf);
-  extensionsByUse.set(uses.join(), extensions);
-  return extensions;
+    ].map(derOf),
+  );
 }
 
 export interface CreatedCsr {

@@ -125,9 +125,7 @@ function withoutIds(words: Int32Array, gone: ReadonlySet<number>): number[] {
 }
 
 function getOrCreate<T>(byBucket: Map<number, T>, number: number, make: () => T): T {
-  const value = byBucket.get(number & (BUCKETS - 1)) ?? make();
-  byBucket.set(number & (BUCKETS - 1), value);
-  return value;
+  return byBucket.getOrInsertComputed(number & (BUCKETS - 1), () => make());
 }
 
 function recordOf(id: number, packed: Uint8Array): Int32Array {

@@ -175,8 +175,7 @@ export class Intentions {
     if ([source, destination].some((name) => name !== ANY_SERVICE && name.includes("*")))
       fields.fail("", "has `*` inside a name, which Consul rejects", "name each service");
     let permissions = this.#permissionsIn(written);
-    const known = this.#all.get(destination) ?? [];
-    this.#all.set(destination, known);
+    const known = this.#all.getOrInsert(destination, []);
     const isOpen = permissions.every(isAllow);
     if (isForeign || isGroup) {
       const allowsSome = permissions.some(isAllow);

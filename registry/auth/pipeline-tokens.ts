@@ -56,8 +56,7 @@ export class PipelineTokens {
     for (const [other, one] of this.#fetches)
       if (atMs - one.atMs >= (other === id ? ageMaxMs : KEYS_AGE_MAX_MS))
         this.#fetches.delete(other);
-    const fetch = this.#fetches.get(id) ?? { atMs, keys: fetchKeys(source) };
-    this.#fetches.set(id, fetch);
+    const fetch = this.#fetches.getOrInsertComputed(id, () => ({ atMs, keys: fetchKeys(source) }));
     return fetch.keys;
   }
 

@@ -182,8 +182,7 @@ export function mergeDiscovered(
   const merged = new Map(seen);
   for (const [name, service] of before) {
     if (seen.has(name)) continue;
-    const sinceMs = missingSinceMs.get(name) ?? nowMs;
-    missingSinceMs.set(name, sinceMs);
+    const sinceMs = missingSinceMs.getOrInsert(name, nowMs);
     if (nowMs - sinceMs < FORGET_AFTER_MS) merged.set(name, withOnly(service, []));
   }
   return [...merged.values()].sort((a, b) => (a.name < b.name ? -1 : 1));

@@ -117,12 +117,11 @@ export class ConsulNodes {
 
   async #writeNode({ node, check, services }: DesiredNode, keepsPassing: boolean): Promise<void> {
     const api = this.#api;
-    const cached = this.#cached.get(node.node) ?? {
+    const cached = this.#cached.getOrInsertComputed(node.node, () => ({
       node: "",
       status: undefined,
       services: new Map(),
-    };
-    this.#cached.set(node.node, cached);
+    }));
     const text = canonicalJson(node);
     const isSpared = keepsPassing && cached.status === "passing";
     if (cached.node !== text || (cached.status !== check.status && !isSpared)) {

@@ -251,21 +251,19 @@ function nodeOf(
   seen: ReadonlySet<string>,
 ): DesiredNode {
   const name = NODE_PREFIX + host;
-  const known = desired.get(name);
-  if (known !== undefined) return known;
-  const isSeen = seen.has(host);
-  const made: DesiredNode = {
-    node: { node: name, address, nodeMeta: { [MESH_META_KEY]: "1", "external-node": "true" } },
-    check: {
-      checkId: CHECK_ID,
-      name: "ironmesh agent",
-      status: isSeen ? "passing" : "critical",
-      output: isSeen ? "connected to a config server" : "connected to no config server",
-    },
-    services: new Map(),
-  };
-  desired.set(name, made);
-  return made;
+  return desired.getOrInsertComputed(name, () => {
+    const isSeen = seen.has(host);
+    return {
+      node: { node: name, address, nodeMeta: { [MESH_META_KEY]: "1", "external-node": "true" } },
+      check: {
+        checkId: CHECK_ID,
+        name: "ironmesh agent",
+        status: isSeen ? "passing" : "critical",
+        output: isSeen ? "connected to a config server" : "connected to no config server",
+      },
+      services: new Map(),
+    };
+  });
 }
 
 /** NAME in `default`, NAME-NAMESPACE elsewhere. Ports after the first get the suffix -PORT. */

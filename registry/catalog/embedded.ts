@@ -65,10 +65,9 @@ export function buildWithResolver(
     truncateToUnit(host, inNetworks(moveToEnd(former, drains.mark(all)), gathered.networks), found);
   const resolved = new WeakMap<object, readonly CatalogEndpoint[]>();
   const resolve: RowResolver = (row, found) => {
-    const list =
-      resolved.get(row) ?? asUnit(hostOfDiscovered(row), endpointsOfRow(row, found), found);
-    resolved.set(row, list);
-    return list;
+    return resolved.getOrInsertComputed(row, () =>
+      asUnit(hostOfDiscovered(row), endpointsOfRow(row, found), found),
+    );
   };
   const endpoints = new Map<string, readonly CatalogEndpoint[]>();
   const shards = new Map<string, (readonly CatalogEndpoint[])[]>();
@@ -120,11 +119,7 @@ const ENDPOINTS_BYTES_MAX = UNIT_BYTES_MAX - 1_024;
 const sizes = new WeakMap<CatalogEndpoint, number>();
 
 function bytesOf(endpoint: CatalogEndpoint): number {
-  const known = sizes.get(endpoint);
-  if (known !== undefined) return known;
-  const bytes = Buffer.byteLength(JSON.stringify(endpoint));
-  sizes.set(endpoint, bytes);
-  return bytes;
+  return sizes.getOrInsertComputed(endpoint, () => Buffer.byteLength(JSON.stringify(endpoint)));
 }
 
 /**
@@ -472,11 +467,13 @@ function addServiceEntry(gathered: Gathered, document: ResourceDocument): void {
 }
 
 function draftOf({ drafts }: Gathered, host: string, name: string, namespace: string): Draft {
-  const found = drafts.get(host);
-  if (found !== undefined) return found;
-  const draft: Draft = { host, name, namespace, ports: new Map(), endpoints: [] };
-  drafts.set(host, draft);
-  return draft;
+  return drafts.getOrInsertComputed(host, () => ({
+    host,
+    name,
+    namespace,
+    ports: new Map(),
+    endpoints: [],
+  }));
 }
 
 interface DeclaredPort {

@@ -160,8 +160,7 @@ export class LiveFeed {
       if (windowSeconds === undefined || ws.bufferedAmount > UNSENT_BYTES_MAX) return;
       if (viewer.skips-- > 0) return;
       viewer.skips = viewer.isResting ? RESTING_SKIPS : 0;
-      const pending = texts.get(windowSeconds) ?? this.#textOf(windowSeconds);
-      texts.set(windowSeconds, pending);
+      const pending = texts.getOrInsertComputed(windowSeconds, () => this.#textOf(windowSeconds));
       const text = await pending;
       // A client that changed its window meanwhile gets a separate push.
       if (viewer.windowSeconds === windowSeconds) ws.send(text, () => undefined); // a failed connection is handled by its close event

@@ -30,8 +30,7 @@ export function meshDirectory(publication: Publication, mesh: MeshSettings): Dir
     backing: (service) => backing(facts, service),
     gatewaysBetween: (from, to) => publication.networks.gatewaysBetween(from, to),
     compiled: (host, { namespace, name }) => {
-      const known = compiled.get(host) ?? compileFor(publication, mesh, host);
-      compiled.set(host, known);
+      const known = compiled.getOrInsertComputed(host, () => compileFor(publication, mesh, host));
       const workload = known.workloads.find(
         (one) => one.namespace === namespace && one.name === name,
       );

@@ -87,9 +87,7 @@ function groupByCause(
   const errors = ofAgents.filter(({ problem }) => isError(problem)).slice(0, PROBLEMS_MAX);
   const cache = new Map<string, ReadonlySet<string>>();
   const hostsOf = (node: string): ReadonlySet<string> => {
-    const hosts = cache.get(node) ?? new Set(monitor.hostsOf(node));
-    cache.set(node, hosts);
-    return hosts;
+    return cache.getOrInsertComputed(node, () => new Set(monitor.hostsOf(node)));
   };
   return Map.groupBy(incidents, ({ node, causes, problem: { sinceMs } }) => {
     const isSimultaneous = (cause: MeshProblem | undefined): boolean =>

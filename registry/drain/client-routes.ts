@@ -51,8 +51,7 @@ export async function checkClientRoutes(
     const body = addresses.map((address) => ({ address, port: MESH_PORT }));
     const requests = clients.map((host) => ({ host, body }));
     const key = JSON.stringify(requests);
-    const query = probes.get(key) ?? queryHosts(deps, "route", requests);
-    probes.set(key, query);
+    const query = probes.getOrInsertComputed(key, () => queryHosts(deps, "route", requests));
     const { replies } = await query;
     return new Map(
       [...replies].flatMap(([host, reply]) =>

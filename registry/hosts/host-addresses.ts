@@ -139,8 +139,7 @@ export class HostAddresses {
    * to join the pool.
    */
   #isUnreachable(session: ActiveSession): boolean {
-    const sinceMs = this.#sinceMs.get(session) ?? this.#nowMs;
-    this.#sinceMs.set(session, sinceMs);
+    const sinceMs = this.#sinceMs.getOrInsert(session, this.#nowMs);
     return this.#nowMs - sinceMs >= POOLED_MS && this.#deps.isSilent(session.host);
   }
 

@@ -99,11 +99,8 @@ export class HostCapabilities {
     resource: ResourceDocument,
     capabilities: Capabilities,
   ): FailClosedUnit | undefined {
-    const forms =
-      this.#forms.get(capabilities) ?? new WeakMap<ConfigUnit, FailClosedUnit | "whole">();
-    this.#forms.set(capabilities, forms);
-    const known = forms.get(unit) ?? makeForm(resource, capabilities);
-    forms.set(unit, known);
+    const forms = this.#forms.getOrInsertComputed(capabilities, () => new WeakMap());
+    const known = forms.getOrInsertComputed(unit, () => makeForm(resource, capabilities));
     return known === "whole" ? undefined : known;
   }
 

@@ -59,9 +59,7 @@ export class Segment {
     // Most hosts' own segments are short and unchanged, and need no cache.
     if (this.units.length <= SHORT_UNITS_MAX) return editOf(base.units, this.units);
     this.#edits ??= new WeakMap();
-    const edit = this.#edits.get(base) ?? editOf(base.units, this.units);
-    this.#edits.set(base, edit);
-    return edit;
+    return this.#edits.getOrInsertComputed(base, () => editOf(base.units, this.units));
   }
 }
 

@@ -37,19 +37,18 @@ export class PodIndex {
   /** `service` is the canonical host. */
   behind(service: string): PodIdentities {
     const endpoints = this.#endpoints.get(service) ?? [];
-    const known = identitiesByList.get(endpoints);
-    if (known !== undefined) return known;
-    const backends = new Set<string>();
-    const waypoints = new Set<string>();
-    const trustDomain = this.#trustDomain;
-    for (const { istio } of endpoints)
-      if (istio) (istio.tunnelTo ? waypoints : backends).add(spiffeIdOf({ ...istio, trustDomain }));
-    const found = {
-      backends: [...backends],
-      dialled: [...(waypoints.size > 0 ? waypoints : backends)],
-    };
-    identitiesByList.set(endpoints, found);
-    return found;
+    return identitiesByList.getOrInsertComputed(endpoints, () => {
+      const backends = new Set<string>();
+      const waypoints = new Set<string>();
+      const trustDomain = this.#trustDomain;
+      for (const { istio } of endpoints)
+        if (istio)
+          (istio.tunnelTo ? waypoints : backends).add(spiffeIdOf({ ...istio, trustDomain }));
+      return {
+        backends: [...backends],
+        dialled: [...(waypoints.size > 0 ? waypoints : backends)],
+      };
+    });
   }
 
   /** The only service whose pods all have this identity. An account such as `default` has several. */

@@ -112,12 +112,10 @@ const processKeys = new WeakMap<ResourceDocument, string>();
  * never clash.
  */
 function processesOf(document: ResourceDocument): string {
-  const known = processKeys.get(document);
-  if (known !== undefined) return known;
-  const { process } = readWorkload(document);
-  const key = process.agent === true ? titleOf(document) : canonicalJson(process);
-  processKeys.set(document, key);
-  return key;
+  return processKeys.getOrInsertComputed(document, () => {
+    const { process } = readWorkload(document);
+    return process.agent === true ? titleOf(document) : canonicalJson(process);
+  });
 }
 
 const ageOf = (document: ResourceDocument): string =>

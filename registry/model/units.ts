@@ -213,8 +213,9 @@ export class Publication {
     let common = shared.get(path) ?? new SharedSegments(segmentOf("*", all));
     shared.set(path, common);
     for (const namespace of this.#namespacesWithUnits(host)) {
-      const segment = segments.get(namespace) ?? segmentOf(namespace, byNamespace.get(namespace));
-      segments.set(namespace, segment);
+      const segment = segments.getOrInsertComputed(namespace, () =>
+        segmentOf(namespace, byNamespace.get(namespace)),
+      );
       path += `/${namespace}`;
       common = shared.get(path) ?? new SharedSegments(segment, common);
       shared.set(path, common);
@@ -285,17 +286,15 @@ export class Publication {
    */
   #formsOf(host: string): Forms {
     const capabilities = this.#forms.capabilitiesOf(host);
-    const known = this.#byCapabilities.get(capabilities);
-    if (known !== undefined) return known;
-    const closed = new Map<ScopedUnit, FailClosedUnit>();
-    for (const scoped of this.#units) {
-      const { unit, resource } = scoped;
-      const form = resource && this.#forms.failClosedUnit(unit, resource, capabilities);
-      if (form !== undefined) closed.set(scoped, form);
-    }
-    const forms = { closed, segments: new Map(), shared: new Map() };
-    this.#byCapabilities.set(capabilities, forms);
-    return forms;
+    return this.#byCapabilities.getOrInsertComputed(capabilities, () => {
+      const closed = new Map<ScopedUnit, FailClosedUnit>();
+      for (const scoped of this.#units) {
+        const { unit, resource } = scoped;
+        const form = resource && this.#forms.failClosedUnit(unit, resource, capabilities);
+        if (form !== undefined) closed.set(scoped, form);
+      }
+      return { closed, segments: new Map(), shared: new Map() };
+    });
   }
 }
 
@@ -425,12 +424,10 @@ export class UnitBuilder {
   }
 
   #ofDocument(resource: ResourceDocument, { rootNamespace }: MeshSettings): ScopedUnit {
-    const known = this.#ofDocuments.get(resource);
-    if (known !== undefined) return known;
-    const unit = unitOf({ is: "resource", resource });
-    const scoped = { unit, scope: scopeOf(resource, rootNamespace), resource };
-    this.#ofDocuments.set(resource, scoped);
-    return scoped;
+    return this.#ofDocuments.getOrInsertComputed(resource, () => {
+      const unit = unitOf({ is: "resource", resource });
+      return { unit, scope: scopeOf(resource, rootNamespace), resource };
+    });
   }
 
   #ofService(service: CatalogService, catalog: CatalogView): ServiceUnits {
@@ -526,8 +523,7 @@ function namespacesOf(state: MeshState): Map<string, Set<string>> {
   for (const { document } of state.resources) {
     if (document.kind !== "Workload") continue;
     for (const host of readWorkload(document).hosts) {
-      const namespaces = found.get(host) ?? new Set();
-      found.set(host, namespaces.add(document.metadata.namespace));
+      found.getOrInsert(host, new Set()).add(document.metadata.namespace);
     }
   }
   return found;

@@ -198,11 +198,10 @@ export class CloneDetector {
     const { host, remoteAddress, ownAddresses = [] } = copy;
     if (remoteAddress === undefined) return;
     const { clock, log } = this.#deps;
-    const record = this.#records.get(host) ?? {
+    const record = this.#records.getOrInsertComputed(host, () => ({
       copies: new BoundedMap(COPIES_MAX),
       vacantSinceMs: undefined,
-    };
-    this.#records.set(host, record);
+    }));
     const before = record.copies.get(remoteAddress);
     if (before === undefined) {
       log.warn("rejected a suspected clone: another machine presents this host's certificate", {

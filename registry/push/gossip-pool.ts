@@ -134,20 +134,18 @@ export class GossipPool {
     const network = this.#networks.networkOf(host);
     if (network === undefined) return this.#all;
     const isNear = (entry: string) => this.#networks.areNeighbours(host, nameOfEntry(entry));
-    const list = this.#byNetwork.get(network) ?? this.#lists.of(this.#all.entries.filter(isNear));
-    this.#byNetwork.set(network, list);
-    return list;
+    return this.#byNetwork.getOrInsertComputed(network, () =>
+      this.#lists.of(this.#all.entries.filter(isNear)),
+    );
   }
 
   #accessAt(address: string | undefined): PoolAccess {
     const server = this.#hasServer ? address : undefined;
-    const access = this.#accesses.get(server) ?? {
+    return this.#accesses.getOrInsertComputed(server, () => ({
       tag: tagOf([...this.#keys, server ?? "", this.#proof?.signature ?? ""]),
       keys: this.#keys,
       ...(this.#proof && { proof: this.#proof }),
       ...(server === undefined ? {} : { server }),
-    };
-    this.#accesses.set(server, access);
-    return access;
+    }));
   }
 }

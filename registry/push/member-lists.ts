@@ -60,9 +60,7 @@ export class MemberLists {
     const base = from === to.tag ? to : this.#lists.get(from);
     if (base === undefined) return { to: to.tag, put: to.entries, remove: [] };
     const key = `${from} ${to.tag}`;
-    const change = this.#changes.get(key) ?? difference(base, to);
-    this.#changes.set(key, change);
-    return change;
+    return this.#changes.getOrInsertComputed(key, () => difference(base, to));
   }
 }
 

@@ -202,7 +202,7 @@ export class Bucket {
   }
 
   #noteRequest(host: string, request: TokenRequest, nowMs: number): Share {
-    const share = this.#shares.get(host) ?? {
+    const share = this.#shares.getOrInsertComputed(host, () => ({
       credit: 0,
       demand: 0,
       held: 0,
@@ -211,8 +211,7 @@ export class Bucket {
       dueAtMs: 0,
       gapMs: 0,
       isShort: false,
-    };
-    this.#shares.set(host, share);
+    }));
     const assigned = Math.min(
       this.unassigned,
       Math.max(0, request.kept + request.returned - share.held),

@@ -190,27 +190,25 @@ const upstreams = {
 
 function upstreamOf(snapshot: Snapshot, cluster: Cluster, isHttp: boolean): CallSettings {
   const cache = upstreams[isHttp ? "http" : "opaque"];
-  const cached = cache.get(cluster);
-  if (cached !== undefined) return cached;
-  const service = snapshot.services[cluster.service]?.host;
-  const owner = `calls to ${service ?? cluster.name}`;
-  const endpoints = allEndpointsOf(cluster).flatMap((index) => snapshot.endpoints[index] ?? []);
-  const found = {
-    settings: [
-      ...clusterSettings(cluster, owner, isHttp),
-      setting("none", "endpoints", owner, {
-        endpoints: endpoints.map(({ id, weight }) => `${id} ${weight}`).join(),
-      }),
-      ...distinct(endpoints.map(transportOf)).map((fields) =>
-        setting("calls", "endpoint", owner, fields),
-      ),
-      ...healthCheckSettings(snapshot, endpoints, owner),
-    ],
-    apps: distinct(endpoints.map((endpoint) => appOf(endpoint, service ?? cluster.name))),
-    services: service === undefined ? [] : [service],
-  };
-  cache.set(cluster, found);
-  return found;
+  return cache.getOrInsertComputed(cluster, () => {
+    const service = snapshot.services[cluster.service]?.host;
+    const owner = `calls to ${service ?? cluster.name}`;
+    const endpoints = allEndpointsOf(cluster).flatMap((index) => snapshot.endpoints[index] ?? []);
+    return {
+      settings: [
+        ...clusterSettings(cluster, owner, isHttp),
+        setting("none", "endpoints", owner, {
+          endpoints: endpoints.map(({ id, weight }) => `${id} ${weight}`).join(),
+        }),
+        ...distinct(endpoints.map(transportOf)).map((fields) =>
+          setting("calls", "endpoint", owner, fields),
+        ),
+        ...healthCheckSettings(snapshot, endpoints, owner),
+      ],
+      apps: distinct(endpoints.map((endpoint) => appOf(endpoint, service ?? cluster.name))),
+      services: service === undefined ? [] : [service],
+    };
+  });
 }
 
 /** Without `failTrafficOnPanic`, a probe that fails everywhere changes no call. */

@@ -138,14 +138,12 @@ export class SettingSums {
     const { kind, owner, names, fields, evidence } = setting;
     const values = evidence === "none" ? [] : names.map((name) => fields[name]);
     const key = JSON.stringify([kind, owner, names, values]);
-    const sum = this.#sums.get(key) ?? {
+    return this.#sums.getOrInsertComputed(key, () => ({
       setting,
       weights: new Map(),
       hosts: new Set(),
       idleMs: Number.POSITIVE_INFINITY,
-    };
-    this.#sums.set(key, sum);
-    return sum;
+    }));
   }
 
   #resultOf({ setting, weights, hosts, idleMs }: Sum): ChangedSettings {

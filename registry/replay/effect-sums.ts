@@ -46,18 +46,14 @@ class EdgeSums {
   #addEffect(call: RecordedCall, effect: CallEffect, reporter: PredictedEffect["reporter"]): void {
     const { kind, to, reason, share } = effect;
     const key = `${reporter} ${kind} ${to?.service} ${to?.subset} ${reason}`;
-    let sum = this.#sums.get(key);
-    if (sum === undefined) {
-      sum = {
-        effect: { ...effect, reporter },
-        weight: 0,
-        perSecond: 0,
-        count: 0,
-        idleMs: call.idleMs,
-        requests: new Map(),
-      };
-      this.#sums.set(key, sum);
-    }
+    const sum = this.#sums.getOrInsertComputed(key, () => ({
+      effect: { ...effect, reporter },
+      weight: 0,
+      perSecond: 0,
+      count: 0,
+      idleMs: call.idleMs,
+      requests: new Map(),
+    }));
     sum.weight += share * weightOf(call);
     sum.perSecond += share * call.perSecond;
     sum.count += share * call.count;
@@ -98,9 +94,7 @@ export class EffectSums {
       ...(side === "gateway" ? { isGateway: true } : {}),
     };
     const key = JSON.stringify(edge);
-    const sums = this.#edges.get(key) ?? new EdgeSums(edge);
-    this.#edges.set(key, sums);
-    return sums;
+    return this.#edges.getOrInsertComputed(key, () => new EdgeSums(edge));
   }
 
   /** In the order of Prediction.effects. */

@@ -129,8 +129,7 @@ function firstMatch<Route extends HttpRoute | TcpRoute>(
   for (const route of routes) {
     const truth = route.matches.length === 0 || truthOf(route);
     if (truth === false) continue;
-    const outcome = routeOutcomes.get(route) ?? outcomeOf(route);
-    routeOutcomes.set(route, outcome);
+    const outcome = routeOutcomes.getOrInsertComputed(route, () => outcomeOf(route));
     used.push({ route });
     if (truth === true) {
       matched = outcome;

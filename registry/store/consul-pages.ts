@@ -109,11 +109,7 @@ export function changedBuckets(
   for (const change of changes) {
     const [table, key, value] = change;
     const number = bucketOf(table, key);
-    let bucket = changed.get(number);
-    if (bucket === undefined) {
-      bucket = new Map(buckets.get(number));
-      changed.set(number, bucket);
-    }
+    const bucket = changed.getOrInsertComputed(number, () => new Map(buckets.get(number)));
     if (value === undefined) bucket.delete(rowId(table, key));
     else bucket.set(rowId(table, key), change);
   }

@@ -279,9 +279,7 @@ export class SqliteStore extends RowStore implements Store {
   }
 
   #statement(sql: string): StatementSync {
-    const made = this.#statements.get(sql) ?? this.#db.prepare(sql);
-    this.#statements.set(sql, made);
-    return made;
+    return this.#statements.getOrInsertComputed(sql, () => this.#db.prepare(sql));
   }
 
   /**

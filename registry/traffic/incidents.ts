@@ -190,8 +190,7 @@ function findSubjects(causes: ReadonlySet<DatedFinding>, succeeding: Succeeding)
   };
   const changedNodes = new Map<string | undefined, Set<string>>();
   for (const finding of causes) {
-    const nodes = changedNodes.get(finding.change) ?? new Set();
-    changedNodes.set(finding.change, nodes.add(nodeOf(finding).id));
+    changedNodes.getOrInsert(finding.change, new Set()).add(nodeOf(finding).id);
   }
   const subjectOf = (finding: Finding): Subject => {
     const { change } = finding;

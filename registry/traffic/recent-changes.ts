@@ -161,12 +161,10 @@ class Version {
       differences<unknown>(this.facts[table], other.facts[table]).map(
         ([host]) => `service/${host}`,
       );
-    const targets = this.#redeclared.get(other) ?? [
+    return this.#redeclared.getOrInsertComputed(other, () => [
       ...differing("services"),
       ...differing("endpoints"),
-    ];
-    this.#redeclared.set(other, targets);
-    return targets;
+    ]);
   }
 
   #withServices(workload: string): string[] {

@@ -76,8 +76,7 @@ export function checkTagExpressions(
       );
       return;
     }
-    const expression = parsed.get(value) ?? parseExpression(value, "tag");
-    parsed.set(value, expression);
+    const expression = parsed.getOrInsertComputed(value, () => parseExpression(value, "tag"));
     if (!expression.ok) report(expression.error, ...path);
   }
 }

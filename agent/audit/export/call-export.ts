@@ -146,17 +146,15 @@ export class CallExport {
   }
 
   #bufferOf(sink: string): DiskBuffer {
-    const known = this.#buffers.get(sink);
-    if (known !== undefined) return known;
-    const { clock, log } = this.#deps;
-    const onLoss = (reason: string, count: number | undefined): void => {
-      log.error("audit records are lost", { sink, reason, count });
-      this.#deps.onLost(sink, count ?? 0);
-    };
-    const config = { directory: this.#directoryOf(sink), source: this.#config.source };
-    const buffer = new DiskBuffer(config, { clock, onLoss });
-    this.#buffers.set(sink, buffer);
-    return buffer;
+    return this.#buffers.getOrInsertComputed(sink, () => {
+      const { clock, log } = this.#deps;
+      const onLoss = (reason: string, count: number | undefined): void => {
+        log.error("audit records are lost", { sink, reason, count });
+        this.#deps.onLost(sink, count ?? 0);
+      };
+      const config = { directory: this.#directoryOf(sink), source: this.#config.source };
+      return new DiskBuffer(config, { clock, onLoss });
+    });
   }
 
   #directoryOf(sink: string): string {

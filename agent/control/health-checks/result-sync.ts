@@ -95,8 +95,7 @@ export class ResultSync {
 
   #poll(host: string, everyRounds: number): void {
     const isNew = !this.#probers.has(host);
-    const prober = this.#probers.get(host) ?? { misses: 0, dueRound: 0 };
-    this.#probers.set(host, prober);
+    const prober = this.#probers.getOrInsert(host, { misses: 0, dueRound: 0 });
     const isRetry = prober.query !== undefined && ++prober.misses < MISSES_MAX;
     if (prober.misses === MISSES_MAX) this.#store(prober, new Map());
     if (!isRetry && !prober.isHinted && this.#round < prober.dueRound) return;

@@ -131,9 +131,7 @@ export class StageTraffic {
     if (name === undefined || !(isInScope(name, this.#scope) || isLocalReply(name)))
       return undefined;
     const key = JSON.stringify(name);
-    const edge = this.#edges.get(key) ?? { name, counts: {}, latencies: [] };
-    this.#edges.set(key, edge);
-    return edge;
+    return this.#edges.getOrInsert(key, { name, counts: {}, latencies: [] });
   }
 }
 

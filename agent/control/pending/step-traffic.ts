@@ -72,8 +72,7 @@ export class StepTraffic {
     const caller =
       edge.source.workload === UNKNOWN ? "callers without a name" : edge.source.workload;
     const name = `from ${caller} to ${edge.service}`;
-    const counts = this.#edges.get(name) ?? { calls: 0, failures: 0 };
-    this.#edges.set(name, counts);
+    const counts = this.#edges.getOrInsert(name, { calls: 0, failures: 0 });
     counts.calls += edge.requests + edge.opened;
     if (edge.protocol === "http") {
       const { success, harm } = weighCalls(edge, "adopt");

@@ -56,8 +56,7 @@ export class ModuleLoader {
   async #download(sha256: string): Promise<Result<Buffer, string>> {
     const client = this.#deps.client();
     if (client === undefined) return err("its module is missing from the state directory");
-    const parts = this.#partial.get(sha256) ?? [];
-    this.#partial.set(sha256, parts);
+    const parts = this.#partial.getOrInsert(sha256, []);
     for (let size = MODULE_BYTES_MAX; parts.length * MODULE_PART_BYTES < size; ) {
       const index = parts.length;
       const response = await client.post(MODULE_PATH, {

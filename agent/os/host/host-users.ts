@@ -128,14 +128,13 @@ export class HostUsers {
 
   #refresh(user: string): Promise<void> {
     const nowMs = this.#deps.nowMs();
-    const entry = this.#cache.get(user) ?? {
+    const entry = this.#cache.getOrInsertComputed(user, () => ({
       uid: undefined,
       foundMs: 0,
       unfound: 0,
       pendingLookup: undefined,
       lookedUpMs: Number.NEGATIVE_INFINITY,
-    };
-    this.#cache.set(user, entry);
+    }));
     if (entry.pendingLookup !== undefined) return entry.pendingLookup;
     const isNew = entry.foundMs === 0 && entry.unfound < UNFOUND_MAX;
     const freshForMs = isNew ? UNFOUND_FRESH_FOR_MS : FRESH_FOR_MS;

@@ -117,13 +117,12 @@ export class NftSocket {
   }
 
   #getChain(chain: NftObject): Span | undefined {
-    const request =
-      this.#chainRequests.get(chain) ??
+    const request = this.#chainRequests.getOrInsertComputed(chain, () =>
       requestOf(GET_CHAIN, chain.family, [
         [1, chain.table],
         [3, chain.name],
-      ]);
-    this.#chainRequests.set(chain, request);
+      ]),
+    );
     return this.#socket.send(request) ? this.#receive() : undefined;
   }
 

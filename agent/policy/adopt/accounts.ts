@@ -56,9 +56,7 @@ export class Accounts {
   }
 
   #hostsOf(account: string): Set<string> {
-    const hosts = this.#hosts.get(account) ?? new Set();
-    this.#hosts.set(account, hosts);
-    return hosts;
+    return this.#hosts.getOrInsert(account, new Set());
   }
 }
 

@@ -121,9 +121,7 @@ class ServedPorts {
 
   #ownerFor(host: string, by: Owner): HostOwner {
     const key = `${host} ${JSON.stringify(processOf(by))}`;
-    const known = this.#owners.get(key) ?? { host, by, services: new Map() };
-    this.#owners.set(key, known);
-    return known;
+    return this.#owners.getOrInsertComputed(key, () => ({ host, by, services: new Map() }));
   }
 }
 

@@ -39,9 +39,8 @@ function workloadsIn({ workloads, endpoints, host }: Snapshot): KnownWorkload[] 
     if (mesh === undefined || name === "") continue;
     const key = `${namespace}/${name}`;
     const known = { namespace, name, identity: mesh.identity, hosts: [] };
-    const entry = found.get(key) ?? { known, hosts: new Set<string>() };
+    const entry = found.getOrInsert(key, { known, hosts: new Set<string>() });
     if (at !== undefined) entry.hosts.add(at);
-    found.set(key, entry);
   }
   return [...found.values()].map(({ known, hosts }) => ({ ...known, hosts: [...hosts] }));
 }

@@ -56,8 +56,7 @@ export class Capabilities {
     let prefix = "";
     for (const name of path.split(".")) {
       prefix = prefix === "" ? name : `${prefix}.${name}`;
-      const next = at.fields.get(name) ?? fieldOf(prefix);
-      at.fields.set(name, next);
+      const next = at.fields.getOrInsertComputed(name, () => fieldOf(prefix));
       at = next;
     }
     if (word !== undefined) at.values.add(word);

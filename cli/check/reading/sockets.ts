@@ -62,9 +62,8 @@ export function holdersOf(
     for (const inode of socketsOf(pid, left)) {
       left--;
       if (!inodes.has(inode)) continue;
-      const known = holders.get(inode);
-      if (known === undefined) holders.set(inode, [pid]);
-      else if (!known.includes(pid)) known.push(pid);
+      const known = holders.getOrInsert(inode, []);
+      if (!known.includes(pid)) known.push(pid);
     }
   }
   return holders;

@@ -160,9 +160,7 @@ export class Fields {
   }
 
   #below(name: string, make: (value: unknown) => readonly Fields[]): readonly Fields[] {
-    const found = this.#children.get(fieldKey(name)) ?? make(this.take(name));
-    this.#children.set(fieldKey(name), found);
-    return found;
+    return this.#children.getOrInsertComputed(fieldKey(name), () => make(this.take(name)));
   }
 
   #at(value: unknown, name: string): Fields {

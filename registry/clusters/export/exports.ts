@@ -117,12 +117,10 @@ export class Exports {
     const { hub, store } = this.#deps;
     const { latest } = hub;
     if (latest === undefined || hub.isRestorePending || store.rollback) return undefined;
-    const source = this.#sources.get(latest) ?? {
+    return this.#sources.getOrInsertComputed(latest, () => ({
       position: latest.position,
       services: findExportedServices(runningVersion(latest).facts),
-    };
-    this.#sources.set(latest, source);
-    return source;
+    }));
   }
 
   async #meshId(): Promise<string> {

@@ -30,11 +30,10 @@ export class RevocationExchange {
       if (nowMs - seenMs > HOST_ABSENT_MS) this.#lastSeenMs.delete(name);
     const countMax = REVOCATIONS_PER_MESSAGE / received.length;
     const deltas = received.map(({ policy, epoch, serial, added }) => {
-      const known = this.#byPolicy.get(policy) ?? {
+      const known = this.#byPolicy.getOrInsertComputed(policy, () => ({
         epoch: randomUUID(),
         list: new RevokedSessions(),
-      };
-      this.#byPolicy.set(policy, known);
+      }));
       known.list.merge(added, this.#clock.wallMs());
       return {
         policy,

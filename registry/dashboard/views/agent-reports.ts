@@ -54,11 +54,10 @@ export class AgentReports {
         ? undefined
         : timers.after(withinMs, () => late.resolve(err("its agent has not answered yet")));
     const entries = sessions.map(async (session) => {
-      const cached = this.#cache.get(session) ?? {
+      const cached = this.#cache.getOrInsertComputed(session, () => ({
         atMs: nowMs,
         report: session.query("report", undefined),
-      };
-      this.#cache.set(session, cached);
+      }));
       return [session.host, await Promise.race([cached.report, late.promise])] as const;
     });
     const reports = new Map(await Promise.all(entries));

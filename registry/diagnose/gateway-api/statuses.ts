@@ -53,8 +53,7 @@ export function statusesOf(
   hosts: readonly HostStatus[],
   reports: GatewaysResponse["gateways"],
 ): Record<string, GatewayApiStatus> {
-  const attachments = ATTACHMENTS.get(facts) ?? attachmentsOf(facts);
-  ATTACHMENTS.set(facts, attachments);
+  const attachments = ATTACHMENTS.getOrInsertComputed(facts, () => attachmentsOf(facts));
   const { routes, foreign, rejections } = attachments;
   const wanted = new Set(documents.filter(hasStatus).map(refOf));
   let gateways: ReadonlyMap<string, GatewayApiStatus> | undefined;

@@ -17,8 +17,7 @@ export function cidrFilter(cidrs: readonly string[]): (part: Part) => Part {
   return (part) => {
     const notes = new Map<string, string>();
     const services = part.services.flatMap((given) => {
-      const checked = cache.get(given) ?? withinBlocks(given, blocks);
-      cache.set(given, checked);
+      const checked = cache.getOrInsertComputed(given, () => withinBlocks(given, blocks));
       const { row, outside } = checked;
       if (outside === undefined) return row;
       const key = `${row.owner}/${row.name}`;

@@ -322,9 +322,5 @@ function groupOf(members: readonly Member[]): Group {
 }
 
 function cached<K extends object, V>(cache: WeakMap<K, V>, key: K, make: () => V): V {
-  const known = cache.get(key);
-  if (known !== undefined) return known;
-  const made = make();
-  cache.set(key, made);
-  return made;
+  return cache.getOrInsertComputed(key, () => make());
 }

@@ -126,8 +126,7 @@ function warnAboutDuplicateHosts(servers: readonly Server[], problems: ProblemLi
     // These modes are not selected by the server names that ordinary clients send.
     if (["ISTIO_MUTUAL", "AUTO_PASSTHROUGH"].includes(server.spec.tls?.mode ?? "")) continue;
     for (const { host } of server.spec.hosts.map(readServerHost)) {
-      const first = owners.get(host) ?? server;
-      owners.set(host, first);
+      const first = owners.getOrInsert(host, server);
       if (first === server) continue;
       const reason = `has ${host}, which port ${server.spec.port.number} already serves by ${serverPath(first)} of ${first.gateway.title}`;
       problems.warn(

@@ -65,7 +65,7 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
 
   /** The routes attached to a listener, in order of precedence. */
   at({ spec }: Listener): readonly Route<Spec>[] {
-    return this.#byListener.get(spec) ?? [];
+    return this.#byListener.getOrInsert(spec, []);
   }
 
   /** The routes attached to a service port, for clients in the mesh. */
@@ -166,7 +166,6 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
     for (const { spec } of left) {
       const routes = this.#byListener.get(spec) ?? [];
       if (!routes.includes(route)) routes.push(route);
-      this.#byListener.set(spec, routes);
     }
   }
 
@@ -210,8 +209,7 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
       this.#byService.set(index, [...(this.#byService.get(index) ?? []), { route, to }]);
       if (services[index]?.namespace === route.namespace) continue;
       this.#consumerRefs.add(to);
-      const consumed = this.#consumed.get(route.namespace) ?? new Set();
-      this.#consumed.set(route.namespace, consumed.add(index));
+      this.#consumed.getOrInsert(route.namespace, new Set()).add(index);
     }
   }
 }

@@ -82,10 +82,9 @@ export class HttpRoutes {
       for (const route of this.at(listener))
         for (const name of commonHosts(route, listener)) {
           if (nearest(names, name) !== listener.host) continue;
-          const host = found.get(name) ?? { routes: new Set(), gateways: new Set() };
+          const host = found.getOrInsert(name, { routes: new Set(), gateways: new Set() });
           host.routes.add(route);
           host.gateways.add(gatewayName(listener));
-          found.set(name, host);
         }
     return found;
   }

@@ -18,15 +18,13 @@ export class HostDrafts {
   readonly #byName = new Map<string, Draft>();
 
   #of(name: string): Draft {
-    const draft = this.#byName.get(name) ?? {
+    return this.#byName.getOrInsertComputed(name, () => ({
       routes: [],
       from: [],
       gateways: [],
       listening: [],
       wantsHttps: false,
-    };
-    this.#byName.set(name, draft);
-    return draft;
+    }));
   }
 
   redirect(name: string): void {

@@ -46,8 +46,7 @@ export class AutoPassthrough {
     for (const service of exposed)
       for (const endpoint of service.endpoints.filter((one) => this.#isInOwnNetwork(one))) {
         const { host, address, ports } = endpoint;
-        const there = found.get(host) ?? { address, names: new Set() };
-        found.set(host, there);
+        const there = found.getOrInsertComputed(host, () => ({ address, names: new Set() }));
         for (const { targetPort, isUdp } of ports)
           if (isUdp !== true) there.names.add(nameAtGateway(service, endpoint, targetPort));
       }

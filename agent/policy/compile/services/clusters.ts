@@ -611,12 +611,7 @@ export class Clusters {
   /** Identifies a rule, or a variant of a service, in a key. */
   #numberOf(subject: MergedRule | ServiceSource | undefined): number {
     if (subject === undefined) return -1;
-    let number = this.#numbers.get(subject);
-    if (number === undefined) {
-      number = this.#numbers.size;
-      this.#numbers.set(subject, number);
-    }
-    return number;
+    return this.#numbers.getOrInsert(subject, this.#numbers.size);
   }
 }
 

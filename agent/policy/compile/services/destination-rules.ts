@@ -83,9 +83,7 @@ export class DestinationRules {
     const { problems } = this.#deps;
     const merging = withSelector(rules) ?? newestGroup(rules, problems);
     const key = merging.map(({ title }) => title).join();
-    const merged = this.#merged.get(key) ?? merge(merging, problems);
-    this.#merged.set(key, merged);
-    return merged;
+    return this.#merged.getOrInsertComputed(key, () => merge(merging, problems));
   }
 
   /** True if clients in this namespace may get different rules from other clients. */

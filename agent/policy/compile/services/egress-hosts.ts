@@ -50,13 +50,11 @@ export class EgressHosts {
   /** As in Istio, one host that overlaps an imported host imports the whole VirtualService. */
   importsRoutes(rule: RouteRule): boolean {
     const { imported, excluded } = this.#patternsFor(rule.namespace);
-    const isImported =
-      this.#byRule.get(rule) ??
+    return this.#byRule.getOrInsertComputed(rule, () =>
       rule.spec.hosts
         .map((written) => this.#hosts.resolve(written, rule.namespace))
-        .some((host) => this.#overlaps(imported, host) && !this.#covers(excluded, host));
-    this.#byRule.set(rule, isImported);
-    return isImported;
+        .some((host) => this.#overlaps(imported, host) && !this.#covers(excluded, host)),
+    );
   }
 
   #covers({ exact, wildcards }: Patterns, host: string): boolean {
@@ -76,16 +74,14 @@ export class EgressHosts {
   }
 
   #patternsFor(namespace: string) {
-    const known = this.#byNamespace.get(namespace);
-    if (known !== undefined) return known;
-    this.#work?.spendOn(this.listener);
-    const names = ["*", namespace, ...(namespace === this.#clientNamespace ? ["."] : [])];
-    const patterns = {
-      imported: this.#read(names, namespace),
-      excluded: this.#read(["~", ...names.map((name) => `~${name}`)], namespace),
-    };
-    this.#byNamespace.set(namespace, patterns);
-    return patterns;
+    return this.#byNamespace.getOrInsertComputed(namespace, () => {
+      this.#work?.spendOn(this.listener);
+      const names = ["*", namespace, ...(namespace === this.#clientNamespace ? ["."] : [])];
+      return {
+        imported: this.#read(names, namespace),
+        excluded: this.#read(["~", ...names.map((name) => `~${name}`)], namespace),
+      };
+    });
   }
 
   /** Reads the entries that have one of these prefixes before their slash. */
