@@ -190,16 +190,6 @@ test("polling a large ipset has a bounded cost, and its loss is still detected",
   expect((await seconds(10))[0]).toContain("another program changed the redirect rules");
 });
 
-test("without the guard a large ipset's loss is found within a second", async () => {
-  const { kernel, seconds, watch } = world();
-  kernel.elements = 5_000;
-  kernel.refused = undefined;
-  watch.start(plan, undefined);
-  await seconds(2);
-  kernel.elements = 0;
-  expect((await seconds(1))[0]).toContain("another program changed the redirect rules");
-});
-
 test("a change that the kernel reports is repaired at once, and the agent is not ready meanwhile", async () => {
   const { kernel, seconds, watch } = world();
   watch.checkNow(); // A change of other programs' rules, or of our own.

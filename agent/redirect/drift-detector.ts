@@ -146,8 +146,6 @@ export class DriftDetector {
   /** True before start(), and while the agent changes the rules. This can occur in every state. */
   #isStopped = true;
   #needsCompare = false;
-  /** Whether the guard existed when the kernel last matched the plan. */
-  #hadGuard = false;
   /** Starts at the kernel's full retention time, to report rejections from while no agent ran. */
   #checksSinceLog = REFUSED_SECONDS;
 
@@ -192,7 +190,7 @@ export class DriftDetector {
       this.#checksUntilCompare = 0;
     }
     this.#known = this.#read(counts);
-    this.#makeFingerprint(counts.refused[0] !== undefined);
+    this.#makeFingerprint();
     this.#knownLegacy = this.#readLegacy();
     this.#isLegacy = /\d/.test(this.#knownLegacy);
     // A change since stop() may not have been compared.
@@ -201,21 +199,16 @@ export class DriftDetector {
     // The first time there is no earlier reading. An object that is missing now may have been
     // removed since the comparison.
     this.#needsCompare ||= isFirst && [...this.#known.values()].includes("-");
-    this.#hadGuard = counts.refused[0] !== undefined;
     this.#isStopped = false;
     this.#scheduleCheck(this.#needsCompare ? RECHECK_MS : CHECK_EVERY_MS);
   }
 
-  /**
-   * While the guard is missing, a lost element lets plaintext pass, so the ipsets are then counted at every
-   * check.
-   */
-  #makeFingerprint(hasGuard: boolean): void {
+  #makeFingerprint(): void {
     const elements = this.#ipsets.reduce(
       (sum, name) => sum + (Number(this.#known.get(name)) || 0),
       0,
     );
-    this.#ipsetsEveryChecks = hasGuard ? Math.max(1, Math.ceil(elements / ELEMENTS_PER_CHECK)) : 1;
+    this.#ipsetsEveryChecks = Math.max(1, Math.ceil(elements / ELEMENTS_PER_CHECK));
     const ipsets = this.#ipsetsEveryChecks === 1 ? this.#ipsets : [];
     this.#fingerprint = this.#deps.kernel.fingerprint(
       [UNTRACKED_COUNTER, ...this.#counters],
@@ -410,7 +403,7 @@ export class DriftDetector {
   #logChanged(changed: readonly string[]): void {
     this.#state = "drifted";
     const { log } = this.#deps;
-    if (this.#hadGuard && this.#count().refused[0] === undefined)
+    if (this.#count().refused[0] === undefined)
       log.warn("the guard is gone because its owner process exited; recreating it");
     else if (this.#repairs < REPAIRS_MAX)
       log.warn("another program changed the redirect rules; restoring them", { changed });
