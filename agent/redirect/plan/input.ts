@@ -103,10 +103,7 @@ export interface RedirectInput {
   readonly exclusions: Exclusions;
   /** Ports of this host that are closed unless a workload declares them. */
   readonly defaultDenyPorts?: readonly PortRange[] | undefined;
-  /**
-   * Server ports of currently open SSH sessions. They are never redirected, regardless of other
-   * settings.
-   */
+  /** The ports of the SSH server. They are never redirected, regardless of other settings. */
   readonly sshPorts: readonly number[];
   /** A new Mesos or Nomad task of this host may have any port. */
   readonly runsTasks?: boolean | undefined;
@@ -152,27 +149,9 @@ function checkAgent(input: RedirectInput): Problem[] {
       ),
     );
   }
-  const [first, last] = input.listenerRange;
-  const ports = {
-    hostListenerPort: input.hostListenerPort,
-    inboundPort: input.inboundPort,
-    containerPort: input.containerPort,
-    meshPort: input.meshPort,
-    dnsPort: input.dnsPort,
-  };
-  for (const [name, port] of Object.entries({
-    ...ports,
-    "listenerRange[0]": first,
-    "listenerRange[1]": last,
-  })) {
-    if (!isPort(port)) problems.push(problem(name, `${port} is not a port: 1 to 65535`));
-  }
   for (const [from, to] of input.defaultDenyPorts ?? []) {
     if (!isPort(from) || !isPort(to) || from > to)
       problems.push(problem("defaultDenyPorts", `${from}-${to} is not a range of ports`));
-  }
-  for (const port of input.sshPorts) {
-    if (!isPort(port)) problems.push(problem("sshPorts", `${port} is not a port: 1 to 65535`));
   }
   return problems;
 }
@@ -319,10 +298,6 @@ function checkResolver(resolver: string, path: string): Problem[] {
 
 function checkAddresses(input: RedirectInput): Problem[] {
   const problems: Problem[] = [];
-  if (!isCidr(input.vip4) || input.vip4.includes(":"))
-    problems.push(problem("vip4", `"${input.vip4}" is not an IPv4 range`));
-  if (!isCidr(input.vip6) || !input.vip6.includes(":"))
-    problems.push(problem("vip6", `"${input.vip6}" is not an IPv6 range`));
   const bounds = (input.dynamicPeers ?? []).flatMap(({ address, ranges }) =>
     ranges.flat().map((port) => [address, port] as const),
   );
