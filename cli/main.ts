@@ -93,14 +93,13 @@ async function stderrLog() {
 
 async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOptions = {}) {
   if (verb === "watchdog") ignoreHangup();
-  const [agent, tool, { readStoredSnapshot }, facts, { hostRunner }, { MESH_PORT }, users, names] =
+  const [agent, tool, { readStoredSnapshot }, facts, { hostRunner }, users, names] =
     await Promise.all([
       import("#agent/control/state/options.ts"),
       import("#agent/redirect/command.ts"),
       import("#agent/control/config/stored-snapshot.ts"),
       import("#agent/os/host/host-facts.ts"),
       import("#agent/os/process/exec.ts"),
-      import("#agent/api/schema/constants.ts"),
       import("#agent/os/host/host-users.ts"),
       Promise.all([
         import("#agent/control/host/resolver-watcher.ts"),
@@ -118,25 +117,11 @@ async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOpt
   const { ContainerCgroups } = await import("#agent/os/host/container-cgroups.ts");
   return new RedirectCommand(
     {
-      backend: options.redirect === "none" ? "auto" : options.redirect,
-      mode: options.mode,
+      ...agent.redirectSettingsOf(options),
       agentUid: tool.ownerOfDirectory(stateDir) ?? process.getuid?.() ?? 0,
-      hostListenerPort: agent.HOST_LISTENER_PORT,
-      inboundPort: agent.INBOUND_PORT,
-      containerPort: agent.CONTAINER_PORT,
-      meshPort: MESH_PORT,
-      dnsPort: agent.DNS_PORT,
       resolvers: options.dns ? capturedOf(readHostResolvers()) : [],
       searchDomains: readHostResolvers().searchDomains,
       hasIpv6: how.isBoot === true ? facts.kernelHasIpv6() : facts.listensIpv6(),
-      exclusions: {
-        uids: options.excludeUids,
-        cidrs: options.excludeCidrs,
-        ports: options.excludePorts,
-      },
-      defaultDenyPorts: options.defaultDenyPorts,
-      sshPorts: [22],
-      guardPipe: agent.guardPipe(stateDir),
     },
     {
       ...how,

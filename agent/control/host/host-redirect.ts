@@ -2,18 +2,11 @@
 // that captures DNS only while the agent is alive.
 
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
-import { MESH_PORT } from "#agent/api/schema/constants.ts";
 import type { AgentStatus, AgentWarning } from "#agent/api/session/admin.ts";
 import type { Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
-import {
-  CONTAINER_PORT,
-  DNS_PORT,
-  guardPipe,
-  HOST_LISTENER_PORT,
-  INBOUND_PORT,
-} from "#agent/control/state/options.ts";
+import { redirectSettingsOf } from "#agent/control/state/options.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import { hostAddresses } from "#agent/os/host/host-facts.ts";
 import { ConntrackSocket } from "#agent/os/netlink/conntrack-socket.ts";
@@ -84,7 +77,6 @@ export class HostRedirect implements Subsystem {
       "timers" | "log" | "files" | "redirectedCalls" | "owners" | "onApplied" | "meshAddress"
     > & { isServingAgent(): boolean; isRestarting(): boolean },
   ) {
-    const { redirect, mode, excludeUids, excludeCidrs, excludePorts } = options;
     this.#options = options;
     this.#isSupervised = isSupervised;
     this.#resolvers = facts.resolvers;
@@ -94,21 +86,7 @@ export class HostRedirect implements Subsystem {
       guard: () => this.#reconciler.guard,
     });
     this.#reconciler = new RedirectReconciler(
-      {
-        ...facts,
-        backend: redirect === "none" ? "auto" : redirect,
-        mode,
-        agentUid: process.getuid?.() ?? 0,
-        hostListenerPort: HOST_LISTENER_PORT,
-        inboundPort: INBOUND_PORT,
-        containerPort: CONTAINER_PORT,
-        meshPort: MESH_PORT,
-        dnsPort: DNS_PORT,
-        exclusions: { uids: excludeUids, cidrs: excludeCidrs, ports: excludePorts },
-        defaultDenyPorts: options.defaultDenyPorts,
-        sshPorts: [22],
-        guardPipe: guardPipe(options.stateDir),
-      },
+      { ...facts, ...redirectSettingsOf(options), agentUid: process.getuid?.() ?? 0 },
       {
         ...deps,
         kernel: this.#kernel,

@@ -1,9 +1,8 @@
 // Replaces agent/control/host/host-redirect.ts. The real planner makes the rules, and the simulated
 // firewall evaluates them. The backends, the guard and their repairs need the real kernel.
-import { MESH_PORT } from "#agent/api/schema/constants.ts";
 import { Serial } from "#agent/base/serial.ts";
 import type { HostRedirect as Real } from "#agent/control/host/host-redirect.ts";
-import * as ports from "#agent/control/state/options.ts";
+import { redirectSettingsOf } from "#agent/control/state/options.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { PlannedRedirect } from "#agent/redirect/planned-redirect.ts";
 import { type RedirectSettings, redirectInputOf } from "#agent/redirect/redirect-input.ts";
@@ -29,22 +28,9 @@ export class HostRedirect implements Pick<Real, keyof Real> {
     this.#deps = deps;
     this.settings = {
       ...facts,
+      ...redirectSettingsOf(options),
       backend: "nft",
-      mode: options.mode,
       agentUid: current().process.options.uid,
-      hostListenerPort: ports.HOST_LISTENER_PORT,
-      inboundPort: ports.INBOUND_PORT,
-      containerPort: ports.CONTAINER_PORT,
-      meshPort: MESH_PORT,
-      dnsPort: ports.DNS_PORT,
-      exclusions: {
-        uids: options.excludeUids,
-        cidrs: options.excludeCidrs,
-        ports: options.excludePorts,
-      },
-      defaultDenyPorts: options.defaultDenyPorts,
-      sshPorts: [22],
-      guardPipe: ports.guardPipe(options.stateDir),
     };
   }
 
