@@ -2,7 +2,7 @@
 // line.
 
 import { countsOf, type Finding, GROUPS, type Level } from "#cli/host/finding.ts";
-import { colours } from "#cli/output/output.ts";
+import { clean, colours } from "#cli/output/output.ts";
 
 const LEVEL_LABELS: Readonly<Record<Level, string>> = {
   ok: "ok",
@@ -37,10 +37,3 @@ export function countsText(findings: readonly Finding[]): string {
   const { ok, warning, error } = countsOf(findings);
   return `${ok} ok, ${warning} ${warning === 1 ? "warning" : "warnings"}, ${error} ${error === 1 ? "error" : "errors"}`;
 }
-
-/**
- * Strips control characters, so that other programs' command lines and rules cannot inject terminal
- * escapes.
- */
-// biome-ignore lint/suspicious/noControlCharactersInRegex: they are what is taken out
-const clean = (text: string): string => text.replaceAll(/[\x00-\x1f\x7f-\x9f]/g, " ");
