@@ -1,4 +1,4 @@
-// Reads the message and the code of a caught value, which has the type `unknown`.
+// Catches errors, and reads the message and the code of a caught value, which has the type `unknown`.
 
 /** An Error's message. Any other value is converted to a string. */
 export const messageOf = (error: unknown): string =>
@@ -13,3 +13,12 @@ export const codeOf = (error: unknown): string | undefined =>
   error instanceof Error && "code" in error && error.code !== undefined
     ? String(error.code)
     : undefined;
+
+/** Undefined if `read` throws. For input that may be malformed, and files that may have vanished. */
+export function unlessThrown<T>(read: () => T): T | undefined {
+  try {
+    return read();
+  } catch {
+    return undefined;
+  }
+}

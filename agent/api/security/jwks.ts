@@ -2,6 +2,7 @@
 // schema is loaded here.
 
 import { isMapping } from "#agent/api/schema/document.ts";
+import { unlessThrown } from "#agent/base/errors.ts";
 import { parseExternalJson } from "#agent/base/format/external-json.ts";
 
 /**
@@ -40,17 +41,9 @@ const FAMILIES = ["RSA", "EC", "OKP"];
  */
 export function parseKeySet(text: string): readonly PublicKey[] | undefined {
   if (text.length > KEY_SET_CHARS_MAX) return undefined;
-  const set = parseJson(text);
+  const set = unlessThrown(() => parseExternalJson(text));
   if (!isMapping(set) || !Array.isArray(set["keys"])) return undefined;
   return set["keys"].filter(isForSignatures).map(publicPart).slice(0, KEYS_MAX);
-}
-
-function parseJson(text: string): unknown {
-  try {
-    return parseExternalJson(text);
-  } catch {
-    return undefined;
-  }
 }
 
 const isForSignatures = (key: unknown): key is PublicKey =>

@@ -6,6 +6,7 @@
 import { closeSync, existsSync, openSync, readdirSync, readFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { join } from "node:path";
+import { unlessThrown } from "#agent/base/errors.ts";
 import { readIpv4, readIpv6 } from "#agent/os/loop/address.ts";
 import { Rtnetlink } from "#agent/os/netlink/rtnetlink.ts";
 import { AF_INET } from "#agent/os/sys/libc.ts";
@@ -179,7 +180,7 @@ export class NetworkNamespaces {
   }
 
   #idOfFile(name: string): number {
-    const fd = unlessGone(() => openSync(join("/run/netns", name), "r"));
+    const fd = unlessThrown(() => openSync(join("/run/netns", name), "r"));
     if (fd === undefined) return -1;
     const id = this.#idOf(NETNSA_FD, fd);
     closeSync(fd);
@@ -211,7 +212,7 @@ const bridgeIndexes = (): ReadonlySet<number> =>
   new Set(containerBridges().map(({ name }) => indexOf(name)));
 
 const indexOf = (link: string): number =>
-  Number(unlessGone(() => readFileSync(`/sys/class/net/${link}/ifindex`, "latin1")));
+  Number(unlessThrown(() => readFileSync(`/sys/class/net/${link}/ifindex`, "latin1")));
 
 /** Some processes of the cgroup and of those below it. With cgroups v1, every platform puts its tasks into the freezer's hierarchy. */
 function processesIn(path: string, { unified, freezer }: CgroupMounts): number[] {
@@ -221,20 +222,12 @@ function processesIn(path: string, { unified, freezer }: CgroupMounts): number[]
     if (i >= DIRECTORIES_MAX) break;
     // Most paths of a task do not exist, and an exception costs more than this call.
     if (!existsSync(directory)) continue;
-    const listed = unlessGone(() => readFileSync(join(directory, "cgroup.procs"), "latin1"));
+    const listed = unlessThrown(() => readFileSync(join(directory, "cgroup.procs"), "latin1"));
     if (listed === undefined) continue;
     pids.push(...listed.split("\n", PROCESSES_PER_DIRECTORY_MAX).map(Number));
-    const entries = unlessGone(() => readdirSync(directory, { withFileTypes: true })) ?? [];
+    const entries = unlessThrown(() => readdirSync(directory, { withFileTypes: true })) ?? [];
     for (const entry of entries)
       if (entry.isDirectory()) directories.push(join(directory, entry.name));
   }
   return pids.filter((pid) => pid > 0);
-}
-
-function unlessGone<T>(read: () => T): T | undefined {
-  try {
-    return read();
-  } catch {
-    return undefined; // the task has not started, or has ended
-  }
 }

@@ -1,5 +1,6 @@
 // Selects the certificates that match a client's SNI. An RSA and an ECDSA certificate for the same
 // name are both selected, and the handshake chooses between them.
+import { unlessThrown } from "#agent/base/errors.ts";
 import { inChainOrder } from "#agent/base/net/chain-order.ts";
 import type { ServedCertificate } from "#agent/base/net/tls-settings.ts";
 import { readCredentialFile, versionOf } from "./credential-files.ts";
@@ -72,11 +73,7 @@ export function orderedChain(pem: string): string {
 /** Returns undefined if the file cannot be read. TlsFiles reports the reason. */
 function readHosts(file: string): readonly string[] | undefined {
   if (versionOf(file) === "none") return undefined; // also has the main thread poll the file
-  try {
-    return describeLeaf(orderedChain(readCredentialFile(file))).names;
-  } catch {
-    return undefined;
-  }
+  return unlessThrown(() => describeLeaf(orderedChain(readCredentialFile(file))).names);
 }
 
 /** Describes the first certificate of a chain. Throws if it is damaged. */

@@ -1,6 +1,8 @@
 // Reads a TLS client's certificate and chain. Formats the certificate as one x-forwarded-client-cert
 // element, as Envoy does for Istio's gateways (SANITIZE_SET with cert, subject, uri and dns).
+
 import type { X509Certificate } from "node:crypto";
+import { unlessThrown } from "#agent/base/errors.ts";
 import type {
   CertificateDetails,
   CertificateFacts,
@@ -23,7 +25,8 @@ const NAMES_CHARS_MAX = 2_048;
 export function describeCertificate(certificate: X509Certificate): string {
   const hash = `Hash=${certificate.fingerprint256.replaceAll(":", "").toLowerCase()}`;
   const pem = `Cert="${encodeURIComponent(`${certificate.toString().trimEnd()}\n`)}"`;
-  const names = unlessMalformed(() => describeNames(certificate.raw));
+  // A server that skips verification admits any certificate.
+  const names = unlessThrown(() => describeNames(certificate.raw));
   return names === undefined || names.length > NAMES_CHARS_MAX ? hash : `${hash};${pem};${names}`;
 }
 
@@ -37,16 +40,8 @@ function describeNames(der: Uint8Array): string {
   ].join(";");
 }
 
-function unlessMalformed<T>(read: () => T): T | undefined {
-  try {
-    return read();
-  } catch {
-    return undefined; // a server that skips verification admits any certificate
-  }
-}
-
 export const certificateFacts = (certificate: X509Certificate): CertificateFacts => ({
-  issuer: unlessMalformed(() => distinguishedName(fieldsOf(certificate.raw).issuer)) ?? "",
+  issuer: unlessThrown(() => distinguishedName(fieldsOf(certificate.raw).issuer)) ?? "",
   serial: certificate.serialNumber.toLowerCase(),
   sha1: certificate.fingerprint.replaceAll(":", "").toLowerCase(),
   fromMs: Date.parse(certificate.validFrom),
@@ -74,7 +69,7 @@ export function describeCertificates(
 }
 
 const certificateDetails = (der: Uint8Array): CertificateDetails | undefined =>
-  unlessMalformed(() => {
+  unlessThrown(() => {
     const certificate = new (process.getBuiltinModule("node:crypto").X509Certificate)(der);
     const { subject, extensions } = fieldsOf(der);
     return {
