@@ -35,7 +35,7 @@ import { DialQueue } from "./dial-queue.ts";
 import { requestHandshake, unverifiedGroup } from "./handshakes.ts";
 import { chainRefusal, claimedIdentity, peerIdentity } from "./mesh-certificate.ts";
 import { allowsResumption, SESSIONS_MAX } from "./session-cache.ts";
-import { acceptTls, tlsRuntime } from "./tls-runtime.ts";
+import { acceptTls, tlsRuntime, wireAlpn } from "./tls-runtime.ts";
 import {
   type Dialling,
   HANDLERS,
@@ -629,14 +629,4 @@ function refuseHandshake(stream: TlsStream, acceptor: MeshAcceptor): void {
   acceptor.onRefused("overloaded");
   acceptor.onRefusedPeer("overloaded", stream.peerAddress, "");
   stream.reset();
-}
-
-/**
- * Encodes the ALPN wire format (RFC 7301 3.1). A string or an array would silently disable ALPN, or
- * throw.
- */
-function wireAlpn(protocols: readonly string[]): Buffer {
-  return Buffer.concat(
-    protocols.map((p) => Buffer.concat([Buffer.from([p.length]), Buffer.from(p)])),
-  );
 }

@@ -24,7 +24,7 @@ import { ChainExpiries } from "./chain-expiry.ts";
 import { requestHandshake } from "./handshakes.ts";
 import { chainRefusal, namesIn } from "./mesh-certificate.ts";
 import { TlsFiles } from "./tls-files.ts";
-import { tlsRuntime } from "./tls-runtime.ts";
+import { tlsRuntime, wireAlpn } from "./tls-runtime.ts";
 import { HANDLERS, type PeerCertificate, type RawSocket, TlsStream } from "./tls-stream.ts";
 import { type Trust, TrustWatcher } from "./trust/trust-watcher.ts";
 import { TunnelledTls } from "./tunnel/tunnelled-tls.ts";
@@ -158,7 +158,7 @@ export class TlsOriginator {
         tls: {
           secureContext: context,
           serverName: isAddress(tls.serverName) ? "" : tls.serverName, // RFC 6066 3
-          ALPNProtocols: tls.alpn === undefined ? Buffer.alloc(0) : wireAlpn(tls.alpn),
+          ALPNProtocols: tls.alpn === undefined ? Buffer.alloc(0) : wireAlpn([tls.alpn]),
           rejectUnauthorized: false,
         },
         socket: this.#handlers,
@@ -223,6 +223,3 @@ function isFor(certificate: PeerCertificate, name: string): boolean {
 }
 
 const isAddress = (name: string): boolean => ipFamily(name) !== 0;
-
-const wireAlpn = (protocol: string): Buffer =>
-  Buffer.concat([Buffer.from([protocol.length]), Buffer.from(protocol)]);

@@ -23,7 +23,7 @@ import { requestHandshake } from "./handshakes.ts";
 import { chainRefusal, namesIn } from "./mesh-certificate.ts";
 import { TicketContexts } from "./ticket-contexts.ts";
 import { type TlsContext, TlsFiles } from "./tls-files.ts";
-import { acceptTls } from "./tls-runtime.ts";
+import { acceptTls, wireAlpn } from "./tls-runtime.ts";
 import { HANDLERS, type RawSocket, TlsStream, tlsParametersOf } from "./tls-stream.ts";
 import { TrustWatcher } from "./trust/trust-watcher.ts";
 
@@ -249,7 +249,3 @@ function keyHashOf({ publicKey }: X509Certificate): string {
   const key = publicKey.export({ type: "spki", format: "der" });
   return createHash("sha256").update(key).digest("base64");
 }
-
-/** RFC 7301 3.1. */
-const wireAlpn = (protocols: readonly string[]): Buffer =>
-  Buffer.concat(protocols.flatMap((one) => [Buffer.from([one.length]), Buffer.from(one)]));

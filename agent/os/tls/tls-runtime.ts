@@ -51,3 +51,10 @@ export function acceptTls(loop: Loop, options: AcceptOptions): void {
     },
   }).catch((error: { code?: string }) => data.closed(error));
 }
+
+/**
+ * Encodes the ALPN wire format (RFC 7301 3.1). A string or an array would silently disable ALPN, or
+ * throw.
+ */
+export const wireAlpn = (protocols: readonly string[]): Buffer =>
+  Buffer.concat(protocols.flatMap((one) => [Buffer.from([one.length]), Buffer.from(one)]));
