@@ -1,6 +1,7 @@
 // Detects port conflicts. Two programs on a host may use the same port number, each on its own
 // address, but only one is the workload that declared the port. This file finds the addresses of
 // the others. An uncertain address counts as the workload's, so its policies still apply.
+import { isLoopback } from "#agent/base/net/ip-text.ts";
 import { formatListenAddress } from "#agent/base/net/listen-address.ts";
 import type { Listening } from "#agent/os/host/listening.ts";
 import { slicePath } from "#agent/os/host/slice.ts";
@@ -181,8 +182,6 @@ function isForeign(
     own.every((one) => one.uid !== 0 || areApart(one, socket))
   );
 }
-
-const isLoopback = (address: string): boolean => address.startsWith("127.") || address === "::1";
 
 /** The cgroup of systemd itself. Its sockets belong to units that have not started yet. */
 const SYSTEMD = "/init.scope";

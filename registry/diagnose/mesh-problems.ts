@@ -7,6 +7,7 @@ import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts
 import { isNotice } from "#agent/api/session/admin.ts";
 import { WHOLE_HOST } from "#agent/api/session/drain.ts";
 import type { MemberReport } from "#agent/api/session/gossip.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import { interleave } from "#agent/base/interleave.ts";
 import type { HostRefusal } from "#registry/push/host-refusals.ts";
 import type { HostRecord } from "#registry/store/store.ts";
@@ -333,6 +334,5 @@ function agentProblems(connected: readonly HostStatus[], nowMs: number): AgentPr
 
 function alsoOn(hosts: readonly string[]): string {
   if (hosts.length === 0) return "";
-  const more = hosts.length - OTHER_HOSTS_MAX;
-  return `; also on ${hosts.slice(0, OTHER_HOSTS_MAX).join(", ")}${more > 0 ? ` and ${more} more` : ""}`;
+  return `; also on ${formatList(hosts, OTHER_HOSTS_MAX)}`;
 }

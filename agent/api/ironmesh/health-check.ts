@@ -41,7 +41,6 @@ export const healthCheckSpec = fields({
     if (probe.tcpSocket?.host !== undefined) report(NO_HOST, "probe", "tcpSocket", "host");
   }),
 );
-export type HealthCheckSpec = z.infer<typeof healthCheckSpec>;
 
 export const healthCheckSchema = {
   spec: healthCheckSpec,

@@ -3,6 +3,7 @@
 // include the secret.
 
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { isTexts } from "#agent/base/format/json-values.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { isHttpsUrl, SERVERS_MAX } from "./server-list.ts";
 import type { JoinToken } from "./session.ts";
@@ -102,6 +103,4 @@ function checkFields(fields: { readonly [name: string]: unknown }): Result<JoinT
 }
 
 const isTextList = (value: unknown, countMax: number): value is readonly string[] =>
-  Array.isArray(value) &&
-  value.length <= countMax &&
-  value.every((item) => typeof item === "string");
+  isTexts(value) && value.length <= countMax;

@@ -3,6 +3,7 @@
 
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import { SLACK_MS } from "#agent/base/clock.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
@@ -127,8 +128,7 @@ export class HealthChecks implements Subsystem {
     return [...this.#states.values()].flatMap(({ check, probes, quorumAtMs }): AgentWarning[] => {
       if (probes !== undefined && probes.failing.size > 0) {
         const all = [...probes.failing].map(([id, reason]) => `${id} (${reason})`);
-        const more = all.length > LISTED_MAX ? ` and ${all.length - LISTED_MAX} more` : "";
-        const message = `the probe of HealthCheck ${check.name} fails for ${all.slice(0, LISTED_MAX).join(", ")}${more}`;
+        const message = `the probe of HealthCheck ${check.name} fails for ${formatList(all, LISTED_MAX)}`;
         const hint =
           "check the endpoint, and that its firewall admits this host; clients skip it if two probers agree";
         return [{ code: "health_check_failed", message, hint }];

@@ -1,6 +1,8 @@
 // Warns about the undeclared listeners of this host's STRICT workloads.
+
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import { SLACK_MS } from "#agent/base/clock.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { Listening } from "#agent/os/host/listening.ts";
@@ -75,13 +77,10 @@ export class ListenerWarnings implements Subsystem {
       ? ownersInOrder(snapshot, this.#deps.owners, process.getuid?.() ?? 0)
       : [];
     const found = findUndeclaredListeners(snapshot?.workloads ?? [], owners, this.#sockets);
-    this.warnings = [...found].map(([workload, ports]) => {
-      const more = ports.size > NAMED_MAX ? ` and ${ports.size - NAMED_MAX} more` : "";
-      return {
-        code: "undeclared_listeners",
-        message: `workload ${workload} is STRICT, but no mTLS or policy protects its undeclared listeners: ${[...ports].slice(0, NAMED_MAX).join(", ")}${more}`,
-        hint: "add them to the Workload's `services` or `dynamicPorts` (only TCP), or bind them to 127.0.0.1",
-      };
-    });
+    this.warnings = [...found].map(([workload, ports]) => ({
+      code: "undeclared_listeners",
+      message: `workload ${workload} is STRICT, but no mTLS or policy protects its undeclared listeners: ${formatList([...ports], NAMED_MAX)}`,
+      hint: "add them to the Workload's `services` or `dynamicPorts` (only TCP), or bind them to 127.0.0.1",
+    }));
   }
 }

@@ -1,8 +1,10 @@
 // Watches the host's DNS resolvers and addresses. They determine which queries the agent captures,
 // where it forwards them, and whether it can use IPv6. DHCP clients and VPNs can rewrite
 // /etc/resolv.conf at any time.
+
 import type { Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { isLoopback } from "#agent/base/net/ip-text.ts";
 import { hasIpv6 } from "#agent/os/host/host-facts.ts";
 import type { HostResolvers } from "#agent/os/host/host-resolvers.ts";
 import { RESOLVERS_MAX, refuseResolvers } from "#agent/redirect/plan/input.ts";
@@ -93,7 +95,7 @@ function namesOf(
   addresses: readonly string[],
 ): Omit<HostDns, "captured"> {
   const isLocal = (resolver: string): boolean =>
-    resolver.startsWith("127.") || resolver === "::1" || addresses.includes(resolver);
+    isLoopback(resolver) || addresses.includes(resolver);
   const others = listed.filter((one) => !isLocal(one));
   return {
     // A local resolver may forward to the agent, and so return a virtual IP. The next ones then apply.

@@ -1,5 +1,7 @@
 // Lists the ports on which an agent with these options listens. See docs/reference/limits.md, "Ports".
+
 import { GOSSIP_PORT, MESH_PORT } from "#agent/api/schema/constants.ts";
+import { isLoopback } from "#agent/base/net/ip-text.ts";
 import { agentOf, type Facts, filesOf } from "#cli/check/facts.ts";
 
 export interface AgentPort {
@@ -33,13 +35,13 @@ export function agentPorts(facts: Facts): readonly AgentPort[] {
   const certificates = filesOf(facts)?.certificates;
   const isCertified = ({ identity }: { readonly identity: string }): boolean =>
     certificates === undefined || certificates.some((one) => one.identity === identity);
-  const isLoopback = metrics.address.startsWith("127.") || metrics.address === "::1";
+  const metricsOn = isLoopback(metrics.address) ? "loopback" : "all";
   return [
     ...LISTENERS,
     ...(dns && redirect !== "none" ? [tcp("DNS", DNS, "loopback")] : []),
     tcp("gossip", GOSSIP_PORT, "all"),
     { purpose: "gossip", protocol: "udp", port: GOSSIP_PORT, on: "all" },
-    ...(metrics.port === 0 ? [] : [tcp("metrics", metrics.port, isLoopback ? "loopback" : "all")]),
+    ...(metrics.port === 0 ? [] : [tcp("metrics", metrics.port, metricsOn)]),
     ...(agentOf(facts)?.snapshot?.workloads ?? [])
       .filter(isCertified)
       .map((workload) =>

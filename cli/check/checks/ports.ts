@@ -1,5 +1,6 @@
 // Checks that each of the agent's ports is either bound by the agent or free.
 
+import { isLoopback } from "#agent/base/net/ip-text.ts";
 import { agentOf, type Facts } from "#cli/check/facts.ts";
 import type { Process } from "#cli/check/reading/processes.ts";
 import type { Listening } from "#cli/check/reading/sockets.ts";
@@ -66,9 +67,7 @@ function checkPort(wanted: AgentPort, facts: Facts): readonly Finding[] {
 function conflictsWith({ protocol, address, port }: Listening, wanted: AgentPort): boolean {
   if (protocol !== wanted.protocol || port !== wanted.port) return false;
   if (wanted.on === "all") return true;
-  return (
-    address === "0.0.0.0" || address === "::" || address.startsWith("127.") || address === "::1"
-  );
+  return address === "0.0.0.0" || address === "::" || isLoopback(address);
 }
 
 /** `pid 12 (nginx: nginx -g daemon off), uid 33` */

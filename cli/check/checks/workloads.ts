@@ -1,5 +1,6 @@
 // Checks this host's workloads: whether their apps listen where the agent dials them, and as which
 // user.
+import { isLoopback } from "#agent/base/net/ip-text.ts";
 import {
   areContainers,
   type InboundPort,
@@ -100,8 +101,6 @@ const undeclared = (
           "set `protocol: HTTP` (or HTTP2, GRPC, TCP) at that port in the Workload",
         ),
       ];
-
-const isLoopback = (address: string): boolean => address.startsWith("127.") || address === "::1";
 
 /** `::` also accepts IPv4 unless the app disables that, which /proc/net does not show. */
 const isReached = (listens: string, dialled: string): boolean =>
