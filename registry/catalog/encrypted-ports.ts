@@ -7,7 +7,7 @@ import type { ServiceEntrySpec } from "#agent/api/networking/service-entry.ts";
 import { readDestinationRule, readServiceEntry, readVirtualService } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { addTo } from "#agent/base/add-to.ts";
-import { textsIn, valuesAt } from "#agent/base/json-search.ts";
+import { textsIn, valuesAt } from "#agent/policy/json-search.ts";
 import { coversHost, HostResolver } from "#agent/policy/match/hosts.ts";
 import { canonicalHost, type Draft } from "./draft.ts";
 

@@ -6,8 +6,8 @@
 import { isKindWith, type KindWith, kindOf } from "#agent/api/kinds.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { UnitBody } from "#agent/api/session/session.ts";
-import { textsIn, valuesAt } from "#agent/base/json-search.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
+import { textsIn, valuesAt } from "#agent/policy/json-search.ts";
 import { labelOf } from "#agent/policy/lookup/snapshot-parts.ts";
 import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
 

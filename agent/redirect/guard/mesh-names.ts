@@ -8,7 +8,6 @@
 // The table exists twice, like the guard's. The owned one survives `nft flush ruleset`, and the plain
 // one survives the death of the owner process.
 
-import { jhash } from "#agent/base/jhash.ts";
 import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
@@ -21,6 +20,7 @@ import {
   meshNamesFingerprint,
   type Services,
 } from "#agent/policy/lookup/dns-names.ts";
+import { jhash } from "#agent/redirect/jhash.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
 import { changeOwnedTable, type OwnedTableDeps } from "./owned-table.ts";

@@ -3,7 +3,7 @@
 import type { SessionUpdate, SessionUpdateReply } from "#agent/api/session/oidc.ts";
 import type { Clock, Timers } from "#agent/base/clock.ts";
 import { sleep } from "#agent/base/clock.ts";
-import { TextCache } from "#agent/base/text-cache.ts";
+import { TextCache } from "#agent/pki/oidc/text-cache.ts";
 
 /** For each policy, so that its hosts cannot evict the sessions of another. */
 const CACHE_CHARS_MAX = 32 * 1024 * 1024;

@@ -4,8 +4,8 @@
 import { SEALED_SESSION_CHARS_MAX } from "#agent/api/session/oidc.ts";
 import { within } from "#agent/base/clock.ts";
 import { err, ok } from "#agent/base/result.ts";
-import { TextCache } from "#agent/base/text-cache.ts";
 import { cookieCipher } from "#agent/pki/oidc/cookie-cipher.ts";
+import { TextCache } from "#agent/pki/oidc/text-cache.ts";
 import type { OidcPolicy } from "#agent/policy/oidc/policy.ts";
 import { USER_CHARS } from "#agent/policy/oidc/revoked-sessions.ts";
 import {
