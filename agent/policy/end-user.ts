@@ -16,7 +16,7 @@ export interface EndUser {
   readonly session?: LoginSession;
 }
 
-/** What an open stream needs to notice the end of its session. */
+/** An open stream uses these facts to notice the end of its session. */
 export interface LoginSession {
   readonly id: string;
   /** The name of its OIDCAuthentication. */

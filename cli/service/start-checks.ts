@@ -1,4 +1,4 @@
-// Finds what would stop the agent at its start, so that `meshctl join` refuses before it uses the token.
+// Finds the obstacles to the agent's start, so that `meshctl join` refuses before it uses the token.
 import { accessSync, constants, existsSync } from "node:fs";
 import { dirname } from "node:path";
 import { type AgentOptions, MANUAL_SETUP_PAGE } from "#agent/api/options/agent-options.ts";

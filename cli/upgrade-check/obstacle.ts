@@ -1,4 +1,4 @@
-// What a check before an upgrade reads, and what it finds.
+// The input and the findings of a check before an upgrade.
 
 import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
@@ -16,9 +16,9 @@ export interface HostBeforeUpgrade {
 }
 
 export interface Obstacle {
-  /** The call that this release would deny, or what it lacks on this host. */
+  /** The call that this release would deny, or a feature that this host lacks. */
   readonly problem: string;
-  /** What to do first. It may have several lines, such as a policy. */
+  /** The step to take before the upgrade. It may have several lines, such as a policy. */
   readonly remedy: string;
   /** The new agent cannot work, so no confirmation helps. */
   readonly isFatal?: true;

@@ -1,4 +1,4 @@
-// Keeps an upgrade from becoming an outage: finds what works under the previous release's agent, and
+// Keeps an upgrade from becoming an outage: finds calls that work under the previous release, and
 // would stop under this one. The checks run twice, and change nothing on the host:
 //
 //   `meshctl upgrade`  prints the obstacles, and takes the operator's confirmation

@@ -1,4 +1,4 @@
-// Decides whose containers the guard closes to this host's programs.
+// Selects the workloads whose containers the guard closes to this host's programs.
 import { isOpen } from "#agent/policy/authorization-rules.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 

@@ -20,7 +20,7 @@ export type CalledWorkload = Pick<
 export interface ExplainInput extends PartialCall {
   /** Canonical host of the target service. */
   readonly service?: string | undefined;
-  /** What kept out a recorded call to which no ALLOW policy applied. */
+  /** The barrier that kept out a recorded call to which no ALLOW policy applied. */
   readonly keptOutBy?: KeptOutBy | undefined;
   /** Offer a new ALLOW rule for this call alone, rather than the smallest edit, which may admit a rule's other callers too. */
   readonly wantsOwnRule?: boolean | undefined;

@@ -5,7 +5,7 @@
 //
 //   unknown, admitted --stale--> probing: callers wait --passed--> admitted
 //                                    \--all attempts lost--> blocked
-//   blocked --stale--> one attempt, for which nobody waits
+//   blocked --stale--> one attempt; callers do not wait
 
 import { BoundedMap } from "#agent/base/bounded-map.ts";
 import type { ClientPath, FirewallProbe, HostFirewall } from "#agent/base/net/firewall-probe.ts";
@@ -41,7 +41,7 @@ const PROBING_MAX = 256;
 
 type Deps = Pick<DataPlaneDeps, "clock" | "wheel" | "slots" | "firewall" | "isLocalAddress">;
 
-/** What would keep a client out: the app's address, or possibly the firewall. */
+/** The app's address keeps the client out, or the firewall may. */
 export type Barrier = "bind_address" | FirewallVerdict;
 
 export class HostAccess {

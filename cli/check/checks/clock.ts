@@ -1,5 +1,5 @@
 // Checks the clock skew between this host and the config server. Certificates are backdated by five
-// minutes (BACKDATE_MS of agent/pki) and last a day.
+// minutes (BACKDATE_MS).
 
 import { installCommand } from "#agent/io/distribution.ts";
 import type { Facts } from "#cli/check/facts.ts";
