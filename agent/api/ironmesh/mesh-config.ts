@@ -269,7 +269,7 @@ export const meshConfigSpec = fields(
     audit: auditSettings
       .optional()
       .describe(
-        "Not in Istio. Exports [audit records](../tasks/audit.md). Default: servers only store theirs, and agents write to standard output.",
+        "Not in Istio. Exports [audit records](../tasks/audit.md). Default: each agent and server writes them to audit-default.jsonl in its log directory.",
       ),
   },
   {
