@@ -58,7 +58,7 @@ const publicPart = (key: PublicKey): PublicKey =>
 
 /** Returns why this key set is not allowed in a resource, or undefined if it is allowed. */
 export function keySetProblem(text: string): string | undefined {
-  const set = parseJson(text);
+  const set = unlessThrown(() => parseExternalJson(text));
   if (!isMapping(set) || !Array.isArray(set["keys"]))
     return 'must be a JSON Web Key Set: {"keys": [...]}';
   const keys: readonly unknown[] = set["keys"];
