@@ -65,7 +65,7 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
 
   /** The routes attached to a listener, in order of precedence. */
   at({ spec }: Listener): readonly Route<Spec>[] {
-    return this.#byListener.getOrInsert(spec, []);
+    return this.#byListener.get(spec) ?? [];
   }
 
   /** The routes attached to a service port, for clients in the mesh. */
@@ -164,7 +164,7 @@ export class AttachedRoutes<Spec extends AttachedSpec> {
       left = next;
     }
     for (const { spec } of left) {
-      const routes = this.#byListener.get(spec) ?? [];
+      const routes = this.#byListener.getOrInsert(spec, []);
       if (!routes.includes(route)) routes.push(route);
     }
   }
