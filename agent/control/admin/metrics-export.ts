@@ -52,7 +52,7 @@ export interface MetricsExportDeps extends Pick<MetricsPusherDeps, "send">, Runt
 const OVERFLOW: AgentWarning = {
   code: "metric_series_overflow",
   message: 'the table of metric series is full: new series lose labels and get overflow="true"',
-  hint: "idle series are freed within two hours, and `meshctl upgrade` frees all at once; see /usr/share/doc/ironmesh/docs/tasks/metrics.md#cardinality",
+  hint: "idle series are freed within two hours, and `meshctl upgrade` frees all at once; see /usr/share/doc/ironmesh/docs/reference/metrics.md#cardinality",
 };
 
 /**
