@@ -250,7 +250,7 @@ export const workloadSpec = fields({
     )
     .optional()
     .describe(
-      "For a gateway between networks: the address at which other networks reach it, if that differs from its host's address (NAT). See docs/tasks/gateways.md, Two sites.",
+      "For a gateway between networks: the address at which other networks reach it, if that differs from its host's address (NAT). See docs/tasks/egress-and-sites.md, Two sites.",
     ),
   weight: atLeast(1)
     .optional()

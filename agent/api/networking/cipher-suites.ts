@@ -24,7 +24,7 @@ const SUITE_NAME = /^[A-Z]\w*[-_][\w-]+$/;
 /** Exclusions that match no supported suite, and therefore always hold. */
 const SATISFIED_EXCLUSION =
   /^@SECLEVEL=[0-2]$|^[!-](?:[ae]?NULL|ADH|CAMELLIA|3?DES|DSS|EXP(?:ORT)?|IDEA|LOW|MD5|PSK|RC4|SEED|SRP)$/;
-const SEE_LIST = "docs/tasks/gateways.md#cipher-suites lists the supported suites";
+const SEE_LIST = "docs/reference/gateways.md#cipher-suites lists the supported suites";
 const NAMES_SHOWN_MAX = 12;
 
 /** An entry can hold several names. IANA's names become OpenSSL's. */

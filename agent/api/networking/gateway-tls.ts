@@ -49,7 +49,7 @@ const tlsShape = {
     ])
     .optional()
     .describe(
-      "SIMPLE: the agent terminates the client's TLS. MUTUAL: clients must present a certificate. OPTIONAL_MUTUAL: the certificate is optional. The app receives it in `x-forwarded-client-cert`. PASSTHROUGH (default): TLS is forwarded without decrypting, following the `tls` rules of VirtualServices. ISTIO_MUTUAL: for clients in the mesh, whose agents use mesh mTLS. AUTO_PASSTHROUGH: for agents in other networks and for `meshctl port-forward`, whose mTLS is forwarded to the target host without decrypting (docs/tasks/gateways.md, Two sites; docs/tasks/port-forward.md).",
+      "SIMPLE: the agent terminates the client's TLS. MUTUAL: clients must present a certificate. OPTIONAL_MUTUAL: the certificate is optional. The app receives it in `x-forwarded-client-cert`. PASSTHROUGH (default): TLS is forwarded without decrypting, following the `tls` rules of VirtualServices. ISTIO_MUTUAL: for clients in the mesh, whose agents use mesh mTLS. AUTO_PASSTHROUGH: for agents in other networks and for `meshctl port-forward`, whose mTLS is forwarded to the target host without decrypting (docs/tasks/egress-and-sites.md, Two sites; docs/tasks/port-forward.md).",
     ),
   credentialName: credential
     .optional()
@@ -116,12 +116,12 @@ const tlsShape = {
     .check(across(checkSuites))
     .optional()
     .describe(
-      "Cipher suites for TLS 1.2 and older, by OpenSSL's or IANA's names. An item can hold several, separated by colons. Unsupported suites are skipped with a warning, if others remain. The suites of TLS 1.3 are always enabled. Default: ECDHE with AES-GCM or ChaCha20. See docs/tasks/gateways.md, Cipher suites.",
+      "Cipher suites for TLS 1.2 and older, by OpenSSL's or IANA's names. An item can hold several, separated by colons. Unsupported suites are skipped with a warning, if others remain. The suites of TLS 1.3 are always enabled. Default: ECDHE with AES-GCM or ChaCha20. See docs/reference/gateways.md, Cipher suites.",
     ),
 };
 const tlsFields = fields(tlsShape, {
   notYet: {
-    ecdhCurves: "remove it, because the curves are fixed (docs/tasks/gateways.md, Cipher suites)",
+    ecdhCurves: "remove it, because the curves are fixed (docs/reference/gateways.md, Cipher suites)",
   },
 });
 

@@ -58,7 +58,7 @@ export const workloadEntryFields = {
   network: nonEmpty
     .optional()
     .describe(
-      "Sets the label `topology.istio.io/network`, which `failoverPriority` can use. If that network has gateways, other networks reach it only through them, over mTLS. They therefore cannot reach a machine without an agent (docs/tasks/gateways.md, Two sites).",
+      "Sets the label `topology.istio.io/network`, which `failoverPriority` can use. If that network has gateways, other networks reach it only through them, over mTLS. They therefore cannot reach a machine without an agent (docs/tasks/egress-and-sites.md, Two sites).",
     ),
   serviceAccount: dnsLabel
     .optional()
