@@ -110,6 +110,6 @@ export type ListenerPolicySpec = z.infer<typeof listenerPolicySpec>;
 export const listenerPolicySchema = {
   spec: listenerPolicySpec,
   description:
-    "Sets the timeouts and limits of clients' connections, at a gateway or a workload. Each setting comes from the most specific resource that has it. A resource in the root namespace `istio-system` applies to all namespaces. See docs/tasks/listeners.md.",
+    "Sets the timeouts and limits of clients' connections, at a gateway or a workload. Each setting comes from the most specific resource that has it. A resource in the root namespace `istio-system` applies to all namespaces. See docs/reference/http-settings.md.",
   example: "listener-policy.yaml",
 };
