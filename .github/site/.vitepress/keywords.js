@@ -159,6 +159,7 @@ export const KEYWORDS = {
   "docs/tasks/observing.md#use-a-trusted-certificate": "browser warning",
   "docs/tasks/http-settings.md#custom-error-pages": "maintenance page",
   "docs/tasks/from-consul.md#migrate-from-consul-service-mesh": "Consul Connect",
+  "docs/tasks/from-envoyfilters.md#run-an-external-processor": "ext_proc, external processing",
   "docs/tasks/gateways.md#behind-a-load-balancer": "real client IP, PROXY protocol, health check",
   "docs/tasks/gateways.md#certificates": "HTTPS, terminate TLS, gateway certificate, require client certificate, replace, ingress, renew, upload",
   "docs/reference/gateways.md#cipher-suites": "TLS version",
