@@ -21,7 +21,7 @@ const envoyFilterSpec = fields({
   configPatches: nonEmptyList(z.record(z.string(), z.unknown()))
     .max(64)
     .describe(
-      "Patches in Istio's form. HTTP_FILTER and EXTENSION_CONFIG patches may add a Lua, Wasm or ext_proc filter. A route patch may [override an ext_proc filter](../reference/envoyfilters.md#settings-for-some-routes). A CLUSTER patch may add a name for a service that these filters call.",
+      "Patches in Istio's form. HTTP_FILTER and EXTENSION_CONFIG patches may add a Lua, Wasm or ext_proc filter. A route patch may [override an ext_proc filter](envoyfilters.md#settings-for-some-routes). A CLUSTER patch may add a name for a service that these filters call.",
     ),
 }).check(
   across((spec, report) => {
