@@ -170,6 +170,7 @@ export const KEYWORDS = {
   "docs/tasks/gateways.md#use-the-gateway-api": "HTTPRoute",
   "docs/tasks/git.md#delete-resources-that-leave-git": "prune",
   "docs/tasks/git.md#use-git-as-the-source-gitops": "CI pipeline, validate YAML",
+  "docs/tasks/istio-calls.md#call-vms-from-pods": "export a service to Kubernetes",
   "docs/tasks/istio.md#use-one-trust-domain": "change trust domain",
   "docs/tasks/observing.md#find-out-why-a-service-is-slow": "high latency, slow requests",
   "docs/tasks/http-settings.md#allow-large-headers": "431, maximum header size, cookies",

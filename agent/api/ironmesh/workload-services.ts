@@ -46,7 +46,7 @@ export function servicesWith<Port extends ServicePort, More extends z.ZodRawShap
       .boolean()
       .optional()
       .describe(
-        "Lets the pods of an Istio mesh call this workload as NAME.NAMESPACE.mesh. Its TCP ports accept the mTLS of ztunnel and of sidecars, and each cluster that exports the namespace gets a ServiceEntry. See docs/tasks/istio-export.md. Default false.",
+        "Lets the pods of an Istio mesh call this workload as NAME.NAMESPACE.mesh. Its TCP ports accept the mTLS of ztunnel and of sidecars, and each cluster that exports the namespace gets a ServiceEntry. See docs/tasks/istio-calls.md. Default false.",
       ),
     ...more,
   });

@@ -210,7 +210,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "not_declared",
     {
       reason: "no Workload of the host declares that port",
-      hint: "declare it in the Workload's `services`; `meshctl get workloads` lists the Workloads. For an ambient pod, check the passthrough entries (/usr/share/doc/ironmesh/docs/tasks/istio-export.md)",
+      hint: "declare it in the Workload's `services`; `meshctl get workloads` lists the Workloads. For an ambient pod, check the passthrough entries (/usr/share/doc/ironmesh/docs/reference/istio.md#other-ports-of-the-host)",
     },
   ],
   [
@@ -415,7 +415,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "identity_mismatch",
     {
       reason: "an HBONE peer requested a port of another identity than the one that it verified",
-      hint: "set `export: true` on the port's service (/usr/share/doc/ironmesh/docs/tasks/istio-export.md), or have the peer send the port's server name as SNI",
+      hint: "set `export: true` on the port's service (/usr/share/doc/ironmesh/docs/tasks/istio-calls.md#call-vms-from-pods), or have the peer send the port's server name as SNI",
     },
   ],
   [
