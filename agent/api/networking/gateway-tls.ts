@@ -121,7 +121,8 @@ const tlsShape = {
 };
 const tlsFields = fields(tlsShape, {
   notYet: {
-    ecdhCurves: "remove it, because the curves are fixed (docs/reference/gateways.md, Cipher suites)",
+    ecdhCurves:
+      "remove it, because the curves are fixed (docs/reference/gateways.md, Cipher suites)",
   },
 });
 
