@@ -116,12 +116,14 @@ async function changeElements(
   commandsFor: (form: GuardForm) => readonly string[],
   guardOwner: GuardOwnerConfig,
   runner: Runner,
-): Promise<Result<{ readonly isSentToOwner: boolean }, string>> {
+): Promise<Result<{ readonly isSentToOwner: boolean; readonly rejection?: string }, string>> {
   const isOwned = await isGuardOwnerAlive(guardOwner);
   const text = `${commandsFor(isOwned ? "copy" : "plain").join("\n")}\n`;
   const result = await runner.run(["nft", "-f", "-"], text);
   if (result.isKilled || result.code === 127) return err(describeFailure(["nft"], result));
-  if (result.code !== 0 || !isOwned) return ok({ isSentToOwner: false });
+  if (result.code !== 0)
+    return ok({ isSentToOwner: false, rejection: describeFailure(["nft"], result) });
+  if (!isOwned) return ok({ isSentToOwner: false });
   const sent = await sendToGuardOwner(guardOwner, commandsFor("owned"), runner);
   return sent.ok ? ok({ isSentToOwner: true }) : sent;
 }
@@ -173,7 +175,7 @@ export const closeContainers = (
       ),
     guardOwner,
     runner,
-  );
+  ).then((done) => (done.ok && done.value.rejection ? err(done.value.rejection) : done));
 
 /** See antiSpoofingCommand(). It reports no error, because the self-test probes the effect. */
 export async function listAntiSpoofing(
