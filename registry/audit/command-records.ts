@@ -4,6 +4,7 @@
 import { mkdirSync } from "node:fs";
 import { hostname } from "node:os";
 import { join } from "node:path";
+import { unlessThrown } from "#agent/base/errors.ts";
 import { namesIn, readIfExists, removeFiles, writeAtomicSync } from "#agent/io/atomic-file.ts";
 import type { AuditDraft } from "#registry/store/audit/segments.ts";
 import type { Store } from "#registry/store/store.ts";
@@ -11,13 +12,19 @@ import type { Store } from "#registry/store/store.ts";
 const DIRECTORY = "audit-commands";
 const FILE_BYTES_MAX = 65_536;
 
+const draftOf = (user: string, action: string, nowMs: number): AuditDraft => ({
+  time: new Date(nowMs).toISOString(),
+  event: "change",
+  user: `local:${user}@${hostname()}`,
+  action,
+});
+
+/** A file's name begins with its time. */
+const damaged = (name: string): AuditDraft =>
+  draftOf("unknown", `a command whose record ${name} was damaged`, Number.parseInt(name, 10) || 0);
+
 export function leaveCommandRecord(stateDir: string, user: string, action: string, nowMs: number) {
-  const draft: AuditDraft = {
-    time: new Date(nowMs).toISOString(),
-    event: "change",
-    user: `local:${user}@${hostname()}`,
-    action,
-  };
+  const draft = draftOf(user, action, nowMs);
   mkdirSync(join(stateDir, DIRECTORY), { recursive: true, mode: 0o700 });
   const name = `${nowMs}-${crypto.randomUUID()}.json`;
   writeAtomicSync(join(stateDir, DIRECTORY, name), JSON.stringify(draft));
@@ -31,8 +38,8 @@ export async function collectCommandRecords(
   const directory = join(stateDir, DIRECTORY);
   for (const name of (await namesIn(directory)).filter((one) => one.endsWith(".json")).sort()) {
     const text = await readIfExists(join(directory, name), FILE_BYTES_MAX);
-    if (text !== undefined)
-      await store.appendAudit({ log: "operators", drafts: [JSON.parse(text)] });
+    const draft = unlessThrown((): AuditDraft => JSON.parse(text ?? "")) ?? damaged(name);
+    if (text !== undefined) await store.appendAudit({ log: "operators", drafts: [draft] });
     await removeFiles(directory, [name]);
   }
 }
