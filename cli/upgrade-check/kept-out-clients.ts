@@ -43,9 +43,13 @@ export async function keptOutClients(host: HostBeforeUpgrade): Promise<Obstacle[
     const denied = calls.filter((call) => (call.path ? blocked.has(call.path) : isRemote(call)));
     if (denied.length === 0) continue;
     const policy = await yamlText(allowPolicyFor(workload, rulesFor(calls)));
+    const scope =
+      Object.keys(workload.labels).length === 0
+        ? "The Workload has no labels, so add one and a `selector`, or the policy closes its whole namespace. "
+        : "";
     obstacles.push({
       problem: [...new Set(denied.map(deniedText))].join("\n"),
-      remedy: `This policy admits all recorded clients of the workload, and no others:\n${policy.trimEnd()}`,
+      remedy: `${scope}This policy admits only the clients that this host has recorded, so add those of the workload's other hosts:\n${policy.trimEnd()}`,
     });
   }
   return obstacles;

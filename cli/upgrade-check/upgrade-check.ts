@@ -9,6 +9,7 @@
 
 import { existsSync, rmSync, writeFileSync } from "node:fs";
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
+import { messageOf } from "#agent/base/errors.ts";
 import { VERSION } from "#agent/base/release.ts";
 import type { Programs } from "#cli/options/programs.ts";
 import { checkBlockedContainers } from "./blocked-containers.ts";
@@ -34,8 +35,13 @@ export async function findObstacles(
   options: AgentOptions,
   programs: Programs,
 ): Promise<readonly Obstacle[]> {
-  const host = { options, programs, ...(await programs.readStoredState(options)) };
   const found: Obstacle[] = [];
+  const stored = await programs.readStoredState(options).catch((cause: unknown) => {
+    const problem = `the agent's recorded calls cannot be checked: ${messageOf(cause)}`;
+    found.push({ problem, remedy: "Check this host against the changelog's upgrade steps." });
+    return { snapshot: undefined, calls: [] };
+  });
+  const host = { options, programs, ...stored };
   for (const check of CHECKS)
     if (!found.some(({ isFatal }) => isFatal)) found.push(...(await check(host)));
   return found;

@@ -77,9 +77,11 @@ const defineUpgrade = (program: Command) =>
       "100",
     )
     .option("--only-canaries", "with --canary: stop after the first wave")
-    .option(
-      "--dry-run",
-      "print the calls that this host would deny, or with --canary the waves, and change nothing",
+    .addOption(
+      new Option(
+        "--dry-run",
+        "print the calls that this host would deny, or with --canary the waves, and change nothing",
+      ).conflicts(["rollback", "keepBuild"]),
     )
     .addOption(outputOption())
     .addOption(contextOption());
