@@ -107,7 +107,7 @@ const servicePort = fields({
     .enum(["REFUSE", "OPEN"])
     .optional()
     .describe(
-      "Handling of connections to the app's port while the agent is not running. REFUSE: they are reset. OPEN: they reach the app in plaintext, bypassing mTLS and every policy, so choose it only if an outage is worse. OPEN needs nft 1.0 and Linux 5.12, and other hosts fall back to REFUSE. Not for UDP. Default: REFUSE.",
+      "Handling of connections to the app's port while the agent is not running. REFUSE: they wait while systemd restarts the agent, and are otherwise reset. OPEN: they reach the app in plaintext, bypassing mTLS and every policy, so choose it only if an outage is worse. OPEN needs nft 1.0 and Linux 5.12, and other hosts fall back to REFUSE. Not for UDP. Default: REFUSE.",
     ),
 }).check(
   across((given, report) => {
