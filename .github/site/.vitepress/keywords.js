@@ -1,6 +1,12 @@
 // Words that operators search for, by the section that answers them. They count as its heading.
 // test/docs/links.test.ts checks that each section exists.
 export const KEYWORDS = {
+  "docs/explanations/checked-changes.md#options-that-override-a-check": "yes, confirm, force, now, no-prediction, skip checks, emergency",
+  "docs/explanations/failures.md#an-agent-is-killed": "crash, OOM, kill -9, do connections survive, fail open or closed",
+  "docs/explanations/failures.md#the-config-server-is-down": "control plane outage, single point of failure",
+  "docs/explanations/host-networking.md#the-redirect": "how traffic capture or interception works, transparent proxy",
+  "docs/explanations/identity.md#the-kernel-selects-the-process": "workload attestation",
+  "docs/explanations/upgrades.md#an-agent-is-replaced-in-place": "hot restart, reload or restart",
   "docs/guide/concepts.md#components": "architecture overview, sidecar",
   "docs/guide/concepts.md#failures": "agent or config server down, crash, fail open or closed",
   "docs/guide/concepts.md#identity": "SPIFFE ID, service account, workload certificate rotation, automatic renewal",
