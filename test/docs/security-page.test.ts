@@ -1,4 +1,4 @@
-// guarantee-tests.json maps the first sentence of each guarantee to a test file and text from it.
+// guarantee-tests.json maps the bold sentence of each guarantee to a test file and text from it.
 import { expect, test } from "bun:test";
 import tests from "./guarantee-tests.json" with { type: "json" };
 import { FILES, textOf } from "./pages.ts";
@@ -6,8 +6,8 @@ import { FILES, textOf } from "./pages.ts";
 test("every security guarantee has a test that exists", () => {
   const guarantees = textOf("docs/reference/security-guarantees.md")
     .split("\n")
-    .filter((line) => line.startsWith("|") && !/^\| (Actor|---) \|/.test(line))
-    .map((row) => row.split(" | ")[1]?.split(/(?<=\.) /)[0]);
+    .filter((line) => line.startsWith("- "))
+    .map((item) => item.split("**")[1]);
   expect(guarantees.length).toBeGreaterThan(10);
   expect(guarantees).toEqual(Object.keys(tests));
   const missing = Object.values(tests).filter(

@@ -65,7 +65,7 @@ const events: Readonly<Record<string, () => Promise<unknown>>> = {
   "the ruleset is flushed": () => lab.rootOfB("nft flush ruleset"),
   "the redirect is applied again": () => lab.mesh.redirect("b", "apply"),
   // Waits for the guard's copy before the kill, and for a new guard process after it. Removing both
-  // as root removes the guard (docs/security.md).
+  // as root removes the guard (docs/reference/security-guarantees.md).
   "the guard's holder is killed": async () => {
     await untilGuardedBy("inet ironmesh_guard_copy");
     await lab.rootOfB(
