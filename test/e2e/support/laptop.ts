@@ -10,7 +10,7 @@ export function pageExamples() {
   const page = readFileSync("docs/tasks/port-forward.md", "utf8")
     .replaceAll("[gate1]", "[a]")
     .replaceAll("10.0.0.10", ADDRESS.c);
-  const [gateway = "", login = "", policy = "", incident = ""] = [
+  const [gateway = "", policy = "", incident = "", login = ""] = [
     ...page.matchAll(/^```yaml\n(.*?)^```$/gms),
   ].map(([, block]) => block ?? "");
   return { gateway, login, policy, incident };
