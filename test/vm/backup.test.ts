@@ -135,7 +135,7 @@ describe.skipIf(!canBoot("backup, restore and move", ["age"]))("a config server"
 
   test("moves as planned, and hosts and an operator's context follow", () =>
     withoutFailures(async () => {
-      await run(c, "moving", "printf");
+      await run(c, "restore", "printf");
       for (const host of [a, b])
         await eventually(
           "the host stores the address",
@@ -143,10 +143,10 @@ describe.skipIf(!canBoot("backup, restore and move", ["age"]))("a config server"
             (await host.sh("cat /var/lib/ironmesh/agent/servers.json || :")).includes("mesh-2"),
           30_000,
         );
-      await run(c, "moving", "disable");
+      await run(c, "restore", "disable");
       saveBackup(c);
       copyBackup(a);
-      const review = await run(a, "moving", "--advertise mesh-2");
+      const review = await run(a, "restore", "--advertise mesh-2");
       expect(review).toContain("no differences");
       await confirm(a, review, "mesh-2");
       expect(await c.sh("meshctl status >/dev/null; meshctl auth context list")).toContain(
@@ -158,13 +158,13 @@ describe.skipIf(!canBoot("backup, restore and move", ["age"]))("a config server"
     await withoutFailures(async () => {
       await a.sh("systemctl disable -q --now ironmesh-server");
       copyBackup(b);
-      await confirm(b, await run(b, "moving", "--advertise mesh-3"), "mesh-3");
-      await run(c, "moving", "set-server");
+      await confirm(b, await run(b, "restore", "--advertise mesh-3"), "mesh-3");
+      await run(c, "restore", "set-server");
       await c.sh("meshctl status");
     });
     await a.sh("systemctl restart ironmesh-agent");
     await untilConnected(a, "mesh-3");
-    expect(await run(a, "moving", "reconnect")).toContain("connected");
+    expect(await run(a, "restore", "reconnect")).toContain("connected");
     expect(await a.sh("meshctl check || :")).toContain("mesh-3");
     await eventually("the app responds", async () => (await statusOf("")) === "200");
   });
