@@ -171,7 +171,7 @@ describe.skipIf(!canBoot("backup, restore and move", ["age"]))("a config server"
 
   test("rotates its mesh secret", () =>
     withoutFailures(async () => {
-      await run(b, "mesh-secret", "rotate-secret");
+      await run(b, "root-rotation", "rotate-secret");
       for (const host of [a, b]) await untilConnected(host, "mesh-3");
       await c.sh("meshctl status");
     }));

@@ -227,7 +227,7 @@ describe.skipIf(!isHere)("docs/operations", () => {
     );
     await expectTraffic();
     await b.sh("systemctl stop ironmesh-server");
-    await runCode(c, "mesh-secret", "rotate-secret");
+    await runCode(c, "root-rotation", "rotate-secret");
     await copyCa();
     await b.sh("systemctl start ironmesh-server");
     await expectConnected();

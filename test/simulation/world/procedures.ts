@@ -39,7 +39,7 @@ export const RESTORE = stepKind(1, {}, async (world) => {
   world.finalChecks.delete("audit");
 });
 
-/** docs/operations/mesh-secret.md */
+/** docs/operations/root-rotation.md#rotate-the-mesh-secret */
 export const ROTATE_SECRET = stepKind(1, { on: anyServer }, async (world, { on }) => {
   const { mesh, model } = world;
   const services = mesh.servers.flatMap((one) => mesh.services.get(one) ?? []);
