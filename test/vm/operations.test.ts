@@ -239,7 +239,7 @@ describe.skipIf(!isHere)("docs/operations", () => {
   });
 
   test("vault: an existing mesh moves to Vault's root", async () => {
-    await runCode(b, "installing", "disable --now ironmesh-server"); // Vault is on c's loopback
+    await runCode(b, "joining", "disable --now ironmesh-server"); // Vault is on c's loopback
     const namespace = hosts.namespaceOf("c");
     const vault = await TestVault.start(undefined, namespace);
     try {

@@ -67,7 +67,7 @@ function tamper(path: string): void {
   writeFileSync(at(path), bytes);
 }
 
-/** Runs apt with the source that docs/operations/installing.md shows. */
+/** Runs apt with the source that docs/operations/packages.md shows. */
 function apt(repository: string, then: string, architecture = "amd64"): Promise<ExecResult> {
   const root = mkdtempSync(at("apt-"));
   for (const part of [

@@ -115,7 +115,7 @@ Bank sends its overdue calls in a burst after a stall, which lowers its median, 
 ${table(results, Object.keys(NEIGHBOUR_CASES))}
 
 ## Under Deno
-A mesh [under Deno](operations/deno.md) takes turns with the standard executable, which uses Bun. These RSS figures omit most of the locked executables.
+A mesh [under Deno](operations/installing.md#run-under-deno) takes turns with the standard executable, which uses Bun. These RSS figures omit most of the locked executables.
 
 ${table(results, ["deno"])}
 

@@ -58,7 +58,7 @@ function copyFiles(from: Machine, to: Machine, path: string): void {
   for (const name of entries.keys()) copyFiles(from, to, `${path}/${name}`);
 }
 
-/** A copy of a connected host must harm no call (docs/operations/installing.md#cloned-machines). */
+/** A copy of a connected host must harm no call (docs/operations/joining.md#cloned-machines). */
 export const CLONE = stepKind(1, { on: anyHost }, async (world, { on }) => {
   const { mesh, model } = world;
   await world.sleep(Math.max(0, model.healthyFromMs - world.nowMs));
