@@ -48,9 +48,7 @@ test("the agent's log directory does not hold the exported audit log", () => {
   // systemd gives the whole directory to the agent's user, with all files in it.
   const directory = `/var/log/${/^LogsDirectory=(.*)$/m.exec(textOf("ironmesh-agent.service"))?.[1]}`;
   expect(directory).toBe(LOG_DIR);
-  expect(readFileSync("docs/operations/operators.md", "utf8")).not.toContain(
-    `--append-to ${directory}/`,
-  );
+  expect(readFileSync("docs/tasks/audit.md", "utf8")).not.toContain(`--append-to ${directory}/`);
 });
 
 test("packaged files are under /usr/lib, and refer to neither /usr/local nor /etc outside /etc/ironmesh", () => {

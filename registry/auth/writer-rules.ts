@@ -1,6 +1,6 @@
 // Authorizes a namespace writer's edits: which resources the writer may create, change and delete.
 // The `role` column of KINDS names the kinds that require an admin. Pure: Mesh runs the check on the
-// state that it is about to change. docs/operations/operators.md has the table.
+// state that it is about to change. docs/reference/roles.md has the table.
 
 import { isKindWith, KIND_NAMES, type Kind, type KindWith, kindOf } from "#agent/api/kinds.ts";
 import type { TrafficPolicySpec } from "#agent/api/networking/destination-rule.ts";

@@ -145,16 +145,19 @@ describe.skipIf(!isHere)("docs/operations", () => {
 
   test("operators: roles, contexts, the audit log, undo and a lost token", async () => {
     const run = (...words: string[]) => runCode(c, "operators", ...words);
-    await c.sh(`${codeOf("operators", "create ann")} | ${LOGIN} --context staging`);
+    await c.sh(`${codeOf("operators", "create ann").trim()} | ${LOGIN} --context staging`);
     await c.sh(`${LOGIN} --context prod <${STATE}/operator-token`);
-    await run("shop-ci", "grafana", "roles ann", "operator list", "extend ann", "token list");
+    await run("shop-ci", "roles ann");
+    await runCode(c, "joining", "token list");
     expect(await c.sh("meshctl auth whoami --context staging")).toContain("write:search");
-    await run("context list", "ann --replace", "revoke ann", "ann --state-dir", "audit --match");
+    await run("context list", "ann --replace", "revoke ann", "admin --state-dir");
+    await runCode(c, "../tasks/audit", "export --format csv");
     expect(await c.sh("cat /root/audit.csv")).toContain("grafana");
     await c.sh("meshctl delete --now --yes -f /root/strict.yaml");
     await until(c, PLAINTEXT, /200/);
     const version = /(\d+) +admin +delete/.exec(await c.sh("meshctl auth audit"))?.[1];
-    await runScript(c, codeOf("operators", "undo 42").replaceAll("42", `${version} --now --yes`));
+    const undo = codeOf("../tasks/audit", "undo 42");
+    await runScript(c, undo.replaceAll("42", `${version} --now --yes`));
     await until(c, PLAINTEXT, /000/);
   });
 

@@ -1,6 +1,6 @@
 // Validates and checks operator roles: port-forward, read, write:NAMESPACE, tap:NAMESPACE and admin.
 // Each role includes port-forward, and all others read the mesh's configuration. Only tap and admin see individual requests.
-// docs/operations/operators.md lists the changes that each role may make.
+// docs/reference/roles.md lists the changes that each role may make.
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 
