@@ -72,7 +72,7 @@ export const KEYWORDS = {
   "docs/operations/ports.md#local-ports-of-the-agent": "agent listens on ports, virtual IP range, CIDR conflict, IPv6 support",
   "docs/operations/ports.md#ports-to-open-in-your-firewalls": "security group, network requirements",
   "docs/operations/restore.md#1-restore": "config server from backup",
-  "docs/operations/restore.md#restore-the-config-server": "disaster recovery, server died, from backup",
+  "docs/operations/restore.md#restore-or-move-the-config-server": "disaster recovery, server died, from backup",
   "docs/operations/revocation.md#revoke-a-host-or-an-identity": "compromised certificate, leaked private key",
   "docs/operations/root-rotation.md#after-a-compromise": "CA key leaked",
   "docs/operations/root-rotation.md#rotate-the-root": "rotate or replace the root certificate",
