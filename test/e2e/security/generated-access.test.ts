@@ -163,6 +163,19 @@ async function measureAccess(now: GeneratedMesh): Promise<Set<string>> {
   return new Set((await Promise.all(calls)).flat());
 }
 
+/** Generated policies often hide a host's own limits, so the last version declares every port without any. */
+function versionsOf({ first, edits }: Round): GeneratedMesh[] {
+  const versions = [first];
+  for (const edit of edits) {
+    const before = versions.at(-1) ?? first;
+    const now = { ...before, ...edit };
+    if (`${documentsOf(now)}` !== `${documentsOf(before)}`) versions.push(now);
+  }
+  const ports = { [`w1 ${PORTS[0]}`]: "HTTP", [`w1 ${PORTS[1]}`]: "TCP" };
+  const declared = { a: "w1", b: "w1", "w1 label": "a", "w1 address": "", ...ports };
+  return [...versions.slice(0, STEPS - 1), declared];
+}
+
 /** Resolves when all agents run the change. True: it needed the confirmation. */
 async function apply(next: GeneratedMesh): Promise<boolean> {
   const file = `${mesh.hosts.directory}/generated.yaml`;
@@ -212,29 +225,26 @@ describe.skipIf(!can)("generated hosts and changes", () => {
       await setUpHosts(round);
       const bare = await measureAccess({});
       counts.closed += CLIENTS.length * APPS.length * Object.keys(REQUESTS).length - bare.size;
-      let [before, access, steps]: [GeneratedMesh, Set<string>, number] = [{}, bare, 0];
-      for (const edit of [round.first, ...round.edits]) {
-        const now = { ...before, ...edit };
-        if (`${documentsOf(now)}` === `${documentsOf(before)}`) continue;
+      const hosts = APPS.map((app, i) => ({ ...app, ...round.apps[i] }));
+      let access = bare;
+      for (const now of versionsOf(round)) {
         const wasConfirmed = await apply(now);
         const reached = await measureAccess(now);
-        const gained = [...reached.difference(access)];
+        const hasAllow = sourcesOf(now, "ALLOW").length > 0;
         const isJustified = (call: string): boolean => {
-          if (bare.has(call)) return wasConfirmed || isNamed(call, now);
           // Only an ALLOW policy opens a port that the host keeps closed.
-          if (sourcesOf(now, "ALLOW").length === 0) return false;
-          return wasConfirmed || isNamed(call, now) || isListed(call, now);
+          if (!bare.has(call) && !hasAllow) return false;
+          if (access.has(call) || wasConfirmed || isNamed(call, now)) return true;
+          return !bare.has(call) && isListed(call, now);
         };
-        const hosts = APPS.map((app, i) => ({ ...app, ...round.apps[i] }));
-        const story = JSON.stringify({ hosts, edit, now: documentsOf(now) }, null, 1);
+        const story = JSON.stringify({ hosts, now: documentsOf(now) }, null, 1);
         expect(
-          gained.filter((call) => !isJustified(call)),
+          [...reached].filter((call) => !isJustified(call)),
           story,
         ).toEqual([]);
         counts[wasConfirmed ? "confirmed" : "unconfirmed"]++;
-        counts.gained += gained.length;
-        [before, access] = [now, reached];
-        if (++steps === STEPS) break;
+        counts.gained += reached.difference(access).size;
+        access = reached;
       }
     },
   );
