@@ -316,6 +316,18 @@ describe("TLS origination", () => {
     });
   });
 
+  test("mTLS is lost if a route moves a service's calls to a plaintext entry", async () => {
+    const route = networking(
+      "VirtualService",
+      "v",
+      "hosts: [db], tcp: [{route: [{destination: {host: api.test, port: {number: 80}}}]}]",
+    );
+    expect(await lost([DB, entry], [DB, entry, route])).toEqual([
+      "mTLS from calls to db.default.mesh",
+    ]);
+    expect(await lost([DB, entry, tls], [DB, entry, tls, route])).toEqual([]);
+  });
+
   test("stays with a renamed rule, and with a second one that merges", async () => {
     expect(await lost([entry, tls], [entry, tls.replace("name: a", "name: c")])).toEqual([]);
     expect(await lost([entry, tls], [entry, tls, rule("b", "subsets: [{name: v1}]")])).toEqual([]);

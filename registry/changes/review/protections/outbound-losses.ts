@@ -28,7 +28,10 @@ type Subject = readonly [subject: string, read: Reader];
 /** A workload has a title, by which each version finds its labels. */
 type Client = Viewer & { readonly title?: string };
 
-const ORIGINATION = "TLS origination";
+const ENCRYPTION: { readonly [tls: string]: string } = {
+  mutual: "mTLS",
+  external: "TLS origination",
+};
 
 /** Yields to the event loop. Throws WorkExceeded. */
 export async function outboundLosses(how: Comparison): Promise<LostProtection[]> {
@@ -82,9 +85,11 @@ function* subjectsOf(how: Comparison): Iterable<Subject> {
       ),
     ],
   ];
-  if (![before, after].some(({ sources }) => sources.DestinationRule.some(setsTls))) return;
-  yield* changedCalls(how);
-  yield* movedCalls(how);
+  const hasTlsRule = [before, after].some(({ sources }) => sources.DestinationRule.some(setsTls));
+  if (hasTlsRule) yield* changedCalls(how);
+  const hasEditedRoute = edited.values().some((title) => /^(VirtualService|\w+Route) /.test(title));
+  if (hasEditedRoute && (hasTlsRule || after.sources.ServiceEntry.length > 0))
+    yield* movedCalls(how);
 }
 
 type Egress = readonly EgressHosts["listener"][];
@@ -147,30 +152,29 @@ function* changedCalls({ before, after, edited, affected }: Comparison): Iterabl
 function tlsOf(mesh: MeshCoverage, client: Client, call: Call) {
   const { tls, clientTls } = mesh.calls.tlsOf(inVersion(mesh, client), call);
   return [
-    tls === "mutual" && "mTLS",
-    tls === "external" && ORIGINATION,
+    ENCRYPTION[tls] ?? false,
     !clientTls?.skipsVerification && "the verification of the server's certificate",
   ];
 }
 
-/** Yields the calls that reached TLS origination, and that changed routes send elsewhere in plaintext. */
+/** Yields the calls that were encrypted, and that changed routes send elsewhere in plaintext. */
 function* movedCalls({ before, after }: Comparison): Iterable<Subject> {
   const [old, now] = [before.calls, after.calls];
-  const isLost = (client: Client, route: Route, call: Call): boolean => {
+  const lostBy = (client: Client, route: Route, call: Call) => {
     const had = old.destinationsOf(client, route, call);
     const isPlaintext = (to: Call) =>
       now.tlsOf(client, to).tls === "disable" && !had.some((one) => isSameJson(one, to));
-    return (
-      had.some((to) => old.tlsOf(client, to).tls === "external") &&
-      now.destinationsOf(client, route, call).some(isPlaintext)
-    );
+    return now.destinationsOf(client, route, call).some(isPlaintext)
+      ? had.map((to) => ENCRYPTION[old.tlsOf(client, to).tls] ?? false)
+      : [];
   };
   for (const [key, [route]] of new Map([...old.routes, ...now.routes])) {
     if (route === undefined || isSameJson(old.routes.get(key), now.routes.get(key))) continue;
     const { via, host, namespace } = route;
     const clients = [OTHER, { ...OTHER, namespace }];
-    for (const call of via === "mesh" ? old.portsAt(host) : [{ host, port: 0 }])
-      if (clients.some((client) => isLost(client, route, call)))
-        yield [`calls to ${call.host}`, (mesh) => [mesh === before && ORIGINATION]];
+    for (const call of via === "mesh" ? old.portsAt(host) : [{ host, port: 0 }]) {
+      const lost = clients.flatMap((client) => lostBy(client, route, call));
+      yield [`calls to ${call.host}`, (mesh) => (mesh === before ? lost : [])];
+    }
   }
 }
