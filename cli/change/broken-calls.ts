@@ -11,8 +11,8 @@ export type ConfirmOptions = Parameters<typeof confirmRisks>[2];
 
 export const CONFIRM_HELP = "with `broken-calls`: continue even if live calls would fail";
 
-export const withConfirmOptions = (command: Command) =>
-  command.addOption(yesOption()).option("--confirm <risks>", CONFIRM_HELP, collectRisks);
+export const withConfirmOptions = (command: Command, help = CONFIRM_HELP) =>
+  command.addOption(yesOption()).option("--confirm <risks>", help, collectRisks);
 
 /** A confirmation in the options skips the server's check, so that no host can delay the write. */
 export async function sendConfirmed<T>(

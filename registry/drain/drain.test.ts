@@ -98,7 +98,7 @@ test.each([
   ["host remove a", ""],
   ["host grant remove a a", "host grant add a a"],
   ["host grant set a other", "host grant set a a"],
-  ["host set a --unlabel role", ""],
+  ["host set a --unlabel role --confirm weaker-security", ""],
 ])("`%s` takes the last endpoint only with a confirmation", async (command, undo) => {
   const { hosts: _, ...spec } = backend("a").spec;
   await repo.admin("host set a --label role=a");
@@ -115,6 +115,7 @@ test.each([
   const { exitCode, err } = await repo.admin(command);
   expect([exitCode, ...err.split("\n")]).toEqual([
     1,
+    ...(command.startsWith("host set") ? [expect.stringContaining("would lose Workload")] : []),
     "fails the calls to hello.default.mesh:80 (a has its last healthy endpoint)",
     expect.stringContaining("nothing was changed: this change breaks live calls"),
     expect.stringContaining("add --confirm broken-calls"),

@@ -1,4 +1,5 @@
 // Implements `meshctl host`: lists, labels and removes hosts, and waits for the local agent.
+
 import type { Command } from "commander";
 import type { HostView } from "#agent/api/operator/operator-api.ts";
 import { drainedText } from "#agent/api/session/drain.ts";
@@ -6,10 +7,12 @@ import { isHostName } from "#agent/api/session/join-token.ts";
 import { labelsText } from "#agent/api/summary.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import {
+  CONFIRM_HELP,
   type ConfirmOptions,
   sendConfirmed,
   withConfirmOptions,
 } from "#cli/change/broken-calls.ts";
+import { confirmRisks } from "#cli/change/risks.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -35,7 +38,10 @@ type Options = OutputOptions & ServerOptions;
 const WAIT_POLL_MS = 250;
 
 const defineSet = (host: Command) =>
-  withConfirmOptions(host.command("set"))
+  withConfirmOptions(
+    host.command("set"),
+    `${CONFIRM_HELP}; with \`weaker-security\`: even if the host loses a Workload`,
+  )
     .summary("change a host's labels or removal time")
     .argument("<host>", "name of the host")
     .option("--label <name=value>", "add or change a label; repeatable", addLabel)
@@ -185,21 +191,21 @@ async function setHost(cli: CommandContext, name: string, options: SetOptions): 
     after === undefined || after === "never" ? null : parseSeconds("--remove-after", after, "10s");
   const { terminal } = cli;
   const { settings } = clientOf(cli, options).v1.hosts[":name"];
-  const json = {
-    labels,
-    removeAfterSeconds: after === undefined ? undefined : seconds,
-    isDryRun: dryRun === true,
-  };
-  const response = await sendConfirmed(terminal, options, (query) =>
-    settings.$post({ param: { name }, query, json }),
-  );
-  await print(terminal, options.output, response, () => tableOf([response.host]));
-  const [gains, loses] = dryRun ? ["would gain", "would lose"] : ["gains", "loses"];
-  for (const one of response.gained) terminal.err(`${name} ${gains} Workload ${clean(one)}`);
-  for (const one of response.lost)
+  const removeAfterSeconds = after === undefined ? undefined : seconds;
+  const send = (isDryRun: boolean, query = {}) =>
+    settings.$post({ param: { name }, query, json: { labels, removeAfterSeconds, isDryRun } });
+  const plan = await send(true);
+  for (const one of plan.lost)
     terminal.err(
-      `warning: ${name} ${loses} Workload ${clean(one)}. If its app keeps running, no policy guards its ports`,
+      `warning: ${name} would lose Workload ${clean(one)}. If its app keeps running, no policy guards its ports`,
     );
+  if (!dryRun && plan.lost.length > 0) await confirmRisks(terminal, ["weaker-security"], options);
+  const response = dryRun
+    ? plan
+    : await sendConfirmed(terminal, options, (query) => send(false, query));
+  await print(terminal, options.output, response, () => tableOf([response.host]));
+  for (const one of response.gained)
+    terminal.err(`${name} ${dryRun ? "would gain" : "gains"} Workload ${clean(one)}`);
 }
 
 export async function removeHost(

@@ -172,7 +172,10 @@ test("host set shows which Workloads a host gains and loses, and --dry-run chang
     "would lose Workload default/web",
   );
   expect((await run("host list")).out).toMatch(/role=web +default\/web +web \(token \w+\) +15m/);
-  await run(`host set ${name} --unlabel role --label zone=a --remove-after never`);
+  const change = `host set ${name} --unlabel role --label zone=a --remove-after never`;
+  expect((await run(change)).err).toContain("add --confirm weaker-security");
+  expect((await run("host list")).out).toContain("role=web");
+  await run(`${change} --confirm weaker-security`);
   expect((await run("host list")).out).toMatch(/ zone=a +- +web \(token \w+\) +never/);
   expect((await run(`host set ${name} --label role=web`)).err).toContain("gains Workload");
   expect((await run(`host set ${name} --label a,b=c`)).err).toContain("is not a label name");
