@@ -258,11 +258,11 @@ spec:
     });
 
     test("a workload's container sends no plaintext while its agent is dead", async () => {
-      const box = await addContainer(mesh.hosts, "a", 0);
+      const box = await addContainer(mesh.hosts, "a", 1);
       const line = `echo hi | socat -t10 - TCP:${ADDRESS.b}:${FOREIGN},connect-timeout=3 || :`;
       try {
         await eventually("the bridge has its rules", async () =>
-          (await root("a", "nft list ruleset; iptables-save")).includes("containers"),
+          /docker1.*nfqueue_containers/i.test(await root("a", "nft list ruleset; iptables-save")),
         );
         expect(await box.exec("sh", "-c", line)).toContain("hi");
         await mesh.kill("a");
