@@ -14,7 +14,7 @@ export class EndedTasks {
     const byTask = ports?.openByTask ?? {};
     const running = new Map<string | undefined, boolean>();
     this.#cgroups.list({ roots: cgroupRoots, paths: [] }, (path) => {
-      running.set(taskIdOf(path), false);
+      if (!this.#cgroups.isEmpty(path)) running.set(taskIdOf(path), false);
       return false; // the names are enough
     });
     for (const name of containers ?? []) running.set(taskIdOf(name), true);

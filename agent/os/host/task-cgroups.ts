@@ -6,7 +6,7 @@ import type { TaskCgroup } from "#agent/base/net/pending-connect.ts";
 import { isInRanges, type PortRange } from "#agent/base/net/port-ranges.ts";
 import { taskIdOf } from "#agent/base/task-host.ts";
 import type { TaskLocations } from "#agent/base/task-mark.ts";
-import { namesIn } from "#agent/io/host-files.ts";
+import { namesIn, readText } from "#agent/io/host-files.ts";
 import { type CgroupMounts, cgroupMounts, classIdOf } from "./cgroup.ts";
 import type { ListeningSockets } from "./listening.ts";
 import { cgroupIdsBelow, childrenOf } from "./process-cgroup.ts";
@@ -59,6 +59,11 @@ export class TaskCgroups {
         ? [{ path, ageMs, cgroupIds: [...(cgroupIdsBelow(directory) ?? [])] }]
         : [{ path, ageMs, cgroupIds: [], classId: classIdOf(directory) || undefined }];
     });
+  }
+
+  /** For a path of list(). With cgroups v2, Nomad can leave the cgroup of an ended task behind. */
+  isEmpty(path: string): boolean {
+    return /^populated 0/m.test(readText(`${this.#mounts?.unified}/${path}/cgroup.events`) ?? "");
   }
 
   #stat(directory: string, before: ReadonlyMap<string, number>) {
