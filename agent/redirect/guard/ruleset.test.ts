@@ -123,3 +123,11 @@ test("the guard's caller sets are as large as the redirect's, so no reply leaves
     [...text.matchAll(/set clients_\w+ \{[^}]*size (\d+)/g)].map(([, size = ""]) => size);
   expect(sizes(guardCommands(plan, "owned", undefined).join())).toEqual(sizes(nftText(plan)));
 });
+
+test("a recreated guard keeps containers' addresses closed", () => {
+  const sets = new Map([["closed_containers_ip", new Set(["10.0.0.3-10.0.0.4"])]]);
+  const outdated = { isDormant: false, bases: new Map(), chains: new Map(), sets };
+  expect(guardCommands(planOf([], []), "owned", outdated)).toContain(
+    "add element inet ironmesh_guard closed_containers_ip { 10.0.0.3-10.0.0.4 }",
+  );
+});
