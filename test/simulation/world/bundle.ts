@@ -13,6 +13,7 @@ const ROOT = join(import.meta.dir, "../../..");
 /** The product's modules that a file in ./agent/ replaces. */
 const STAND_INS: Readonly<Record<string, string>> = {
   "agent/os/sys/ffi.ts": "ffi",
+  "agent/os/files/directory-lock.ts": "directory-lock",
   "agent/os/netlink/route.ts": "netlink",
   "agent/os/netlink/socket-owner.ts": "netlink",
   "agent/os/netlink/nfqueue.ts": "netlink",
