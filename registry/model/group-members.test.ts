@@ -116,9 +116,9 @@ spec: { hosts: [a], serviceAccount: z, process: { others: true } }
   expect(namesOf(group("y") + group("x") + all)).toEqual(["all"]);
 });
 
-test("a member whose grant is withdrawn keeps the group's Workload, and is no endpoint", () => {
+test("a member whose grant is withdrawn keeps the group's Workload, and an endpoint that is never ready", () => {
   const former = { ...host("a", "default/other"), withdrawnAtMs: { "default/web": 5_000 } };
   const { workloads, endpoints } = meshOf(GROUP.replace("PROBE", ""), former);
   expect(workloads.map(readWorkload)).toMatchObject([{ hosts: ["a"], serviceAccount: "web" }]);
-  expect(endpoints).toEqual([]);
+  expect(endpoints).toMatchObject([{ host: "a", isUnready: true }]);
 });
