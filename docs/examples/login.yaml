@@ -1,6 +1,6 @@
 # One oauth2-proxy logs users in for all sites of a gateway. The gateway verifies the ID token that
 # it returns, and gives the app the user's address and groups.
-# docs/tasks/policies.md lists oauth2-proxy's arguments.
+# docs/tasks/end-users.md lists oauth2-proxy's arguments.
 # A mesh has one MeshConfig, so merge this one into yours if you have one.
 # Needs: gateway.yaml, service oauth2-proxy:4180, service site:80, secret sites
 apiVersion: ironmesh.dev/v1

@@ -36,7 +36,7 @@ const SITE = `require("node:http").createServer({ maxHeaderSize: 65536 }, (reque
 
 /** The arguments that the users' page lists, with this test's issuer. */
 function documentedArguments(): string[] {
-  const page = readFileSync("docs/tasks/policies.md", "utf8");
+  const page = readFileSync("docs/tasks/end-users.md", "utf8");
   const listed = /^oauth2-proxy (--[^`]+)/m.exec(page)?.[1] ?? "";
   return listed.replace("https://id.example.com", ISSUER).match(/--\S+/g) ?? [];
 }

@@ -196,7 +196,7 @@ export class ExtAuthzClient {
     this.#warnedMs.set(name, nowMs);
     log.warn(`ext_authz check failed: the provider ${result.error}`, {
       provider: name,
-      hint: "see /usr/share/doc/ironmesh/docs/tasks/policies.md: External authorization",
+      hint: "see /usr/share/doc/ironmesh/docs/tasks/end-users.md: Use an external authorizer",
     });
   }
 }

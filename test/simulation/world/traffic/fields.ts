@@ -15,7 +15,7 @@ const keyOf = (seed: string) =>
 const [KEY, OTHER_KEY] = [keyOf("issuer"), keyOf("other")];
 export const JWKS = JSON.stringify({ keys: [{ ...KEY.export({ format: "jwk" }), d: undefined }] });
 
-/** docs/tasks/policies.md#paths-hosts-and-headers */
+/** docs/reference/policies.md#readings-of-a-request */
 const ADMIN_PATHS = ["/admin", "/admin?a=1", "/admin/", "/Admin", "/a/../admin", "/%61dmin"];
 
 export const pathOf = ({ id, behavior }: Call): string =>
