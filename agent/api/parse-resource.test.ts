@@ -74,7 +74,7 @@ test("unsupported Istio fields are rejected with their path", () => {
     "spec.rules[0].when[0].key `experimental.envoy.filters.a[b]` is not supported yet",
   ]);
   expect(workload({ process: { mesosTask: "x" } })).toEqual([
-    "spec.process.mesosTask is not supported yet: write a TaskWorkload (/usr/share/doc/ironmesh/docs/tasks/platforms.md)",
+    "spec.process.mesosTask is not supported yet: write a TaskWorkload (/usr/share/doc/ironmesh/docs/tasks/schedulers.md)",
   ]);
 });
 

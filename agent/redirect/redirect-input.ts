@@ -381,7 +381,7 @@ function lackOf(workload: LocalWorkload, owners: HostOwners): string | undefined
     return `cgroup of version 2 and no net_cls class id for container ${container}: ${effect} (/usr/share/doc/ironmesh/docs/tasks/containers.md)`;
   if (selector.is !== "cgroups") return undefined;
   const [first = "for it yet"] = selector.cgroups;
-  return `cgroup ${first}; if it runs, ${effect} (cgroups v1 need a net_cls class id: /usr/share/doc/ironmesh/docs/tasks/platforms.md)`;
+  return `cgroup ${first}; if it runs, ${effect} (cgroups v1 need a net_cls class id: /usr/share/doc/ironmesh/docs/tasks/schedulers.md)`;
 }
 
 const keyOf = ([address, port, protocol = "tcp"]: AddressPort): string =>

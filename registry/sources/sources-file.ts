@@ -1,6 +1,6 @@
 // Schema of the `meshctl server --sources` file, which lists the discovery sources. It is a file
 // rather than a resource, because it names credentials on the server's disk and addresses that the
-// server dials. docs/tasks/platforms.md describes the fields.
+// server dials. docs/reference/sources.md describes the fields.
 import * as z from "zod";
 import { REGISTRY_SOURCE } from "#agent/api/operator/discovered.ts";
 import {

@@ -1,6 +1,6 @@
 // Schema of ironmesh.dev TaskWorkload, which gives Mesos or Nomad tasks an identity. The server
 // turns each selected task into a Workload on its host (registry/model/task-members.ts). See
-// docs/tasks/platforms.md.
+// docs/tasks/schedulers.md.
 
 import type * as z from "zod";
 import { portProtocolName } from "#agent/api/schema/port-protocol.ts";
@@ -93,6 +93,6 @@ export type TaskWorkloadSpec = z.infer<typeof taskWorkloadSpec>;
 export const taskWorkloadSchema = {
   spec: taskWorkloadSpec,
   description:
-    "Gives Mesos or Nomad tasks an identity. The server creates a Workload for each selected task on the host that runs it, if that host is granted the account. If several TaskWorkloads select a task, the oldest applies. See docs/tasks/platforms.md.",
+    "Gives Mesos or Nomad tasks an identity. The server creates a Workload for each selected task on the host that runs it, if that host is granted the account. If several TaskWorkloads select a task, the oldest applies. See docs/tasks/schedulers.md.",
   example: "task-workload.yaml",
 };

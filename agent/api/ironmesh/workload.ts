@@ -47,7 +47,7 @@ const processes = fields(
       .max(CGROUPS_MAX)
       .optional()
       .describe(
-        "cgroups that the processes run in, as paths below /sys/fs/cgroup. The deepest cgroup wins, and takes precedence over any user. With cgroups v1, each needs its own `net_cls.classid`. See docs/tasks/platforms.md.",
+        "cgroups that the processes run in, as paths below /sys/fs/cgroup. The deepest cgroup wins, and takes precedence over any user. With cgroups v1, each needs its own `net_cls.classid`. See docs/tasks/schedulers.md.",
       ),
     container: z
       .string()
@@ -78,7 +78,7 @@ const processes = fields(
     notYet: {
       systemdUnit:
         "systemd recreates a unit's cgroup on each restart, so rules cannot match it; write the unit's `user`, or `slice`",
-      mesosTask: "write a TaskWorkload (/usr/share/doc/ironmesh/docs/tasks/platforms.md)",
+      mesosTask: "write a TaskWorkload (/usr/share/doc/ironmesh/docs/tasks/schedulers.md)",
     },
   },
 ).check(

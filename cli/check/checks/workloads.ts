@@ -17,14 +17,14 @@ export function checkWorkloads(facts: Facts): readonly Finding[] {
     warning(
       "missing",
       `${text}: no process has its identity until then; the agent checks every second`,
-      "create it (useradd -r USER; systemctl enable --now SLICE; docker start CONTAINER), or correct the Workload's `process`; for a task see /usr/share/doc/ironmesh/docs/tasks/platforms.md",
+      "create it (useradd -r USER; systemctl enable --now SLICE; docker start CONTAINER), or correct the Workload's `process`; for a task see /usr/share/doc/ironmesh/docs/tasks/schedulers.md",
     ),
   );
   const conflicts = (agentOf(facts)?.status.redirect.conflicts ?? []).map((text) =>
     error(
       "conflict",
       text,
-      "correct the Workload's `process` or port; for a task see /usr/share/doc/ironmesh/docs/tasks/platforms.md; the other Workloads are not affected",
+      "correct the Workload's `process` or port; for a task see /usr/share/doc/ironmesh/docs/tasks/schedulers.md; the other Workloads are not affected",
     ),
   );
   return [...missing, ...conflicts, ...listeners(facts)];
