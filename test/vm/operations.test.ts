@@ -123,7 +123,7 @@ describe.skipIf(!isHere)("docs/operations", () => {
     await runCode(a, "hosts", "--confirm-within", "redirect confirm", "nft list counters");
     await until(c, PLAINTEXT, /000/);
     await a.sh("nft list ruleset >/etc/nftables.conf");
-    await runCode(a, "hosts", "sed -i");
+    await runCode(a, "hosts", "clean-saved");
     await a.sh("unshare -n nft -f /etc/nftables.conf && ! grep -i ironmesh /etc/nftables.conf");
     await expectTraffic();
   });
