@@ -174,6 +174,8 @@ const agentInfo = (address: string) => ({
   hostname: "only-the-cluster-resolves.this",
   port: 5051,
   id: { value: address },
+  // As in test/e2e/support/mesos.ts.
+  resources: [{ name: "ports", type: "RANGES", ranges: { range: [{ begin: 1025, end: 32_000 }] } }],
 });
 const agentOf = (address: string) => ({
   agent_info: agentInfo(address),
