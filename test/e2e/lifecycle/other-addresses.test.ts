@@ -14,7 +14,7 @@ const SECOND = "10.79.1.22";
 const BRIDGE = "172.17.0.1";
 /** On `lo` of host b. Every host has a route to it. */
 const ROUTED = "10.88.0.1";
-/** On `lo` of host b. As with LVS direct routing, the server's replies to it never reach b. */
+/** On `lo` of host b. As with LVS direct routing, only the balanced TCP service reaches b there. */
 const BALANCED = "10.88.0.2";
 /** On `lo` of hosts a and b. The server's route leads to b. */
 const ANYCAST = "10.88.0.3";
@@ -33,6 +33,7 @@ beforeAll(async () => {
     await on("a", `route add 10.88.0.0/24 via ${ADDRESS.b}`);
     await on("c", `route add 10.88.0.0/24 via ${ADDRESS.b}`);
     await on("c", `route add blackhole ${BALANCED}`);
+    await on("a", `rule add to ${BALANCED} ipproto udp blackhole`);
     for (const host of ["a", "b"] as const) {
       await on(host, "link add bridge0 type bridge");
       await on(host, `addr add ${BRIDGE}/16 dev bridge0`);
