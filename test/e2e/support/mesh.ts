@@ -327,9 +327,17 @@ export class Mesh {
    * Runs `meshctl upgrade` as the agent's user. `by` is the executable to run, by default that of
    * the agents.
    */
-  upgrade(host: Member, by = this.#meshctl[0] ?? "") {
+  async upgrade(host: Member, by = this.#meshctl[0] ?? "") {
     const command = [by, ...this.#meshctl.slice(1), "upgrade", "--admin", this.#socketOf(host)];
-    return this.hosts.run(host, command, { uid: UID.agent }, 60_000);
+    const ran = await this.hosts.run(host, command, { uid: UID.agent }, 60_000);
+    if (ran.stderr.includes("did not serve within"))
+      console.error(
+        this.log(`agent-${host}`)
+          .match(/^(?!\{"start_time").+/gm)
+          ?.slice(-30)
+          .join("\n"),
+      );
+    return ran;
   }
 
   /** Resolves when the agent has renewed all its certificates. */
