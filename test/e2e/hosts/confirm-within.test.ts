@@ -3,6 +3,7 @@
 import { afterAll, beforeAll, expect } from "bun:test";
 import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
+import { untilAddressesProven } from "#test/e2e/support/platforms.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { PATIENCE } from "#test/support/base/patience.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
@@ -14,7 +15,9 @@ const WITHIN = `${4 + PATIENCE * 2}s`;
 
 let mesh: Mesh;
 beforeAll(async () => {
-  if (can) mesh = await Mesh.up();
+  if (!can) return;
+  mesh = await Mesh.up();
+  await untilAddressesProven(mesh); // a new version would restore the removed rules
 });
 afterAll(() => mesh?.down());
 

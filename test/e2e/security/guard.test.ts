@@ -1,8 +1,10 @@
 // Tests the guard rules with real agents. A host whose firewall was flushed still rejects plaintext
 // to its declared ports, whether or not its agent runs.
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync } from "node:fs";
 import { Mesh } from "#test/e2e/support/mesh.ts";
+import { untilAddressesProven } from "#test/e2e/support/platforms.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
@@ -14,6 +16,7 @@ let outside: Remote;
 beforeAll(async () => {
   if (!can) return;
   mesh = await Mesh.up();
+  await untilAddressesProven(mesh);
   outside = await mesh.remote("c", UID.outside);
 });
 afterAll(() => mesh?.down());
@@ -115,10 +118,7 @@ describe.skipIf(!can)("a host whose firewall was flushed", () => {
       "a request succeeds",
       async () => (await mesh.curl("http://web/back")).code === "200",
     );
-    // The proof of a host's IPv6 address makes a new version, which the agent stores after it has applied it.
-    await eventually("the rules are as planned", async () =>
-      (await mesh.redirect("b", "status")).stdout.includes("the rules are as planned"),
-    );
+    expect((await mesh.redirect("b", "status")).stdout).toContain("the rules are as planned");
   });
 
   test("is repaired by its agent, which is not ready meanwhile and logs the rejected clients", async () => {

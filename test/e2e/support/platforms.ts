@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { resolve } from "node:path";
 import type { MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
 import type { Service } from "#agent/policy/snapshot.ts";
-import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Mesh } from "./mesh.ts";
 import { UID } from "./ports.ts";
 
@@ -172,3 +172,10 @@ export const untilAcked = (mesh: Mesh): Promise<void> =>
     const { version, hosts } = JSON.parse(stdout) as MeshStatus;
     return hosts.every(({ ackedVersion }) => ackedVersion === version) ? "acked by all" : stdout;
   });
+
+/** Both hosts prove their IPv6 addresses just after their start, which makes further versions. */
+export async function untilAddressesProven(mesh: Mesh): Promise<void> {
+  for (const address of [ADDRESS6.a, ADDRESS6.b])
+    await untilText(`"${address}"`, () => mesh.meshctl("host", "list", "-o", "json"));
+  await untilAcked(mesh);
+}
