@@ -8,7 +8,7 @@
 //   input rules      see the client's packet
 //   the raw socket   receives it if it has passed them, at a port that no app has
 //
-// The packet carries its later addresses and port, and the guard copies them into place
+// The packet carries its later addresses and ports, and the guard copies them into place
 // (agent/redirect/guard/firewall-probes.ts). Needs CAP_NET_RAW and CAP_NET_ADMIN.
 
 import type { ClientPath, FirewallProbe, HostFirewall } from "#agent/base/net/firewall-probe.ts";
@@ -116,7 +116,7 @@ class RawFirewallProbe implements FirewallProbe {
 }
 
 /**
- * The IP header, 20 bytes of TCP or UDP, the real source, destination and port, and a nonce. The
+ * The IP header, 20 bytes of TCP or UDP, the real addresses and ports, and a nonce. The
  * kernel verifies no transport checksum of a packet that never left.
  */
 function packetOf({ from, address, port, isUdp }: ClientPath, gossipPort: number): Buffer {
@@ -126,7 +126,7 @@ function packetOf({ from, address, port, isUdp }: ClientPath, gossipPort: number
   // Linux gives programs few such source ports, and a peer cannot know the conntrack entry.
   const ports = Uint8Array.of(0xf0 | (nonce[0] ?? 0), nonce[1] ?? 0, gossipPort >> 8, gossipPort);
   const head = (isIpv6 ? ipv6Head : ipv4Head)(own, client, ports);
-  const real = [client, own, Uint8Array.of(port >> 8, port)];
+  const real = [client, own, ports.subarray(0, 2), Uint8Array.of(port >> 8, port)];
   const packet = Buffer.concat([head, new Uint8Array(12), ...real, nonce]);
   packet[isIpv6 ? 7 : 8] = 0; // TTL
   if (isIpv6) packet.writeUInt16BE(packet.length - ipBytes, 4);

@@ -15,15 +15,18 @@ export const FIREWALL_PROBES = {
 
 export function firewallProbeChains(rule: MakeRule): GuardChain[] {
   const families = (["ip", "ip6"] as const).map((ip) => {
-    // The real addresses and port follow 20 bytes of TCP or UDP.
-    const bits = ip === "ip" ? 32 : 128;
-    const client = `${ip} saddr set @th,160,${bits} th dport set @th,${160 + 2 * bits},16`;
+    // The real addresses and ports follow 20 bytes of TCP or UDP. nft 1.1 copies such raw bits only to
+    // raw bits, which leaves the IPv4 checksum wrong. Linux verifies it before the input hook.
+    const [bits, sourceAt] = ip === "ip" ? [32, 96] : [128, 64];
+    const address = (at: number): string =>
+      `@nh,${sourceAt + at * bits},${bits} set @th,${160 + at * bits},${bits}`;
+    const ports = `@th,0,32 set @th,${160 + 2 * bits},32`;
     const toAll = `${ip} daddr set ${FIREWALL_PROBE.group[ip]}`;
     const ttl = ip === "ip" ? "ip ttl" : "ip6 hoplimit";
     return {
-      probe_sent: `${client} ${toAll}`,
+      probe_sent: `${ip} saddr set ${ip} daddr ${toAll} ${ports}`,
       // Masquerading may have changed the source meanwhile.
-      [FIREWALL_PROBE.chain]: `${client} ${ip} daddr set @th,${160 + bits},${bits} ${ttl} set 64`,
+      [FIREWALL_PROBE.chain]: `${ttl} set 64 ${address(0)} ${address(1)} ${ports}`,
       // After a forged reply, the probe would have passed as part of an established flow.
       probe_passed: `ct state != established ${toAll} th dport set ${REWRITTEN_PORT}`,
     };
