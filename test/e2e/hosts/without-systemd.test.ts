@@ -123,7 +123,7 @@ machineTest(
     expect(stdout).toContain("/run/new 755\n/run/new/agent 700\n");
     expect(stdout.match(/^error: .*\n.*#without-systemd$/gm), stdout).toHaveLength(4);
     expect(stdout).toContain("hello: 200");
-    expect(stdout).toContain("stay reachable from vm1");
+    expect(stdout).toContain("stay reachable: run the agents of vm1");
     expect(stdout).not.toContain('"level":"error"');
   },
   150_000,
