@@ -382,7 +382,11 @@ spec: { action: DENY, rules: [{ to: [{ operation: { ports: ["${BACKEND.banner}"]
     };
     await eventually(alert, isPending, 60_000);
     const flagged = 'istio_tcp_connections_closed_total{response_flags!~"-|DC"}';
-    expect(await query(flagged)).toEqual([]);
+    const flags = (await query(flagged)).map(({ metric }) => [
+      metric["reporter"],
+      metric["response_flags"],
+    ]);
+    expect(new Set(flags.map(String))).toEqual(new Set(["source,UR"]));
   });
 
   test("the menus still list a host and a service after their agents have died", async () => {

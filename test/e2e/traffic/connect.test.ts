@@ -134,8 +134,9 @@ describe.skipIf(!can)("connect()", () => {
     const program = `require("node:net").createServer((socket) => socket.end("hello")).listen(${LATE}, () => console.log("listening"))`;
     mesh.hosts.spawn("b", ["node", "-e", program], { uid: UID.datagrams, log: "late" });
     await eventually("the app listens", () => mesh.log("late").includes("listening"));
+    // It stands for a lossy network, not a firewall, so it lets the agent's multicast probe pass.
     const closed = `nft add table inet lossy && nft 'add chain inet lossy first { type filter hook prerouting priority -400; }' &&
-      nft add rule inet lossy first tcp dport ${LATE} counter drop`;
+      nft add rule inet lossy first meta pkttype host tcp dport ${LATE} counter drop`;
     expect((await rootOfB(closed)).stderr).toBe("");
     // Linux retransmits a SYN after a second, so one arrives during each step of the declaration.
     const clients = `const outcomes = Array.from({ length: ${LATE_CALLS} }, (_, i) => new Promise((resolve) => setTimeout(() =>
