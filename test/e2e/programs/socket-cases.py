@@ -104,14 +104,16 @@ def both_ways(case, *options):
 
 
 def start_outage(port, seconds):
-    """Drops the port's packets where they arrive, so that the sender gets no error."""
+    """Drops the port's packets where they arrive, so that the sender gets no error.
+
+    It stands for the network, not a firewall, so the agent's multicast probe passes."""
     for namespace in CLIENT, SERVER:
         enter(namespace)
         subprocess.run(["nft", "-f", "-"], check=True, text=True, input=f"""
           table inet outage{port} {{
             set ports {{ type inet_service; flags timeout; elements = {{ {port} timeout {seconds}s }}; }}
             chain first {{ type filter hook prerouting priority -400;
-              iif eth0 tcp dport @ports drop; iif eth0 tcp sport @ports drop; }}
+              meta pkttype != host accept; iif eth0 tcp dport @ports drop; iif eth0 tcp sport @ports drop; }}
           }}""")
 
 
