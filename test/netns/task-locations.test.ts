@@ -39,7 +39,7 @@ test("a task counts as bridged only on a bridge that the agent redirects", async
   const { stdout, stderr } = await host.run([process.execPath, "-e", script]);
   expect(stderr).toBe("");
   expect(JSON.parse(stdout)).toEqual([
-    { is: "bridged", addresses: ["10.79.1.2"] },
+    { is: "bridged", addresses: ["10.79.1.2"], link: expect.any(Number) },
     { is: "routed" },
   ]);
 });
