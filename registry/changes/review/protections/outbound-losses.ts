@@ -149,7 +149,7 @@ function* changedCalls({ before, after, edited, affected }: Comparison): Iterabl
   }
 }
 
-function tlsOf(mesh: MeshCoverage, client: Client, call: Call) {
+function tlsOf(mesh: MeshCoverage, client: Client, call: Call): ReturnType<Reader> {
   const { tls, clientTls } = mesh.calls.tlsOf(inVersion(mesh, client), call);
   return [
     ENCRYPTION[tls] ?? false,
