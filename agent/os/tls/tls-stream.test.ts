@@ -1,5 +1,5 @@
 // Tests a TLS stream with an order of events that real sockets produce only at times.
-import { afterAll, beforeAll, expect, test } from "bun:test";
+import { afterAll, beforeAll, expect, spyOn, test } from "bun:test";
 import { type CloseReason, IGNORE } from "#agent/base/net/net.ts";
 import { Loop, RECEIVE_BYTES } from "#agent/os/loop/loop.ts";
 import { TestWindowBudget } from "#test/support/base/window-budget.ts";
@@ -102,6 +102,8 @@ test("a revoked peer's data that waits for a slice is not delivered", async () =
 });
 
 test("bulk transfers take turns, and wait in the kernel instead of holding a chunk each", async () => {
+  // On a running clock, a pause of the process would end a slice early and change the turns.
+  using _ = spyOn(performance, "now").mockReturnValue(performance.now());
   const transfers = Array.from({ length: 8 }, () => {
     const stream = new TlsStream(loop, Buffer.from(loop.arena.buffer), IGNORE, "external");
     const transfer = { stream, isPaused: false, reads: 0 };
