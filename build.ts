@@ -27,6 +27,7 @@ import { CLIENT_PLATFORMS, packClient, removeSignature } from "./systemd/package
 import { DENO_FLAGS, packScript } from "./systemd/packages/deno-script.ts";
 import { noticesText } from "./systemd/packages/notices.ts";
 import { type Bundled, bundledPackages } from "./systemd/packages/sbom.ts";
+import { appendUnusedPages } from "./systemd/packages/unused-pages.ts";
 
 const { values } = parseArgs({
   options: {
@@ -102,9 +103,11 @@ function buildForBun(
   bundled = findBundled("bun", entries),
 ): void {
   rmSync(outfile, { force: true });
+  const metafile = `${outfile}.json`;
   bundle(
     entries,
     "--compile",
+    `--metafile=${metafile}`,
     // No test can show that bytecode from Linux is valid for the runtime on macOS.
     ...(entries === CLIENT_ENTRIES ? [] : ["--bytecode"]),
     // Never load these from the working directory: a bunfig.toml could run code, and an .env could
@@ -115,6 +118,10 @@ function buildForBun(
     `--outfile=${outfile}`,
     defineNotices(noticesText(bundled, "bun")),
   );
+  const { outputs } = JSON.parse(readFileSync(metafile, "utf8"));
+  rmSync(metafile);
+  if (entries === ENTRIES)
+    appendUnusedPages(outfile, outputs, { main: MAIN, roots: ["agent/main", ...WORKERS] });
   if (target === "darwin-x64") removeSignature(outfile);
   console.log(`built ${outfile} ${version} (${commit})`);
 }

@@ -4,12 +4,15 @@ import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import { callBlocking } from "#agent/os/process/blocking-calls.ts";
 
+/** The kernel unmaps even locked pages when it splits a large folio, and may then evict them. */
+const RENEW_EVERY_MS = 60_000;
+
 export class MemoryLock implements Subsystem {
   readonly #task: PeriodicTask;
   warning: AgentWarning | undefined;
 
   constructor(deps: TaskDeps) {
-    this.#task = new PeriodicTask({}, deps, async () => {
+    this.#task = new PeriodicTask({ everyMs: RENEW_EVERY_MS }, deps, async () => {
       const errno = await callBlocking("lockMappedFiles");
       const warning = errno === 0 ? undefined : warningOf(errno);
       if (warning !== undefined && this.warning === undefined)

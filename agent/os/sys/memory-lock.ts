@@ -1,33 +1,51 @@
-// Locks the executable and its libraries in memory (mlock(2)). Otherwise the kernel evicts them under
-// memory pressure, and a thread that runs an evicted page waits for the disk. Unused pages are locked
-// too, because any request may be the first to run some code (docs/design/threads.md).
-import { readFileSync } from "node:fs";
+// Locks the code that an agent can run in memory (mlock(2)). Otherwise the kernel evicts it under
+// memory pressure, and a thread that runs an evicted page waits for the disk. That includes code that
+// has not run yet, because any request may be the first to need it (docs/design/threads.md).
+import { readFileSync, readlinkSync } from "node:fs";
 import { errnoReader, openLibrary } from "./ffi.ts";
+import { type FileRange, readUnusedPages, without } from "./unused-pages.ts";
 
 /** A readable, private mapping of a file. Shared mappings hold data, such as the rings of io_uring. */
-const FILE_MAPPING = /^([0-9a-f]+)-([0-9a-f]+) r..p \S+ \S+ \S+ +\//gm;
+const FILE_MAPPING = /^([0-9a-f]+)-([0-9a-f]+) r..p ([0-9a-f]+) \S+ \S+ +(\/.*)/gm;
+const EXECUTABLE = "/proc/self/exe";
 /** A slow disk delays the thread's other work by one such step. */
 const STEP_BYTES = 1 << 20;
+const TURN_MS = 5;
 
-/** Lines of /proc/self/maps. */
-const locked = new Set<string>();
+export interface Mapping {
+  readonly path: string;
+  readonly address: number;
+  readonly range: FileRange;
+}
 
-/**
- * Locks the files that were mapped since the last call. Blocks while it reads them. Resolves to the
- * errno of a failure, or to 0.
- */
+/** Parses /proc/PID/maps. */
+export const fileMappings = (maps: string): Mapping[] =>
+  [...maps.matchAll(FILE_MAPPING)].map((match) => {
+    const [address = 0, end = 0, offset = 0] = match.slice(1, 4).map((hex) => Number(`0x${hex}`));
+    return { path: match[4] ?? "", address, range: [offset, offset + end - address] };
+  });
+
+let unused: readonly FileRange[] | undefined;
+
+function* steps(): Generator<[address: number, bytes: number]> {
+  unused ??= readUnusedPages(EXECUTABLE);
+  const executable = readlinkSync(EXECUTABLE);
+  for (const { path, address, range } of fileMappings(readFileSync("/proc/self/maps", "utf8")))
+    for (const [from, to] of without(range, path === executable ? unused : []))
+      for (let at = from; at < to; at += STEP_BYTES)
+        yield [address + at - range[0], Math.min(STEP_BYTES, to - at)];
+}
+
+/** Blocks while it reads the files. Resolves to the errno of a failure, or to 0. */
 export async function lockMappedFiles(): Promise<number> {
   const { mlock } = openLibrary("libc.so.6", { mlock: "i32 word word" });
   const errno = errnoReader();
-  const mappings = readFileSync("/proc/self/maps", "latin1").matchAll(FILE_MAPPING);
-  for (const [line, from = "", to = ""] of mappings) {
-    if (locked.has(line)) continue;
-    const end = Number.parseInt(to, 16);
-    for (let at = Number.parseInt(from, 16); at < end; at += STEP_BYTES) {
-      if (mlock(at, Math.min(STEP_BYTES, end - at)) !== 0) return errno();
-      await new Promise((resolve) => setImmediate(resolve));
-    }
-    locked.add(line);
+  let pausedMs = performance.now();
+  for (const [address, bytes] of steps()) {
+    if (mlock(address, bytes) !== 0) return errno();
+    if (performance.now() - pausedMs < TURN_MS) continue;
+    await new Promise((resolve) => setImmediate(resolve));
+    pausedMs = performance.now();
   }
   return 0;
 }

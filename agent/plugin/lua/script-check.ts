@@ -62,7 +62,7 @@ export function checkScript(source: string, clusters: readonly string[] = []): S
     if (finding !== undefined && !problems.has(key)) problems.set(key, { ...finding, line });
   }
   return [...problems.values()]
-    .sort((a, b) => a.severity.localeCompare(b.severity))
+    .sort((a, b) => Number(a.severity !== "error") - Number(b.severity !== "error"))
     .slice(0, PROBLEMS_MAX);
 }
 

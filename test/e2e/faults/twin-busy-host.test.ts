@@ -168,6 +168,11 @@ timed(canTest, "on a busy host, the mesh keeps what its twin keeps", () => {
     expect(await mesh.status("b")).toMatchObject({ threadsReplaced: 0, warnings: [] });
   }
 
+  test.skipIf(process.arch !== "x64")("an agent locks only the code that it can run", async () => {
+    const status = readFileSync(`/proc/${(await mesh.untilServing("a")).pid}/status`, "latin1");
+    expect(Number(/^VmLck:\s+(\d+)/m.exec(status)?.[1]) / 1_024).toBeWithin(60, 90);
+  });
+
   test(
     "the page cache is dropped, and the disk pauses for 15 s",
     () => expectUnharmed(() => disk.paused(() => sleep(FAULT_MS))),
