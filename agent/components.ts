@@ -46,7 +46,7 @@ import { closeLeftBehind } from "./os/loop/leaked-fds.ts";
 import { Notifier, type ServiceManager } from "./os/process/sd-notify.ts";
 import { findPredecessor } from "./os/process/successor.ts";
 import { systemClock, systemTimers } from "./os/sys/clock.ts";
-import { collectGarbage, MemoryTrimmer, shrinkHeap } from "./os/sys/memory.ts";
+import { collectGarbage, collectYoungGarbage, MemoryTrimmer, shrinkHeap } from "./os/sys/memory.ts";
 import { startThread } from "./os/sys/thread.ts";
 import { storedName } from "./os/tcp/listener-names.ts";
 import { CALLER_SLOTS, namesConfig, ThreadSetup } from "./thread/thread-setup.ts";
@@ -119,7 +119,12 @@ function makeCore(
       writeStdout: (lines) => logs.writeAccess(Buffer.from(lines), 0),
       onLost: (sink, count) => logs.countDropped(`audit/${sink}`, count),
     }),
-    memoryTrimmer: new MemoryTrimmer({ ...common, shrinkHeap, collectGarbage }),
+    memoryTrimmer: new MemoryTrimmer({
+      ...common,
+      shrinkHeap,
+      collectGarbage,
+      collectYoungGarbage,
+    }),
     // The demo without root may not lock memory, and must not warn about it.
     memoryLock: options.demo === undefined ? new MemoryLock(common) : {},
   };

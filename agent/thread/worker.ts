@@ -15,7 +15,7 @@ import { releaseSockets } from "#agent/os/loop/leaked-fds.ts";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
 import { Loop } from "#agent/os/loop/loop.ts";
 import { HeapTrimmer } from "#agent/os/sys/heap-trimmer.ts";
-import { collectGarbage, shrinkHeap } from "#agent/os/sys/memory.ts";
+import { collectGarbage, collectYoungGarbage, shrinkHeap } from "#agent/os/sys/memory.ts";
 import { onUnwatchedFiles } from "#agent/os/tls/credential-files.ts";
 import { makeDataPath } from "./data-path.ts";
 import { Drain } from "./drain.ts";
@@ -76,6 +76,7 @@ function run(thread: ListeningThread): (message: ToThread) => void {
       plane.context.releaseMemory();
     },
     collectGarbage,
+    collectYoungGarbage,
     shrinkHeap: () => {
       shrinkHeap();
       loop.yieldSoon(); // the runtime shrinks only while none of our code runs

@@ -8,11 +8,12 @@ function world() {
   let nowMs = 0;
   const loop = { events: 0, nowMs: () => nowMs };
   const done: string[] = [];
-  const load = { isBacklogged: false };
+  const load = { isBacklogged: false, youngCollections: 0 };
   const trimmer = new HeapTrimmer({
     loop,
     releaseBuffers: () => done.push("buffers"),
     collectGarbage: () => done.push("collect"),
+    collectYoungGarbage: () => load.youngCollections++,
     shrinkHeap: () => done.push("shrink"),
     releaseFreePages: () => done.push("pages"),
     onLoadEnded: () => done.push("ended"),
@@ -87,4 +88,14 @@ test("a busy thread releases its free pages only under a backlog", () => {
   expect(run(4, 5_000)).toEqual([]);
   load.isBacklogged = true;
   expect(run(4, 5_000)).toEqual(["pages", "pages"]);
+});
+
+test.each([
+  [0, 0],
+  [100, 10],
+  [5_000, 0],
+])("at %d events a second, a thread collects young objects %d times in 100 s", (rate, count) => {
+  const { load, run } = world();
+  run(100, rate);
+  expect(load.youngCollections).toBe(count);
 });

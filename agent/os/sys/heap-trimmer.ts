@@ -9,6 +9,9 @@ const IDLE_EVENTS_MIN = 2_000;
 const BUSY_GAP_MS = 120_000;
 const BUSY_EVENTS_MIN = 10_000;
 
+/** Below a load, these leave about 1 MB of garbage. Collecting it costs about as much as new pages for it. */
+const YOUNG_EVENTS_MIN = 1_000;
+
 const SAMPLE_MS = 2_000;
 /** About three requests. More traffic would soon compile the discarded code again. */
 const QUIET_EVENTS_PER_SECOND = 10;
@@ -23,6 +26,7 @@ export interface HeapTrimmerDeps {
   readonly loop: { readonly events: number; nowMs(): number };
   releaseBuffers(): void;
   collectGarbage(): void;
+  collectYoungGarbage(): void;
   shrinkHeap(): void;
   releaseFreePages(): void;
   onLoadEnded(): void;
@@ -36,6 +40,7 @@ export class HeapTrimmer {
   #sampledEvents = 0;
   #busySinceMs: number;
   #collectedEvents = 0;
+  #youngFromEvents = 0;
   #state: "trimmed" | "loaded" | "shrunk" = "trimmed";
   #loadedMs = Number.NEGATIVE_INFINITY;
   #keepsCodeUntilMs = 0;
@@ -86,6 +91,10 @@ export class HeapTrimmer {
     const rate = ((events - this.#sampledEvents) * 1_000) / (nowMs - this.#sampledMs);
     this.#sampledMs = nowMs;
     this.#sampledEvents = events;
+    if (rate < LOAD_EVENTS_PER_SECOND && events - this.#youngFromEvents >= YOUNG_EVENTS_MIN) {
+      this.#youngFromEvents = events;
+      this.#deps.collectYoungGarbage();
+    }
     if (rate < (this.#state === "trimmed" ? LOAD_EVENTS_PER_SECOND : QUIET_EVENTS_PER_SECOND))
       return;
     this.#state = "loaded";
@@ -102,6 +111,7 @@ export class HeapTrimmer {
   #collect(): void {
     this.#busySinceMs = this.#deps.loop.nowMs();
     this.#collectedEvents = this.#deps.loop.events;
+    this.#youngFromEvents = this.#collectedEvents;
     this.#deps.collectGarbage();
   }
 }

@@ -8,13 +8,15 @@ import { collectGarbage, MemoryTrimmer, releaseChunk, shrinkHeap } from "./memor
 function world() {
   const timers = new VirtualClock();
   const done: string[] = [];
+  const young: number[] = [];
   const trimmer = new MemoryTrimmer({
     log: SILENT_LOG,
     timers,
     shrinkHeap: () => done.push("shrink"),
     collectGarbage: () => done.push("collect"),
+    collectYoungGarbage: () => young.push(timers.nowMs()),
   });
-  return { timers, trimmer, take: () => done.splice(0) };
+  return { timers, trimmer, young, take: () => done.splice(0) };
 }
 
 test("after the last change the heap is shrunk, and then collected", () => {
@@ -120,4 +122,14 @@ test("free pages between live allocations return to the kernel", () => {
   const env = { ...RUNTIME_OPTIONS, MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "50" };
   const { stdout } = Bun.spawnSync([process.execPath, "-e", FRAGMENTING_SCRIPT], { env });
   expect(Number(stdout.toString())).toBeGreaterThan(20);
+});
+
+test("young objects are collected every 20 s, from the first trim until the stop", () => {
+  const w = world();
+  w.timers.pass(60_000);
+  w.trimmer.soon();
+  w.timers.pass(65_000);
+  w.trimmer.stop();
+  w.timers.pass(60_000);
+  expect(w.young).toHaveLength(3);
 });

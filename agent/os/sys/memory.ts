@@ -13,6 +13,13 @@ export function collectGarbage(): void {
   }
 }
 /**
+ * Collects only the objects since the last collection. Bun would first let 10 MB of them pile up, which
+ * suits a busy thread. V8 sizes its young generation by the allocation rate.
+ */
+export function collectYoungGarbage(): void {
+  if (isBun) (process.getBuiltinModule("bun:jsc") as { edenGC(): void }).edenGC();
+}
+/**
  * Collects and also discards compiled code, which is recompiled on demand. Meant for a thread that
  * has done most of its work. Takes effect when the thread is idle.
  */
@@ -78,11 +85,14 @@ const TRIM_AFTER_MS = 5_000;
 const VERSIONS_TRIM_GAP_MS = 120_000;
 /** Delay from a trim to its second collection. */
 const COLLECT_AFTER_MS = 5_000;
+/** Periodic tasks leave about 2 MB of garbage in this time. */
+const COLLECT_YOUNG_EVERY_MS = 20_000;
 
 export interface MemoryTrimmerDeps extends TaskDeps {
   shrinkHeap(): void;
   /** Also makes the allocator return the large free blocks that it keeps. shrinkHeap() does not. */
   collectGarbage(): void;
+  collectYoungGarbage(): void;
 }
 
 /**
@@ -91,6 +101,7 @@ export interface MemoryTrimmerDeps extends TaskDeps {
  */
 export class MemoryTrimmer {
   readonly #deps: MemoryTrimmerDeps;
+  readonly #young: PeriodicTask;
   #due: Timer | undefined;
   /** Runs from a trim until config versions may cause the next one. */
   #gap: Timer | undefined;
@@ -99,10 +110,13 @@ export class MemoryTrimmer {
 
   constructor(deps: MemoryTrimmerDeps) {
     this.#deps = deps;
+    const config = { everyMs: COLLECT_YOUNG_EVERY_MS };
+    this.#young = new PeriodicTask(config, deps, deps.collectYoungGarbage);
   }
 
   /** Schedules a trim: it shrinks the heap, and collects once more a little later. */
   soon(): void {
+    this.#young.start();
     this.#due?.cancel();
     this.#due = this.#deps.timers.after(TRIM_AFTER_MS, () => {
       this.#deps.shrinkHeap();
@@ -142,6 +156,7 @@ export class MemoryTrimmer {
   }
 
   stop(): void {
+    this.#young.stop();
     this.#due?.cancel();
     this.#gap?.cancel();
   }
