@@ -66,7 +66,7 @@ export class SelfTest {
 
   /** Does not make the agent unready, because the host's own programs are served. */
   get containerWarning(): AgentWarning | undefined {
-    return this.#deps.reconciler.isRemoved ? undefined : this.#ofContainers;
+    return this.#ofContainers && !this.#deps.reconciler.isRemoved ? this.#ofContainers : undefined;
   }
 
   get warning(): AgentWarning | undefined {

@@ -26,8 +26,14 @@ export interface EdgeReport {
   readonly omitted: number;
 }
 
-/** Adds one series to its edge. `grown` holds the delta of each cell. */
-type Adder = (edge: TrafficCounters, grown: Float64Array) => void;
+/** A counter's increase, or a histogram's new samples. A host has hundreds of histograms with few. */
+interface Growth {
+  total: number;
+  readonly buckets: [bucket: number, count: number][];
+}
+
+/** Adds one series to its edge. */
+type Adder = (edge: TrafficCounters, grown: Growth) => void;
 
 interface TrackedSeries {
   readonly index: number;
@@ -97,7 +103,7 @@ export class EdgeSummary {
         index,
         seen: new Float64Array(1),
         targets: [this.#edges.of(ingressEdge(labels))],
-        add: (edge, [count = 0]) => addToIngress(edge, name, labels, count),
+        add: (edge, { total: count }) => addToIngress(edge, name, labels, count),
       };
     const add = isTagged(labels) ? undefined : adderOf(name, labels);
     if (add === undefined) return undefined;
@@ -123,14 +129,16 @@ export class EdgeSummary {
  * twice.
  */
 function grow({ index, seen, targets, add }: TrackedSeries, cells: Float64Array): void {
-  let grown: Float64Array | undefined;
+  let grown: Growth | undefined;
   for (let i = 0; i < seen.length; i++) {
     const now = cells[index + i] as number;
     const before = seen[i] as number;
     if (now === before) continue;
-    grown ??= new Float64Array(seen.length);
-    grown[i] = now - before;
+    grown ??= { total: 0, buckets: [] };
     seen[i] = now;
+    if (i > 0 && i === seen.length - 1) continue; // a histogram's sum
+    grown.total += now - before;
+    grown.buckets.push([i, now - before]);
   }
   if (grown !== undefined) for (const target of targets) add(target, grown);
 }
@@ -167,16 +175,12 @@ function rowOf(labels: SeriesLabels): RowFacts | undefined {
 
 const countAs =
   (name: ConnectionCount): Adder =>
-  (edge, [count = 0]) =>
+  (edge, { total: count }) =>
     edge.add(name, count);
 
-/** The last cell of a histogram is its sum. */
-const samplesIn = (histogram: Float64Array): number =>
-  histogram.subarray(0, -1).reduce((sum, count) => sum + count);
-
 const addTcpResponses: Adder = (edge, grown) => {
-  edge.add("responses", samplesIn(grown));
-  edge.addLatencies(grown);
+  edge.add("responses", grown.total);
+  edge.addLatencies(grown.buckets);
 };
 
 function breakdownAdder({ outcome }: SeriesLabels): Adder {
@@ -185,8 +189,8 @@ function breakdownAdder({ outcome }: SeriesLabels): Adder {
   if (ofConnection !== undefined) return countAs(ofConnection);
   const ofRequest = COUNTED_OUTCOMES.find((known) => known === outcome) ?? "succeeded";
   return (row, grown) => {
-    row.addRequests(ofRequest, samplesIn(grown));
-    row.addLatencies(grown);
+    row.addRequests(ofRequest, grown.total);
+    row.addLatencies(grown.buckets);
   };
 }
 
@@ -203,23 +207,23 @@ function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
     case "istio_requests_total": {
       const { response_code: code = 0, response_flags: flags = "-" } = labels;
       const status = equivalentStatus(Number(code), flags, labels["grpc_response_status"]);
-      return (edge, grown) => edge.addResponses(status, flags, grown[0] ?? 0);
+      return (edge, grown) => edge.addResponses(status, flags, grown.total);
     }
     case "ironmesh_requests_abandoned_total":
-      return (edge, [count = 0]) => edge.addResponses(0, "DC", count);
+      return (edge, { total: count }) => edge.addResponses(0, "DC", count);
     case "ironmesh_late_responses_total": // these requests have counted as abandoned
-      return (edge, [count = 0]) => edge.addRequests("succeeded", -count);
+      return (edge, { total: count }) => edge.addRequests("succeeded", -count);
     case "ironmesh_response_wait_seconds_total":
       return countAs("waitSeconds");
     case "ironmesh_path_failures_total":
       return countAs("pathFailures");
     case "istio_request_duration_milliseconds":
-      return (edge, grown) => edge.addLatencies(grown);
+      return (edge, grown) => edge.addLatencies(grown.buckets);
     case "istio_tcp_connections_opened_total":
     case "ironmesh_udp_flows_opened_total":
       return countAs("opened");
     case "ironmesh_tcp_connections_denied_total":
-      return (edge, [count = 0]) => edge.denied(count);
+      return (edge, { total: count }) => edge.denied(count);
     case "istio_tcp_connections_closed_total":
     case "ironmesh_udp_flows_closed_total": {
       const outcome = closeOutcomeOf(labels["response_flags"] ?? "-");

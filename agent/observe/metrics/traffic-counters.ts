@@ -5,7 +5,6 @@ import {
   BUCKETS_PER_REPORT_MAX,
   EDGES_PER_REPORT_MAX,
   FAILURES_PER_EDGE_MAX,
-  LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
 import {
   type CountedOutcome,
@@ -14,9 +13,14 @@ import {
   weightOf,
 } from "#agent/base/statistics/call-outcome.ts";
 
+interface Entry<Facts> {
+  readonly facts: Facts;
+  readonly counters: TrafficCounters;
+}
+
 /** One TrafficCounters for each distinct value of `Facts`, such as an edge. */
 export class CounterSet<Facts> {
-  readonly #entries = new Map<string, { facts: Facts; counters: TrafficCounters }>();
+  readonly #entries = new Map<string, Entry<Facts>>();
 
   of(facts: Facts): TrafficCounters {
     const key = JSON.stringify(facts);
@@ -27,7 +31,14 @@ export class CounterSet<Facts> {
 
   /** Returns the busiest entries, and the requests and connections of the others. */
   peek(): { samples: (Facts & TrafficCounts)[]; omitted: number } {
-    const busy = [...this.#entries.values()].filter(({ counters }) => counters.isBusy);
+    return this.#sample(this.#busy());
+  }
+
+  #busy(): Entry<Facts>[] {
+    return [...this.#entries.values()].filter(({ counters }) => counters.isBusy);
+  }
+
+  #sample(busy: Entry<Facts>[]) {
     busy.sort((a, b) => b.counters.weight - a.counters.weight);
     const samples: (Facts & TrafficCounts)[] = [];
     let buckets = 0;
@@ -45,8 +56,9 @@ export class CounterSet<Facts> {
 
   /** Like peek(), and clears all. */
   take() {
-    const taken = this.peek();
-    for (const { counters } of this.#entries.values()) if (counters.isBusy) counters.clear();
+    const busy = this.#busy();
+    const taken = this.#sample(busy);
+    for (const { counters } of busy) counters.clear();
     return taken;
   }
 
@@ -65,7 +77,8 @@ const NO_CONNECTIONS = { opened: 0, broken: 0, sentBytes: 0, receivedBytes: 0 };
 
 /** The growth since the last clear(). */
 export class TrafficCounters {
-  readonly #latencies = new Float64Array(LATENCY_BOUNDS.length + 1);
+  /** The counts of the buckets that have samples. */
+  readonly #latencies = new Map<number, number>();
   readonly #failedResponses = new Map<string, FailedResponse>();
   #requests = 0;
   #outcomes: Partial<Record<CountedOutcome, number>> = {};
@@ -116,18 +129,13 @@ export class TrafficCounters {
     this.#failedResponses.set(key, { status, flags, count: before + count });
   }
 
-  addLatencies(grown: Float64Array): void {
-    const latencies = this.#latencies;
-    for (let i = 0; i < latencies.length; i++) {
-      latencies[i] = (latencies[i] as number) + (grown[i] ?? 0);
-    }
+  addLatencies(buckets: TrafficCounts["latencies"]): void {
+    for (const [bucket, count] of buckets)
+      this.#latencies.set(bucket, (this.#latencies.get(bucket) ?? 0) + count);
   }
 
   counts(): TrafficCounts {
-    const latencies: [number, number][] = [];
-    for (const [bucket, count] of this.#latencies.entries()) {
-      if (count > 0) latencies.push([bucket, count]);
-    }
+    const latencies = [...this.#latencies].sort((a, b) => a[0] - b[0]);
     const failedResponses = [...this.#failedResponses.values()]
       .sort((a, b) => b.count - a.count)
       .slice(0, FAILURES_PER_EDGE_MAX);
@@ -139,7 +147,7 @@ export class TrafficCounters {
   clear(): void {
     this.#requests = 0;
     this.#outcomes = {};
-    this.#latencies.fill(0);
+    this.#latencies.clear();
     this.#failedResponses.clear();
     this.#connections = { ...NO_CONNECTIONS };
   }
