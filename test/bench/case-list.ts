@@ -15,6 +15,7 @@ import { browserOverHttp2 } from "./production/gateways.ts";
 import { agedCase, productionCase } from "./production/production-case.ts";
 import { sendRequests } from "./production/requests.ts";
 import { featureCase } from "./production/run.ts";
+import { servicesCase } from "./production/services-case.ts";
 import type { Row } from "./table.ts";
 import type { Pace } from "./turns.ts";
 
@@ -62,6 +63,7 @@ export const NEIGHBOUR_CASES: Cases = {
 export const CASES: Cases = {
   production: productionCase,
   aged: agedCase,
+  services: servicesCase,
   ...FEATURE_CASES,
   ...BARE_CASES,
   ...UNDECLARED_CASES,

@@ -53,9 +53,14 @@ export async function startScenario(lab: Lab, features: Features) {
   };
 }
 
-async function startEnvoys({ outbound, inbound }: Features): Promise<Contender> {
+export function envoyProgram(): string {
   const program = process.env["IRONMESH_ENVOY"];
   if (program === undefined) throw new Error("IRONMESH_ENVOY is not set: use `npm run bench`");
+  return program;
+}
+
+async function startEnvoys({ outbound, inbound }: Features): Promise<Contender> {
+  const program = envoyProgram();
   const address = addressOf("b");
   const pids = [
     startEnvoy(program, "a", "outbound", {

@@ -68,7 +68,7 @@ The cost of a request depends on its features and on the request rate. [Sizing](
 Unless a row says otherwise, figures are for the client's and the server's proxy together, with mTLS, at full load.
 A ratio is Ironmesh's figure divided by the peer's. The machine's speed drifts, so compare only within a row.
 
-An agent's RSS includes its executable of about 140 MB, which it locks in memory.
+An agent's RSS includes the code that it [locks in memory](operations/sizing.md#the-agent).
 
 ## With production features
 ![${titleFor("Envoy")}](images/benchmarks-production.svg)${losses(results, "Envoy")}
@@ -88,6 +88,12 @@ ${table(results, ["production"])}
 These proxies took turns at 20 requests a second for an hour. The burst offers 1,000 requests a second for 2 s.
 
 ${table(results, ["aged"])}
+
+### One Envoy for each service
+Consul and Kuma run an Envoy beside each service, while one agent serves the whole host. Each service here has its own identity, and gets 20 bare requests a second.
+The figures are for that host alone. The Envoys share their executable, so its memory counts once.
+
+${table(results, ["services"])}
 
 ### Single features
 ${table(results, Object.keys(FEATURE_CASES))}
@@ -115,7 +121,7 @@ Bank sends its overdue calls in a burst after a stall, which lowers its median, 
 ${table(results, Object.keys(NEIGHBOUR_CASES))}
 
 ## Under Deno
-A mesh [under Deno](operations/installing.md#run-under-deno) takes turns with the standard executable, which uses Bun. These RSS figures omit most of the locked executables.
+A mesh [under Deno](operations/installing.md#run-under-deno) takes turns with the standard executable, which uses Bun.
 
 ${table(results, ["deno"])}
 
