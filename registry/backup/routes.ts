@@ -21,7 +21,7 @@ import type { Evidence } from "./evidence.ts";
 import { RestoreReviewer, type ReviewDeps } from "./restore-review.ts";
 
 /** Holds UNITS_MAX hashes, or the largest unit with JSON's escapes. */
-const EVIDENCE_BYTES_MAX = 4_194_304;
+const EVIDENCE_BYTES_MAX = 8_388_608;
 /** Hosts call these without a certificate. The backup's roots could remove one that is in use. */
 const HOST_PATHS = ["/v1/join", ROOTS_PATH];
 

@@ -26,8 +26,8 @@ import type { Part } from "./source.ts";
 
 export const SERVICES_MAX = 2_000;
 /**
- * Limit for all sources except the registry's Consul. A service uses two of the mesh's 25,000
- * config units, and applies need some too.
+ * Limit for all sources except the registry's Consul. A service uses two config units,
+ * of which an agent of 0.1.0 takes 25,000, and applies need some too.
  */
 export const ALL_SERVICES_MAX = 4_000;
 export const TASKS_MAX = 20_000;

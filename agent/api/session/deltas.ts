@@ -4,7 +4,10 @@
 // cannot produce an accepted version.
 
 /** Maximum number of units in one version. */
-export const UNITS_MAX = 25_000;
+export const UNITS_MAX = 100_000;
+/** The capability of an agent that accepts as many. Others accept SMALL_MESH_UNITS_MAX. */
+export const LARGE_MESHES = "units@100000";
+export const SMALL_MESH_UNITS_MAX = 25_000;
 /** Maximum number of hashes in a Merkle proof, enough for a million hosts. */
 export const PROOF_HASHES_MAX = 20;
 

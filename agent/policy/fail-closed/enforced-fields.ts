@@ -7,6 +7,7 @@
 
 import { SUPPORTED_KINDS } from "#agent/api/kinds.ts";
 import { isNewField, NEW_FIELDS } from "#agent/api/new-fields.ts";
+import { LARGE_MESHES } from "#agent/api/session/deltas.ts";
 import { hashOfText } from "#agent/policy/packed-table.ts";
 import { SCHEMA_FIELDS } from "./schema-fields.ts";
 import type { FieldForm } from "./value-forms.ts";
@@ -64,4 +65,8 @@ export const FIELD_SETS: ReadonlyMap<string, readonly string[]> = new Map([
 ]);
 
 /** The capabilities in this build's hello. A server of the previous release knows one of the sets. */
-export const ANNOUNCED: readonly string[] = [...SUPPORTED_KINDS, ...FIELD_SETS.keys()];
+export const ANNOUNCED: readonly string[] = [
+  ...SUPPORTED_KINDS,
+  ...FIELD_SETS.keys(),
+  LARGE_MESHES,
+];
