@@ -1,6 +1,8 @@
 // Tests staged changes of several namespaces that are pending together, with stub hosts.
+
 import { afterAll, afterEach, beforeAll, expect, spyOn, test } from "bun:test";
 import type { ApplyResponse, ListResponse } from "#agent/api/operator/operator-api.ts";
+import type { ConfigUnit } from "#agent/api/session/session.ts";
 import type { StagedChanges } from "#agent/api/staging/staged-change.ts";
 import { withoutStep } from "#agent/control/config/without-step.ts";
 import { ANNOUNCED } from "#agent/policy/fail-closed/enforced-fields.ts";
@@ -87,11 +89,11 @@ test("each change has its own canaries and its own result", async () => {
   report(bad, "bank", "b", ["baseline", "canary"]);
   await until(bad, "all");
   expect(HOSTS.map((host) => limitsIn(unitsOn(host)))).toEqual([["bad", "good"], ["bad"]]);
-  expect(limitsIn(withoutStep(unitsOn("a"), []))).toEqual([]);
+  expect(limitsIn(storedOf(unitsOn("a")))).toEqual([]);
 
   report(good, "shop", "a", ["baseline", "canary", "all"]);
   await until(good, "promoted");
-  expect(limitsIn(withoutStep(unitsOn("a"), []))).toEqual(["good"]);
+  expect(limitsIn(storedOf(unitsOn("a")))).toEqual(["good"]);
   report(bad, "bank", "b", ["baseline", "canary", "all"], { 429: [99, 4] });
   await until(bad, "rolled_back");
   expect([await isStored("good"), await isStored("bad")]).toEqual([true, false]);
@@ -150,3 +152,11 @@ test("a long change outlasts the records of later ones", async () => {
   for (let i = 0; i < 21; i++) await decide(await stage(limit("bank", "short")), "abort");
   expect(await stateOf(long)).toBe("baseline");
 });
+
+/** The units that an agent stores of a version with pending changes. */
+function storedOf(units: readonly ConfigUnit[]): ConfigUnit[] {
+  const core = new Map(units.map((unit) => [unit.hash, unit]));
+  const { hashes = [], restored } =
+    withoutStep({ hashes: [...core.keys()], core }, undefined) ?? {};
+  return hashes.map((hash) => (restored?.get(hash) ?? core.get(hash)) as ConfigUnit);
+}

@@ -360,17 +360,27 @@ test("a host that loses its snapshot still knows the endpoints of the last versi
   expect(existsSync(log)).toBe(true);
   expect(await closedAt(crashed)).toEqual(pairsOf(wholeSnapshot(host.snapshot)));
   expect(await closedAt(crashed)).toContain("10.1.0.3,80");
-  await host.store(4, unitsAt(4, DENY_ALL)); // rewrites the full files
+  await host.store(4, unitsAt(4, DENY_ALL));
+  await host.plane.flush(); // rewrites the full files
   for (const name of ["tcp-80@10.1.0", "tcp-70000"])
     writeFileSync(`${stateDir}/guarded-ports/${name}`, "");
   expect(await closedAt(stateDir)).toEqual(pairsOf(wholeSnapshot(host.snapshot)));
 });
 
-test("a security policy change rewrites the full files, so a corrupt log cannot undo it", async () => {
+test.each([
+  ["torn", (log: string) => writeFileSync(log, readFileSync(log, "utf8").slice(0, -9))],
+  ["missing", (log: string) => rmSync(log)],
+])("a %s log cannot undo an added or a removed security policy", async (_, damage) => {
   const { host, stateDir } = await storedThree();
   for (const [at, more] of [[DENY_ALL], []].entries()) {
     await host.store(4 + at, unitsAt(3, ...more));
-    expect(existsSync(`${stateDir}/snapshot/changes.log`)).toBe(false);
+    const crashed = `${stateDir}-${at}`;
+    cpSync(stateDir, crashed, { recursive: true });
+    damage(`${crashed}/snapshot/changes.log`);
+    const next = await new Host(0, diskAt(crashed)).boot();
+    expect(next.plane.snapshot).toBeUndefined();
+    await next.store(4 + at, unitsAt(3, ...more));
+    expect((await new Host(0, diskAt(crashed)).boot()).snapshot.version).toBe(4 + at);
   }
 });
 

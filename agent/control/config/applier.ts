@@ -6,6 +6,7 @@
 //
 // The last good version is persisted soon afterwards, and the agent starts from it. Sockets and
 // signatures are handled by the server session.
+
 import {
   type ConfigUnit,
   type Manifest,
@@ -21,7 +22,7 @@ import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/alloc
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { type CompiledSources, hashOfManifest, type Sources } from "./snapshot-store.ts";
 import { cachedUnit, openSources, type UnitCache } from "./unit-cache.ts";
-import { CompactManifest, changeBetween } from "./unit-list.ts";
+import { CompactManifest, changeBetween, unsigned } from "./unit-list.ts";
 import {
   ABANDONED,
   compileVersion,
@@ -308,13 +309,15 @@ export class ConfigApplier {
    */
   async #storeWithout(pending: Manifest): Promise<void> {
     const { withoutStep } = await import("./without-step.ts");
-    const units = withoutStep(unitsIn(this.#running), unitsIn(this.#settled));
-    if (units === undefined) return;
+    const [running, settled] = [this.#running, this.#settled].map(
+      (version) => version && { hashes: version.manifest.parsed.units, core: version.cache.core },
+    );
+    const without = running && withoutStep(running, settled);
+    if (without === undefined) return;
     const older = this.#settled?.manifest.parsed ?? { ...pending, version: pending.version - 1 };
-    const manifest = { ...older, units: units.map(({ hash }) => hash) };
-    const signed = { payload: JSON.stringify(manifest), signature: "", certificates: [] };
-    const byHash = new Map(units.map((unit) => [unit.hash, unit]));
-    const change = this.#changeTo(manifest, (hash) => byHash.get(hash));
+    const manifest = { ...older, units: without.hashes };
+    const signed = unsigned(manifest);
+    const change = this.#changeTo(manifest, (hash) => without.restored.get(hash));
     const built = change.ok ? await this.#compile(change.value, signed) : change;
     if (!built.ok) {
       const reasons = reasonsOf(built.error);

@@ -4,6 +4,7 @@
 //   sources.json   the manifest and its units
 //   compiled.json  the Snapshot compiled from them
 //   changes.log    in a large mesh, small changes as checksummed lines; save() removes it
+//   required/      an empty file for each line of the log that changes a security policy
 //
 // Startup reads only compiled.json: one JSON.parse, without compiler or zod. The first line of each
 // JSON file has its format and the SHA-256 of the rest, so a torn or altered file is logged and
@@ -70,8 +71,9 @@ export interface SnapshotStore {
   /**
    * If absent, every version is saved in full. After an error, the next write must be a save().
    * Resolves to false, without writing, if another process has changed the files.
+   * A corrupt log falls back to an earlier version, but never to one before a change that `isRequired`.
    */
-  append?(change: StoredChange, guarded: GuardedPortsChange): Promise<boolean>;
+  append?(change: StoredChange, guarded: GuardedPortsChange, isRequired: boolean): Promise<boolean>;
   /**
    * Resolves to undefined if the file is missing or corrupt, or changes were appended since. The
    * same holds if another build wrote it, because its compiler may interpret policies differently.
@@ -126,13 +128,18 @@ export class DiskSnapshotStore implements SnapshotStore {
       { path: GUARDED_PORTS, emptyFiles: { is: "add", names } },
       { path: pathOf(SOURCES), text: seal(SOURCES, this.#build, sources) },
       { path: pathOf(COMPILED), text: seal(COMPILED, this.#build, stored) },
+      { path: REQUIRED },
       { path: pathOf(CHANGES) },
       { path: GUARDED_PORTS, emptyFiles: { is: "retain", names } },
     ]);
     this.#knownState = isStored ? await this.#fileState() : undefined;
   }
 
-  async append(change: StoredChange, guarded: GuardedPortsChange): Promise<boolean> {
+  async append(
+    change: StoredChange,
+    guarded: GuardedPortsChange,
+    isRequired: boolean,
+  ): Promise<boolean> {
     if (this.#isReadOnly) return true;
     if (this.#files.isPending(DIRECTORY) || (await this.#fileState()) !== this.#knownState)
       return false;
@@ -140,6 +147,8 @@ export class DiskSnapshotStore implements SnapshotStore {
     const guardedPorts = join(this.#files.directory, GUARDED_PORTS);
     await createEmptyFiles(guardedPorts, guarded.added);
     await appendDurably(this.#path(CHANGES), `${sha256Hex(body)} ${body}\n`);
+    if (isRequired)
+      await createEmptyFiles(join(this.#files.directory, REQUIRED), [markerOf(change)]);
     await removeFiles(guardedPorts, guarded.removed);
     this.#knownState = await this.#fileState();
     return true;
@@ -156,7 +165,7 @@ export class DiskSnapshotStore implements SnapshotStore {
   }
 
   get #hasChanges(): boolean {
-    return this.#files.has(pathOf(CHANGES));
+    return this.#files.has(pathOf(CHANGES)) || this.#files.has(REQUIRED);
   }
 
   async loadCompiled(): Promise<CompiledSources | undefined> {
@@ -172,7 +181,15 @@ export class DiskSnapshotStore implements SnapshotStore {
       await removeDrafts(join(this.#files.directory, DIRECTORY)).catch(() => undefined);
     const saved = (await this.#load(SOURCES)) as Sources | undefined;
     if (saved !== undefined && !this.#hasChanges) this.#knownState = await this.#fileState();
-    return saved && this.#hasChanges ? withChanges(saved, await this.#loadChanges()) : saved;
+    if (saved === undefined || !this.#hasChanges) return saved;
+    const changes = await this.#loadChanges();
+    const [base, read] = [hashOfManifest(saved.manifest), new Set(changes.map(markerOf))];
+    const required = await this.#files.names(REQUIRED);
+    if (required.every((name) => read.has(name) || !name.startsWith(base)))
+      return withChanges(saved, changes);
+    const path = this.#path(CHANGES);
+    this.#log.error("ignoring a stored configuration that has lost a change of a policy", { path });
+    return undefined;
   }
 
   /** Reads up to the first corrupt line. */
@@ -239,6 +256,9 @@ const DIRECTORY = "snapshot";
 const SOURCES = "sources";
 const COMPILED = "compiled";
 const CHANGES = "changes.log";
+const REQUIRED = `${DIRECTORY}/required`;
+const markerOf = (change: StoredChange): string =>
+  `${change.base}-${sha256Hex(JSON.stringify(change))}`;
 type StoredFile = typeof SOURCES | typeof COMPILED;
 const FORMAT = "ironmesh/1";
 

@@ -40,6 +40,18 @@ export const listOf = (before: readonly string[], pieces: readonly ListPiece[]):
     ),
   );
 
+/**
+ * A stored version is not verified again, so it needs only the payload. That is computed on demand,
+ * because CompactManifest does not read a long one.
+ */
+export const unsigned = (manifest: Manifest): SignedManifest => ({
+  get payload() {
+    return JSON.stringify(manifest);
+  },
+  signature: "",
+  certificates: [],
+});
+
 /** Longer lists are stored as bytes, which take half the memory of hex text. */
 const TEXT_UNITS_MAX = 1_000;
 const HASH_BYTES = 32;
@@ -57,7 +69,9 @@ export class CompactManifest {
   constructor(signed: SignedManifest, parsed: Manifest) {
     const { units, ...head } = parsed;
     this.#stored =
-      units.length > TEXT_UNITS_MAX ? { head, hashes: Buffer.from(units.join(""), "hex") } : signed;
+      units.length > TEXT_UNITS_MAX
+        ? { head, hashes: Buffer.from(units.join(""), "hex") }
+        : { ...signed };
     this.#parsed = new WeakRef(parsed);
   }
 

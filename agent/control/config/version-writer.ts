@@ -131,11 +131,10 @@ export class VersionWriter {
     if (isFull || store.append === undefined) return undefined;
     const { units, ...manifest } = now.manifest.parsed;
     const { pieces, added: hashes, removed } = changeBetween(old.manifest.parsed.units, units);
-    // A corrupt log falls back to the versions before it, which must not allow more traffic.
-    if (hasSecurityPolicy(now, hashes) || hasSecurityPolicy(old, removed)) return undefined;
+    const isRequired = hasSecurityPolicy(now, hashes) || hasSecurityPolicy(old, removed);
     const added = hashes.map((hash) => cachedUnit(now.cache, hash) as ConfigUnit);
     const change: StoredChange = { base: before.base, manifest, pieces, added };
-    if (!(await store.append(change, guarded))) return undefined;
+    if (!(await store.append(change, guarded, isRequired))) return undefined;
     const chars = added.reduce((sum, { body }) => sum + body.length, before.chars);
     return { version, base: before.base, appended: before.appended + 1, chars };
   }

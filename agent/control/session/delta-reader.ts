@@ -21,6 +21,7 @@ import {
 import { tryParseJson } from "#agent/base/format/json.ts";
 import { isCount } from "#agent/base/format/json-values.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { unsigned } from "#agent/control/config/unit-list.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import { CHAIN_LENGTH_MAX } from "#agent/pki/chain-length.ts";
 import { rootOf } from "#agent/pki/merkle-tree.ts";
@@ -102,8 +103,7 @@ export class DeltaReader {
     }
     this.#mismatches = 0;
     const manifest = { epoch, version, host, units, issuedAtMs: batch.issuedAtMs, receipt };
-    // Only the payload is needed, because a stored version is not verified again.
-    const signed = { payload: JSON.stringify(manifest), signature: "", certificates: [] };
+    const signed = unsigned(manifest);
     return ok({ manifest, signed, arrived: new Map(added.map((unit) => [unit.hash, unit])) });
   }
 
