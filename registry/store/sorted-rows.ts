@@ -17,7 +17,7 @@ export function withRows<T>(
     const byKey = new Map(rows.map((row) => [keyOf(row), row]));
     for (const key of remove) byKey.delete(key);
     for (const row of put) byKey.set(keyOf(row), row);
-    return [...byKey].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, row]) => row);
+    return [...byKey.keys()].sort().map((key) => byKey.get(key) as T);
   }
   const changed = [...rows];
   const replace = (key: string, ...by: T[]): void => {

@@ -8,6 +8,14 @@ import { assert } from "#agent/base/assert.ts";
 import { VERSION } from "#agent/base/release.ts";
 import { ok, type Result } from "#agent/base/result.ts";
 import {
+  batchesOf,
+  mapSteps,
+  nextIteration,
+  runAtOnce,
+  runInSlices,
+  type Steps,
+} from "#agent/io/slices.ts";
+import {
   type AuditAppend,
   type AuditSegments,
   appendOfChange,
@@ -22,7 +30,7 @@ import type { ModuleStore } from "./modules/module-store.ts";
 import { MODULE_TABLE, sqliteModules } from "./modules/sqlite-modules.ts";
 import { QUOTA_SCHEMA, SqliteQuotas } from "./quota/sqlite.ts";
 import { isBefore, StoreRolledBack } from "./rollback.ts";
-import { accessOf, type Replica, RowStore, type WritePlan } from "./row-store.ts";
+import { accessOf, type Replica, RowStore, type RowWrite, type WritePlan } from "./row-store.ts";
 import {
   type EditsRewrite,
   type OnNewEpoch,
@@ -82,7 +90,7 @@ export class SqliteStore extends RowStore implements Store {
       this.#db.close();
       throw cause;
     }
-    this.quotas = new SqliteQuotas(this.#db, (run) => this.#transaction(run));
+    this.quotas = new SqliteQuotas(this.#db, (run) => this.#inTurn(() => this.#transaction(run)));
   }
 
   /** Writes nothing to an existing store, so that a server starts on a full disk. */
@@ -102,15 +110,15 @@ export class SqliteStore extends RowStore implements Store {
         this.#db.exec(`pragma user_version = ${SCHEMA_VERSION}`);
       } else if (replaceEpoch) {
         const { head: restored, tables } = this.#load();
-        if (onNewEpoch) this.#writeRows(changedRows(onNewEpoch(accessOf(tables), restored)));
+        if (onNewEpoch) changedRows(onNewEpoch(accessOf(tables), restored)).forEach(this.#writeRow);
         this.#run("update position set epoch = max(epoch + 1, ?)", [epoch]);
-        this.#append(appendOfRestore(restored, epoch * 1_000), this.#position());
+        runAtOnce(this.#append(appendOfRestore(restored, epoch * 1_000), this.#position()));
       }
     });
   }
 
   get modules(): ModuleStore {
-    return sqliteModules(this.#db, (run) => this.#transaction(run));
+    return sqliteModules(this.#db, (run) => this.#inTurn(() => this.#transaction(run)));
   }
 
   expectAtLeast(position: Position): Promise<void> {
@@ -124,31 +132,45 @@ export class SqliteStore extends RowStore implements Store {
     return Promise.resolve();
   }
 
-  protected async write<T, E>(plan: WritePlan<T, E>): Promise<Result<T, E>> {
+  protected write<T, E>(plan: WritePlan<T, E>): Promise<Result<T, E>> {
+    return this.#inTurn(() => runInSlices(this.#write(plan)));
+  }
+
+  /** A large write keeps its transaction open while it yields to the event loop, and others wait. */
+  async #inTurn<T>(run: () => T | Promise<T>): Promise<T> {
+    while (this.#db.isTransaction) await nextIteration();
+    return run();
+  }
+
+  *#write<T, E>(plan: WritePlan<T, E>): Steps<Result<T, E>> {
     if (this.rollback !== undefined) throw this.rollback;
     const planned = plan(this.replica);
     if (!planned.ok) return planned;
-    const { changes, audit, value } = planned.value;
-    const { head, tables } = this.replica;
     // The replica changes only after the commit, so a full disk leaves no trace in it.
-    this.replica = this.#transaction(() => {
-      const rows = this.#writeRows(changedRows(changes));
-      if (audit !== undefined) {
-        const version = head.version + 1;
-        this.#append(appendOfChange(audit), { epoch: head.epoch, version });
-        if (audit.sealedEdits !== undefined) this.#saveEdits(audit.sealedEdits, version);
-        this.#run("update position set version = ?", [version]);
-      }
-      return { head: this.#position(), tables: applyRows(tables, rows) };
-    });
-    return ok(value);
+    this.replica = yield* this.#atomically(this.#replicaAfter(planned.value));
+    return ok(planned.value.value);
+  }
+
+  /** Reads of the audit log see the open transaction, so nothing yields after the log is written. */
+  *#replicaAfter({ changes, audit }: RowWrite<unknown>): Steps<Replica> {
+    const { head, tables: before } = this.replica;
+    const rows = yield* mapSteps(changedRows(changes), this.#writeRow);
+    const tables = applyRows(before, rows);
+    if (audit !== undefined) {
+      const version = head.version + 1;
+      yield rows.length;
+      yield* this.#append(appendOfChange(audit), { epoch: head.epoch, version });
+      if (audit.sealedEdits !== undefined) this.#saveEdits(audit.sealedEdits, version);
+      this.#run("update position set version = ?", [version]);
+    }
+    return { head: this.#position(), tables };
   }
 
   /** Fills a new store. Throws if the dump needs a later release. */
   restore({ position, rows, audit, undo }: StoreDump): void {
     this.replica = this.#transaction(() => {
       this.#run("update position set version = ?", [position.version]);
-      this.#writeRows(rows);
+      rows.forEach(this.#writeRow);
       for (const [log, segment] of audit) this.#writeSegment(log, segment);
       for (const [version, sealed] of undo) this.#saveEdits(sealed, version);
       return this.#load();
@@ -163,23 +185,29 @@ export class SqliteStore extends RowStore implements Store {
     return { head: this.#position(), tables: buildTables(rows) };
   }
 
-  /** Returns the rows as a restart would load them, so that they share no object with the caller. */
-  #writeRows(rows: readonly RowChange[]): RowChange[] {
-    return rows.map(([table, key, value]) => {
-      if (value === undefined) {
-        this.#run("delete from record where table_name = ? and key = ?", [table, key]);
-        return [table, key, undefined];
-      }
-      const text = JSON.stringify(value);
-      this.#run("replace into record values (?, ?, ?)", [table, key, text]);
-      return [table, key, JSON.parse(text)];
-    });
-  }
+  /**
+   * Returns the row as a restart would load it, so that it shares no object with the caller. A
+   * resource is immutable and keeps its identity, because its validation has filled the caches.
+   */
+  readonly #writeRow = ([table, key, value]: RowChange): RowChange => {
+    if (value === undefined) {
+      this.#run("delete from record where table_name = ? and key = ?", [table, key]);
+      return [table, key, undefined];
+    }
+    const text = JSON.stringify(value);
+    this.#run("replace into record values (?, ?, ?)", [table, key, text]);
+    return [table, key, table === "resources" ? value : JSON.parse(text)];
+  };
 
-  #append(append: AuditAppend, position: Position): void {
-    const { log, drafts } = append;
+  *#append({ log, drafts }: AuditAppend, position: Position): Steps<void> {
     if (drafts.length === 0) return;
-    const { head, closed } = appendTo(this.#head(log), append, position);
+    let result: ReturnType<typeof appendTo> = { head: this.#head(log) };
+    // One version's records share a segment, so each batch continues the segment of the last.
+    for (const batch of batchesOf(drafts)) {
+      result = appendTo(result.closed ?? result.head, { log, drafts: batch }, position);
+      yield batch.length;
+    }
+    const { head, closed } = result;
     for (const start of closed ? droppedBy(closed, this.#starts(log)) : [])
       this.#run("delete from audit where log = ? and start = ?", [log, start]);
     if (closed) this.#writeSegment(log, closed);
@@ -198,8 +226,9 @@ export class SqliteStore extends RowStore implements Store {
   }
 
   appendAudit(append: AuditAppend): Promise<void> {
-    this.#transaction(() => this.#append(append, this.#position()));
-    return Promise.resolve();
+    return this.#inTurn(() =>
+      this.#transaction(() => runAtOnce(this.#append(append, this.#position()))),
+    );
   }
 
   readonly auditSegments: AuditSegments = {
@@ -287,10 +316,14 @@ export class SqliteStore extends RowStore implements Store {
    * has read.
    */
   #transaction<T>(run: () => T): T {
+    return runAtOnce(this.#atomically(mapSteps([run], (once) => once())))[0] as T;
+  }
+
+  *#atomically<T>(steps: Steps<T>): Steps<T> {
     if (this.rollback !== undefined) throw this.rollback;
     this.#db.exec("begin immediate");
     try {
-      const result = run();
+      const result = yield* steps;
       this.#db.exec("commit");
       return result;
     } catch (error) {

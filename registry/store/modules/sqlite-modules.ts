@@ -7,7 +7,7 @@ export const MODULE_TABLE =
 
 export function sqliteModules(
   db: DatabaseSync,
-  transaction: (run: () => void) => void,
+  transaction: (run: () => void) => Promise<void>,
 ): ModuleStore {
   return {
     list: async () =>

@@ -6,7 +6,7 @@ export const QUOTA_SCHEMA = `
 create table quota_head (id integer primary key check (id = 0), revision integer not null, text text not null) strict;
 create table quota_segment (id integer primary key, text text not null) strict;`;
 
-type Transaction = <T>(run: () => T) => T;
+type Transaction = <T>(run: () => T) => Promise<T>;
 type Head = Awaited<ReturnType<QuotaStore["readHead"]>>;
 
 export class SqliteQuotas implements QuotaStore {
@@ -31,7 +31,7 @@ export class SqliteQuotas implements QuotaStore {
   }
 
   write(change: QuotaWrite): Promise<number | undefined> {
-    return Promise.try(() => this.#transaction(() => this.#write(change)));
+    return this.#transaction(() => this.#write(change));
   }
 
   #write({ expectRevision, head, put, remove }: QuotaWrite): number | undefined {
