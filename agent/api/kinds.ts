@@ -39,7 +39,8 @@ interface KindInfo extends Partial<PolicyInfo> {
    * The hosts that receive a resource:
    * - `all`: every host.
    * - `namespace`: hosts with a workload of its namespace. Every host receives a resource that is in
-   *   the root namespace or targets a Gateway.
+   *   the root namespace or targets a Gateway. An AuthorizationPolicy goes only to the hosts
+   *   of the Workloads that it selects, if there are any.
    * - `hosts`: the hosts that it names.
    * - `none`: only the server reads it.
    */

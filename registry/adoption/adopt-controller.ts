@@ -88,7 +88,7 @@ export class AdoptController {
     const { put: given, remove: names, ...checks } = request;
     const { documents, problems } = await checkDocuments(given);
     const remote = await this.#deps.meshSessions.remoteCapabilities();
-    const all = [...problems, ...versionSkewProblems(documents, { hub, remote }, false)];
+    const all = [...problems, ...(await versionSkewProblems(documents, { hub, remote }, false))];
     if (hasError(all)) return err({ message: "the step's resources are invalid", problems: all });
     const foreign = documents.find(
       ({ kind, metadata }) =>

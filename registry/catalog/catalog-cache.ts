@@ -1,10 +1,12 @@
 // Builds each catalog from the last one if only the endpoints of discovered services differ, which
 // is most changes of a mesh with a cluster (docs/design/sources.md). The result always equals
 // buildCatalog()'s.
+
 import { type DiscoveredService, isShard } from "#agent/api/operator/discovered.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import { ok, type Problem, type Result } from "#agent/base/result.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
+import type { Steps } from "#agent/io/slices.ts";
 import type { CatalogInput, CatalogView } from "./catalog.ts";
 import { diffRows } from "./diff-rows.ts";
 import { hostOfDiscovered, portsOf, type RowResolver, titleOfDiscovered } from "./discovered.ts";
@@ -16,15 +18,25 @@ interface Built {
   readonly resolve: RowResolver;
 }
 
-export class CatalogCache {
-  #last: Built | undefined;
+const RECENT_MAX = 4;
 
-  build(input: CatalogInput): Result<CatalogView, readonly Problem[]> {
-    const updated = this.#last && withNewEndpoints(this.#last, input);
-    const built = updated === undefined ? buildWithResolver(input) : ok(updated);
-    if (!built.ok) return built;
-    this.#last = { ...built.value, input };
-    return ok(built.value.catalog);
+export class CatalogCache {
+  /** Newest first. A dry run and each pending change have their own. */
+  #recent: readonly Built[] = [];
+
+  /** Returns the same object for the same input. */
+  *build(input: CatalogInput): Steps<Result<CatalogView, readonly Problem[]>> {
+    for (const last of this.#recent) {
+      const updated = withNewEndpoints(last, input);
+      if (updated !== undefined) return this.#remember(updated, last);
+    }
+    const built = yield* buildWithResolver(input);
+    return built.ok ? this.#remember({ ...built.value, input }) : built;
+  }
+
+  #remember(built: Built, replaced?: Built) {
+    this.#recent = [built, ...this.#recent.filter((one) => one !== replaced)].slice(0, RECENT_MAX);
+    return ok(built.catalog);
   }
 }
 
@@ -34,6 +46,7 @@ function withNewEndpoints(last: Built, input: CatalogInput): Built | undefined {
   if (catalog.reservationsChanged.length > 0) return undefined;
   if (!isSameJson(declaredPart(last.input), declaredPart(input))) return undefined;
   const { gone, added } = diffRows(last.input.discovered, input.discovered);
+  if (gone.length + added.length === 0) return { ...last, input };
   if (!isSameJson(withoutEndpoints(gone), withoutEndpoints(added))) return undefined;
   const endpoints = new Map(catalog.endpoints);
   const shards = new Map(catalog.shards);

@@ -16,6 +16,7 @@ import {
 import { addTo } from "#agent/base/add-to.ts";
 import { parseListenAddress } from "#agent/base/net/listen-address.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import { runAtOnce, type Steps } from "#agent/io/slices.ts";
 import { type WorkloadPort, withAddressOwners } from "./address-owners.ts";
 import type { CatalogHost, CatalogInput, CatalogView } from "./catalog.ts";
 import { addDiscovered, hostOfDiscovered, type RowResolver } from "./discovered.ts";
@@ -30,15 +31,17 @@ import { allocateVirtualIps, VIRTUAL_ADDRESSES_MAX, vip4Of, vip6Of } from "./vir
  * produced this input.
  */
 export function buildCatalog(input: CatalogInput): Result<CatalogView, readonly Problem[]> {
-  const built = buildWithResolver(input);
+  const built = runAtOnce(buildWithResolver(input));
   return built.ok ? ok(built.value.catalog) : built;
 }
 
 /** `resolve` stays valid while only the endpoints of discovered services change. */
-export function buildWithResolver(
+export function* buildWithResolver(
   input: CatalogInput,
-): Result<{ readonly catalog: CatalogView; readonly resolve: RowResolver }, readonly Problem[]> {
-  const gathered = gather(input);
+): Steps<
+  Result<{ readonly catalog: CatalogView; readonly resolve: RowResolver }, readonly Problem[]>
+> {
+  const gathered = yield* gather(input);
   if (gathered.errors.length > 0) return err(gathered.errors);
   // Discovered services come last: they only add to the declared ones.
   const endpointsOfRow = addDiscovered(gathered, input);
@@ -75,6 +78,7 @@ export function buildWithResolver(
     const lists = rows?.map((row) => resolve(row, warnings));
     endpoints.set(host, lists?.flat() ?? asUnit(host, declared, warnings));
     if (lists !== undefined && lists.length > 1) shards.set(host, lists);
+    yield;
   }
   const catalog = {
     services: drains.markEntries(services, input.resources),
@@ -177,14 +181,14 @@ const serviceOf = (draft: Draft, index: number | undefined): CatalogService => (
     .map(({ port, name, protocol }) => ({ port, name, protocol })),
 });
 
-function gather(input: CatalogInput): Gathered {
+function* gather(input: CatalogInput): Steps<Gathered> {
   // Workloads come first, so that their port protocol takes precedence over a ServiceEntry's.
   const workloads = input.resources.filter(({ kind }) => kind === "Workload");
   const networks = networksOfHosts(workloads);
   const { unready = new Set<string>() } = input;
   const gathered: Gathered = { drafts: new Map(), errors: [], warnings: [], networks, unready };
   const hosts = withAddressOwners(input.hosts, declaredPorts(workloads), gathered.warnings);
-  for (const document of workloads) addWorkload(gathered, document, hosts);
+  for (const document of workloads) yield addWorkload(gathered, document, hosts);
   if ([...gathered.drafts.values()].some(({ isHeadless }) => isHeadless))
     for (const document of workloads) warnAboutMixedHeadless(gathered, document);
   for (const document of input.resources) {

@@ -54,6 +54,10 @@ export function findEncryptedPorts(
   );
 }
 
+/** The hosts, wildcards or names of ServiceEntries for which findEncryptedPorts() reads the document. */
+export const encryptedHostsOf = (document: ResourceDocument): string[] =>
+  textsIn(readRule(document)?.[0]).map(canonicalHost);
+
 /** By host, wildcard or the name of a ServiceEntry. */
 function indexRules(resources: readonly ResourceDocument[]): Map<string, MayEncrypt[]> {
   const rules = new Map<string, MayEncrypt[]>();

@@ -1,22 +1,20 @@
 // Builds a candidate configuration from a stored state: derived Workloads, the catalog and the
 // config units. Each step caches its results for unchanged documents and hosts by object identity.
 
-import { refOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
+import { ITEMS_PER_SLICE, runAtOnce, runInSlices, type Steps } from "#agent/io/slices.ts";
 import { CatalogCache } from "#registry/catalog/catalog-cache.ts";
-import { withClosedWorkloads } from "#registry/model/closed-workloads.ts";
-import { dynamicEndpoints } from "#registry/model/dynamic-ports.ts";
-import { withGroupMembers } from "#registry/model/group-members.ts";
+import { canonicalHost } from "#registry/catalog/draft.ts";
+import { encryptedHostsOf } from "#registry/catalog/encrypted-ports.ts";
+import { withDerivedResources } from "#registry/model/derived-resources.ts";
+import { baseOf, documentsOf, ofKind, routingOf } from "#registry/model/document-index.ts";
 import type { HostCapabilities } from "#registry/model/host-capabilities.ts";
-import { networkGateways } from "#registry/model/network-gateways.ts";
-import { withProbers } from "#registry/model/probers.ts";
-import { withSelectedHosts } from "#registry/model/selected-hosts.ts";
+import { indexer } from "#registry/model/incremental.ts";
 import type { CgroupRoots } from "#registry/model/task-hosts.ts";
-import { withTaskMembers } from "#registry/model/task-members.ts";
 import { NO_TASKS, type TaskReport } from "#registry/model/task-report.ts";
 import { type Publication, UnitBuilder } from "#registry/model/units.ts";
 import { pendingOf } from "#registry/pending/current.ts";
@@ -30,6 +28,7 @@ import {
 import { withRows } from "#registry/store/sorted-rows.ts";
 import type { Allocation, MeshState } from "#registry/store/store.ts";
 import type { Candidate } from "./compile-hosts.ts";
+import { hostsIn } from "./rule-references.ts";
 
 export interface CandidatesDeps {
   readonly forms: HostCapabilities;
@@ -37,20 +36,13 @@ export interface CandidatesDeps {
   readonly cgroupRoots?: CgroupRoots | undefined;
 }
 
-/** The Workloads that agents get: selectors are resolved, and members of groups and tasks are added. */
-export const withAllWorkloads = (stored: MeshState) =>
-  withTaskMembers(withGroupMembers(withSelectedHosts(stored)));
+type Made = Result<Candidate, readonly Problem[]>;
 
 export class Candidates {
   readonly #settings: MeshSettings;
   readonly #deps: CandidatesDeps;
   readonly #units: UnitBuilder;
-  /** One for each combination of pending changes. */
-  readonly #catalogs: CatalogCache[] = [];
-  /**
-   * The last candidate's derived documents (those that differ from the stored ones), by refOf().
-   */
-  #derived: ReadonlyMap<string, ResourceDocument> = new Map();
+  readonly #catalogs = new CatalogCache();
   #published: Candidate | undefined;
 
   constructor(settings: MeshSettings, deps: CandidatesDeps) {
@@ -88,10 +80,18 @@ export class Candidates {
   }
 
   /** Builds a candidate. An error names the conflicting resources. */
-  make(stored: MeshState): Result<Candidate, readonly Problem[]> {
+  make(stored: MeshState): Made {
+    return runAtOnce(this.#steps(stored, false));
+  }
+
+  /** Like make(), and yields to the event loop in a large mesh. `rows` is the size of the change. */
+  makeInSlices(stored: MeshState, rows: number): Promise<Made> {
+    return runInSlices(this.#steps(stored, rows >= ITEMS_PER_SLICE));
+  }
+
+  *#steps(stored: MeshState, isLarge: boolean): Steps<Made> {
     const changes = pendingOf(stored);
-    this.#catalogs.length = 2 ** changes.length;
-    if (changes.length === 0) return this.#build(stored, 0);
+    if (changes.length === 0) return yield* this.#build(stored, isLarge);
     const combinations: (readonly PendingChange[])[] = combinationsOf(changes);
     const partial: Publication[] = [];
     let reserved: readonly Allocation[] = [];
@@ -99,48 +99,46 @@ export class Candidates {
     const buildWith = (applied: readonly PendingChange[], overlay?: Overlay<Publication>) => {
       const allocations = withAllocations(stored.allocations, reserved);
       const state = { ...stateWith(stored, changes, applied), allocations };
-      return this.#build(state, combinations.indexOf(applied), overlay);
+      return this.#build(state, isLarge, overlay);
     };
     const all = combinations.at(-1) ?? changes;
     for (const applied of combinations.slice(0, -1)) {
-      const built = buildWith(applied);
+      const built = yield* buildWith(applied);
       if (!built.ok) {
-        const complete = buildWith(all);
+        const complete = yield* buildWith(all);
         const missing = changes.filter((change) => !applied.includes(change));
         return complete.ok ? err([...missing.map(needsPending), ...built.error]) : complete;
       }
       partial.push(built.value.publication);
       reserved = withAllocations(reserved, built.value.catalog.reservationsChanged);
     }
-    const made = buildWith(all, new Overlay(changes, partial));
+    const made = yield* buildWith(all, new Overlay(changes, partial));
     if (!made.ok) return made;
     const { catalog } = made.value;
     const reservationsChanged = withAllocations(reserved, catalog.reservationsChanged);
+    if (reservationsChanged.length === 0) return made;
     // A host that reverts needs the addresses of the change's ServiceEntries as released ones.
     const ports = new Map(stored.allocations.map((row) => [row.service, row.encryptedPorts]));
     const final = reservationsChanged.every((row) =>
       isSameJson(row.encryptedPorts, ports.get(row.service)),
     )
       ? made
-      : this.make({
-          ...stored,
-          allocations: withAllocations(stored.allocations, reservationsChanged),
-        });
+      : yield* this.#steps(
+          { ...stored, allocations: withAllocations(stored.allocations, reservationsChanged) },
+          isLarge,
+        );
     if (!final.ok) return final;
     return ok({ ...final.value, catalog: { ...final.value.catalog, reservationsChanged } });
   }
 
-  #build(
-    stored: MeshState,
-    combination: number,
-    overlay?: Overlay<Publication>,
-  ): Result<Candidate, readonly Problem[]> {
-    const { state: fresh, unready, report } = withAllWorkloads(stored);
-    const probers = withProbers(withClosedWorkloads(fresh));
-    const state = this.#withKnownDocuments(probers.state, stored);
-    this.#catalogs[combination] ??= new CatalogCache();
-    const catalog = this.#catalogs[combination].build({
-      resources: state.resources.map(({ document }) => document),
+  *#build(stored: MeshState, isLarge: boolean, overlay?: Overlay<Publication>): Steps<Made> {
+    const { state, unready, report, warnings } = withDerivedResources(stored);
+    yield state.resources.length;
+    const documents = documentsOf(state.resources);
+    const resources = baseOf(documents).concat(rulesOfEntries(documents));
+    yield documents.length;
+    const catalog = yield* this.#catalogs.build({
+      resources,
       hosts: state.hosts,
       reservations: state.allocations,
       discovered: state.discovered,
@@ -148,42 +146,31 @@ export class Candidates {
       nowMs: this.#deps.clock.wallMs(),
     });
     if (!catalog.ok) return catalog;
-    // A task's error must not block a change, because a tenant can cause one.
-    const warnings = report.problems.map(
-      (problem): Problem => ({ ...problem, severity: "warning" }),
-    );
+    yield documents.length;
+    if (isLarge) yield* this.#units.prepare(state, catalog.value, this.#settings);
+    const publication = this.#units.publish(state, catalog.value, this.#settings, overlay);
+    yield documents.length;
     return ok({
       state,
       taskReport: report,
-      catalog: {
-        ...catalog.value,
-        warnings: [...catalog.value.warnings, ...warnings, ...probers.warnings],
-      },
-      publication: this.#units.publish(state, catalog.value, this.#settings, overlay),
-      mesh: {
-        ...this.#settings,
-        networkGateways: networkGateways(state),
-        dynamicEndpoints: dynamicEndpoints(state),
-      },
+      catalog: { ...catalog.value, warnings: catalog.value.warnings.concat(warnings) },
+      publication,
+      mesh: { ...this.#settings, ...publication.settings },
     });
   }
+}
 
-  /** Replaces each derived document by the last candidate's object if the two are equal. */
-  #withKnownDocuments(state: MeshState, stored: MeshState): MeshState {
-    if (state.resources === stored.resources) return state;
-    const rows = new Set(stored.resources);
-    const derived = new Map<string, ResourceDocument>();
-    const resources = state.resources.map((row) => {
-      if (rows.has(row)) return row;
-      const ref = refOf(row.document);
-      const known = this.#derived.get(ref);
-      const document = known && isSameJson(known, row.document) ? known : row.document;
-      derived.set(ref, document);
-      return { ...row, document };
-    });
-    this.#derived = derived;
-    return { ...state, resources };
-  }
+const byEncryptedHost = indexer(
+  (rule: ResourceDocument) =>
+    new Set(encryptedHostsOf(rule).map((host) => (host.startsWith("*") ? "*" : host))),
+);
+
+/** The only rules that the catalog reads. */
+function rulesOfEntries(documents: readonly ResourceDocument[]): ResourceDocument[] {
+  const entries = ofKind(documents, "ServiceEntry");
+  if (entries.length === 0) return [];
+  const names = entries.flatMap((one) => [one.metadata.name, ...hostsIn(one).map(canonicalHost)]);
+  return [...new Set(["*", ...names].flatMap(byEncryptedHost(routingOf(documents))))];
 }
 
 /** The state if `applied` are committed, and the other changes are undone. */
@@ -202,7 +189,8 @@ function stateWith(
 function withAllocations(
   known: readonly Allocation[],
   changed: readonly Allocation[],
-): Allocation[] {
+): readonly Allocation[] {
+  if (changed.length === 0) return known;
   const taken = new Set(changed.flatMap(({ service, index }) => [service, index]));
   return [
     ...known.filter(({ service, index }) => !taken.has(service) && !taken.has(index)),

@@ -5,19 +5,28 @@ import { readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import type { Problem } from "#agent/base/result.ts";
-import { type Compiled, type CompileInput, compile } from "#agent/policy/compile/compile.ts";
+import { batchesOf, mapInSlices, nextIteration, pauseAfter } from "#agent/io/slices.ts";
+import { type Compiled, compile } from "#agent/policy/compile/compile.ts";
 import {
   PortAllocator,
   SLOTS_PER_BLOCK,
   SlotAllocator,
 } from "#agent/policy/compile/inputs/allocators.ts";
+import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
+import { sortSources } from "#agent/policy/compile/inputs/sources.ts";
 import type { WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
 import type { CatalogView } from "#registry/catalog/catalog.ts";
+import { documentsOf, isRouting, ofKind } from "#registry/model/document-index.ts";
+import { indexer } from "#registry/model/incremental.ts";
 import type { TaskReport } from "#registry/model/task-report.ts";
 import type { Publication } from "#registry/model/units.ts";
+import { findRow } from "#registry/store/sorted-rows.ts";
 import type { MeshState } from "#registry/store/store.ts";
-import type { Slice } from "./dry-compile-slice.ts";
-import { isLocal, isLocalProblem, serviceScopeKeys } from "./host-classes.ts";
+import { TABLES } from "#registry/store/store.ts";
+import { representatives, type Slice } from "./dry-compile-slice.ts";
+import { isLocal, isLocalProblem, serviceScopeKeys, workloadRoles } from "./host-classes.ts";
+import { labelsIn, type Part, partOf } from "./mesh-parts.ts";
+import { referencedNames } from "./rule-references.ts";
 
 /**
  * Compiling for every host of a large mesh would block the server. Beyond this limit, the affected
@@ -51,7 +60,7 @@ export interface DryCompileResult {
  * Services and documents to compile before yielding to the event loop, so that pings are still
  * served.
  */
-const ITEMS_PER_ITERATION_MAX = 2_000;
+const ITEMS_PER_ITERATION_MAX = 200;
 
 /**
  * Beyond this many services, only one host per service scope compiles them. The others compile only
@@ -59,67 +68,122 @@ const ITEMS_PER_ITERATION_MAX = 2_000;
  */
 const FEW_SERVICES_MAX = 200;
 
+/** Of a host's many services, one compile takes those with this many labels. */
+const LABELS_PER_COMPILE = 50;
+
 interface DryCompileOptions {
   /** Absent: each host's whole configuration is compiled. */
   readonly slice?: Slice | undefined;
   readonly work?: WorkMeter | undefined;
   readonly fewServicesMax?: number;
+  readonly labelsPerCompile?: number;
 }
 
 /** Dry-compiles the candidate for each host. Rejects with WorkExceeded at the limit of `work`. */
 export async function dryCompile(
   candidate: Candidate,
   hosts: readonly string[],
-  { slice, work, fewServicesMax = FEW_SERVICES_MAX }: DryCompileOptions = {},
+  {
+    slice,
+    work,
+    fewServicesMax = FEW_SERVICES_MAX,
+    labelsPerCompile = LABELS_PER_COMPILE,
+  }: DryCompileOptions = {},
 ): Promise<DryCompileResult> {
   const found = new Map<string, Problem>();
   const slotCounts = new Map<string, number>();
   const { catalog, publication } = candidate;
-  const services = slice ? catalog.services.filter(slice.hasService) : catalog.services;
-  const shared = slice?.sharedOf(publication.sharedDocuments) ?? publication.sharedDocuments;
-  const scopeOf =
-    services.length > fewServicesMax ? serviceScopeKeys(publication) : (host: string) => host;
   const slotsOfScope = new Map<string, number>();
   let items = 0;
-  for (const name of hosts) {
+  const compilePart = async (name: string, part: Part) => {
     if (items > ITEMS_PER_ITERATION_MAX) {
-      await new Promise((resolve) => setImmediate(resolve));
+      await nextIteration();
       items = 0;
     }
-    const all = [...shared, ...publication.scopedDocumentsFor(name)];
-    const documents = slice?.documentsOf(name, all) ?? all;
-    const scope = scopeOf(name);
-    const common = slotsOfScope.get(scope);
-    const part =
-      common === undefined
-        ? { resources: documents, services }
-        : { resources: documents.filter(isLocal), services: [] };
     work?.beginStep();
     const spentBefore = work?.spent ?? 0;
-    const { problems, slotCount } = dryCompileHost(candidate, name, part, work);
+    const { problems, slotKeys } = dryCompileHost(candidate, name, part, work);
     items += part.services.length + part.resources.length + (work?.spent ?? 0) - spentBefore;
-    for (const problem of problems.filter((one) => common === undefined || isLocalProblem(one)))
-      found.set(problemKey(problem), problem);
+    return { problems, slotKeys: [...slotKeys] };
+  };
+  const partsFor = (name: string) => {
+    const sliced = slice?.partFor(candidate, name);
+    const services = sliced?.services ?? catalog.services;
+    const isMany = services.length > fewServicesMax;
+    const scope = isMany ? serviceScopeKeys(publication)(name) : name;
+    if (slotsOfScope.has(scope)) {
+      const entries = ofKind(publication.resources, "ServiceEntry");
+      const all = sliced?.resources ?? [...publication.withoutRoutingFor(name), ...entries];
+      return { scope, parts: [{ resources: all.filter(isLocal), services: [] }] };
+    }
+    const whole = sliced ?? { resources: publication.documentsFor(name), services };
+    return { scope, parts: isMany ? partsOf(candidate, name, whole, labelsPerCompile) : [whole] };
+  };
+  // In a large mesh, the first reading of all documents must not be one step.
+  if (slice === undefined)
+    await mapInSlices(batchesOf(publication.resources), readAhead, (some) => some.length);
+  for (const name of hosts) {
+    const { scope, parts } = partsFor(name);
+    if (slice === undefined) await pauseAfter(publication.resources.length);
+    const common = slotsOfScope.get(scope);
+    const results: Awaited<ReturnType<typeof compilePart>>[] = [];
+    for (const part of parts) results.push(await compilePart(name, part));
+    const problems = results.flatMap((result, at) =>
+      result.problems.filter((one) => (isLocalProblem(one) ? at === 0 : common === undefined)),
+    );
+    for (const problem of problems) found.set(problemKey(problem), problem);
+    const slotCount = new Set(results.flatMap(({ slotKeys }) => slotKeys)).size * SLOTS_PER_BLOCK;
     slotsOfScope.set(scope, common ?? slotCount);
     slotCounts.set(name, (common ?? 0) + slotCount);
   }
   return { problems: [...found.values()], slotCounts };
 }
 
+function readAhead(documents: readonly ResourceDocument[]): void {
+  sortSources(documents, new ProblemList());
+  documents.forEach(referencedNames);
+}
+
+/**
+ * Splits a compile, so that it can yield to the event loop. Only the first part has all the host's
+ * Workloads and policies. The others have one client of each kind.
+ */
+function* partsOf(
+  candidate: Candidate,
+  host: string,
+  whole: Part,
+  labelsMin: number,
+): Iterable<Part> {
+  const local = whole.resources.filter((one) => !isRouting(one));
+  yield partOf(candidate, local, []);
+  const clients = [
+    ...local.filter(({ kind }) => kind !== "Workload" && kind !== "AuthorizationPolicy"),
+    ...representatives(
+      candidate.publication.workloadsOn(host),
+      workloadRoles(candidate.publication),
+    ),
+  ];
+  // Each part repeats the rules that affect all services, which must at most double the work.
+  const size = Math.max(labelsMin, partOf(candidate, clients, []).services.length);
+  const labels = labelsIn(whole);
+  for (let at = 0; at < labels.length; at += size)
+    yield partOf(candidate, clients, labels.slice(at, at + size));
+}
+
 /** Dry-compiles the candidate for one host. */
 export function dryCompileHost(
   { state, mesh, catalog, publication }: Candidate,
   name: string,
-  part?: Pick<CompileInput, "resources" | "services">,
+  part?: Part,
   work?: WorkMeter,
-): Compiled & { readonly slotCount: number } {
+): Compiled & { readonly slotKeys: Iterable<string> } {
   const slots = new SlotAllocator(0, SLOTS_MAX).draft();
   const compiled = compile(
     {
       epoch: state.epoch,
       version: state.version,
       mesh,
-      host: { name, addresses: state.hosts.find((host) => host.name === name)?.addresses ?? [] },
+      host: { name, addresses: findRow(state.hosts, TABLES.hosts, name)?.addresses ?? [] },
       resources: part?.resources ?? publication.documentsFor(name),
       services: part?.services ?? catalog.services,
       endpoints: part?.services.length === 0 ? new Map() : catalog.endpoints,
@@ -129,7 +193,7 @@ export function dryCompileHost(
     },
     work,
   );
-  return { ...compiled, slotCount: slots.allocated.size * SLOTS_PER_BLOCK };
+  return { ...compiled, slotKeys: slots.allocated.keys() };
 }
 
 export const problemKey = ({ document, path, reason }: Problem): string =>
@@ -143,15 +207,17 @@ export function hostsToCompile(state: MeshState, changed: readonly ResourceDocum
   const namespaces = new Set(changed.map(({ metadata }) => metadata.namespace));
   const hosts = new Set<string>();
   const add = (name: string): void => void (hosts.size < COMPILED_HOSTS_MAX && hosts.add(name));
-  const addNamed = (isTouched: (namespace: string) => boolean): void => {
-    for (const { document } of state.resources) {
+  const addNamed = (workloads: readonly ResourceDocument[]): void => {
+    for (const workload of workloads) {
       if (hosts.size === COMPILED_HOSTS_MAX) return;
-      if (document.kind === "Workload" && isTouched(document.metadata.namespace))
-        readWorkload(document).hosts.forEach(add);
+      readWorkload(workload).hosts.forEach(add);
     }
   };
-  addNamed((namespace) => namespaces.has(namespace));
+  const workloads = ofKind(documentsOf(state.resources), "Workload");
+  for (const namespace of [...namespaces].sort()) addNamed(byNamespace(workloads)(namespace));
   for (const { name } of state.hosts) add(name);
-  addNamed(() => true);
+  addNamed(workloads);
   return hosts.size === 0 ? ["-"] : [...hosts];
 }
+
+const byNamespace = indexer(({ metadata }: ResourceDocument) => [metadata.namespace]);

@@ -89,12 +89,11 @@ export class DryCompiler {
     const { publication: before } = last.candidate;
     const bases = new Set([before, current.publication]);
     const changed = [...bases].flatMap((base) => after.differenceTo(base));
-    const { services } = candidate.catalog;
+
     const slice = sliceOf({
       changed,
       before,
-      after,
-      services,
+      after: candidate,
       sample,
       hostsMax: COMPILED_HOSTS_MAX,
     });

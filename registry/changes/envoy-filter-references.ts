@@ -9,7 +9,8 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { parseIstioCluster } from "#agent/base/net/istio-cluster.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
-import { HostResolver, wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { wildcardMatches } from "#agent/policy/match/hosts.ts";
+import { resolverOf } from "#registry/model/document-index.ts";
 import type { Candidate } from "./compile-hosts.ts";
 
 const patchesOf = (document: ResourceDocument) =>
@@ -100,7 +101,7 @@ function hasService(
   { catalog: { services } }: Candidate,
   isGrpc = false,
 ): boolean {
-  const hosts = new HostResolver(services);
+  const hosts = resolverOf(services);
   return services.some((service) => {
     const declared = service.ports.find((other) => other.port === port);
     if (declared === undefined) return false;

@@ -1,13 +1,15 @@
 // Groups hosts by service scope: hosts that see the same services and routes. One host can
 // represent its group when all services must be compiled. The scope depends only on a host's
 // gateways, and on those of its namespaces that have their own rules.
+
 import { titleOf } from "#agent/api/resource.ts";
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
+import { memo } from "#registry/model/incremental.ts";
 import type { Publication } from "#registry/model/units.ts";
-import { isGateway, isWide, POLICY_KINDS, ROUTING_KINDS } from "./dry-compile-slice.ts";
-import { hostsIn } from "./rule-references.ts";
+import { POLICY_KINDS, ROUTING_KINDS } from "./dry-compile-slice.ts";
+import { hostsIn, isGateway, isWide } from "./rule-references.ts";
 
 interface Reach {
   readonly exportTo?: readonly string[];
@@ -17,6 +19,17 @@ interface Reach {
 
 /** Returns a function that yields the same key for hosts with the same service scope. */
 export function serviceScopeKeys(publication: Publication): (host: string) => string {
+  const roleOf = workloadRoles(publication);
+  return (host) => {
+    const workloads = publication.workloadsOn(host);
+    // Gateways of one host can contend for a port, and that warning names the host.
+    if (workloads.filter(isGateway).length > 1) return `/${host}`;
+    return [...new Set(workloads.map(roleOf))].filter(Boolean).sort().join();
+  };
+}
+
+/** Returns a function that yields the same key for Workloads that see the same services and routes. */
+export const workloadRoles = memo((publication: Publication) => {
   const rules = publication.resources.filter(
     ({ kind }) => ROUTING_KINDS.has(kind) || kind === "Sidecar",
   );
@@ -26,19 +39,13 @@ export function serviceScopeKeys(publication: Publication): (host: string) => st
       .filter(({ spec }) => (spec as Reach).workloadSelector !== undefined)
       .map(({ metadata }) => metadata.namespace),
   );
-  const roleOf = (workload: ResourceDocument): string => {
+  return (workload: ResourceDocument): string => {
     const { namespace } = workload.metadata;
     if (isGateway(workload) || selecting.has(namespace) || selecting.has(ROOT_NAMESPACE))
       return titleOf(workload);
     return special.has(namespace) || special.has(ANY) ? namespace : "";
   };
-  return (host) => {
-    const workloads = publication.workloadsOn(host);
-    // Gateways of one host can contend for a port, and that warning names the host.
-    if (workloads.filter(isGateway).length > 1) return `/${host}`;
-    return [...new Set(workloads.map(roleOf))].filter(Boolean).sort().join();
-  };
-}
+});
 
 /** Marker for all namespaces. */
 const ANY = "/any";

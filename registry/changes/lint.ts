@@ -4,8 +4,10 @@ import { timeoutOf } from "#agent/api/ironmesh/rate-limit.ts";
 import { readWorkload, specOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
+import { mapInSlices, pauseAfter } from "#agent/io/slices.ts";
 import { compileRate } from "#agent/policy/compile/workloads/rate-limits.ts";
 import { hasLeases } from "#agent/quota/lease.ts";
+import { documentsOf, ofKind, withTitles } from "#registry/model/document-index.ts";
 import { accountOfGroup } from "#registry/model/group-members.ts";
 import type { Candidate } from "./compile-hosts.ts";
 import { missingCallTargets, missingPatchTargets } from "./envoy-filter-references.ts";
@@ -19,28 +21,28 @@ const WARNINGS_MAX = 100;
  * Returns warnings for the applied resources, named by `titles`. The candidate is the mesh with
  * those resources applied.
  */
-export function lint(titles: readonly string[], candidate: Candidate): Problem[] {
+export async function lint(titles: readonly string[], candidate: Candidate): Promise<Problem[]> {
   if (titles.length === 0) return [];
-  const { catalog, state } = candidate;
   const lintReferences = referenceLinter(candidate);
   const applied = new Set(titles);
-  const all = state.resources.map(({ document }) => document);
-  const workloads = all.filter(({ kind }) => kind === "Workload");
-  const found = catalog.warnings.filter(({ document = "" }) => applied.has(document));
-  for (const one of all.filter((document) => applied.has(titleOf(document)))) {
-    if (found.length >= WARNINGS_MAX) break;
-    found.push(...lintReferences(one), ...memberless(one, workloads), ...outageEffects(one));
-  }
+  const all = documentsOf(candidate.state.resources);
+  const workloads = ofKind(all, "Workload");
+  const found = candidate.catalog.warnings.filter(({ document = "" }) => applied.has(document));
+  await pauseAfter(titles.length);
+  await mapInSlices(withTitles(all, applied), (one) => {
+    if (found.length < WARNINGS_MAX)
+      found.push(...lintReferences(one), ...memberless(one, workloads), ...outageEffects(one));
+  });
   return found;
 }
 
 /** Returns a function that warns about the references of a resource that have no target. */
 export function referenceLinter(candidate: Candidate): (document: ResourceDocument) => Problem[] {
-  const all = candidate.state.resources.map(({ document }) => document);
-  const workloads = all.filter(({ kind }) => kind === "Workload");
+  const all = documentsOf(candidate.state.resources);
+  const workloads = ofKind(all, "Workload");
   const names = new KnownNames(candidate);
   return (document) => [
-    ...lintGatewayBindings(document, all),
+    ...lintGatewayBindings(document, ofKind(all, "Gateway")),
     ...lintListeners(document, workloads),
     ...missingPatchTargets(document, candidate, "warning"),
     ...missingCallTargets(document, candidate),

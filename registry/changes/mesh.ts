@@ -13,12 +13,12 @@ import { sleep, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { Serial } from "#agent/base/serial.ts";
+import { pauseAfter } from "#agent/io/slices.ts";
 import { type EditCheck, editsOf, refusedEdits } from "#registry/model/edits.ts";
 import type { CgroupRoots } from "#registry/model/task-hosts.ts";
 import type { TaskReport } from "#registry/model/task-report.ts";
 import { authorCheck } from "#registry/peers/request-context.ts";
 import { admitPlugins, type PluginDeps } from "#registry/plugins/admit-plugins.ts";
-import type { Hub } from "#registry/push/hub.ts";
 import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
 import { revokeLeftHost } from "#registry/revocation/revocation-changes.ts";
 import { isRollout, type RolloutUpdate } from "#registry/rollout/rollout-steps.ts";
@@ -61,7 +61,6 @@ const YIELD_PER_WORK = 2;
 const YIELD_MAX_MS = 1_000;
 
 export interface MeshDeps extends PluginDeps, ValidatorDeps {
-  readonly hub: Hub;
   /** Absent: there is no other server. */
   readonly meshSessions?: Pick<MeshSessions, "remoteCapabilities">;
   /** Absent: hosts' reports are committed without pauses. */
@@ -354,6 +353,7 @@ export class Mesh {
       requireAuthor(by.user, await this.#deps.store.access());
       const computed = await compute(state);
       if (!computed.ok) return computed;
+      await pauseAfter(computed.value.change.actions.length);
       const planned = await this.#validator.validate(state, computed.value, by);
       if (!planned.ok) return planned;
       const { candidate, change, review, adopt } = planned.value;
@@ -362,10 +362,13 @@ export class Mesh {
       const { epoch, version } = by.isDryRun ? state : candidate.state;
       const done = ok({ epoch, version, results, ...review });
       if (isEmpty || by.isDryRun) return done;
+      await pauseAfter(change.actions.length);
       const atMs = clock.wallMs();
+      const sealedEdits = this.#validator.sealedEdits(state, change, atMs);
+      await pauseAfter(change.actions.length);
       const committed = await this.#deps.store.commit({
         ...storable(change),
-        sealedEdits: this.#validator.sealedEdits(state, change, atMs),
+        sealedEdits,
         expectVersion: state.version,
         putAllocations: candidate.catalog.reservationsChanged,
         user: by.user,

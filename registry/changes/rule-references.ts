@@ -1,5 +1,6 @@
 // Extracts the names by which a rule could refer to services and other rules. dry-compile-slice.ts
 // uses them to find what a change affects.
+import { readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 
 /** The hosts of an Istio rule, as written. */
@@ -18,6 +19,8 @@ export function mentions(document: ResourceDocument, names: ReadonlySet<string>)
 
 /** Marker among a rule's names if it has a `delegate` field. It cannot collide with a DNS label. */
 const DELEGATE = "/delegate";
+/** The same for a `gateways` field. */
+export const GATEWAYS = "/gateways";
 const namesCache = new WeakMap<ResourceDocument, ReadonlySet<string>>();
 
 /**
@@ -32,6 +35,7 @@ export function referencedNames(document: ResourceDocument): ReadonlySet<string>
     if (typeof value === "string") for (const part of value.split("/")) found.add(labelOf(part));
     if (typeof value !== "object" || value === null) return;
     if (Object.hasOwn(value, "delegate")) found.add(DELEGATE);
+    if (Object.hasOwn(value, "gateways")) found.add(GATEWAYS);
     for (const inner of Object.values(value)) visit(inner);
   };
   visit(document.spec);
@@ -47,17 +51,15 @@ export function labelOf(name: string): string {
 
 export const nameOf = ({ metadata }: ResourceDocument): string => labelOf(metadata.name);
 
-/** `some` and the delegates that they name, in the order of `all`. */
-export function withDelegates(
-  some: readonly ResourceDocument[],
-  all: readonly ResourceDocument[],
-): ResourceDocument[] {
-  const included = new Set(some);
-  const names = new Set(some.filter(isParent).flatMap((one) => [...referencedNames(one)]));
-  return all.filter((one) => included.has(one) || (isDelegate(one) && names.has(nameOf(one))));
-}
-
 export const isParent = (one: ResourceDocument): boolean =>
   one.kind === "VirtualService" && referencedNames(one).has(DELEGATE);
 export const isDelegate = (one: ResourceDocument): boolean =>
   one.kind === "VirtualService" && hostsIn(one).length === 0;
+
+export const isGateway = (workload: ResourceDocument): boolean =>
+  readWorkload(workload).process.agent === true;
+
+/** True if the rule names services by wildcard, or selects endpoints or clients by label. */
+export const isWide = (rule: ResourceDocument): boolean =>
+  (rule.spec as { readonly workloadSelector?: unknown }).workloadSelector !== undefined ||
+  hostsIn(rule).some((one) => one.includes("*"));

@@ -70,9 +70,15 @@ function writtenJson(document: ResourceDocument | undefined): string {
  * status change is not an edit.
  */
 export function sealEdits(edits: readonly Edit[], at: Moment, cipher: Sealing): string | undefined {
-  const pairs = edits
-    .filter(({ before, after }) => writtenJson(before) !== writtenJson(after))
-    .map(({ before = null, after = null }): Pair => [before, after]);
+  const pairs: Pair[] = [];
+  let chars = 0;
+  for (const { before, after } of edits) {
+    const [old, now] = [writtenJson(before), writtenJson(after)];
+    if (old === now) continue;
+    pairs.push([before ?? null, after ?? null]);
+    chars += old.length + now.length;
+    if (chars > JSON_CHARS_MAX) return undefined;
+  }
   const json = JSON.stringify(pairs);
   if (pairs.length === 0 || json.length > JSON_CHARS_MAX) return undefined;
   const sealed = cipher.seal(nameOf(at), deflateRawSync(json).toString("base64"));

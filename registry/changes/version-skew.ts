@@ -4,7 +4,9 @@
 import { newFieldsIn } from "#agent/api/new-fields.ts";
 import { readWorkload, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { LARGE_MESHES, SMALL_MESH_UNITS_MAX, UNITS_MAX } from "#agent/api/session/deltas.ts";
 import type { Problem } from "#agent/base/result.ts";
+import { mapInSlices } from "#agent/io/slices.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { asSentToAgents } from "#registry/model/selected-hosts.ts";
 import type { Hub } from "#registry/push/hub.ts";
@@ -14,7 +16,7 @@ const FAIL_CLOSED = "they deny more than the resource specifies until they are u
 const UNCHECKED =
   "Its agents were not checked: one that cannot enforce this change denies more traffic";
 
-interface Fleet {
+export interface Fleet {
   readonly hub: Hub;
   readonly remote: RemoteCapabilities | undefined;
 }
@@ -25,12 +27,12 @@ const named = (hosts: readonly string[]): string => hostListText([...new Set(hos
  * Returns errors. With `isForced` it returns warnings instead, which state how those hosts will
  * behave. A server that did not respond causes only a warning, so that changes work in a failover.
  */
-export function versionSkewProblems(
+export async function versionSkewProblems(
   documents: readonly ResourceDocument[],
   fleet: Fleet,
   isForced: boolean,
-): Problem[] {
-  const problems = documents.flatMap((document) => {
+): Promise<Problem[]> {
+  const ofDocuments = await mapInSlices(documents, (document) => {
     const problem = (path: string, reason: string, severity: Problem["severity"]): Problem => ({
       document: titleOf(document),
       path,
@@ -45,9 +47,26 @@ export function versionSkewProblems(
         : problem(path, reason, "error"),
     );
   });
+  const problems = ofDocuments.flat();
   for (const sentence of documents.length === 0 ? [] : (fleet.remote?.missing ?? []))
     problems.push({ path: "", reason: `${sentence} ${UNCHECKED}`, severity: "warning" });
   return problems;
+}
+
+/** The error if the mesh grows beyond the units that its agents and servers accept. */
+export function sizeProblems(before: number, after: number, { hub, remote }: Fleet): Problem[] {
+  const refuse = (max: number, advice = ""): Problem[] => {
+    const reason = `the mesh would have more than ${max} resources, services and endpoint lists${advice}`;
+    return [{ path: "", reason, severity: "error" }];
+  };
+  if (after > UNITS_MAX) return refuse(UNITS_MAX);
+  if (after <= Math.max(before, SMALL_MESH_UNITS_MAX)) return [];
+  const older = [
+    ...hub.hostsThatCannotRun(LARGE_MESHES),
+    ...(remote?.capabilities.without(LARGE_MESHES) ?? []),
+    ...(remote?.olderServers ?? []).map(({ url }) => url),
+  ];
+  return older.length === 0 ? [] : refuse(SMALL_MESH_UNITS_MAX, `: upgrade ${named(older)} first`);
 }
 
 type Finding = readonly [path: string, reason: string];

@@ -9,10 +9,10 @@ import { sleep, type Timers } from "#agent/base/clock.ts";
 import type { Destination } from "#agent/policy/routing.ts";
 import { Drains, type EndpointOwner } from "#registry/catalog/drained.ts";
 import { type Candidate, dryCompileHost } from "#registry/changes/compile-hosts.ts";
-import { isGateway } from "#registry/changes/dry-compile-slice.ts";
 import { serviceScopeKeys } from "#registry/changes/host-classes.ts";
 import {
   hostsIn,
+  isGateway,
   isParent,
   labelOf,
   mentions,

@@ -1,7 +1,9 @@
 // An edit is one resource before and after a change. Role checks run on edits.
+import { refOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { keyOf, keyText, type MeshState, type ResourceKey } from "#registry/store/store.ts";
+import { documentsOf, withNames } from "./document-index.ts";
 
 export interface Edit {
   /** Undefined: the change creates the resource. */
@@ -31,8 +33,7 @@ export function storedAs(
   keys: readonly ResourceKey[],
 ): Map<string, ResourceDocument> {
   const names = new Set(keys.map(({ name }) => name));
-  const found = resources.filter(({ document }) => names.has(document.metadata.name));
-  return new Map(found.map(({ document }) => [keyText(keyOf(document)), document]));
+  return new Map(withNames(documentsOf(resources), names).map((one) => [refOf(one), one]));
 }
 
 /** The edits of a change. Removing a resource that is not stored yields no edit. */
@@ -43,7 +44,7 @@ export function editsOf(
 ): Edit[] {
   const stored = storedAs(resources, [...put.map(keyOf), ...remove]);
   return [
-    ...put.map((after) => ({ before: stored.get(keyText(keyOf(after))), after, subject: after })),
+    ...put.map((after) => ({ before: stored.get(refOf(after)), after, subject: after })),
     ...remove
       .flatMap((key) => stored.get(keyText(key)) ?? [])
       .map((before) => ({ before, after: undefined, subject: before })),
@@ -54,9 +55,4 @@ export const refusedEdits = (
   check: EditCheck | undefined,
   edits: readonly Edit[],
   state: MeshState,
-): readonly Problem[] =>
-  check?.(
-    edits,
-    state.resources.map(({ document }) => document),
-    state,
-  ) ?? [];
+): readonly Problem[] => check?.(edits, documentsOf(state.resources), state) ?? [];

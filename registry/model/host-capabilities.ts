@@ -66,6 +66,10 @@ export class HostCapabilities {
     return [...this.#byKey.values()];
   }
 
+  get inUse(): Capabilities[] {
+    return Array.from(this.#byKey.values(), ({ capabilities }) => capabilities);
+  }
+
   has(host: string): boolean {
     return this.#byHost.has(host);
   }

@@ -2,11 +2,12 @@
 // sequence of segments: the units for all hosts, those for each of the host's namespaces, and its
 // own. Hosts share segments, so each is compared, hashed and compressed once. A host then costs
 // only one step per segment.
+
 import { createHash, type Hash } from "node:crypto";
 import type { Piece } from "#agent/api/session/deltas.ts";
 import type { ConfigUnit } from "#agent/api/session/session.ts";
 import { chunkName, endsChunk, splitChunks, unitsInChunk } from "#agent/pki/version-digest.ts";
-import { hashesOf, packsOf } from "./unit-packs.ts";
+import { BATCH_ITEMS_MAX, hashesOf, packsOf } from "./unit-packs.ts";
 
 /** A delta that builds a list from a base list. */
 export interface Edit {
@@ -56,6 +57,12 @@ export class Segment {
   }
 
   editFrom(base: Segment): Edit {
+    if (base === this)
+      return {
+        pieces: this.units.length > 0 ? [[0, this.units.length]] : [],
+        added: [],
+        isEmpty: true,
+      };
     // Most hosts' own segments are short and unchanged, and need no cache.
     if (this.units.length <= SHORT_UNITS_MAX) return editOf(base.units, this.units);
     this.#edits ??= new WeakMap();
@@ -71,10 +78,16 @@ export class SharedSegments {
   readonly segments: readonly Segment[];
   readonly #before: SharedSegments | undefined;
   #hash: Hash | undefined;
+  readonly #longer = new WeakMap<Segment, SharedSegments>();
 
   constructor(last: Segment, before?: SharedSegments) {
     this.segments = [...(before?.segments ?? []), last];
     this.#before = before;
+  }
+
+  /** The same object for the same segment. */
+  followedBy(next: Segment): SharedSegments {
+    return this.#longer.getOrInsertComputed(next, () => new SharedSegments(next, this));
   }
 
   /** A copy of the hash state, for the caller to continue. */
@@ -199,7 +212,9 @@ function editOf(base: readonly ConfigUnit[], units: readonly ConfigUnit[]): Edit
     next += count;
     at += Math.max(1, count);
   }
-  const runs = added.length === 0 ? [] : [new Run(added)];
+  const runs: Run[] = [];
+  for (let at = 0; at < added.length; at += BATCH_ITEMS_MAX)
+    runs.push(new Run(added.slice(at, at + BATCH_ITEMS_MAX)));
   return { pieces, added: runs, isEmpty: isWhole(pieces, base.length) };
 }
 

@@ -6,12 +6,13 @@ import { readServiceEntry, readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
-import { addTo } from "#agent/base/add-to.ts";
 import { dynamicServiceOf } from "#agent/policy/lookup/dynamic-names.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { CatalogView } from "#registry/catalog/catalog.ts";
 import { canonicalHost } from "#registry/catalog/draft.ts";
 import type { MeshState } from "#registry/store/store.ts";
+import { documentsOf, ofKind } from "./document-index.ts";
+import { memo } from "./incremental.ts";
 import { PodIndex } from "./pod-index.ts";
 
 export interface WorkloadFacts {
@@ -37,36 +38,30 @@ export class MeshIndex {
   readonly endpoints: ReadonlyMap<string, readonly CatalogEndpoint[]>;
   readonly pods: PodIndex;
   readonly #readyEndpoints = new Map<string, readonly CatalogEndpoint[]>();
-  readonly #workloads = new Map<string, WorkloadFacts>();
-  readonly #byIdentity = new Map<string, WorkloadFacts[]>();
-  readonly #hostByIdentity = new Map<string, string>();
+  readonly #names: ReturnType<typeof namesOf>;
 
   constructor(
     { resources, hosts }: Pick<MeshState, "resources" | "hosts">,
     catalog: Pick<CatalogView, "services" | "endpoints">,
     trustDomain: string,
   ) {
-    this.resources = resources.map(({ document }) => document);
-    this.services = new Map(catalog.services.map((service) => [service.host, service]));
+    this.resources = documentsOf(resources);
+    this.services = servicesByHost(catalog.services);
     this.endpoints = catalog.endpoints;
-    this.pods = new PodIndex(this.resources, this.endpoints, trustDomain);
-    const grants = new Map(hosts.map(({ name, serviceAccounts }) => [name, serviceAccounts]));
-    for (const name of grants.keys())
-      this.#hostByIdentity.set(hostIdentity(trustDomain, name), name);
-    for (const document of this.resources) {
-      if (document.kind !== "Workload") continue;
-      const facts = workloadFacts(document, grants, trustDomain);
-      this.#workloads.set(`${facts.namespace}/${facts.name}`, facts);
-      addTo(this.#byIdentity, facts.identity, facts);
-    }
+    this.pods = new PodIndex(
+      ofKind(this.resources, "KubernetesCluster"),
+      this.endpoints,
+      trustDomain,
+    );
+    this.#names = namesOf(ofKind(this.resources, "Workload"), hosts, trustDomain);
   }
 
   workload(namespace: string, name: string): WorkloadFacts | undefined {
-    return this.#workloads.get(`${namespace}/${name}`);
+    return this.#names.workloads.get(`${namespace}/${name}`);
   }
   /** By `NAMESPACE/NAME`. */
   workloadNamed(name: string): WorkloadFacts | undefined {
-    return this.#workloads.get(name);
+    return this.#names.workloads.get(name);
   }
   /** The services that an endpoint backs: its own, and those of the ServiceEntries that select it. */
   servicesOf(
@@ -75,7 +70,7 @@ export class MeshIndex {
       | undefined,
   ): readonly string[] {
     if (endpoint === undefined) return [];
-    this.#entries ??= selectingEntriesIn(this.resources);
+    this.#entries ??= selectingEntriesIn(ofKind(this.resources, "ServiceEntry"));
     const selecting = (this.#entries.get(endpoint.namespace) ?? []).filter(({ labels }) =>
       labelsMatch(labels, endpoint.labels),
     );
@@ -86,17 +81,17 @@ export class MeshIndex {
   }
   /** Several workloads may share a service account. */
   workloadsOf(identity: string): readonly WorkloadFacts[] {
-    return this.#byIdentity.get(identity) ?? [];
+    return this.#names.byIdentity.get(identity) ?? [];
   }
   /** The member host with this identity. */
   hostOf(identity: string): string | undefined {
-    return this.#hostByIdentity.get(identity);
+    return this.#names.hostByIdentity.get(identity);
   }
   get hostCount(): number {
-    return this.#hostByIdentity.size;
+    return this.#names.hostByIdentity.size;
   }
   get workloads(): IterableIterator<WorkloadFacts> {
-    return this.#workloads.values();
+    return this.#names.workloads.values();
   }
   /** The service's ready endpoints. Each call returns the same array, so callers can memoize. */
   endpointsOf(service: string): readonly CatalogEndpoint[] {
@@ -109,6 +104,22 @@ export class MeshIndex {
     return ready;
   }
 }
+
+const servicesByHost = memo(
+  (services: readonly CatalogService[]) => new Map(services.map((one) => [one.host, one])),
+);
+
+const namesOf = memo(
+  (documents: readonly ResourceDocument[], hosts: MeshState["hosts"], trustDomain: string) => {
+    const grants = new Map(hosts.map(({ name, serviceAccounts }) => [name, serviceAccounts]));
+    const all = documents.map((document) => workloadFacts(document, grants, trustDomain));
+    return {
+      workloads: new Map(all.map((facts) => [`${facts.namespace}/${facts.name}`, facts])),
+      byIdentity: Map.groupBy(all, ({ identity }) => identity),
+      hostByIdentity: new Map(hosts.map(({ name }) => [hostIdentity(trustDomain, name), name])),
+    };
+  },
+);
 
 /** The empty index, used before the first version. */
 export const EMPTY_MESH_INDEX = new MeshIndex(
@@ -140,13 +151,11 @@ function workloadFacts(
 
 /** By namespace. */
 function selectingEntriesIn(resources: readonly ResourceDocument[]) {
-  const entries = resources
-    .filter(({ kind }) => kind === "ServiceEntry")
-    .flatMap((entry) => {
-      const { hosts, workloadSelector } = readServiceEntry(entry);
-      if (workloadSelector === undefined) return [];
-      const { labels = {} } = workloadSelector;
-      return { namespace: entry.metadata.namespace, labels, hosts: hosts.map(canonicalHost) };
-    });
+  const entries = resources.flatMap((entry) => {
+    const { hosts, workloadSelector } = readServiceEntry(entry);
+    if (workloadSelector === undefined) return [];
+    const { labels = {} } = workloadSelector;
+    return { namespace: entry.metadata.namespace, labels, hosts: hosts.map(canonicalHost) };
+  });
   return Map.groupBy(entries, ({ namespace }) => namespace);
 }

@@ -130,7 +130,7 @@ export function selectionProblems(
   titles: readonly string[],
   put: readonly ResourceDocument[],
 ): Problem[] {
-  if (titles.length === 0) return [];
+  if (!titles.some((title) => title.startsWith("Workload "))) return [];
   const { added, clashes } = select(state);
   const [applied, changed] = [new Set(titles), new Set(put.map(titleOf))];
   const problems = new Map<string, Problem>();

@@ -4,7 +4,7 @@ import { deflateRawSync } from "node:zlib";
 import { type ConfigUnit, UNIT_BYTES_MAX } from "#agent/api/session/session.ts";
 import { digestOf } from "#agent/pki/version-digest.ts";
 
-const BATCH_ITEMS_MAX = 256;
+export const BATCH_ITEMS_MAX = 256;
 
 /**
  * Keyed by a run's first unit, so an entry is collected with that unit. It references no other

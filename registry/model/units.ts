@@ -1,8 +1,9 @@
 // Builds what each host receives from the mesh's state: config units, addressed by the SHA-256 of
 // their canonical JSON and scoped to the hosts that need them. Units are cached between versions,
 // so only changed ones are serialized and hashed.
+
 import { isKind, KINDS, kindOf } from "#agent/api/kinds.ts";
-import { canonicalJson, readWorkload } from "#agent/api/resource.ts";
+import { canonicalJson, readAuthorizationPolicy, readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { AuthorizationPolicySpec } from "#agent/api/security/security.ts";
 import type {
@@ -13,17 +14,19 @@ import type {
   MeshSettings,
   UnitBody,
 } from "#agent/api/session/session.ts";
-import { addTo } from "#agent/base/add-to.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
+import type { Steps } from "#agent/io/slices.ts";
 import type { Capabilities } from "#agent/policy/fail-closed/document-reader.ts";
 import type { CatalogView } from "#registry/catalog/catalog.ts";
 import { diffRows } from "#registry/catalog/diff-rows.ts";
 import type { Overlay } from "#registry/pending/overlay.ts";
 import type { HostRecord, MeshState, Position } from "#registry/store/store.ts";
+import { backing, baseOf, documentsOf, isRouting, labelled, ofKind } from "./document-index.ts";
 import { dynamicEndpoints } from "./dynamic-ports.ts";
 import {
   challengeOf,
+  clientTlsSettings,
   credentialsByHost,
   gatewayIdentities,
   type NeededSecret,
@@ -32,6 +35,7 @@ import {
 } from "./gateway-secrets.ts";
 import { type FailClosedUnit, HostCapabilities } from "./host-capabilities.ts";
 import { HostView, Segment, SharedSegments } from "./host-view.ts";
+import { fewChangedRows, filterer, indexer, type Lookup, mapper, memo } from "./incremental.ts";
 import { EMPTY_MESH_INDEX, MeshIndex } from "./mesh-index.ts";
 import { HostNetworks, networkGateways } from "./network-gateways.ts";
 import { servedOidcPolicies } from "./oidc-secrets.ts";
@@ -60,20 +64,34 @@ export interface ScopedUnit {
   readonly isSettings?: true;
 }
 
-/** A version's units by scope, each list in the version's order. */
-interface Scopes {
-  readonly all: readonly ScopedUnit[];
-  readonly byNamespace: ReadonlyMap<string, readonly ScopedUnit[]>;
-  readonly byHost: ReadonlyMap<string, readonly ScopedUnit[]>;
-}
+/** The keys of a version's units by scope. Those for all hosts have a second one, unless they route. */
+const EVERY_HOST = "*";
+const NO_ROUTING = "-";
+const namespaceKey = (namespace: string): string => `/${namespace}`;
+const hostKey = (host: string): string => `@${host}`;
 
-/** Data shared by all hosts with the same capabilities. */
+const byScope = indexer(({ scope, resource }: ScopedUnit) => {
+  if (scope.is === "hosts") return Array.from(scope.hosts, hostKey);
+  if (scope.is === "namespace") return [namespaceKey(scope.namespace)];
+  return resource && !isRouting(resource) ? [EVERY_HOST, NO_ROUTING] : [EVERY_HOST];
+});
+
+/** Data shared by all hosts with the same capabilities, in all versions. */
 interface Forms {
-  readonly closed: ReadonlyMap<ScopedUnit, FailClosedUnit>;
-  readonly segments: Map<string, Segment>;
-  /** By the providers that they hide, and the namespaces that they cover. */
-  readonly shared: Map<string, SharedSegments>;
+  formOf(scoped: ScopedUnit): FailClosedUnit | undefined;
+  /** The units that have a fail-closed form. Nearly always there are none. */
+  closedIn(units: readonly ScopedUnit[]): readonly ScopedUnit[];
+  /** By their units, and then by their key and the providers that they hide. */
+  readonly segments: WeakMap<readonly ScopedUnit[], Map<string, Segment>>;
 }
+const formsByCapabilities = new WeakMap<Capabilities, Forms>();
+const firstSegments = new WeakMap<Segment, SharedSegments>();
+
+/** By MeshConfig: its providers with secrets, and the units whose resources name each. */
+const providerUsers = new WeakMap<
+  ResourceDocument,
+  { name: string; usersIn: Forms["closedIn"] }[]
+>();
 
 interface PublicationParts {
   readonly factsOf: () => MeshIndex;
@@ -81,7 +99,12 @@ interface PublicationParts {
   readonly secretsOf: () => ReadonlyMap<string, readonly NeededSecret[]>;
   readonly networks: HostNetworks;
   readonly overlay: Overlay<Publication> | undefined;
+  readonly settings: DerivedSettings;
+  readonly resources: Documents;
 }
+
+type DerivedSettings = Pick<MeshSettings, "networkGateways" | "dynamicEndpoints">;
+type Documents = readonly ResourceDocument[];
 
 /** All config units of one version, ready to be scoped to a host. `factsOf` is evaluated lazily. */
 export class Publication {
@@ -89,6 +112,8 @@ export class Publication {
   /** All joined hosts. */
   readonly hosts: readonly HostRecord[];
   readonly networks: HostNetworks;
+  readonly settings: DerivedSettings;
+  readonly resources: Documents;
   /** Present while changes are pending. The units then include them all. */
   readonly overlay: Overlay<Publication> | undefined;
   readonly #units: readonly ScopedUnit[];
@@ -98,11 +123,6 @@ export class Publication {
   readonly #forms: HostCapabilities;
   readonly #secretsOf: () => ReadonlyMap<string, readonly NeededSecret[]>;
   #secrets: ReadonlyMap<string, readonly NeededSecret[]> | undefined;
-  readonly #byCapabilities = new WeakMap<Capabilities, Forms>();
-  #scopes: Scopes | undefined;
-  #providerUsers: readonly { name: string; users: readonly ScopedUnit[] }[] | undefined;
-  #resources: readonly ResourceDocument[] | undefined;
-  #sharedDocuments: readonly ResourceDocument[] | undefined;
 
   constructor(
     position: Position,
@@ -115,8 +135,12 @@ export class Publication {
       secretsOf = () => new Map(),
       networks = new HostNetworks(),
       overlay,
+      settings = {},
+      resources = documentsIn(units),
     }: Partial<PublicationParts> = {},
   ) {
+    this.settings = settings;
+    this.resources = resources;
     this.networks = networks;
     this.overlay = overlay;
     this.#secretsOf = secretsOf;
@@ -157,24 +181,17 @@ export class Publication {
     ];
   }
 
-  get resources(): readonly ResourceDocument[] {
-    this.#resources ??= documentsIn(this.#units);
-    return this.#resources;
+  /** The host's stored documents, without the kinds that apply to services. */
+  withoutRoutingFor(host: string): ResourceDocument[] {
+    return [...cachedDocumentsIn(this.#scoped(NO_ROUTING)), ...documentsIn(this.#scopedTo(host))];
   }
 
-  /** The stored documents that every host receives. */
-  get sharedDocuments(): readonly ResourceDocument[] {
-    this.#sharedDocuments ??= documentsIn(this.#scoped.all);
-    return this.#sharedDocuments;
-  }
-
-  /** The other stored documents that this host receives. */
-  scopedDocumentsFor(host: string): ResourceDocument[] {
-    return documentsIn(this.#scopedTo(host));
-  }
-
-  workloadsOn(host: string): ResourceDocument[] {
-    return documentsIn(this.#scoped.byHost.get(host) ?? []);
+  /** The same array until a unit of this host alone changes. */
+  workloadsOn(host: string): readonly ResourceDocument[] {
+    const own = this.#scoped(hostKey(host));
+    return workloadLists.getOrInsertComputed(own, () =>
+      documentsIn(own).filter(({ kind }) => kind === "Workload"),
+    );
   }
 
   /** Whether any host runs a Workload of the namespace. */
@@ -188,39 +205,33 @@ export class Publication {
 
   /** The units that only one of the two versions has. */
   differenceTo(other: Publication): ScopedUnit[] {
-    const { gone: theirs, added: mine } = diffRows(other.#units, this.#units);
+    const { gone: theirs, added: mine } =
+      fewChangedRows(other.#units, this.#units) ?? diffRows(other.#units, this.#units);
     const left = new Map(theirs.map((scoped) => [scoped.unit.hash, scoped]));
     return [...mine.filter(({ unit }) => !left.delete(unit.hash)), ...left.values()];
   }
 
   viewFor(host: string): HostView {
-    const { closed, segments, shared } = this.#formsOf(host);
-    const { all, byNamespace, byHost } = this.#scoped;
+    const forms = this.#formsOf(host);
     const unused = this.#unusedProviders(host);
-    const segmentOf = (key: string, units: readonly ScopedUnit[] = []): Segment =>
-      new Segment(
-        key,
-        asSent(units, closed).map(({ unit, resource }) =>
-          resource?.kind === "MeshConfig" && unused.length > 0
-            ? unitOf({
-                is: "resource",
-                resource: hidingProviders(resource, (name) => unused.includes(name)),
-              })
-            : unit,
-        ),
-      );
-    let path = JSON.stringify(unused);
-    let common = shared.get(path) ?? new SharedSegments(segmentOf("*", all));
-    shared.set(path, common);
-    for (const namespace of this.#namespacesWithUnits(host)) {
-      const segment = segments.getOrInsertComputed(namespace, () =>
-        segmentOf(namespace, byNamespace.get(namespace)),
-      );
-      path += `/${namespace}`;
-      common = shared.get(path) ?? new SharedSegments(segment, common);
-      shared.set(path, common);
-    }
-    const view = new HostView(common, segmentOf("/own", byHost.get(host)));
+    const asHidden = ({ unit, resource }: SentUnit): ConfigUnit =>
+      unused.length > 0 && resource?.kind === "MeshConfig"
+        ? unitOf({
+            is: "resource",
+            resource: hidingProviders(resource, (name) => unused.includes(name)),
+          })
+        : unit;
+    const segmentOf = (key: string, units = this.#scoped(key)): Segment =>
+      forms.segments
+        .getOrInsertComputed(units, () => new Map())
+        .getOrInsertComputed(
+          key === EVERY_HOST ? JSON.stringify(unused) : key,
+          () => new Segment(key, this.#asSent(units, forms).map(asHidden)),
+        );
+    const first = segmentOf(EVERY_HOST);
+    let common = firstSegments.getOrInsertComputed(first, () => new SharedSegments(first));
+    for (const key of this.#namespaceKeys(host)) common = common.followedBy(segmentOf(key));
+    const view = new HostView(common, segmentOf("own", this.#scoped(hostKey(host))));
     return this.overlay?.viewFor(host, view) ?? view;
   }
 
@@ -231,97 +242,90 @@ export class Publication {
 
   /** The host's documents as sent, with fail-closed forms substituted. */
   resourcesFor(host: string): ResourceDocument[] {
-    const units = [...this.#scoped.all, ...this.#scopedTo(host)];
-    return documentsIn(asSent(units, this.#formsOf(host).closed));
+    const units = [...this.#scoped(EVERY_HOST), ...this.#scopedTo(host)];
+    return documentsIn(this.#asSent(units, this.#formsOf(host)));
   }
 
   /** The host's documents as stored, independent of the capabilities that it reports. */
   documentsFor(host: string): ResourceDocument[] {
-    return [...this.sharedDocuments, ...this.scopedDocumentsFor(host)];
+    return [...cachedDocumentsIn(this.#scoped(EVERY_HOST)), ...documentsIn(this.#scopedTo(host))];
   }
 
   /** The resources that the host cannot fully enforce, and receives in fail-closed form. */
   failClosedAt(host: string): FailClosedResource[] {
     const namespaces = this.#namespacesOf.get(host);
-    return [...this.#formsOf(host).closed].flatMap(([{ scope }, { part }]) =>
-      concerns(scope, host, namespaces) ? part : [],
+    const { closedIn, formOf } = this.#formsOf(host);
+    return closedIn(this.#units).flatMap((scoped) =>
+      concerns(scoped.scope, host, namespaces) ? (formOf(scoped)?.part ?? []) : [],
     );
   }
 
   /** The providers with secrets that no resource of the host names. */
   #unusedProviders(host: string): string[] {
-    this.#providerUsers ??= this.sharedDocuments.flatMap(providersWithSecrets).map((name) => ({
-      name,
-      users: this.#units.filter(({ resource }) => resource && mayName(resource, name)),
-    }));
+    const providers = meshConfigsIn(this.#scoped(NO_ROUTING)).flatMap(({ resource: config }) =>
+      providerUsers.getOrInsertComputed(config as ResourceDocument, (document) =>
+        providersWithSecrets(document).map((name) => ({
+          name,
+          usersIn: filterer(
+            ({ resource }: ScopedUnit) => resource !== undefined && mayName(resource, name),
+          ),
+        })),
+      ),
+    );
     const isHere = ({ scope, resource }: ScopedUnit) =>
       resource &&
       concerns(scope, host, this.#namespacesOf.get(host)) &&
       maySelect(resource, this.workloadsOn(host));
-    return this.#providerUsers.flatMap(({ name, users }) => (users.some(isHere) ? [] : name));
+    return providers.flatMap(({ name, usersIn }) =>
+      usersIn(this.#units).some(isHere) ? [] : name,
+    );
   }
 
-  /** The host's namespaces that have units, sorted. */
-  #namespacesWithUnits(host: string): string[] {
-    const { byNamespace } = this.#scoped;
-    return [...(this.#namespacesOf.get(host) ?? [])].filter((one) => byNamespace.has(one)).sort();
+  /** Of the host's namespaces that have units, sorted. */
+  #namespaceKeys(host: string): string[] {
+    const keys = Array.from(this.#namespacesOf.get(host) ?? [], namespaceKey);
+    return keys.filter((key) => this.#scoped(key).length > 0).sort();
   }
 
   #scopedTo(host: string): ScopedUnit[] {
-    const { byNamespace, byHost } = this.#scoped;
-    const ofNamespaces = this.#namespacesWithUnits(host).flatMap(
-      (one) => byNamespace.get(one) ?? [],
-    );
-    return [...ofNamespaces, ...(byHost.get(host) ?? [])];
+    return [...this.#namespaceKeys(host), hostKey(host)].flatMap(this.#scoped);
   }
 
-  get #scoped(): Scopes {
-    this.#scopes ??= scopesOf(this.#units);
-    return this.#scopes;
+  get #scoped(): Lookup<ScopedUnit> {
+    return byScope(this.#units);
   }
 
-  /**
-   * Computes the fail-closed forms once for all hosts with the same capabilities. Nearly always
-   * there are none.
-   */
   #formsOf(host: string): Forms {
-    const capabilities = this.#forms.capabilitiesOf(host);
-    return this.#byCapabilities.getOrInsertComputed(capabilities, () => {
-      const closed = new Map<ScopedUnit, FailClosedUnit>();
-      for (const scoped of this.#units) {
-        const { unit, resource } = scoped;
-        const form = resource && this.#forms.failClosedUnit(unit, resource, capabilities);
-        if (form !== undefined) closed.set(scoped, form);
-      }
-      return { closed, segments: new Map(), shared: new Map() };
+    return formsOf(this.#forms, this.#forms.capabilitiesOf(host));
+  }
+
+  #asSent(units: readonly ScopedUnit[], { closedIn, formOf }: Forms): readonly SentUnit[] {
+    if (closedIn(this.#units).length === 0) return units;
+    return units.flatMap((scoped) => {
+      const form = formOf(scoped);
+      return form === undefined ? scoped : (form.sent ?? []);
     });
   }
 }
+
+const formsOf = (all: HostCapabilities, capabilities: Capabilities): Forms =>
+  formsByCapabilities.getOrInsertComputed(capabilities, () => {
+    const formOf = ({ unit, resource }: ScopedUnit) =>
+      resource && all.failClosedUnit(unit, resource, capabilities);
+    const closedIn = filterer((scoped: ScopedUnit) => formOf(scoped) !== undefined);
+    return { formOf, closedIn, segments: new WeakMap() };
+  });
 
 type SentUnit = Pick<ScopedUnit, "unit" | "resource">;
 
 const documentsIn = (units: readonly SentUnit[]): ResourceDocument[] =>
   units.map(({ resource }) => resource).filter((one) => one !== undefined);
 
-const asSent = (units: readonly ScopedUnit[], closed: Forms["closed"]): readonly SentUnit[] =>
-  closed.size === 0
-    ? units
-    : units.flatMap((scoped) => {
-        const form = closed.get(scoped);
-        return form === undefined ? scoped : (form.sent ?? []);
-      });
-
-function scopesOf(units: readonly ScopedUnit[]): Scopes {
-  const all: ScopedUnit[] = [];
-  const [byNamespace, byHost] = [new Map<string, ScopedUnit[]>(), new Map<string, ScopedUnit[]>()];
-  for (const scoped of units) {
-    const { scope } = scoped;
-    if (scope.is === "all") all.push(scoped);
-    else if (scope.is === "namespace") addTo(byNamespace, scope.namespace, scoped);
-    else for (const host of scope.hosts) addTo(byHost, host, scoped);
-  }
-  return { all, byNamespace, byHost };
-}
+const documentLists = new WeakMap<readonly ScopedUnit[], readonly ResourceDocument[]>();
+const workloadLists = new WeakMap<readonly ScopedUnit[], readonly ResourceDocument[]>();
+const cachedDocumentsIn = (units: readonly ScopedUnit[]) =>
+  documentLists.getOrInsertComputed(units, documentsIn);
+const meshConfigsIn = filterer(({ resource }: ScopedUnit) => resource?.kind === "MeshConfig");
 
 function concerns(
   scope: Scope,
@@ -377,57 +381,111 @@ export class UnitBuilder {
     mesh: MeshSettings,
     overlay?: Overlay<Publication>,
   ): Publication {
-    const gateways = gatewayIdentities(state, mesh.trustDomain);
-    const between = networkGateways(state);
-    const dynamic = dynamicEndpoints(state);
-    const settings = {
-      ...mesh,
-      ...(gateways.length === 0 ? {} : { gateways }),
-      ...(between.length === 0 ? {} : { networkGateways: between }),
-      ...(dynamic.length === 0 ? {} : { dynamicEndpoints: dynamic }),
-    };
-    const ofMesh = unitOf({ is: "mesh", mesh: settings });
-    const units: ScopedUnit[] = [{ unit: ofMesh, scope: ALL, isSettings: true }];
-    for (const { document } of state.resources) units.push(this.#ofDocument(document, mesh));
-    for (const { name, drained } of state.hosts) {
-      if (drained === undefined) continue;
-      const scope: Scope = { is: "hosts", hosts: new Set([name]) };
-      units.push({ unit: unitOf({ is: "drain", drained }), scope });
+    const { epoch, version, hosts } = state;
+    const documents = documentsOf(state.resources);
+    const base = this.#ofBase(baseOf(documents), hosts, state.tasks, mesh);
+    const ofDocuments = this.#documentMapper(ofKind(documents, "Workload"), mesh)(documents);
+    const units = [base.ofSettings].concat(ofDocuments, base.ofHosts, this.#ofCatalog(catalog));
+    return new Publication({ epoch, version }, units, base.namespaces, hosts, {
+      factsOf: () => new MeshIndex(state, catalog, mesh.trustDomain),
+      forms: this.#forms,
+      secretsOf: () =>
+        secretsByHost(
+          baseOf(documents),
+          withCredentials(ofKind(documents, "DestinationRule")),
+          ofKind(documents, "OIDCAuthentication"),
+          hosts,
+          state.secrets,
+        ),
+      networks: base.networks,
+      overlay,
+      settings: base.settings,
+      resources: documents,
+    });
+  }
+
+  /** Does the costly part of publish() for a large change ahead, and yields after each unit. */
+  *prepare(state: MeshState, catalog: CatalogView, mesh: MeshSettings): Steps<void> {
+    const documents = documentsOf(state.resources);
+    const workloads = ofKind(documents, "Workload");
+    const builds = this.#forms.inUse.map((capabilities) => formsOf(this.#forms, capabilities));
+    for (const document of documents) {
+      const scoped = this.#ofDocument(document, workloads, mesh);
+      for (const { formOf } of builds) formOf(scoped);
+      yield;
     }
-    for (const [name, taskHost] of taskHosts(state, this.#cgroupRoots)) {
-      const scope: Scope = { is: "hosts", hosts: new Set([name]) };
-      units.push({ unit: unitOf({ is: "tasks", taskHost }), scope });
-    }
-    const { released } = catalog;
+    for (const service of catalog.services) yield void this.#ofService(service, catalog);
+  }
+
+  readonly #ofBase = memo(
+    (base: Documents, hosts: MeshState["hosts"], tasks: MeshState["tasks"], mesh: MeshSettings) => {
+      const state = { resources: rowsOf(base), hosts, tasks } as MeshState;
+      const gateways = gatewayIdentities(state, mesh.trustDomain);
+      const between = networkGateways(state);
+      const dynamic = dynamicEndpoints(state);
+      const sent = {
+        ...mesh,
+        ...(gateways.length === 0 ? {} : { gateways }),
+        ...(between.length === 0 ? {} : { networkGateways: between }),
+        ...(dynamic.length === 0 ? {} : { dynamicEndpoints: dynamic }),
+      };
+      const ofSettings: ScopedUnit = {
+        unit: unitOf({ is: "mesh", mesh: sent }),
+        scope: ALL,
+        isSettings: true,
+      };
+      const ofHost = (name: string, body: UnitBody): ScopedUnit => ({
+        unit: unitOf(body),
+        scope: { is: "hosts", hosts: new Set([name]) },
+      });
+      const ofHosts = [
+        ...hosts.flatMap(({ name, drained }) =>
+          drained ? ofHost(name, { is: "drain", drained }) : [],
+        ),
+        ...Array.from(taskHosts(state, this.#cgroupRoots), ([name, taskHost]) =>
+          ofHost(name, { is: "tasks", taskHost }),
+        ),
+      ];
+      return {
+        settings: { networkGateways: between, dynamicEndpoints: dynamic },
+        ofSettings,
+        ofHosts,
+        namespaces: namespacesOf(state),
+        networks: new HostNetworks(state, between),
+      };
+    },
+  );
+
+  readonly #ofCatalog = memo((catalog: CatalogView): readonly ScopedUnit[] => {
+    const { released, services, endpoints } = catalog;
+    const units: ScopedUnit[] = [];
     if (released) units.push({ unit: unitOf({ is: "released", released }), scope: ALL });
-    for (const service of catalog.services) {
+    for (const service of services) {
       const made = this.#ofService(service, catalog);
       units.push(made.ofService);
       for (const unit of made.ofEndpoints) units.push(unit);
     }
-    if (this.#ofServices.size > catalog.services.length)
-      this.#ofServices = new Map(
-        [...this.#ofServices].filter(([host]) => catalog.endpoints.has(host)),
-      );
-    const { epoch, version } = state;
-    const facts = () => new MeshIndex(state, catalog, mesh.trustDomain);
-    const position = { epoch, version };
-    const namespaces = namespacesOf(state);
-    const secrets = () => secretsByHost(state);
-    return new Publication(position, units, namespaces, state.hosts, {
-      factsOf: facts,
-      forms: this.#forms,
-      secretsOf: secrets,
-      networks: new HostNetworks(state, between),
-      overlay,
-    });
-  }
+    if (this.#ofServices.size > services.length)
+      this.#ofServices = new Map([...this.#ofServices].filter(([host]) => endpoints.has(host)));
+    return units;
+  });
 
-  #ofDocument(resource: ResourceDocument, { rootNamespace }: MeshSettings): ScopedUnit {
-    return this.#ofDocuments.getOrInsertComputed(resource, () => {
-      const unit = unitOf({ is: "resource", resource });
-      return { unit, scope: scopeOf(resource, rootNamespace), resource };
-    });
+  readonly #documentMapper = memo((workloads: Documents, mesh: MeshSettings) =>
+    mapper((document: ResourceDocument) => this.#ofDocument(document, workloads, mesh)),
+  );
+
+  #ofDocument(
+    resource: ResourceDocument,
+    workloads: Documents,
+    { rootNamespace }: MeshSettings,
+  ): ScopedUnit {
+    const known = this.#ofDocuments.get(resource);
+    if (known !== undefined && resource.kind !== "AuthorizationPolicy") return known;
+    const scope = scopeOf(resource, rootNamespace, workloads);
+    if (known !== undefined && isSameScope(known.scope, scope)) return known;
+    const scoped = { unit: known?.unit ?? unitOf({ is: "resource", resource }), scope, resource };
+    this.#ofDocuments.set(resource, scoped);
+    return scoped;
   }
 
   #ofService(service: CatalogService, catalog: CatalogView): ServiceUnits {
@@ -469,7 +527,25 @@ export class UnitBuilder {
 
 const challengesOf = (credential: string): string => challengeOf(credential, "");
 
-function secretsByHost(state: MeshState): ReadonlyMap<string, readonly NeededSecret[]> {
+const rowsOf = (documents: Documents) => documents.map((document) => ({ document, revision: 0 }));
+
+const withCredentials = filterer((rule: ResourceDocument) =>
+  clientTlsSettings(rule).some(({ credentialName }) => credentialName !== undefined),
+);
+
+const secretsByHost = memo(
+  (
+    base: Documents,
+    rules: Documents,
+    logins: Documents,
+    hosts: MeshState["hosts"],
+    secrets: MeshState["secrets"],
+  ) => neededSecrets({ resources: rowsOf([...base, ...rules, ...logins]), hosts, secrets }),
+);
+
+function neededSecrets(
+  state: Pick<MeshState, "resources" | "hosts" | "secrets">,
+): ReadonlyMap<string, readonly NeededSecret[]> {
   if (state.secrets.length === 0) return new Map();
   const given = [...credentialsByHost(state)].map(([host, needed]) => {
     const wanted = new Map([...needed].map(([name, part]) => [secretOf(name), part]));
@@ -498,7 +574,11 @@ function secretsByHost(state: MeshState): ReadonlyMap<string, readonly NeededSec
  * Routes and services go to all hosts. Policies for a workload go only to the hosts on which it can
  * run.
  */
-export function scopeOf(document: ResourceDocument, rootNamespace: string): Scope {
+export function scopeOf(
+  document: ResourceDocument,
+  rootNamespace: string,
+  workloads: Documents = [],
+): Scope {
   const { namespace } = document.metadata;
   const kind = kindOf(document);
   switch (isKind(kind) ? KINDS[kind].sentTo : "all") {
@@ -511,12 +591,36 @@ export function scopeOf(document: ResourceDocument, rootNamespace: string): Scop
       // Hosts of any namespace may serve a Gateway.
       const isForGateway = targetRefs.some((target) => target.kind === "Gateway");
       const isForAll = namespace === rootNamespace || isForGateway;
-      return isForAll ? { is: "all" } : { is: "namespace", namespace };
+      if (isForAll) return ALL;
+      const hosts = new Set(
+        selectedBy(document, workloads).flatMap((one) => readWorkload(one).hosts),
+      );
+      return hosts.size > 0 ? { is: "hosts", hosts } : { is: "namespace", namespace };
     }
     case "all":
       return { is: "all" };
   }
 }
+
+/**
+ * The Workloads of an AuthorizationPolicy's namespace that it selects or targets. Empty if that does not
+ * narrow its hosts. Each host of its namespace validates the provider of a CUSTOM policy.
+ */
+function selectedBy(document: ResourceDocument, workloads: Documents): Documents {
+  if (document.kind !== "AuthorizationPolicy") return [];
+  const { namespace } = document.metadata;
+  const { selector, targetRefs, provider } = readAuthorizationPolicy(document);
+  if (provider !== undefined || targetRefs?.some(({ kind }) => kind !== "Service")) return [];
+  return (
+    targetRefs?.flatMap(({ name }) => backing(workloads, namespace, name)) ??
+    labelled(workloads, namespace, selector?.matchLabels ?? {})
+  );
+}
+
+const isSameScope = (a: Scope, b: Scope): boolean =>
+  a.is === "hosts" && b.is === "hosts"
+    ? a.hosts.size === b.hosts.size && a.hosts.isSubsetOf(b.hosts)
+    : a.is === b.is;
 
 function namespacesOf(state: MeshState): Map<string, Set<string>> {
   const found = new Map<string, Set<string>>();

@@ -1,6 +1,8 @@
 // Builds the delta that brings one agent to a config version. The base is the version that the
 // agent last acknowledged, or else the chunks in its hello. A rejected version is never a base.
+
 import type { ServerMessage } from "#agent/api/session/session.ts";
+import { mapInSlices } from "#agent/io/slices.ts";
 import { versionLeaf } from "#agent/pki/version-digest.ts";
 import { type Edit, HostView } from "#registry/model/host-view.ts";
 import { batches } from "#registry/model/unit-packs.ts";
@@ -61,7 +63,13 @@ export class VersionFeed {
     } = await this.#deps.batchSigner.sign(leaf);
     const certificates = chain === this.#certificates ? undefined : chain;
     this.#certificates = chain;
-    const all = added.flatMap((run) => run.packs);
+    const all = (
+      await mapInSlices(
+        added,
+        (run) => run.packs,
+        (run) => run.units.length / 4,
+      )
+    ).flat();
     const groups = batches(all, (pack) => pack.length, PACKS_CHARS_MAX);
     const packs = groups.pop() ?? [];
     const { epoch, version } = position;

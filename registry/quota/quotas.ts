@@ -6,6 +6,7 @@ import { type QuotasResponse, quotasResponse } from "#agent/api/operator/quotas.
 import { isRole, type Role } from "#agent/api/operator/roles.ts";
 import { meshLimitCount } from "#agent/api/resource.ts";
 import { stackOf } from "#agent/base/errors.ts";
+import { ofKind } from "#registry/model/document-index.ts";
 import type { Publication } from "#registry/model/units.ts";
 import type { OtherServers } from "#registry/peers/other-servers.ts";
 import type { LeadershipDeps } from "./leadership.ts";
@@ -43,7 +44,9 @@ export class Quotas {
 
   /** Call with each config version. It builds the version's index only if a limit needs it. */
   update(publication: Publication): void {
-    const hasLimits = publication.inEffect.resources.some((one) => meshLimitCount(one) > 0);
+    const hasLimits = ofKind(publication.inEffect.resources, "RateLimit").some(
+      (one) => meshLimitCount(one) > 0,
+    );
     this.#limits = hasLimits ? meshLimitsOf(publication.facts) : new Map();
     this.#setRunning(this.#limits.size > 0 && !this.#isClosed);
   }

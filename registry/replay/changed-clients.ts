@@ -19,6 +19,8 @@ interface Client {
 export class ChangedClients {
   /** True if some processes get another identity. */
   readonly changesIdentity: boolean = false;
+  /** The hosts whose Workloads change. */
+  readonly changedHosts: ReadonlySet<string>;
   /** By host and former workload. */
   readonly #successors = new Map<string, Client>();
   /** By former identity, alone and with each address of its hosts. */
@@ -26,6 +28,11 @@ export class ChangedClients {
 
   constructor({ before, after }: Versions) {
     const { trustDomain } = before.mesh;
+    const isChanged = (host: string) =>
+      !isSameJson(before.publication.workloadsOn(host), after.publication.workloadsOn(host));
+    this.changedHosts = new Set(before.state.hosts.map(({ name }) => name).filter(isChanged));
+    // Each client is then its own successor.
+    if (this.changedHosts.size === 0) return;
     for (const { name: host, addresses, serviceAccounts } of before.state.hosts) {
       const clientOf = (document: ResourceDocument | undefined): Client => {
         if (document === undefined)

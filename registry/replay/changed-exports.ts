@@ -1,9 +1,11 @@
 // Predicts the calls of pods that a change of an export breaks (docs/design/sources.md). Pods learn
 // of a change after the hosts, and their proxies do not resend a refused call as agents do.
+
 import type { ConnectionAttributes, RequestAttributes } from "#agent/api/messages/call-record.ts";
 import { clustersIn } from "#agent/api/security/trusted-namespaces.ts";
 import { parseIpv4 } from "#agent/base/net/ip-text.ts";
 import { chooseDefaultIdentity, hasExportedPort } from "#agent/policy/local-workload.ts";
+import { ofKind } from "#registry/model/document-index.ts";
 import {
   type ExportedService,
   exportedProtocol,
@@ -85,14 +87,15 @@ export class ChangedExports {
 }
 
 function exportsIn(facts: MeshIndex): Map<string, Export[]> {
-  const exports = clustersIn(facts.resources).flatMap(({ name, spec: { export: settings } }) =>
-    settings === undefined
-      ? []
-      : findExportedServices(facts)
-          .filter(
-            ({ namespace, isHeadless }) => settings.namespaces.includes(namespace) && !isHeadless,
-          )
-          .map((service) => ({ ...service, cluster: name, addressRange: settings.addressRange })),
+  const exports = clustersIn(ofKind(facts.resources, "KubernetesCluster")).flatMap(
+    ({ name, spec: { export: settings } }) =>
+      settings === undefined
+        ? []
+        : findExportedServices(facts)
+            .filter(
+              ({ namespace, isHeadless }) => settings.namespaces.includes(namespace) && !isHeadless,
+            )
+            .map((service) => ({ ...service, cluster: name, addressRange: settings.addressRange })),
   );
   return Map.groupBy(exports, ({ host }) => host);
 }

@@ -1,11 +1,13 @@
 // Predicts the calls to a cluster's Services that a change stops discovering. The new configuration
 // still has them, because the source removes them only after the commit.
+
 import type { KubernetesClusterSpec } from "#agent/api/ironmesh/kubernetes-cluster.ts";
 import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
 import { clustersIn } from "#agent/api/security/trusted-namespaces.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
 import { addressBlocks } from "#agent/policy/match/address-block.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
+import { ofKind } from "#registry/model/document-index.ts";
 import { withinBlocks } from "#registry/sources/kubernetes/cidrs.ts";
 import { certain, type Outcome } from "./outcome.ts";
 
@@ -16,7 +18,7 @@ type Discovery = NonNullable<KubernetesClusterSpec["discovery"]>;
 export function findLostServices(before: Candidate, after: Candidate): LostServices {
   const lost = new Map<string, string>();
   const [old, now] = [discoveriesIn(before), discoveriesIn(after)];
-  if (old.size === 0) return lost;
+  if (isSameJson([...old], [...now])) return lost;
   for (const row of after.state.discovered) {
     const { source = "", name, namespace = "default" } = row;
     const discovery = old.get(source);
@@ -29,7 +31,12 @@ export function findLostServices(before: Candidate, after: Candidate): LostServi
 }
 
 const discoveriesIn = ({ publication }: Candidate) =>
-  new Map(clustersIn(publication.facts.resources).map(({ name, spec }) => [name, spec.discovery]));
+  new Map(
+    clustersIn(ofKind(publication.facts.resources, "KubernetesCluster")).map(({ name, spec }) => [
+      name,
+      spec.discovery,
+    ]),
+  );
 
 /** The store does not have the Service's labels. */
 function whyLost(

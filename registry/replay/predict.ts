@@ -8,9 +8,12 @@ import type {
 } from "#agent/api/messages/call-record.ts";
 import type { Prediction } from "#agent/api/operator/prediction.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
+import { pauseAfter } from "#agent/io/slices.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
+import type { Part } from "#registry/changes/mesh-parts.ts";
 import type { PlannedChange } from "#registry/changes/plan/change.ts";
 import { referencedNames } from "#registry/changes/rule-references.ts";
+import { isBase, ofKind } from "#registry/model/document-index.ts";
 import { credentialOf } from "#registry/model/gateway-secrets.ts";
 import { callSettings } from "./call-settings.ts";
 import { ChangedClients } from "./changed-clients.ts";
@@ -24,6 +27,7 @@ import { lostPodOutcome } from "./lost-pods.ts";
 import { findLostServices, withoutServices } from "./lost-services.ts";
 import { alwaysFails, certain, effectsOf, type Outcome } from "./outcome.ts";
 import { type ReplayDeps, ReplayRun, type Requester } from "./replay-run.ts";
+import { replayedPart } from "./replayed-part.ts";
 
 const EFFECTS_MAX = 1_000;
 
@@ -38,10 +42,13 @@ export async function predict(
 ): Promise<Prediction> {
   const run = new ReplayRun(change, deps);
   const [sums, settings] = [new EffectSums(), new SettingSums()];
+  const { unitCount } = change.after.publication;
   const clients = new ChangedClients(change);
+  await pauseAfter(unitCount);
   const facts = [change.before.publication.facts, change.after.publication.facts] as const;
   const exports = new ChangedExports(...facts);
   const lostServices = findLostServices(change.before, change.after);
+  await pauseAfter(unitCount);
   const changesMtls = mtlsChanges(change);
   const secrets = new Set(
     change.after.state.secrets.flatMap(({ name }) => credentialOf(name) ?? []),
@@ -110,10 +117,15 @@ export async function predict(
     });
   };
   const hosts = affectedHosts(change, clients.changesIdentity);
+  const isUnaffected = unaffectedCalls(change, clients);
   await run.eachHost(hosts, async (host, groups) => {
     if (groups.length === 0) return;
-    const before = await run.compile(change.before, host, groups);
-    const after = await run.compile(change.after, host, groups);
+    const keepsWorkloads = clients.changedHosts.has(host);
+    const old = replayedPart(change.before, host, groups, keepsWorkloads);
+    const now = replayedPart(change.after, host, groups, keepsWorkloads);
+    if (isUnaffected(old, now)) return run.skip(groups);
+    const before = await run.compile(change.before, host, old);
+    const after = await run.compile(change.after, host, now);
     for (const group of groups)
       if (before.has(group.connection) && !isCallerGone(group, change.before))
         await replayGroup(host, group, { before, after });
@@ -134,6 +146,20 @@ export async function predict(
     hasFailed: hasWorkloads && (run.hasFailed || run.overMs === undefined),
     changed: settings.changed,
   };
+}
+
+/** Returns a test for whether a change leaves all calls as they are, given the parts that replay them. */
+function unaffectedCalls({ before, after, edits }: PlannedChange, clients: ChangedClients) {
+  // Pods follow the Workloads of other hosts too.
+  const hasPods = ofKind(before.publication.resources, "KubernetesCluster").length > 0;
+  const actsThroughParts =
+    edits.every(({ subject }) => !isBase(subject) || (subject.kind === "Workload" && !hasPods)) &&
+    !clients.changesIdentity &&
+    isSameJson(before.mesh, after.mesh);
+  const endpointsIn = ({ catalog }: Candidate, { services }: Part) =>
+    services.map(({ host }) => catalog.endpoints.get(host));
+  return (old: Part, now: Part): boolean =>
+    actsThroughParts && isSameJson([old, endpointsIn(before, old)], [now, endpointsIn(after, now)]);
 }
 
 /**

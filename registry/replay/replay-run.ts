@@ -11,12 +11,13 @@ import { addTo } from "#agent/base/add-to.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import type { Result } from "#agent/base/result.ts";
+import { nextIteration } from "#agent/io/slices.ts";
 import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import { sortSources } from "#agent/policy/compile/inputs/sources.ts";
 import { WorkExceeded, WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
 import { PeerAuthentications } from "#agent/policy/compile/services/peer-authentication.ts";
 import { type Candidate, dryCompileHost } from "#registry/changes/compile-hosts.ts";
-import { labelOf, referencedNames } from "#registry/changes/rule-references.ts";
+import type { Part } from "#registry/changes/mesh-parts.ts";
 import { WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
 import { type HostQueryDeps, type HostReplies, queryHosts } from "#registry/push/host-queries.ts";
 import { mayTapGroup, withoutTapData } from "./host-records.ts";
@@ -34,7 +35,11 @@ export interface Requester {
   readonly workLimit?: WorkLimit | undefined;
 }
 
+/** The time limit grows with each host that is done, so that it ends a slow run and not a large one. */
 const RUN_MAX_MS = 8_000;
+const RUN_PER_HOST_MS = 40;
+/** The CLI waits for a minute. */
+const LARGE_RUN_MAX_MS = 45_000;
 /** The computing time that costs a reader or writer its whole work limit. */
 const LIMITED_BUSY_MAX_MS = 3_000;
 const YIELD_AFTER_MS = 5;
@@ -61,6 +66,7 @@ export class ReplayRun {
   readonly #startMs: number;
   #resumedMs: number;
   #busyMs = 0;
+  #runMaxMs = RUN_MAX_MS;
 
   constructor(requester: Requester, deps: ReplayDeps) {
     this.#requester = requester;
@@ -90,6 +96,7 @@ export class ReplayRun {
         this.hasFailed ||= reply === undefined && batch?.missing.length !== 0;
         const groups = this.#groupsOf(host, reply);
         if (groups !== undefined) await visit(host, groups);
+        this.#runMaxMs = Math.min(LARGE_RUN_MAX_MS, this.#runMaxMs + RUN_PER_HOST_MS);
         if (this.#isDue) await this.#pause(nextIteration);
       } catch (error) {
         if (!(error instanceof WorkExceeded)) throw error;
@@ -108,23 +115,17 @@ export class ReplayRun {
     }
   }
 
-  /** Compiles a host's snapshot, without the services that none of its calls and resources name. */
-  async compile(
-    candidate: Candidate,
-    host: string,
-    groups: readonly CallGroup[],
-  ): Promise<HostReplay> {
+  /** Counts calls that need no replay. */
+  skip(groups: readonly CallGroup[]): void {
+    for (const { calls } of groups) this.replayed += calls.length;
+  }
+
+  /** `part` comes from replayedPart(). */
+  async compile(candidate: Candidate, host: string, part: Part): Promise<HostReplay> {
     if (this.#isDue) await this.#pause(nextIteration);
-    const resources = candidate.publication.documentsFor(host);
-    const names = new Set(groups.map(({ connection }) => labelOf(connection.service ?? "")));
-    for (const one of resources) for (const name of referencedNames(one)) names.add(name);
-    // A gateway with AUTO_PASSTHROUGH serves services that no resource names.
-    const needsAll = names.has("auto_passthrough");
-    const services = candidate.catalog.services.filter(
-      (one) => needsAll || names.has(labelOf(one.host)),
-    );
+    const { resources } = part;
     const work = this.#requester.workLimit && new WorkMeter(WORK_MAX, WORK_MAX);
-    const { snapshot } = dryCompileHost(candidate, host, { resources, services }, work);
+    const { snapshot } = dryCompileHost(candidate, host, part, work);
     const problems = new ProblemList();
     const { PeerAuthentication } = sortSources(
       resources.filter(({ kind }) => kind === "PeerAuthentication"),
@@ -181,11 +182,9 @@ export class ReplayRun {
     this.#busyMs += clock.nowMs() - this.#resumedMs;
     workLimit?.record((WORK_MAX * this.#busyMs) / LIMITED_BUSY_MAX_MS);
     const isSpent = workLimit !== undefined && this.#busyMs > LIMITED_BUSY_MAX_MS;
-    if (isSpent || clock.nowMs() - this.#startMs > RUN_MAX_MS) throw new WorkExceeded();
+    if (isSpent || clock.nowMs() - this.#startMs > this.#runMaxMs) throw new WorkExceeded();
     const result = await wait();
     this.#resumedMs = clock.nowMs();
     return result;
   }
 }
-
-const nextIteration = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));

@@ -23,6 +23,7 @@ import { alwaysFails } from "./outcome.ts";
 import { afterExtAuthz, type CalledPort, inputOf } from "./replay-access.ts";
 import type { ReplayInput } from "./replay-input.ts";
 import { type ReplayDeps, ReplayRun, type Requester } from "./replay-run.ts";
+import { replayedPart } from "./replayed-part.ts";
 
 /** An empty name selects all. */
 export interface SuggestionQuery extends Requester {
@@ -55,7 +56,7 @@ export async function suggestPolicies(
   await run.eachHost(
     [...new Set(chosen.flatMap(({ hosts }) => [...hosts]))],
     async (name, groups) => {
-      const host = await run.compile(mesh, name, groups);
+      const host = await run.compile(mesh, name, replayedPart(mesh, name, groups, true));
       for (const one of host.snapshot.workloads)
         if (least.has(titleOf(one))) usage.declare(one.authorization);
       for (const group of groups) {

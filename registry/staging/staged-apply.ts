@@ -1,6 +1,7 @@
 // The path of an operator's change of resources: predict it, then store it at once, stage it, or
 // reject it (ADR 131). A staged change passes the same validation and role checks as any other, but
 // its transaction stores a pending record instead of the resources.
+
 import type { MeshConfigSpec } from "#agent/api/ironmesh/mesh-config.ts";
 import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
 import { type TrafficRisk, trafficRisks } from "#agent/api/operator/prediction.ts";
@@ -10,6 +11,7 @@ import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import type { ApplyRequest, Refusal, Stage } from "#registry/changes/plan/change.ts";
+import { documentsOf, ofKind } from "#registry/model/document-index.ts";
 import { editsOf } from "#registry/model/edits.ts";
 import type { PendingChanges } from "#registry/pending/pending-changes.ts";
 import type { MeshState, StagedRecord, Store } from "#registry/store/store.ts";
@@ -58,8 +60,8 @@ export async function applyOrStage(
   const request = { ...given, waitsForPending: true };
   const { user: by, isByWriter = false } = request;
   const stored = await store.state();
-  const config = stored.resources.find(({ document }) => document.kind === "MeshConfig");
-  const { stageDuration } = (config?.document.spec as MeshConfigSpec | undefined)?.staging ?? {};
+  const [config] = ofKind(documentsOf(stored.resources), "MeshConfig");
+  const { stageDuration } = (config?.spec as MeshConfigSpec | undefined)?.staging ?? {};
   const usualMs = stageDuration === undefined ? STAGE_DEFAULT_MS : durationMs(stageDuration);
   const { stageMs = usualMs, confirmed, credential } = staging;
   const stageMaxMs = Math.max(usualMs, WRITER_STAGE_MAX_MS);

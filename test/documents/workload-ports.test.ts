@@ -164,7 +164,7 @@ test.each([
     rootNamespace: "root",
     outboundPolicy: "allow_any",
   } as const;
-  const how = comparisonOf({ before, after, edits, settings, work });
+  const how = await comparisonOf({ before, after, edits, settings, work });
   const weakened = how ? (await findLosses(how)).weakened : [];
   const losses = weakened.filter(({ subject }) => subject.includes("dynamic"));
   expect(losses.map(({ protection }) => protection)).toEqual(lost);

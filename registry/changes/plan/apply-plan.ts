@@ -5,6 +5,8 @@ import { canonicalJson, refOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { REDIRECTS_ALL } from "#agent/api/session/session.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import { isSameJson } from "#agent/base/same-json.ts";
+import { mapInSlices, pauseAfter } from "#agent/io/slices.ts";
 import { withCreationTimes } from "#registry/changes/creation-times.ts";
 import { planDeletions } from "#registry/changes/review/deletions.ts";
 import { type RecordedChange, undoStatus } from "#registry/changes/undo-log.ts";
@@ -29,11 +31,11 @@ export interface ApplyInput {
 }
 
 /** Mesh calls it again if another server commits first. */
-export function planApply(
+export async function planApply(
   state: MeshState,
   request: ApplyRequest,
   { documents, problems, agents, nowMs, onPlanned }: ApplyInput,
-): Result<Computed, Refusal> {
+): Promise<Result<Computed, Refusal>> {
   const undo = undoPlan(request.undoes, state);
   if (!undo.ok) return undo;
   const deletions = planDeletions(request, documents, state);
@@ -41,14 +43,16 @@ export function planApply(
   const { earlier, lines } = undo.value;
   const { members, warnings } = deletions.value;
   const deleted = [...undo.value.deleted, ...deletions.value.deleted];
+  await pauseAfter(documents.length);
   const before = storedAs(state.resources, documents.map(keyOf));
   // A restored resource retains its creation time, which decides between conflicting rules.
   const aged = withCreationTimes(members, new Map([...earlier, ...before]), nowMs);
+  await pauseAfter(documents.length);
   const dated = withStatuses(aged, before, nowMs);
-  const results: AppliedResource[] = dated.map((document) => ({
-    ref: refOf(document),
-    change: changeOf(before.get(refOf(document)), document),
-  }));
+  const results = await mapInSlices(dated, (document): AppliedResource => {
+    const ref = refOf(document);
+    return { ref, change: changeOf(before.get(ref), document) };
+  });
   for (const one of deleted) results.push({ ref: refOf(one), change: "deleted" });
   const put = dated.filter((_, i) => results[i]?.change !== "unchanged");
   if (request.workLimit?.admits(put) === false)
@@ -56,7 +60,7 @@ export function planApply(
   const remove = deleted.map(keyOf);
   const edits = editsOf(state, put, remove);
   const refused = refusedEdits(request.check, edits, state);
-  const skewProblems = versionSkewProblems(put, agents, request.isForced === true);
+  const skewProblems = await versionSkewProblems(put, agents, request.isForced === true);
   const refusal = refusalOf(request, refused, skewProblems);
   if (refusal !== undefined) return err(refusal);
   const actions = [...lines, ...editLines(edits)];
@@ -76,6 +80,7 @@ export function planApply(
     problems: all,
     applied: [...documents, ...deletedWithPending(request, documents, state)],
     check: roleCheckOf(request),
+    remote: agents.remote,
     stage: request.stage,
     waitsForPending: request.waitsForPending,
     review: { ...request, edits, openEgressHosts },
@@ -120,5 +125,6 @@ function changeOf(
   now: ResourceDocument,
 ): "created" | "configured" | "unchanged" {
   if (before === undefined) return "created";
-  return canonicalJson(before) === canonicalJson(now) ? "unchanged" : "configured";
+  const isSame = isSameJson(before, now) || canonicalJson(before) === canonicalJson(now);
+  return isSame ? "unchanged" : "configured";
 }

@@ -2,10 +2,10 @@
 // agents would, and runs the PolicyTests. It writes nothing.
 
 import { titleOf } from "#agent/api/resource.ts";
-import { UNITS_MAX } from "#agent/api/session/deltas.ts";
 import { DYNAMIC_ADDRESSES_MAX, type MeshSettings } from "#agent/api/session/session.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import { pauseAfter } from "#agent/io/slices.ts";
 import type { Candidates } from "#registry/changes/candidates.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import { DryCompiler } from "#registry/changes/dry-compile.ts";
@@ -15,6 +15,7 @@ import { brokenReferences } from "#registry/changes/review/broken-references.ts"
 import { withNameAdvice } from "#registry/changes/review/name-advice.ts";
 import { reviewChange } from "#registry/changes/review/review.ts";
 import { NOT_UNDOABLE, type Sealing, sealEdits } from "#registry/changes/undo-log.ts";
+import { type Fleet, sizeProblems } from "#registry/changes/version-skew.ts";
 import { excessDynamicAddresses } from "#registry/model/dynamic-ports.ts";
 import { editsOf } from "#registry/model/edits.ts";
 import { selectionProblems } from "#registry/model/selected-hosts.ts";
@@ -39,6 +40,7 @@ import { hostsAfterProbeChanges } from "./probe-changes.ts";
 
 export interface ValidatorDeps {
   readonly clock: Clock;
+  readonly hub: Fleet["hub"];
   /** Absent: changes cannot be undone. */
   readonly cipher?: Sealing;
   /** See RevocationContext. */
@@ -135,6 +137,7 @@ export class ChangeValidator {
   async #validateOne(state: MeshState, given: Computed, by: Author) {
     const revoking = this.#withRevocations(state, given, by);
     const computed = { ...revoking, change: this.#withReadiness(state, revoking.change) };
+    await pauseAfter(computed.change.put.length);
     const planned = await this.#plan(state, computed);
     if (!planned.ok) return planned;
     const pending = pendingBeside(state, revoking.change);
@@ -177,12 +180,23 @@ export class ChangeValidator {
   /** Builds and validates the candidate for a change, or returns the reason to reject it. */
   async #plan(
     state: MeshState,
-    { change, titles = [], onPlanned, problems, isByWriter = false, workLimit, review }: Computed,
+    {
+      change,
+      titles = [],
+      onPlanned,
+      problems,
+      isByWriter = false,
+      workLimit,
+      review,
+      remote,
+    }: Computed,
   ): Promise<Result<{ candidate: Candidate; warnings: Problem[]; adopt(): void }, Refusal>> {
     const isEmpty = change.actions.length === 0;
     const current = this.#candidates.ofStored(state);
     const stored = isEmpty ? state : stateAfter(state, change);
-    const made = isEmpty ? current : this.#candidates.make(stored);
+    const rows = change.put.length + change.remove.length;
+    await pauseAfter(rows);
+    const made = isEmpty ? current : await this.#candidates.makeInSlices(stored, rows);
     if (!made.ok) return err({ code: "invalid_resource", problems: made.error });
     const { value: candidate } = made;
     if (!isEmpty && current.ok) onPlanned?.({ before: current.value, after: candidate });
@@ -199,6 +213,7 @@ export class ChangeValidator {
           isByWriter,
           workLimit,
         });
+    await pauseAfter(rows);
     const broken = [
       ...selectionProblems(stored, titles, change.put),
       ...change.put
@@ -207,17 +222,15 @@ export class ChangeValidator {
       ...withNameAdvice(verdict.problems, candidate),
       ...excessProblems(review, current, candidate),
     ];
-    const { unitCount } = candidate.publication;
-    if (unitCount > UNITS_MAX && !isEmpty) {
-      const reason = `the mesh would have more than ${UNITS_MAX} resources, services and endpoint lists`;
-      broken.push({ path: "", reason, severity: "error" });
-    }
+    const unitCount = current.ok ? current.value.publication.unitCount : 0;
+    const fleet = { hub: this.#deps.hub, remote };
+    if (!isEmpty) broken.push(...sizeProblems(unitCount, candidate.publication.unitCount, fleet));
     if (broken.some(({ severity }) => severity === "error")) {
       return err({ code: "invalid_resource", problems: [...problems, ...broken] });
     }
     const warnings = [
       ...problems,
-      ...withNameAdvice(lint(titles, candidate), candidate),
+      ...withNameAdvice(await lint(titles, candidate), candidate),
       ...(review && current.ok
         ? await brokenReferences(
             { before: current.value, after: candidate, edits: review.edits },

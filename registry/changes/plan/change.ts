@@ -8,6 +8,7 @@ import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import type { DeletionRequest } from "#registry/changes/review/deletions.ts";
 import type { ReviewRequest } from "#registry/changes/review/review.ts";
 import type { RecordedChange } from "#registry/changes/undo-log.ts";
+import type { Fleet } from "#registry/changes/version-skew.ts";
 import type { WorkLimit } from "#registry/changes/work-limit.ts";
 import type { Edit, EditCheck } from "#registry/model/edits.ts";
 import type { OtherChange } from "#registry/pending/other-changes.ts";
@@ -91,6 +92,8 @@ export interface Computed extends OtherChange {
   readonly stage?: Stage | undefined;
   /** Present for an operator's change of resources. */
   readonly review?: ReviewRequest | undefined;
+  /** Absent: only this server's agents are checked. */
+  readonly remote?: Fleet["remote"];
   readonly onPlanned?: (versions: Versions) => void;
   readonly change: Change;
   readonly results?: readonly AppliedResource[];

@@ -1,11 +1,15 @@
 // Sets the hosts' readiness in the transaction that adds or removes a probe. An endpoint that was
 // serving stays until its probe fails, and a new one waits for its first success. Pure.
+
 import { namedProbesOf, probeNameOf } from "#agent/api/ironmesh/workload-probes.ts";
 import { kindOf } from "#agent/api/kinds.ts";
 import { qualifiedNameOf, readWorkload, readWorkloadGroup } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import type { CatalogView } from "#registry/catalog/catalog.ts";
+import { documentsOf } from "#registry/model/document-index.ts";
 import { withGroupMembers } from "#registry/model/group-members.ts";
+import { filterer } from "#registry/model/incremental.ts";
 import { withSelectedHosts } from "#registry/model/selected-hosts.ts";
 import { pendingOf } from "#registry/pending/current.ts";
 import { withOverlay } from "#registry/pending/pending-change.ts";
@@ -19,7 +23,9 @@ export function hostsAfterProbeChanges(
 ): HostRecord[] {
   const isSamePending = pendingIds(before) === pendingIds(after);
   if (before.resources === after.resources && isSamePending) return [];
-  const [had, has] = [probesOf(before), probesOf(after)];
+  const [old, now] = [declarersIn(before), declarersIn(after)];
+  if (new Set(old).symmetricDifference(new Set(now)).size === 0) return [];
+  const [had, has] = [probesOf(old), probesOf(now)];
   const changed = had.symmetricDifference(has);
   if (changed.size === 0) return [];
   const staying = stayingEndpoints(after, changed, catalogs());
@@ -65,12 +71,21 @@ const pendingIds = (state: MeshState) => `${pendingOf(state).map(({ record }) =>
 /** Some hosts run a pending change and others do not. Each Workload is in at most one change. */
 const viewsOf = (state: MeshState) => new Set([state, withOverlay(state, pendingOf(state))]);
 
+const declarersOf = filterer(
+  (document: ResourceDocument) =>
+    kindOf(document) === "WorkloadGroup" || document.kind === "Workload",
+);
+
+/** The Workloads and groups of each view. A list keeps its identity while none of them changes. */
+const declarersIn = (state: MeshState) =>
+  Array.from(viewsOf(state), ({ resources }) => declarersOf(documentsOf(resources)));
+
 /** The names of the probes of all Workloads and groups, in any view. */
-function probesOf(state: MeshState): ReadonlySet<string> {
+function probesOf(views: readonly (readonly ResourceDocument[])[]): ReadonlySet<string> {
   const all = new Set<string>();
-  for (const { resources } of viewsOf(state)) {
+  for (const documents of views) {
     const specs = new Map<string, Parameters<typeof namedProbesOf>[1]>();
-    for (const { document } of resources) {
+    for (const document of documents) {
       const name = qualifiedNameOf(document);
       // A Workload hides a group of the same name.
       if (document.kind === "Workload") specs.set(name, readWorkload(document));

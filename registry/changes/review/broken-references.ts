@@ -4,10 +4,12 @@ import { kindOf } from "#agent/api/kinds.ts";
 import { titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
+import { mapInSlices } from "#agent/io/slices.ts";
 import { timeSlices } from "#registry/changes/check-documents.ts";
 import { referenceLinter } from "#registry/changes/lint.ts";
 import type { PlannedChange } from "#registry/changes/plan/change.ts";
 import { labelOf, mentions, referencedNames } from "#registry/changes/rule-references.ts";
+import { documentsOf } from "#registry/model/document-index.ts";
 import { configuresGateways, WORKLOAD_KINDS } from "./declared-mesh.ts";
 
 /** Each check may read all workloads. */
@@ -24,24 +26,27 @@ export async function brokenReferences(
     .filter((document) => TARGET_KINDS.includes(document.kind) || configuresGateways(document));
   if (targets.length === 0) return [];
   const skipped = new Set(applied);
-  const others = after.state.resources
-    .map(({ document }) => document)
-    .filter((document) => document.kind !== "Workload" && !skipped.has(titleOf(document)));
+  const documents = documentsOf(after.state.resources);
   const names = new Set(targets.flatMap(namesOf));
   const namespaces = new Set(targets.map(({ metadata }) => metadata.namespace));
   // The likeliest come first, because of the limit.
-  const dependents = new Set([
-    ...others.filter((document) => mentions(document, names)),
-    ...others.filter((document) => kindOf(document) === "KubernetesGateway"),
-    ...others.filter(
-      (document) => namespaces.has(document.metadata.namespace) || mentions(document, namespaces),
-    ),
-  ]);
+  const ranks = await mapInSlices(documents, (document) => {
+    if (document.kind === "Workload") return undefined;
+    if (mentions(document, names)) return 0;
+    if (kindOf(document) === "KubernetesGateway") return 1;
+    return namespaces.has(document.metadata.namespace) || mentions(document, namespaces)
+      ? 2
+      : undefined;
+  });
+  const dependents = [0, 1, 2]
+    .flatMap((rank) => documents.filter((_, at) => ranks[at] === rank))
+    .values()
+    .filter((document) => !skipped.has(titleOf(document)));
   const lintBefore = referenceLinter(before);
   const lintAfter = referenceLinter(after);
   const yieldIfDue = timeSlices();
   const found: Problem[] = [];
-  for (const document of [...dependents].slice(0, CHECKED_MAX)) {
+  for (const document of dependents.take(CHECKED_MAX)) {
     await yieldIfDue();
     const problems = lintAfter(document);
     const earlier = new Set(

@@ -1,5 +1,6 @@
 // The workloads and policies that resources declare, without hosts, grants or discovered data. Checks
 // on this view give the same result offline, and no host or source can influence them.
+
 import { isKindWith, kindOf } from "#agent/api/kinds.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { suggest } from "#agent/api/schema/suggest.ts";
@@ -7,7 +8,9 @@ import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import { type Sources, sortSources } from "#agent/policy/compile/inputs/sources.ts";
 import { policyTargetOf } from "#agent/policy/compile/workloads/workloads.ts";
 import { HostResolver } from "#agent/policy/match/hosts.ts";
+import { baseOf } from "#registry/model/document-index.ts";
 import { workloadOfGroup } from "#registry/model/group-members.ts";
+import { memo } from "#registry/model/incremental.ts";
 import { asSentToAgents } from "#registry/model/selected-hosts.ts";
 import { workloadOfTasks } from "#registry/model/task-members.ts";
 
@@ -48,6 +51,16 @@ export function readPrincipal(principal: string, trustDomain: string) {
   return { mistypedDomain: domain && suggest(domain, [trustDomain]) && domain };
 }
 
+/** The same object while only rules change. */
+export const declaredMeshOf = (documents: readonly ResourceDocument[]): DeclaredMesh =>
+  ofBase(baseOf(documents));
+
+const ofBase = memo((base: readonly ResourceDocument[]) => new DeclaredMesh(base));
+
+/** The kinds of the base that protections depend on, beside those of affectsAccess(). */
+const OTHER_KINDS = ["ReferenceGrant", "Sidecar", "BackendTLSPolicy"];
+
+/** It has no rules: see document-index.ts. */
 export class DeclaredMesh {
   /** Each WorkloadGroup and TaskWorkload is one Workload here. */
   readonly documents: readonly ResourceDocument[];
@@ -55,8 +68,10 @@ export class DeclaredMesh {
   readonly #rules: ReadonlyMap<string, Sources["Workload"]>;
   readonly #workloads = new Map<string, readonly DeclaredWorkload[]>();
 
-  constructor(documents: readonly ResourceDocument[], isIncluded = affectsAccess) {
-    this.documents = documents.filter(isIncluded).map(asWorkload);
+  constructor(base: readonly ResourceDocument[]) {
+    this.documents = base
+      .filter((one) => affectsAccess(one) || OTHER_KINDS.includes(one.kind))
+      .map(asWorkload);
     this.sources = sortSources(this.documents, new ProblemList());
     this.#rules = Map.groupBy(this.sources.Workload, ({ namespace }) => namespace);
   }

@@ -3,7 +3,7 @@
 
 import { PLUGIN_KINDS } from "#agent/api/extensions/plugin-resources.ts";
 import type { RateLimitSpec } from "#agent/api/ironmesh/rate-limit.ts";
-import { isKindWith, kindOf } from "#agent/api/kinds.ts";
+import { isKindWith } from "#agent/api/kinds.ts";
 import { type Reference, referencesIn } from "#agent/api/references.ts";
 import {
   qualifiedNameOf,
@@ -26,13 +26,21 @@ import type { Problem } from "#agent/base/result.ts";
 import { accountOf } from "#agent/policy/authz/identity-parts.ts";
 import { qualifiedGateway } from "#agent/policy/compile/routes/routes.ts";
 import { type Policy, policyScopeOf } from "#agent/policy/compile/workloads/policy-targets.ts";
-import { HostResolver } from "#agent/policy/match/hosts.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
-import { isGateway as isGatewayWorkload } from "#registry/changes/dry-compile-slice.ts";
-import { hostsIn } from "#registry/changes/rule-references.ts";
+import { hostsIn, isGateway as isGatewayWorkload } from "#registry/changes/rule-references.ts";
+import {
+  backing,
+  baseOf,
+  documentsOf,
+  inNamespace,
+  labelled,
+  ofKind,
+  resolverOf,
+} from "#registry/model/document-index.ts";
 import { listCredentials } from "#registry/model/gateway-secrets.ts";
-import { DeclaredMesh, declaredAccounts, readPrincipal } from "./declared-mesh.ts";
+import { memo } from "#registry/model/incremental.ts";
+import { declaredAccounts, declaredMeshOf, readPrincipal } from "./declared-mesh.ts";
 import { suggestName } from "./name-advice.ts";
 
 /** Each suggestion reads all names of its type. */
@@ -57,16 +65,13 @@ interface Lookup {
 export class KnownNames {
   readonly #candidate: Candidate;
   readonly #documents: readonly ResourceDocument[];
-  readonly #byKind: ReadonlyMap<string, ResourceDocument[]>;
+
   readonly #lists = new Map<string, ReadonlySet<string> | undefined>();
   #suggestionsLeft = SUGGESTIONS_MAX;
-  #resolver: HostResolver | undefined;
-  #declared: DeclaredMesh | undefined;
 
   constructor(candidate: Candidate) {
     this.#candidate = candidate;
-    this.#documents = candidate.state.resources.map(({ document }) => document);
-    this.#byKind = Map.groupBy(this.#documents, kindOf);
+    this.#documents = documentsOf(candidate.state.resources);
   }
 
   lint(document: ResourceDocument): Problem[] {
@@ -85,11 +90,17 @@ export class KnownNames {
 
   *#lookupsIn(document: ResourceDocument): Iterable<[path: string, Lookup | undefined]> {
     const [path, labels] = selectorOf(document);
-    if (Object.keys(labels).length > 0) yield [path, this.#selector(labels, document)];
+    const { namespace } = document.metadata;
+    const workloads = this.#ofKind("Workload");
+    // An index finds most targets, and a list of all names is then not needed.
+    const isFound =
+      document.kind !== "Gateway" && labelled(workloads, namespace, labels).length > 0;
+    if (Object.keys(labels).length > 0 && !isFound) yield [path, this.#selector(labels, document)];
     const { targetRefs = [] } = document.spec as Pick<AuthorizationPolicySpec, "targetRefs">;
     // A BackendTLSPolicy applies at the client, so its target needs no Workload. Its compiler checks it.
     for (const [i, target] of document.kind === "BackendTLSPolicy" ? [] : targetRefs.entries())
-      yield [`spec.targetRefs[${i}].name`, this.#target(target, document.metadata.namespace)];
+      if (target.kind !== "Service" || backing(workloads, namespace, target.name).length === 0)
+        yield [`spec.targetRefs[${i}].name`, this.#target(target, namespace)];
     for (const one of referencesIn(document)) yield [one.path, this.#lookup(one, document)];
   }
 
@@ -123,19 +134,19 @@ export class KnownNames {
   }
 
   #target({ kind, name }: TargetRef, namespace: string): Lookup {
-    const inNamespace = (own: string) =>
+    const ofNamespace = (own: string) =>
       this.#ofKind(own).filter(({ metadata }) => metadata.namespace === namespace);
     const isRoot = namespace === this.#candidate.mesh.rootNamespace;
     const list = {
       Service: () =>
-        inNamespace("Workload").flatMap(
+        ofNamespace("Workload").flatMap(
           (one) => readWorkload(one).services?.map((it) => it.name) ?? [],
         ),
       ServiceEntry: () =>
-        inNamespace(kind).flatMap((one) =>
+        ofNamespace(kind).flatMap((one) =>
           specOf(one, "ServiceEntry").workloadSelector ? one.metadata.name : [],
         ),
-      Gateway: () => inNamespace("KubernetesGateway").map(({ metadata }) => metadata.name),
+      Gateway: () => ofNamespace("KubernetesGateway").map(({ metadata }) => metadata.name),
       GatewayClass: () =>
         (isRoot ? this.#ofKind("KubernetesGateway") : []).map(
           (one) => readKubernetesGateway(one).gatewayClassName,
@@ -154,7 +165,7 @@ export class KnownNames {
     const key = `${noun} ${scope}`;
     if (!this.#lists.has(key) && (scope === undefined || this.#lists.size < LISTS_MAX)) {
       const names = list();
-      this.#lists.set(key, names && new Set(names));
+      this.#lists.set(key, names instanceof Set ? names : names && new Set(names));
     }
     return this.#lists.get(key);
   }
@@ -182,7 +193,7 @@ export class KnownNames {
       case "account":
         return this.#account(name.includes("/") ? name : `${namespace}/${name}`);
       case "namespace":
-        return { noun: "namespace", name, absence: NO_OWNER, list: () => this.#namespaces() };
+        return this.#namespace(name);
       case "gateway": {
         if (name === "mesh") return undefined;
         const list = () => this.#ofKind("Gateway").map(qualifiedNameOf);
@@ -193,14 +204,12 @@ export class KnownNames {
         return { noun: "plug-in", name, absence: MISSING, list };
       }
       case "service": {
-        const list = () => [
-          ...this.#candidate.catalog.services.map(({ host }) => host),
-          ...this.#ofKind("ServiceEntry").flatMap(hostsIn),
-        ];
+        const { services } = this.#candidate.catalog;
+        const list = () => serviceHosts(services, this.#ofKind("ServiceEntry"));
         return { noun: "service", name: this.#resolve(name, namespace), absence: MISSING, list };
       }
       case "workloadLabel": {
-        const list = () => this.#ofKind("Workload").flatMap(({ metadata }) => pairsOf(metadata));
+        const list = () => labelPairs(this.#ofKind("Workload"));
         return { noun: "label", name, absence: "no Workload has", list };
       }
       case "workloadPort": {
@@ -238,8 +247,18 @@ export class KnownNames {
       noun: "service account",
       name,
       absence: NO_OWNER,
-      list: () => knownAccounts(this.#candidate),
+      list: () => this.#accounts,
     };
+  }
+
+  #namespace(name: string): Lookup | undefined {
+    if (inNamespace(this.#documents, name).length > 0) return undefined;
+    return { noun: "namespace", name, absence: NO_OWNER, list: () => this.#namespaces() };
+  }
+
+  get #accounts(): ReadonlySet<string> {
+    const { state, mesh } = this.#candidate;
+    return knownAccounts(baseOf(this.#documents), state.hosts, mesh.trustDomain);
   }
 
   #inService(type: Reference["type"], name: string, host: string): Lookup {
@@ -258,7 +277,7 @@ export class KnownNames {
     const { catalog, mesh } = this.#candidate;
     return [
       ...[".", "~", SYSTEM_NAMESPACE, mesh.rootNamespace],
-      ...knownAccounts(this.#candidate).map((account) => account.split("/")[0] ?? ""),
+      ...this.#accounts.values().map((account) => account.split("/")[0] ?? ""),
       ...this.#candidate.publication.facts.pods.trustedNamespaces,
       ...catalog.services.map(({ namespace }) => namespace),
       ...this.#documents.map(({ metadata }) => metadata.namespace),
@@ -269,8 +288,7 @@ export class KnownNames {
   #selectedPorts({ metadata: { namespace }, spec }: ResourceDocument): string[] | undefined {
     const { rootNamespace } = this.#candidate.mesh;
     if (namespace === rootNamespace || limitsOutbound(spec)) return undefined;
-    this.#declared ??= new DeclaredMesh(this.#documents);
-    const selected = this.#declared
+    const selected = declaredMeshOf(this.#documents)
       .workloadsIn(namespace)
       .filter((workload) => policyScopeOf({ namespace, spec } as Policy, workload, rootNamespace));
     if (selected.some((workload) => workload.spec.dynamicPorts !== undefined)) return undefined;
@@ -305,12 +323,11 @@ export class KnownNames {
   }
 
   #resolve(host: string, namespace: string): string {
-    this.#resolver ??= new HostResolver(this.#candidate.catalog.services);
-    return this.#resolver.resolve(host, namespace);
+    return resolverOf(this.#candidate.catalog.services).resolve(host, namespace);
   }
 
-  #ofKind(kind: string): ResourceDocument[] {
-    return this.#byKind.get(kind) ?? [];
+  #ofKind(kind: string): readonly ResourceDocument[] {
+    return ofKind(this.#documents, kind);
   }
 }
 
@@ -350,9 +367,22 @@ const pairsOf = ({ labels = {} }: { readonly labels?: Labels | undefined }): str
   Object.entries(labels).map((pair) => pair.join("="));
 
 /** As `NAMESPACE/ACCOUNT`. */
-const knownAccounts = ({ state, mesh }: Candidate): string[] => [
-  ...declaredAccounts(state.resources.map(({ document }) => document)),
-  ...state.hosts.flatMap(({ name, serviceAccounts }) =>
-    serviceAccounts.concat(accountOf(hostIdentity(mesh.trustDomain, name)) ?? []),
-  ),
-];
+const knownAccounts = memo(
+  (base: readonly ResourceDocument[], hosts: Candidate["state"]["hosts"], trustDomain: string) =>
+    new Set([
+      ...declaredAccounts(base),
+      ...hosts.flatMap(({ name, serviceAccounts }) =>
+        serviceAccounts.concat(accountOf(hostIdentity(trustDomain, name)) ?? []),
+      ),
+    ]),
+);
+
+const serviceHosts = memo(
+  (services: Candidate["catalog"]["services"], entries: readonly ResourceDocument[]) =>
+    new Set([...services.map(({ host }) => host), ...entries.flatMap(hostsIn)]),
+);
+
+const labelPairs = memo(
+  (workloads: readonly ResourceDocument[]) =>
+    new Set(workloads.flatMap(({ metadata }) => pairsOf(metadata))),
+);

@@ -1,12 +1,13 @@
 // Adds "did you mean" to the compiler's and the catalog's warnings about names that do not exist. The
 // compiler cannot, because it may see only a slice of the mesh.
-import { specOf, titleOf } from "#agent/api/resource.ts";
+
+import { specOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { suggest } from "#agent/api/schema/suggest.ts";
 import type { Problem } from "#agent/base/result.ts";
-import { HostResolver } from "#agent/policy/match/hosts.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import { hostsIn } from "#registry/changes/rule-references.ts";
+import { documentsOf, resolverOf, withTitles } from "#registry/model/document-index.ts";
 
 /** Each suggestion reads all services. */
 const SUGGESTIONS_MAX = 8;
@@ -18,9 +19,8 @@ export function withNameAdvice(problems: readonly Problem[], candidate: Candidat
   return problems.map((problem) => {
     if (!NAME_PATH.test(problem.path) || problem.reason.endsWith("?") || left-- <= 0)
       return problem;
-    const document = candidate.state.resources.find(
-      (stored) => titleOf(stored.document) === problem.document,
-    )?.document;
+    const titles = new Set([problem.document ?? ""]);
+    const [document] = withTitles(documentsOf(candidate.state.resources), titles);
     const meant = document && meantAt(document, problem.path, candidate);
     return meant
       ? { ...problem, reason: `${problem.reason}: did you mean \`${meant}\`?` }
@@ -60,7 +60,7 @@ function meantService(
   path: string,
   { catalog, publication: { resources } }: Candidate,
 ): string | undefined {
-  const resolver = new HostResolver(catalog.services);
+  const resolver = resolverOf(catalog.services);
   const resolved = (one: ResourceDocument) =>
     hostsIn(one).map((host) => resolver.resolve(host, one.metadata.namespace));
   const host = resolver.resolve(

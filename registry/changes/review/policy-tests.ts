@@ -1,5 +1,6 @@
 // Evaluates PolicyTests with the agents' compiler and `explain` (docs/design/safe-changes.md). A
 // name or port that does not exist fails its case, so that a typo cannot pass as a denial.
+
 import type { PolicyTestCase } from "#agent/api/ironmesh/policy-test.ts";
 import { specOf, titleOf } from "#agent/api/resource.ts";
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
@@ -14,8 +15,7 @@ import { furtherChecks } from "#agent/policy/explain/explain.ts";
 import { explainQuery } from "#agent/policy/explain/query.ts";
 import { timeSlices } from "#registry/changes/check-documents.ts";
 import { WORK_MAX } from "#registry/changes/work-limit.ts";
-import { DeclaredMesh, type DeclaredWorkload } from "./declared-mesh.ts";
-import { isRoute } from "./protections/mesh-coverage.ts";
+import { type DeclaredMesh, type DeclaredWorkload, declaredMeshOf } from "./declared-mesh.ts";
 import { type TestTarget, TestTargets } from "./test-targets.ts";
 
 /** From TEST-NET-1 (RFC 5737), so that no real address block contains it. */
@@ -70,11 +70,11 @@ export class PolicyTestRunner {
   #spentMax = 0;
 
   constructor(documents: readonly ResourceDocument[], mesh: MeshSettings) {
-    const declared = new DeclaredMesh(documents);
+    const declared = declaredMeshOf(documents);
     this.#declared = declared;
     this.#mesh = mesh;
     this.#trustedNamespaces = trustedNamespacesIn(declared.sources.KubernetesCluster);
-    this.#targets = new TestTargets(declared, documents.filter(isRoute), mesh);
+    this.#targets = new TestTargets(declared, documents, mesh);
   }
 
   /** A test fails if it exceeds its namespace's WORK_MAX, or `workMax` for all namespaces. */

@@ -1,24 +1,29 @@
 // Checks an operator's change of resources: it must pass the stored PolicyTests, and match its dry run.
 // Changes of hosts, grants and discovered data, and automatic reverts, are never checked here.
+
 import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
 import { readWorkload, refOf, specOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
+import { pauseAfter } from "#agent/io/slices.ts";
 import { WorkExceeded, WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
 import { meshHost } from "#agent/policy/match/hosts.ts";
-import { withAllWorkloads } from "#registry/changes/candidates.ts";
-import { isGateway } from "#registry/changes/dry-compile-slice.ts";
+import { isGateway } from "#registry/changes/rule-references.ts";
 import { TOO_MUCH_WORK, WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
+import { withDerivedResources } from "#registry/model/derived-resources.ts";
+import { documentsOf, isRoute, ofKind } from "#registry/model/document-index.ts";
 import type { Edit } from "#registry/model/edits.ts";
 import { type PendingChange, withOverlay } from "#registry/pending/pending-change.ts";
+import { withRows } from "#registry/store/sorted-rows.ts";
 import type { MeshState } from "#registry/store/store.ts";
+import { TABLES } from "#registry/store/store.ts";
 import { affectsAccess, configuresGateways, WORKLOAD_KINDS } from "./declared-mesh.ts";
 import { comparisonOf, findLosses, type Versions } from "./losses.ts";
 import { clientOf, isPolicyTest, PolicyTestRunner } from "./policy-tests.ts";
 import { newGaps } from "./protections/gaps.ts";
-import { isRoute } from "./protections/mesh-coverage.ts";
+
 import { newlySharedNamespaces } from "./shared-namespaces.ts";
 
 const LISTED_FAILURES_MAX = 100;
@@ -49,6 +54,7 @@ export async function reviewChange(
   pending: readonly PendingChange[] = [],
 ): Promise<Result<Review, Rejection>> {
   if (request === undefined) return ok({ warnings: [] });
+  await pauseAfter(request.edits.length);
   const found = new Map<string, Problem>();
   // A pending change is later committed or reverted without a check, so both outcomes must pass.
   const bases = new Set([state, withOverlay(state, pending)]);
@@ -62,7 +68,7 @@ export async function reviewChange(
   const unitsMax = workLimit === undefined ? Number.POSITIVE_INFINITY : WORK_MAX;
   const work = new WorkMeter(unitsMax, unitsMax);
   const versionsOf = (base: MeshState): Versions => {
-    const [before, after] = [resolvedDocuments(base, []), resolvedDocuments(base, edits)];
+    const [before, after] = [resolvedDocuments(base), resolvedDocuments(withEdits(base, edits))];
     return { before, after, edits, settings: mesh, work };
   };
   try {
@@ -84,7 +90,7 @@ export async function reviewChange(
 /** Errors for the lost protections that a writer of these namespaces cannot edit. Throws WorkExceeded. */
 async function roleProblems(outcomes: readonly Versions[], writableNamespaces: readonly string[]) {
   for (const versions of outcomes) {
-    const how = comparisonOf(versions);
+    const how = await comparisonOf(versions);
     const { weakened = [] } = how ? await findLosses({ ...how, writableNamespaces }) : {};
     if (weakened.length > 0)
       return weakened.slice(0, LISTED_FAILURES_MAX).map(({ subject, protection }): Problem => {
@@ -104,7 +110,7 @@ async function reviewPlan(
 ): Promise<Result<Review, Rejection>> {
   const { edits, isDryRun } = request;
   const isReviewed = isDryRun || request.planId !== undefined;
-  const how = comparisonOf(versions);
+  const how = await comparisonOf(versions);
   const { opened, ...losses } =
     how && isReviewed ? await findLosses(how) : { opened: [], weakened: [] };
   const shared = isReviewed ? newlySharedNamespaces(versions.before, versions.after, hosts) : [];
@@ -127,19 +133,13 @@ async function reviewPlan(
   });
 }
 
-function resolvedDocuments(state: MeshState, edits: readonly Edit[]): ResourceDocument[] {
-  const resources = documentsOf(state, edits).map((document) => ({ document, revision: 0 }));
-  return documentsOf(withAllWorkloads({ ...state, resources }).state);
-}
+const resolvedDocuments = (state: MeshState) =>
+  documentsOf(withDerivedResources(state).state.resources);
 
-function documentsOf({ resources }: MeshState, edits: readonly Edit[] = []): ResourceDocument[] {
-  const refs = new Set(edits.map(({ subject }) => refOf(subject)));
-  const names = new Set(edits.map(({ subject }) => subject.metadata.name));
-  const stored = resources.map(({ document }) => document);
-  return [
-    ...stored.filter((one) => !names.has(one.metadata.name) || !refs.has(refOf(one))),
-    ...edits.flatMap(({ after }) => after ?? []),
-  ];
+function withEdits(state: MeshState, edits: readonly Edit[]): MeshState {
+  const put = edits.flatMap(({ after }) => (after ? { document: after, revision: 0 } : []));
+  const remove = edits.flatMap(({ after, subject }) => (after ? [] : refOf(subject)));
+  return { ...state, resources: withRows(state.resources, TABLES.resources, put, remove) };
 }
 
 /**
@@ -154,7 +154,7 @@ async function testProblems(
   const written = new Set(
     edits.flatMap(({ after }) => (after && isPolicyTest(after) ? titleOf(after) : [])),
   );
-  if (written.size === 0 && !state.resources.some(({ document }) => isPolicyTest(document)))
+  if (written.size === 0 && ofKind(documentsOf(state.resources), "PolicyTest").length === 0)
     return [];
   const subjects = edits
     .map(({ subject }) => subject)
@@ -168,16 +168,15 @@ async function testProblems(
     specOf(test, "PolicyTest").cases.some((one) =>
       clients.has(clientOf(one, namespaceOf(test))[0]),
     );
-  const after = documentsOf(state, edits);
+  const after = documentsOf(withEdits(state, edits).resources);
   // A Gateway's policy also applies to workloads of other namespaces that serve it.
   const gateways = new Set(
     edits.some((edit) => targetsGateway(edit) || isRoute(edit.subject))
-      ? after.filter((one) => one.kind === "Workload" && isGateway(one)).map(namespaceOf)
+      ? ofKind(after, "Workload").filter(isGateway).map(namespaceOf)
       : [],
   );
-  const tests = after.filter(
-    (one) =>
-      isPolicyTest(one) && (mayBlock(one) || hasClient(one) || gateways.has(namespaceOf(one))),
+  const tests = ofKind(after, "PolicyTest").filter(
+    (one) => mayBlock(one) || hasClient(one) || gateways.has(namespaceOf(one)),
   );
   const run = async (documents: readonly ResourceDocument[], some: readonly ResourceDocument[]) => {
     if (some.length === 0) return [];
@@ -192,7 +191,7 @@ async function testProblems(
     (one) => mayBlock(one) && failed.has(titleOf(one)) && !written.has(titleOf(one)),
   );
   const blocking = new Set(stored.map(titleOf));
-  const earlier = new Set((await run(documentsOf(state), stored)).map(({ key }) => key));
+  const earlier = new Set((await run(documentsOf(state.resources), stored)).map(({ key }) => key));
   return failures.map(({ problem, key, cause, namespace }) => {
     const { document = "" } = problem;
     // A writer could otherwise fill its budget, so that any mesh-wide policy exceeds it.

@@ -1,8 +1,10 @@
 // Finds the namespaces that a change gives to both a cluster and the mesh's hosts. There, the right
 // to create a service account in the cluster yields a VM's identity (ADR 135).
+
 import type { LostProtection } from "#agent/api/operator/operator-api.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { clustersIn, trustedNamespacesIn } from "#agent/api/security/trusted-namespaces.ts";
+import { baseOf, ofKind } from "#registry/model/document-index.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 import { WORKLOAD_KINDS } from "./declared-mesh.ts";
 
@@ -12,8 +14,8 @@ export function newlySharedNamespaces(
   after: readonly ResourceDocument[],
   hosts: readonly HostRecord[],
 ): LostProtection[] {
-  const trusted = trustedNamespacesIn(clustersIn(after));
-  if (trusted.length === 0) return [];
+  const trusted = trustedNamespacesIn(clustersIn(ofKind(after, "KubernetesCluster")));
+  if (trusted.length === 0 || baseOf(before) === baseOf(after)) return [];
   const wasTrusted = new Set(trustedNamespacesIn(clustersIn(before)));
   const hadWorkloads = workloadNamespaces(before);
   const hasWorkloads = workloadNamespaces(after);

@@ -1,4 +1,5 @@
 // Compiles the destination of a PolicyTest's case as an agent would, on a host of its own.
+
 import { typeOf } from "#agent/api/kinds.ts";
 import { targetingOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
@@ -10,7 +11,13 @@ import { policyScopeOf } from "#agent/policy/compile/workloads/policy-targets.ts
 import type { Directory } from "#agent/policy/explain/directory.ts";
 import { HostResolver } from "#agent/policy/match/hosts.ts";
 import { SLOTS_MAX } from "#registry/changes/compile-hosts.ts";
-import { configuresGateways, type DeclaredMesh, type DeclaredWorkload } from "./declared-mesh.ts";
+import { isRoute, policiesOf } from "#registry/model/document-index.ts";
+import {
+  affectsAccess,
+  configuresGateways,
+  type DeclaredMesh,
+  type DeclaredWorkload,
+} from "./declared-mesh.ts";
 
 const HOST = "test";
 /** Without an address, the app would count as bound to loopback. From TEST-NET-2 (RFC 5737). */
@@ -39,11 +46,13 @@ export class TestTargets {
 
   constructor(
     { documents, sources }: DeclaredMesh,
-    routes: readonly ResourceDocument[],
+    all: readonly ResourceDocument[],
     mesh: MeshSettings,
   ) {
-    this.#routes = sources.KubernetesGateway.length === 0 ? [] : routes;
-    this.#documents = documents.filter(({ kind }) => kind !== "Workload");
+    this.#routes = sources.KubernetesGateway.length === 0 ? [] : all.filter(isRoute);
+    this.#documents = [...documents, ...policiesOf(all)].filter(
+      (one) => one.kind !== "Workload" && affectsAccess(one),
+    );
     this.#mesh = mesh;
     this.#providers = providerServices(sources, mesh.rootNamespace);
   }

@@ -1,20 +1,30 @@
 // Compares the incremental path with a freshly started server, after each of many random changes.
 // INCREMENTAL_SEEDS sets the number of seeds, and SEED the first. A seed takes about 3 CPU-seconds
 // in the full tier.
+
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
+import { qualifiedNameOf } from "#agent/api/resource.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import type { Problem, Result } from "#agent/base/result.ts";
 import { ANNOUNCED } from "#agent/policy/fail-closed/enforced-fields.ts";
 import { Candidates } from "#registry/changes/candidates.ts";
-import { dryCompile, problemKey } from "#registry/changes/compile-hosts.ts";
+import {
+  type Candidate,
+  dryCompile,
+  dryCompileHost,
+  problemKey,
+} from "#registry/changes/compile-hosts.ts";
 import {
   configureHost,
   reportReadiness,
   setHostAddress,
   setServiceAccounts,
 } from "#registry/changes/host-changes.ts";
+import type { Part } from "#registry/changes/mesh-parts.ts";
+import { HostReplay } from "#registry/replay/host-replay.ts";
+import { replayedPart } from "#registry/replay/replayed-part.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
 import { keyOf, type Store } from "#registry/store/store.ts";
 import { documentOf, fillerOf, PushedAgent, PushedMesh } from "#test/support/server/pushed-mesh.ts";
@@ -206,9 +216,11 @@ async function change(world: PushedMesh, oracle: PushedMesh, dice: Dice): Promis
   const kind = pick("apply", "apply", "apply", "apply", "dry", "remove", "host", "reports");
   if (kind === "apply" || kind === "dry") {
     const documents = [randomDocument(dice)];
-    const expected = verdictOf(await oracle.apply(documents, true));
+    const planned = await oracle.apply(documents, true);
+    const planIdOf = (plan: typeof planned) => plan.ok && plan.value.planId;
+    expect(planIdOf(await world.apply(documents, true))).toBe(planIdOf(planned));
     const found = verdictOf(await world.apply(documents, kind === "dry"));
-    expect({ documents, ...found }).toEqual({ documents, ...expected });
+    expect({ documents, ...found }).toEqual({ documents, ...verdictOf(planned) });
     return !found.isAccepted;
   }
   if (kind === "remove") {
@@ -249,7 +261,7 @@ async function change(world: PushedMesh, oracle: PushedMesh, dice: Dice): Promis
 }
 
 /**
- * A dry compile for one host of each equivalence class finds the same problems as for all hosts,
+ * A dry compile in parts, for one host of each equivalence class, finds the same problems as for all hosts,
  * and needs no fewer counters.
  */
 async function compareHostClasses({ mesh, hub, clock, store }: PushedMesh): Promise<void> {
@@ -258,11 +270,56 @@ async function compareHostClasses({ mesh, hub, clock, store }: PushedMesh): Prom
   if (!made.ok) throw new Error("the stored state has no catalog");
   const [all, some] = [
     await dryCompile(made.value, HOSTS),
-    await dryCompile(made.value, HOSTS, { fewServicesMax: 0 }),
+    await dryCompile(made.value, HOSTS, { fewServicesMax: 0, labelsPerCompile: 1 }),
   ];
   expect(some.problems.map(problemKey).sort()).toEqual(all.problems.map(problemKey).sort());
   for (const [host, count] of all.slotCounts)
     expect(some.slotCounts.get(host)).toBeGreaterThanOrEqual(count);
+}
+
+/**
+ * A call has the same outcome in the part that a prediction compiles for it, as in the host's units plus
+ * all policies of the mesh.
+ */
+function compareReplays({ mesh }: PushedMesh, { pick }: Dice): void {
+  const candidate = mesh.published as Candidate;
+  const { publication, catalog } = candidate;
+  const host = pick(...HOSTS);
+  const policies = publication.resources.filter(({ kind }) => kind === "AuthorizationPolicy");
+  const resources = [...new Set([...publication.documentsFor(host), ...policies])];
+  const replayOf = (part: Part) => new HostReplay(dryCompileHost(candidate, host, part).snapshot);
+  const whole = replayOf({ resources, services: catalog.services });
+  const services = [
+    ...SPACES.flatMap((space) => APPS.map((app) => `${app}.${space}.mesh`)),
+    undefined,
+  ];
+  const calls = [
+    ...services.map((service) => ({ side: "outbound", port: 80, service }) as const),
+    ...[undefined, "api.example.com"].map(
+      (service) => ({ side: "outbound", port: 443, service }) as const,
+    ),
+    { side: "outbound", port: pick(8000, 8001), destination: `10.0.0.${pick(1, 2)}` },
+    ...[8000, 8001, 8002].map((port) => ({ side: "inbound", port }) as const),
+    ...[8080, 8081].map((port) => ({ side: "gateway", port }) as const),
+  ] as const;
+  for (const call of calls) {
+    const workload = pick("", ...publication.workloadsOn(host).map(qualifiedNameOf));
+    const connection = { ...call, workload, protocol: pick("http", "tcp"), isTls: false } as const;
+    const request = {
+      method: "GET",
+      path: "/",
+      authority: pick("a.example.org", "api.example.com"),
+    };
+    const [found, expected] = [
+      replayOf(replayedPart(candidate, host, [{ connection, calls: [] }], false)),
+      whole,
+    ].map((replay) =>
+      [replay.access(connection, request), replay.route(connection, request)].map((outcome) =>
+        outcome.is === "known" ? outcome.parts : outcome.reason,
+      ),
+    );
+    expect({ connection, found }).toEqual({ connection, found: expected });
+  }
 }
 
 function compareUnits(world: PushedMesh, oracle: PushedMesh, agents: readonly PushedAgent[]): void {
@@ -303,6 +360,7 @@ for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++)
       oracle = await freshServer(world);
       if (step % 8 === 7) await compareHostClasses(oracle);
       compareUnits(world, oracle, agents);
+      compareReplays(world, new Dice(seed * STEPS + step));
     }
     expect(refusals).toBeGreaterThan(0);
     const cached = await world.store.state();

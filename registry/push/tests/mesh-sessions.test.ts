@@ -123,7 +123,7 @@ test("the version check covers the agents of another server, or warns that it co
   const check = async () => {
     link.clock.pass(SESSIONS_FRESH_MS);
     const remote = await sessions.remoteCapabilities();
-    const problems = versionSkewProblems([DENY], { hub: a.hub, remote }, false);
+    const problems = await versionSkewProblems([DENY], { hub: a.hub, remote }, false);
     return problems.map(({ severity, reason }) => `${severity}: ${reason}`);
   };
   expect(await check()).toEqual([]);

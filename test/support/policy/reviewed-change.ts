@@ -37,7 +37,9 @@ export async function reviewOf(
     ...buildTables([]),
     epoch: 1,
     version: 1,
-    resources: [...(old?.values() ?? [])].map((document) => ({ document, revision: 1 })),
+    resources: [...(old ?? [])]
+      .sort(([a], [b]) => (a < b ? -1 : 1))
+      .map(([, document]) => ({ document, revision: 1 })),
     hosts: Object.entries(hosts).map(([name, labels]) => ({
       name,
       labels,

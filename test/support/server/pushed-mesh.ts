@@ -1,11 +1,12 @@
 // A config server's mesh and hub in memory, with agents that build their versions as real ones do. Signatures are not checked.
+
 import { type Manifest, SESSION_PROTOCOL, type ServerMessage } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { ok } from "#agent/base/result.ts";
 import { DeltaReader } from "#agent/control/session/delta-reader.ts";
 import { parseServerMessage } from "#agent/control/session/server-messages.ts";
 import { ANNOUNCED } from "#agent/policy/fail-closed/enforced-fields.ts";
-import { Mesh } from "#registry/changes/mesh.ts";
+import { Mesh, type MeshDeps } from "#registry/changes/mesh.ts";
 import type { AgentSession } from "#registry/push/agent-session.ts";
 import { GATHER_MAX_MS, Hub } from "#registry/push/hub.ts";
 import type { Store } from "#registry/store/store.ts";
@@ -25,7 +26,7 @@ export class PushedMesh {
   readonly store: Store;
   signatures = 0;
 
-  constructor(store: Store) {
+  constructor(store: Store, more: Pick<MeshDeps, "predict"> = {}) {
     const { clock } = this;
     const sign = async (payload: string) => {
       this.signatures++;
@@ -34,7 +35,7 @@ export class PushedMesh {
     const deps = { clock, log: SILENT_LOG };
     this.store = store;
     this.hub = new Hub({ ...deps, timers: clock, signer: { sign } });
-    this.mesh = new Mesh({ settings: SETTINGS }, { ...deps, store, hub: this.hub });
+    this.mesh = new Mesh({ settings: SETTINGS }, { ...deps, ...more, store, hub: this.hub });
   }
 
   async join(host: string, serviceAccounts: readonly string[], address: string): Promise<void> {

@@ -75,7 +75,10 @@ function rulesOf(kind: Kind, documents: ResourceDocument[]): Rule<unknown>[] {
   }));
 }
 
-const byAge = ({ metadata: a }: ResourceDocument, { metadata: b }: ResourceDocument): number =>
+export const byAge = (
+  { metadata: a }: ResourceDocument,
+  { metadata: b }: ResourceDocument,
+): number =>
   compareText(a.creationTimestamp ?? "", b.creationTimestamp ?? "") ||
   compareText(a.name, b.name) ||
   compareText(a.namespace, b.namespace);

@@ -5,6 +5,7 @@ import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 import { trustedNamespacesIn } from "#agent/api/security/trusted-namespaces.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
+import { mapInSlices } from "#agent/io/slices.ts";
 import type { DestinationRule } from "#agent/policy/compile/inputs/sources.ts";
 import { policyOf } from "#agent/policy/compile/services/traffic-policy.ts";
 import { coversHost, meshHost } from "#agent/policy/match/hosts.ts";
@@ -15,7 +16,7 @@ import { hostListText } from "#registry/push/mesh-sessions.ts";
 import type { Comparison } from "./comparison.ts";
 import { DYNAMIC, type EntryPoint, isTask } from "./entry-points.ts";
 import type { MeshCoverage, Protection } from "./mesh-coverage.ts";
-import { type Call, clientsOf, portSettingsOf, setsTls } from "./outbound-calls.ts";
+import { type Call, clientsOf, portSettingsOf } from "./outbound-calls.ts";
 import { MATCH_WORK, needsUser, overlaps } from "./request-sets.ts";
 
 export interface Gap {
@@ -41,19 +42,28 @@ export async function newGaps(
   discovered: ReadonlySet<string>,
 ): Promise<Gap[]> {
   const { before, after, edited, affected } = how;
-  const applied = [before, after].flatMap((mesh) =>
-    mesh.workloadsNamed(affected).flatMap((workload) => mesh.protectionsOf(workload)),
-  );
+  const titles = new Set(edited);
+  for (const mesh of [before, after])
+    await mapInSlices(mesh.workloadsNamed(affected), (workload) => {
+      for (const { title } of mesh.protectionsOf(workload)) titles.add(title);
+    });
   const losesClients =
-    !before.clients.isSubsetOf(after.clients) ||
+    (before.clients !== after.clients && !before.clients.isSubsetOf(after.clients)) ||
     !isSameJson(before.sources.KubernetesCluster, after.sources.KubernetesCluster);
-  const naming = losesClients
-    ? after.protections.filter((one) => unknownClients(after, one)[0])
-    : [];
-  const titles = new Set([...edited, ...[...applied, ...naming].map(({ title }) => title)]);
+  await mapInSlices(losesClients ? after.protections : [], (one) => {
+    if (unknownClients(after, one).length > 0) titles.add(one.title);
+  });
+  const hasSameCalls = before.hasSameCalls(after);
   const gapsIn = async (mesh: MeshCoverage) => {
-    const protections = mesh.protections.filter(({ title }) => titles.has(title));
-    const gaps = await findGaps(mesh, protections, mesh.workloadsNamed(affected), discovered);
+    const protections = await mesh.protectionsTitled(titles);
+    const rules = hasSameCalls ? [] : mesh.tlsRules;
+    const gaps = await findGaps(
+      mesh,
+      protections,
+      mesh.workloadsNamed(affected),
+      discovered,
+      rules,
+    );
     return atHosts(gaps, openEgressHosts);
   };
   const found = await gapsIn(after);
@@ -86,6 +96,7 @@ export async function findGaps(
   protections: readonly Protection[],
   workloads: readonly DeclaredWorkload[],
   discovered?: ReadonlySet<string>,
+  tlsRules = mesh.tlsRules,
 ): Promise<Gap[]> {
   const gaps: Gap[] = [];
   const add = ({ title: place }: { title: string }, findings: readonly Finding[]) =>
@@ -96,7 +107,7 @@ export async function findGaps(
     add(config ?? { title: "--outbound-policy" }, [{ ...OPEN_EGRESS, hint, egressHosts: "all" }]);
   }
   const yieldIfDue = timeSlices();
-  for (const rule of mesh.sources.DestinationRule.filter(setsTls)) {
+  for (const rule of tlsRules) {
     await yieldIfDue();
     add(rule, unusedTls(mesh, rule, discovered));
   }

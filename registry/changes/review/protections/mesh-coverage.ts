@@ -1,17 +1,18 @@
 // Computes which requests each protection covers at each entry point of the declared mesh. Pure.
 // The review of a change, the check of a writer and `meshctl status` all read this one model.
 
-import { isKindWith, kindOf } from "#agent/api/kinds.ts";
-import { readTaskWorkload } from "#agent/api/resource.ts";
+import { readDestinationRule, readTaskWorkload, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { isDryRun } from "#agent/api/schema/policy-values.ts";
 import { EXPIRES } from "#agent/api/security/user-principals.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import { isInRanges } from "#agent/base/net/port-ranges.ts";
+import { batchesOf, mapInSlices } from "#agent/io/slices.ts";
 import { outboundPolicyOf } from "#agent/policy/compile/inputs/mesh-config.ts";
 import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import { byAge, sortSources } from "#agent/policy/compile/inputs/sources.ts";
 import type { WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
 import { Clients, type Viewer } from "#agent/policy/compile/services/clients.ts";
 import { PeerAuthentications } from "#agent/policy/compile/services/peer-authentication.ts";
@@ -28,14 +29,17 @@ import { HostResolver } from "#agent/policy/match/hosts.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
 import {
   affectsAccess,
-  DeclaredMesh,
+  type DeclaredMesh,
   type DeclaredWorkload,
   declaredAccounts,
+  declaredMeshOf,
 } from "#registry/changes/review/declared-mesh.ts";
+import { baseOf, isRoute, ofKind, routingOf, withTitles } from "#registry/model/document-index.ts";
+import { filterer, indexer, memo } from "#registry/model/incremental.ts";
 import { withoutIdentity } from "./admissions.ts";
 import { DYNAMIC, type EntryPoint, entryPointsOf, isOpaque, rangesOf } from "./entry-points.ts";
 import { ANY_PATH, GatewayRoutes } from "./gateway-routes.ts";
-import { OutboundCalls } from "./outbound-calls.ts";
+import { OutboundCalls, setsTls } from "./outbound-calls.ts";
 import {
   type Clause,
   MATCH_WORK,
@@ -59,8 +63,21 @@ const OTHER_KINDS = [
   "BackendTLSPolicy",
 ];
 
-export const isRoute = (document: ResourceDocument): boolean =>
-  document.kind === "VirtualService" || isKindWith(kindOf(document), "appliesTo", "parentRefs");
+/** The kinds of protectionsIn(), in the order of their precedence. */
+const RANKS = new Map(
+  [
+    ["AuthorizationPolicy"],
+    ["OIDCAuthentication"],
+    ["PeerAuthentication"],
+    ["RequestAuthentication"],
+    ["BodyLimit"],
+    ["RateLimit"],
+    ["TrafficExtension", "WasmPlugin"],
+    ["EnvoyFilter"],
+    ["Sidecar"],
+    ["ServiceEntry"],
+  ].flatMap((kinds, rank) => kinds.map((kind) => [kind, rank] as const)),
+);
 
 export const affectsCoverage = (document: ResourceDocument): boolean =>
   affectsAccess(document) || isRoute(document) || OTHER_KINDS.includes(document.kind);
@@ -98,11 +115,13 @@ export interface Requests {
 export class MeshCoverage {
   /** The Workloads by their titles. */
   readonly declarations: ReadonlyMap<string, Sources["Workload"][number]>;
-  readonly protections: readonly Protection[];
+  /** The titles of the gateways among them. */
+  readonly gateways: readonly string[];
   /** The labels that TaskWorkloads copy from tasks. */
   readonly copiedLabels: ReadonlySet<string>;
   /** Each declared `NAMESPACE/ACCOUNT`, and each namespace that has one. */
   readonly clients: ReadonlySet<string>;
+  /** Without the rules: see document-index.ts. */
   readonly sources: Sources;
   readonly settings: MeshSettings;
   /** Every method spends on it, and may therefore throw WorkExceeded. */
@@ -110,9 +129,10 @@ export class MeshCoverage {
   /** With only the ServiceEntries that select workloads. */
   readonly #sources: Sources;
   readonly #rootNamespace: string;
-  /** Positions in `protections`, by selectorKeysOf(). */
-  readonly #protectionsByKey = new Map<string, number[]>();
-  readonly #titlesByKey = new Map<string, string[]>();
+  readonly #documents: readonly ResourceDocument[];
+  readonly #declared: DeclaredMesh;
+  /** Undefined for a resource that protects nothing, such as a dry run. */
+  readonly #protections = new Map<ResourceDocument, Protection | undefined>();
   readonly #workloads = new Map<string, DeclaredWorkload>();
   readonly #applied = new WeakMap<PolicyTarget, readonly Protection[]>();
   readonly #entryPoints = new Map<DeclaredWorkload, EntryPoint[]>();
@@ -120,24 +140,68 @@ export class MeshCoverage {
   #calls: OutboundCalls | undefined;
 
   constructor(documents: readonly ResourceDocument[], settings: MeshSettings, work: WorkMeter) {
-    const { sources } = new DeclaredMesh(documents, affectsCoverage);
-    // A group's own declaration has no hosts, and yields to the Workload of its members.
-    const ordered = [...sources.Workload, ...sources.Workload.filter(({ spec }) => spec.hosts[0])];
-    this.declarations = new Map(ordered.map((rule) => [rule.title, rule]));
-    this.protections = protectionsIn(sources);
-    const tasks = documents.filter(({ kind }) => kind === "TaskWorkload");
-    this.copiedLabels = new Set(tasks.flatMap((one) => readTaskWorkload(one).copyLabels ?? []));
-    this.clients = new Set(
-      declaredAccounts(documents).flatMap((one) => [one, one.split("/")[0] ?? ""]),
-    );
+    this.#documents = documents;
+    this.#declared = declaredMeshOf(documents);
+    const { sources } = this.#declared;
+    const derived = deriveFrom(this.#declared, baseOf(documents));
+    this.declarations = derived.declarations;
+    this.gateways = derived.gateways;
+    this.copiedLabels = derived.copiedLabels;
+    this.clients = derived.clients;
     this.sources = sources;
     this.settings = settings;
     this.work = work;
-    const ServiceEntry = sources.ServiceEntry.filter(({ spec }) => spec.workloadSelector);
-    this.#sources = { ...sources, ServiceEntry };
+    this.#sources = derived.sources;
     this.#rootNamespace = settings.rootNamespace;
-    for (const [i, protection] of this.protections.entries())
-      for (const key of selectorKeysOf(protection)) addTo(this.#protectionsByKey, key, i);
+  }
+
+  /** All of them, in the order of precedence. */
+  get protections(): readonly Protection[] {
+    return this.#protectionsAmong(protectingIn(this.#documents));
+  }
+
+  /** In the order of precedence. Yields to the event loop. */
+  async protectionsTitled(titles: ReadonlySet<string>): Promise<readonly Protection[]> {
+    const documents = withTitles(this.#documents, titles).filter(isProtecting);
+    await mapInSlices(
+      batchesOf(documents),
+      (some) => this.#protectionsAmong(some),
+      (some) => some.length,
+    );
+    return this.#protectionsAmong(documents);
+  }
+
+  #protectionsAmong(documents: readonly ResourceDocument[]): Protection[] {
+    const missing = documents.filter((one) => !this.#protections.has(one));
+    if (missing.length > 0) {
+      const { MeshConfig } = this.sources;
+      const made = protectionsIn({ ...sortSources(missing, new ProblemList()), MeshConfig });
+      const byTitle = new Map(made.map((one) => [one.title, one]));
+      for (const one of missing) this.#protections.set(one, byTitle.get(titleOf(one)));
+    }
+    const rankOf = ({ kind }: ResourceDocument) => RANKS.get(kind) ?? 0;
+    return documents
+      .toSorted((a, b) => rankOf(a) - rankOf(b) || byAge(a, b))
+      .flatMap((one) => this.#protections.get(one) ?? []);
+  }
+
+  /** True if the two versions differ only in their policies. */
+  hasSameCalls(other: MeshCoverage): boolean {
+    return (
+      this.#declared === other.#declared &&
+      routingOf(this.#documents) === routingOf(other.#documents)
+    );
+  }
+
+  /** `sources` with the routes and DestinationRules. */
+  get routing(): Sources {
+    return withRouting(this.#declared, routingOf(this.#documents));
+  }
+
+  /** The DestinationRules that set TLS. */
+  get tlsRules(): Sources["DestinationRule"] {
+    const rules = withTls(ofKind(this.#documents, "DestinationRule"));
+    return sortSources(rules, new ProblemList()).DestinationRule;
   }
 
   /** Skips the titles that this version lacks. */
@@ -152,13 +216,9 @@ export class MeshCoverage {
   }
 
   *selectedBy(protection: Selector): Generator<DeclaredWorkload, undefined> {
-    if (this.#titlesByKey.size === 0)
-      for (const [title, { namespace, labels, spec }] of this.declarations) {
-        const target = { namespace, labels, backs: spec.services, isGateway: spec.process.agent };
-        for (const key of this.#keysOf(target)) addTo(this.#titlesByKey, key, title);
-      }
+    const titlesByKey = indexWorkloads(this.declarations, this.#rootNamespace);
     for (const key of selectorKeysOf(protection))
-      for (const title of this.#titlesByKey.get(key) ?? [])
+      for (const title of titlesByKey.get(key) ?? [])
         yield* this.workloadsNamed([title]).filter((one) => this.#selects(protection, one));
   }
 
@@ -172,18 +232,6 @@ export class MeshCoverage {
         ({ port, target }) =>
           port !== DYNAMIC && target.backs?.some(({ hosts }) => hosts.includes(service)),
       );
-  }
-
-  /** The keys of all selectors and targets that may match. See selectorKeysOf(). */
-  #keysOf({ namespace, labels, backs = [], isGateway }: Selectable): string[] {
-    const parts = ["", ...Object.entries(labels).map((pair) => pair.join("="))];
-    return [
-      ...[namespace, this.#rootNamespace].flatMap((owner) =>
-        parts.map((part) => `${owner} ${part}`),
-      ),
-      ...backs.map(({ name }) => `${namespace} ${name}`),
-      ...(isGateway ? [GATEWAYS] : []),
-    ];
   }
 
   sidecarOf(viewer: Viewer) {
@@ -212,12 +260,15 @@ export class MeshCoverage {
   }
 
   get routes(): GatewayRoutes {
-    this.#routes ??= new GatewayRoutes(this.#sources, this.work);
+    this.#routes ??= new GatewayRoutes(
+      { ...this.routing, ServiceEntry: this.#sources.ServiceEntry },
+      this.work,
+    );
     return this.#routes;
   }
 
   get calls(): OutboundCalls {
-    this.#calls ??= new OutboundCalls(this.sources, this.#rootNamespace, this.work);
+    this.#calls ??= new OutboundCalls(this.routing, this.#rootNamespace, this.work);
     return this.#calls;
   }
 
@@ -225,12 +276,12 @@ export class MeshCoverage {
   protectionsOf(target: PolicyTarget): readonly Protection[] {
     const known = this.#applied.get(target);
     if (known !== undefined) return known;
-    const keys = this.#keysOf({ ...target, isGateway: (target.serves ?? []).length > 0 });
-    // In the order of precedence.
-    const applied = [...new Set(keys.flatMap((key) => this.#protectionsByKey.get(key) ?? []))]
-      .sort((a, b) => a - b)
-      .flatMap((i) => this.protections[i] ?? [])
-      .filter((protection) => this.#selects(protection, target));
+    const isGateway = (target.serves ?? []).length > 0;
+    const keys = keysOf({ ...target, isGateway }, this.#rootNamespace);
+    const candidates = new Set(keys.flatMap(bySelectorKey(protectingIn(this.#documents))));
+    const applied = this.#protectionsAmong([...candidates]).filter((protection) =>
+      this.#selects(protection, target),
+    );
     this.#applied.set(target, applied);
     return applied;
   }
@@ -325,6 +376,64 @@ const GATEWAYS = "gateways";
 interface Selectable extends Pick<PolicyTarget, "namespace" | "labels"> {
   readonly backs?: readonly { readonly name: string }[] | undefined;
   readonly isGateway?: boolean | undefined;
+}
+
+const deriveFrom = memo(({ sources }: DeclaredMesh, base: readonly ResourceDocument[]) => {
+  // A group's own declaration has no hosts, and yields to the Workload of its members.
+  const ordered = [...sources.Workload, ...sources.Workload.filter(({ spec }) => spec.hosts[0])];
+  const tasks = base.filter(({ kind }) => kind === "TaskWorkload");
+  const ServiceEntry = sources.ServiceEntry.filter(({ spec }) => spec.workloadSelector);
+  return {
+    declarations: new Map(ordered.map((rule) => [rule.title, rule])),
+    gateways: sources.Workload.flatMap(({ title, spec }) => (spec.process.agent ? title : [])),
+    copiedLabels: new Set(tasks.flatMap((one) => readTaskWorkload(one).copyLabels ?? [])),
+    clients: new Set(declaredAccounts(base).flatMap((one) => [one, one.split("/")[0] ?? ""])),
+    sources: { ...sources, ServiceEntry },
+  };
+});
+
+const withRouting = memo(({ documents }: DeclaredMesh, routing: readonly ResourceDocument[]) =>
+  sortSources([...new Set([...documents, ...routing])], new ProblemList()),
+);
+
+const withTls = filterer((rule: ResourceDocument) => setsTls({ spec: readDestinationRule(rule) }));
+
+const isProtecting = ({ kind }: ResourceDocument): boolean => RANKS.has(kind);
+const protectingIn = filterer(isProtecting);
+
+const bySelectorKey = indexer((document: ResourceDocument) => {
+  const {
+    kind,
+    metadata: { namespace },
+    spec,
+  } = document;
+  const { workloadSelector } = spec as { readonly workloadSelector?: { readonly labels?: Labels } };
+  if (kind === "ServiceEntry" && workloadSelector === undefined) return [];
+  const selector = { matchLabels: workloadSelector?.labels };
+  return new Set(selectorKeysOf({ namespace, spec: { selector, ...(spec as Policy["spec"]) } }));
+});
+
+/** The titles of the Workloads, by keysOf(). */
+const indexWorkloads = memo((declarations: MeshCoverage["declarations"], rootNamespace: string) => {
+  const titles = new Map<string, string[]>();
+  for (const [title, { namespace, labels, spec }] of declarations) {
+    const target = { namespace, labels, backs: spec.services, isGateway: spec.process.agent };
+    for (const key of keysOf(target, rootNamespace)) addTo(titles, key, title);
+  }
+  return titles;
+});
+
+/** The keys of all selectors and targets that may match. See selectorKeysOf(). */
+function keysOf(
+  { namespace, labels, backs = [], isGateway }: Selectable,
+  rootNamespace: string,
+): string[] {
+  const parts = ["", ...Object.entries(labels).map((pair) => pair.join("="))];
+  return [
+    ...[namespace, rootNamespace].flatMap((owner) => parts.map((part) => `${owner} ${part}`)),
+    ...backs.map(({ name }) => `${namespace} ${name}`),
+    ...(isGateway ? [GATEWAYS] : []),
+  ];
 }
 
 /** The keys of an index. A workload that the policy selects has at least one of them. */

@@ -103,13 +103,13 @@ export class OutboundCalls {
   }
 }
 
-const policiesOf = ({ spec: { trafficPolicy, subsets = [] } }: DestinationRule) =>
+const policiesOf = ({ spec: { trafficPolicy, subsets = [] } }: Pick<DestinationRule, "spec">) =>
   [trafficPolicy, ...subsets.map((subset) => subset.trafficPolicy)].flatMap((one) => one ?? []);
 
-export const portSettingsOf = (rule: DestinationRule) =>
+export const portSettingsOf = (rule: Pick<DestinationRule, "spec">) =>
   policiesOf(rule).flatMap(({ portLevelSettings = [] }) => portLevelSettings);
 
-export const setsTls = (rule: DestinationRule): boolean =>
+export const setsTls = (rule: Pick<DestinationRule, "spec">): boolean =>
   [...policiesOf(rule), ...portSettingsOf(rule)].some(({ tls }) => tls !== undefined);
 
 /** Stands for the namespaces that no rule names. */

@@ -85,7 +85,8 @@ function* subjectsOf(how: Comparison): Iterable<Subject> {
       ),
     ],
   ];
-  const hasTlsRule = [before, after].some(({ sources }) => sources.DestinationRule.some(setsTls));
+  if (before.hasSameCalls(after)) return;
+  const hasTlsRule = [before, after].some(({ tlsRules }) => tlsRules.length > 0);
   if (hasTlsRule) yield* changedCalls(how);
   const hasEditedRoute = edited.values().some((title) => /^(VirtualService|\w+Route) /.test(title));
   if (hasEditedRoute && (hasTlsRule || after.sources.ServiceEntry.length > 0))
@@ -120,7 +121,7 @@ function importsWildcard(
 function* changedCalls({ before, after, edited, affected }: Comparison): Iterable<Subject> {
   const { hosts, services } = before.calls;
   const byHost = Map.groupBy(
-    [...before.sources.DestinationRule, ...after.sources.DestinationRule],
+    [...before.routing.DestinationRule, ...after.routing.DestinationRule],
     ({ spec, namespace }: DestinationRule) => hosts.resolve(spec.host, namespace),
   );
   const wildcards = [...byHost.keys()].filter((host) => host.startsWith("*"));

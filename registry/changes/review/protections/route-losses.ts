@@ -80,11 +80,7 @@ function publicationLosses(route: GatewayRoute, earlier: readonly GatewayRoute[]
 }
 
 const listenersIn = (mesh: MeshCoverage): EntryPoint[] =>
-  mesh
-    .workloadsNamed(
-      mesh.sources.Workload.flatMap(({ title, spec }) => (spec.process.agent ? title : [])),
-    )
-    .flatMap((workload) => mesh.entryPointsOf(workload));
+  mesh.workloadsNamed(mesh.gateways).flatMap((workload) => mesh.entryPointsOf(workload));
 
 async function routesIn(mesh: MeshCoverage): Promise<Map<string, GatewayRoute>> {
   const routes = new Map<string, GatewayRoute>();
