@@ -1,5 +1,6 @@
 // Selects the part of a host's configuration that can act on its recorded calls.
 
+import { representatives } from "#registry/changes/dry-compile-slice.ts";
 import type { CallGroup } from "#agent/api/messages/call-record.ts";
 import { networkOf } from "#agent/api/networks.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
@@ -22,30 +23,37 @@ export function replayedPart(
   const { publication, catalog } = candidate;
   const connections = groups.map(({ connection }) => connection);
   const all = publication.withoutRoutingFor(host);
+  const hasKind = (wanted: string) => all.some(({ kind }) => kind === wanted);
+  // An external name resolves if any client of the host sees it, and Sidecars distinguish the clients.
+  const isExternal = connections.some(mayLeaveMesh);
   // The certificate that a pod gets depends on all Workloads of the host.
-  const isWhole = keepsWorkloads || all.some(({ kind }) => kind === "KubernetesCluster");
+  const isWhole = keepsWorkloads || hasKind("KubernetesCluster") || (isExternal && hasKind("Sidecar"));
+  const workloads = publication.workloadsOn(host);
   const names = new Set(connections.map(({ workload }) => workload.split("/")[1]));
-  const kept = new Set(
-    publication.workloadsOn(host).filter((one) => names.has(one.metadata.name) || isGateway(one)),
-  );
+  const kept = new Set([
+    ...workloads.filter((one) => names.has(one.metadata.name) || isGateway(one)),
+    ...(isExternal ? representatives(workloads, ({ metadata }) => metadata.namespace) : []),
+  ]);
   // Any Workload can name the host's network.
-  const placed = all.find(
-    ({ kind, metadata }) => kind === "Workload" && networkOf(metadata.labels ?? {}),
-  );
+  const placed = workloads.find(({ metadata }) => networkOf(metadata.labels ?? {}));
   if (placed !== undefined) kept.add(placed);
   const labelSets = Array.from(kept, ({ metadata }) => metadata.labels ?? {});
   const isNeeded = (one: ResourceDocument): boolean =>
     one.kind === "Workload"
       ? kept.has(one)
       : one.kind !== "AuthorizationPolicy" || labelSets.some((labels) => selects(one, labels));
-  const labels = connections.flatMap(({ side, service = "", destination, port }) => {
-    if (side !== "outbound" || service.endsWith(".mesh")) return labelOf(service);
+  const labels = connections.flatMap((connection) => {
+    const { service = "", destination, port } = connection;
+    if (!mayLeaveMesh(connection)) return labelOf(service);
     const found = byDestination(catalog.services, catalog.endpoints);
     const others = [`${port}`, `${destination}`, `${destination} ${port}`];
     return [labelOf(service), ...others.flatMap((key) => found.get(key) ?? [])];
   });
   return partOf(candidate, isWhole ? all : all.filter(isNeeded), labels);
 }
+
+const mayLeaveMesh = ({ side, service = "" }: CallGroup["connection"]): boolean =>
+  side === "outbound" && !service.endsWith(".mesh");
 
 /**
  * The labels of the services that may take a call without a name in the mesh: external ones by their
