@@ -2,7 +2,7 @@
 // items and not time, so a small mesh never pauses, and a simulation stays reproducible.
 
 /** Items between two pauses, if each needs about as long as its serialization. */
-export const ITEMS_PER_SLICE = 500;
+const ITEMS_PER_SLICE = 500;
 
 export const nextIteration = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 

@@ -256,7 +256,7 @@ const DIRECTORY = "snapshot";
 const SOURCES = "sources";
 const COMPILED = "compiled";
 const CHANGES = "changes.log";
-const REQUIRED = `${DIRECTORY}/required`;
+const REQUIRED = "snapshot/required";
 const markerOf = (change: StoredChange): string =>
   `${change.base}-${sha256Hex(JSON.stringify(change))}`;
 type StoredFile = typeof SOURCES | typeof COMPILED;

@@ -1,4 +1,5 @@
 // Tests that the list of enforced fields matches the schemas and the announced capabilities.
+import { LARGE_MESHES } from "#agent/api/session/deltas.ts";
 import { expect, test } from "bun:test";
 import * as z from "zod";
 import { KIND_SCHEMAS } from "#agent/api/kind-schemas.ts";
@@ -132,7 +133,7 @@ test("the schema accepts each listed condition key", () => {
 
 test("the announced capabilities cover all that this version enforces", () => {
   const announced = ANNOUNCED.flatMap((word) => FIELD_SETS.get(word) ?? word);
-  expect([...new Set(announced)].sort()).toEqual(ENFORCED.toSorted());
+  expect([...new Set(announced)].sort()).toEqual([...ENFORCED, LARGE_MESHES].sort());
 });
 
 test("the announcement has at most 256 entries of 128 characters", () => {

@@ -48,7 +48,7 @@ export const HOST: Formats = {
     /(?:[A-Z_]*FILE|[A-Z_]*DIRECTORY|GUARDED_PORTS)/,
   ),
   "host-file(links to builds)": type("agent/os/process/builds.ts", "BuildLink"),
-  "host-file(snapshot)": constants(SNAPSHOT, "FORMAT SOURCES COMPILED CHANGES"),
+  "host-file(snapshot)": constants(SNAPSHOT, "FORMAT SOURCES COMPILED CHANGES REQUIRED"),
   "host-file(snapshot/sources.json)": type(SNAPSHOT, "Sources"),
   "host-file(snapshot/changes.log)": type(SNAPSHOT, "StoredChange"),
   "host-file(manifest)": type("agent/api/session/session.ts", "Manifest"),

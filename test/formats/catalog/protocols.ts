@@ -49,6 +49,7 @@ export const PROTOCOLS: Formats = {
   "session(queries)": closed(type("agent/api/messages/queries.ts", "QueryBodies")),
   "session(unit)": closed(type(SESSION, "UnitBody")),
   "session(signed batch)": type("agent/api/session/deltas.ts", "SignedBatch"),
+  "session(units)": constants("agent/api/session/deltas.ts", "LARGE_MESHES UNITS_MAX"),
   "session(edges)": constants("agent/api/session/edges.ts", "EDGES_FORMAT"),
   "session(recorded calls)": closed(type("agent/api/messages/call-record.ts", "CallRecord")),
   "session(bounds of recorded calls)": constants(
