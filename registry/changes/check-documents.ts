@@ -1,8 +1,8 @@
 // The first step of an apply: validates each document by itself, without the mesh's state.
-import { checkResource } from "#agent/api/parse-resource.ts";
 import { refOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
+import { checkRemembered } from "./valid-documents.ts";
 import { TOO_MUCH_WORK, type WorkLimit } from "./work-limit.ts";
 
 export const DOCUMENTS_PER_APPLY_MAX = 20_000;
@@ -32,7 +32,7 @@ export async function checkDocuments(
     await yieldIfDue();
     if (workLimit?.admitsExpressions(value) === false)
       return { documents: [], problems: [TOO_MUCH_WORK] };
-    const checked = checkResource(value, `document ${i + 1}`);
+    const checked = checkRemembered(value, `document ${i + 1}`);
     for (const problem of checked.problems) problems.add(problem);
     if (problems.isFull) break;
     if (checked.resource === undefined) continue;

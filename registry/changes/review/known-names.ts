@@ -49,6 +49,9 @@ const WARNINGS_PER_RESOURCE_MAX = 8;
 /** Building one list may read all workloads. References that need a further list are not checked. */
 const LISTS_MAX = 256;
 
+/** An apply lints its unchanged resources too. */
+const references = new WeakMap<ResourceDocument, readonly Reference[]>();
+
 interface Lookup {
   readonly noun: string;
   readonly name: string;
@@ -101,7 +104,7 @@ export class KnownNames {
     for (const [i, target] of document.kind === "BackendTLSPolicy" ? [] : targetRefs.entries())
       if (target.kind !== "Service" || backing(workloads, namespace, target.name).length === 0)
         yield [`spec.targetRefs[${i}].name`, this.#target(target, namespace)];
-    for (const one of referencesIn(document)) yield [one.path, this.#lookup(one, document)];
+    for (const one of references.getOrInsertComputed(document, referencesIn)) yield [one.path, this.#lookup(one, document)];
   }
 
   #selector(wanted: Labels, { kind, metadata: { namespace } }: ResourceDocument): Lookup {
