@@ -1,12 +1,13 @@
 // Builds a candidate configuration from a stored state: derived Workloads, the catalog and the
 // config units. Each step caches its results for unchanged documents and hosts by object identity.
 
+import { fewChangedRows } from "#registry/model/incremental.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
-import { ITEMS_PER_SLICE, runAtOnce, runInSlices, type Steps } from "#agent/io/slices.ts";
+import { runAtOnce, runInSlices, type Steps } from "#agent/io/slices.ts";
 import { CatalogCache } from "#registry/catalog/catalog-cache.ts";
 import { canonicalHost } from "#registry/catalog/draft.ts";
 import { encryptedHostsOf } from "#registry/catalog/encrypted-ports.ts";
@@ -44,6 +45,7 @@ export class Candidates {
   readonly #units: UnitBuilder;
   readonly #catalogs = new CatalogCache();
   #published: Candidate | undefined;
+  #lastRows: MeshState["resources"] = [];
 
   constructor(settings: MeshSettings, deps: CandidatesDeps) {
     this.#settings = settings;
@@ -70,13 +72,17 @@ export class Candidates {
    * same.
    */
   ofStored(stored: MeshState): Result<Candidate, readonly Problem[]> {
+    return this.#ifPublished(stored) ?? this.make(stored);
+  }
+
+  #ifPublished(stored: MeshState): Made | undefined {
     const known = this.#published;
     const isKnown =
       known?.state.epoch === stored.epoch &&
       known.state.version === stored.version &&
       // Secrets can change without a version.
       isSameJson(known.state.secrets, stored.secrets);
-    return isKnown ? ok(known) : this.make(stored);
+    return isKnown ? ok(known) : undefined;
   }
 
   /** Builds a candidate. An error names the conflicting resources. */
@@ -84,9 +90,11 @@ export class Candidates {
     return runAtOnce(this.#steps(stored, false));
   }
 
-  /** Like make(), and yields to the event loop in a large mesh. `rows` is the size of the change. */
-  makeInSlices(stored: MeshState, rows: number): Promise<Made> {
-    return runInSlices(this.#steps(stored, rows >= ITEMS_PER_SLICE));
+  /** Like ofStored(), and yields to the event loop in a large mesh. */
+  async makeInSlices(stored: MeshState): Promise<Made> {
+    const isLarge = fewChangedRows(this.#lastRows, stored.resources) === undefined;
+    this.#lastRows = stored.resources;
+    return this.#ifPublished(stored) ?? runInSlices(this.#steps(stored, isLarge));
   }
 
   *#steps(stored: MeshState, isLarge: boolean): Steps<Made> {

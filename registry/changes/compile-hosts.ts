@@ -96,14 +96,15 @@ export async function dryCompile(
   const slotsOfScope = new Map<string, number>();
   let items = 0;
   const compilePart = async (name: string, part: Part) => {
+    items += part.services.length + part.resources.length;
     if (items > ITEMS_PER_ITERATION_MAX) {
       await nextIteration();
-      items = 0;
+      items = part.services.length + part.resources.length;
     }
     work?.beginStep();
     const spentBefore = work?.spent ?? 0;
     const { problems, slotKeys } = dryCompileHost(candidate, name, part, work);
-    items += part.services.length + part.resources.length + (work?.spent ?? 0) - spentBefore;
+    items += (work?.spent ?? 0) - spentBefore;
     return { problems, slotKeys: [...slotKeys] };
   };
   const partsFor = (name: string) => {

@@ -405,7 +405,7 @@ export class Mesh {
   }
 
   async #publishStored(): Promise<void> {
-    const candidate = this.#candidates.ofStored(await this.#deps.store.state());
+    const candidate = await this.#candidates.makeInSlices(await this.#deps.store.state());
     if (candidate.ok) await this.#publish(candidate.value);
     else {
       const reasons = candidate.error.map(({ reason }) => reason);

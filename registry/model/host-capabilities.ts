@@ -67,7 +67,7 @@ export class HostCapabilities {
   }
 
   get inUse(): Capabilities[] {
-    return Array.from(this.#byKey.values(), ({ capabilities }) => capabilities);
+    return [OWN_CAPABILITIES, ...this.#byKey.values().map(({ capabilities }) => capabilities)];
   }
 
   has(host: string): boolean {

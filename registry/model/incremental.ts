@@ -59,11 +59,15 @@ export function indexer<T>(keysOf: (row: T) => Iterable<string>) {
         [...keysOf(row)].map((key) =>
           copies.getOrInsertComputed(key, () => last.lookup(key).slice()),
         );
+      const freed = new Map<T[], number>();
       for (const row of gone.map((at) => before[at] as T))
-        for (const group of groupsOf(row)) group.splice(group.indexOf(row), 1);
-      for (const at of added)
-        for (const group of groupsOf(rows[at] as T))
-          group.splice(countBefore(group, rows, at), 0, rows[at] as T);
+        for (const group of groupsOf(row)) {
+          freed.set(group, group.indexOf(row));
+          group.splice(freed.get(group) as number, 1);
+        }
+      // The usual change replaces one row, which then needs no search for its place.
+      if (gone.length !== 1 || String(gone) !== String(added)) freed.clear();
+      for (const at of added) insert(groupsOf(rows[at] as T), rows, at, freed);
       const patched = new Map([...last.patched, ...copies]);
       if (patched.size <= PATCHED_KEYS_MAX) return indexOf(last.groups, patched);
       const all = new Map([...last.groups, ...patched]);
@@ -77,6 +81,11 @@ export function indexer<T>(keysOf: (row: T) => Iterable<string>) {
 export function filterer<T>(isKept: (row: T) => boolean) {
   const index = indexer<T>((row) => (isKept(row) ? [""] : NONE));
   return (rows: readonly T[]): readonly T[] => index(rows)("");
+}
+
+function insert<T>(groups: T[][], rows: readonly T[], at: number, places: Map<T[], number>): void {
+  for (const group of groups)
+    group.splice(places.get(group) ?? countBefore(group, rows, at), 0, rows[at] as T);
 }
 
 /** The number of the group's rows that precede the position `at` of the whole list. */

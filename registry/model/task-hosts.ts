@@ -18,7 +18,10 @@ export type CgroupRoots = ReadonlyMap<string, string>;
 const TASKS_PER_HOST_MAX = 4_096;
 
 /** Pure. The result is keyed by host name. */
-export function taskHosts(state: MeshState, roots: CgroupRoots): ReadonlyMap<string, TaskHost> {
+export function taskHosts(
+  state: Pick<MeshState, "resources" | "hosts" | "tasks">,
+  roots: CgroupRoots,
+): ReadonlyMap<string, TaskHost> {
   const found = new Map<string, TaskHost>();
   const rules = state.resources.flatMap(({ document }) =>
     document.kind === "TaskWorkload" ? document : [],

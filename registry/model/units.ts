@@ -67,8 +67,8 @@ export interface ScopedUnit {
 /** The keys of a version's units by scope. Those for all hosts have a second one, unless they route. */
 const EVERY_HOST = "*";
 const NO_ROUTING = "-";
-const namespaceKey = (namespace: string): string => `/${namespace}`;
-const hostKey = (host: string): string => `@${host}`;
+const namespaceKey = (namespace: string): string => `in ${namespace}`;
+const hostKey = (host: string): string => `on ${host}`;
 
 const byScope = indexer(({ scope, resource }: ScopedUnit) => {
   if (scope.is === "hosts") return Array.from(scope.hosts, hostKey);
@@ -419,7 +419,7 @@ export class UnitBuilder {
 
   readonly #ofBase = memo(
     (base: Documents, hosts: MeshState["hosts"], tasks: MeshState["tasks"], mesh: MeshSettings) => {
-      const state = { resources: rowsOf(base), hosts, tasks } as MeshState;
+      const state = { resources: rowsOf(base), hosts, tasks };
       const gateways = gatewayIdentities(state, mesh.trustDomain);
       const between = networkGateways(state);
       const dynamic = dynamicEndpoints(state);
@@ -622,7 +622,7 @@ const isSameScope = (a: Scope, b: Scope): boolean =>
     ? a.hosts.size === b.hosts.size && a.hosts.isSubsetOf(b.hosts)
     : a.is === b.is;
 
-function namespacesOf(state: MeshState): Map<string, Set<string>> {
+function namespacesOf(state: Pick<MeshState, "resources">): Map<string, Set<string>> {
   const found = new Map<string, Set<string>>();
   for (const { document } of state.resources) {
     if (document.kind !== "Workload") continue;

@@ -123,7 +123,7 @@ export async function predict(
     const keepsWorkloads = clients.changedHosts.has(host);
     const old = replayedPart(change.before, host, groups, keepsWorkloads);
     const now = replayedPart(change.after, host, groups, keepsWorkloads);
-    if (isUnaffected(old, now)) return run.skip(groups);
+    if (isUnaffected(old, now)) return run.skip(ownGroups(change.before, host, groups));
     const before = await run.compile(change.before, host, old);
     const after = await run.compile(change.after, host, now);
     for (const group of groups)
@@ -146,6 +146,16 @@ export async function predict(
     hasFailed: hasWorkloads && (run.hasFailed || run.overMs === undefined),
     changed: settings.changed,
   };
+}
+
+/** The groups of the host's own Workloads and processes, whose clients still exist. */
+function ownGroups(version: Candidate, host: string, groups: readonly CallGroup[]): CallGroup[] {
+  return groups.filter((group) => {
+    const { workload, side } = group.connection;
+    const declared = version.publication.facts.workloadNamed(workload)?.declaredOn ?? [];
+    const isOwn = workload === "" ? side === "outbound" : declared.includes(host);
+    return isOwn && !isCallerGone(group, version);
+  });
 }
 
 /** Returns a test for whether a change leaves all calls as they are, given the parts that replay them. */

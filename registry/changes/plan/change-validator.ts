@@ -196,7 +196,7 @@ export class ChangeValidator {
     const stored = isEmpty ? state : stateAfter(state, change);
     const rows = change.put.length + change.remove.length;
     await pauseAfter(rows);
-    const made = isEmpty ? current : await this.#candidates.makeInSlices(stored, rows);
+    const made = isEmpty ? current : await this.#candidates.makeInSlices(stored);
     if (!made.ok) return err({ code: "invalid_resource", problems: made.error });
     const { value: candidate } = made;
     if (!isEmpty && current.ok) onPlanned?.({ before: current.value, after: candidate });
