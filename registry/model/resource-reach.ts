@@ -21,6 +21,7 @@ import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { ParentRefSpec } from "#agent/api/schema/route-refs.ts";
 import { labelsText } from "#agent/api/summary.ts";
+import { addTo } from "#agent/base/add-to.ts";
 import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import { type Sources, sortSources } from "#agent/policy/compile/inputs/sources.ts";
 import { serves } from "#agent/policy/compile/routes/listeners.ts";
@@ -28,6 +29,8 @@ import { policyScopeOf } from "#agent/policy/compile/workloads/policy-targets.ts
 import { policyTargetOf } from "#agent/policy/compile/workloads/workloads.ts";
 import { coversHost, HostResolver } from "#agent/policy/match/hosts.ts";
 import { type Labels, labelsMatch } from "#agent/policy/match/labels.ts";
+import { baseOf, withNames } from "./document-index.ts";
+import { memo } from "./incremental.ts";
 import type { MeshIndex } from "./mesh-index.ts";
 
 type Workload = ReturnType<typeof policyTargetOf>;
@@ -46,6 +49,18 @@ export const resourceNameOf = (document: ResourceDocument): ResourceName => ({
   name: document.metadata.name,
 });
 
+const indexBase = memo((base: readonly ResourceDocument[], services: MeshIndex["services"]) => {
+  const hosts = new HostResolver([...services.values()]);
+  const sources = sortSources(base, new ProblemList());
+  const workloads = sources.Workload.map((one) => policyTargetOf(one, sources, hosts));
+  const gateways = workloads.filter(({ spec }) => spec.process.agent === true);
+  const index = new Map<string, Workload[]>();
+  for (const one of workloads)
+    for (const key of [...pairsOf(one.labels), ...one.backs.map(({ name }) => name)])
+      addTo(index, key, one);
+  return { hosts, sources, workloads, gateways, index };
+});
+
 /** An index of one version of the mesh. */
 export class ResourceReach {
   readonly #facts: MeshIndex;
@@ -53,22 +68,23 @@ export class ResourceReach {
   readonly #sources: Sources;
   readonly #workloads: readonly Workload[];
   /** By `NAME=VALUE` of each label, and by the name of each target that they back. */
-  readonly #index = new Map<string, Workload[]>();
+  readonly #index: ReadonlyMap<string, Workload[]>;
   readonly #gateways: readonly Workload[];
-  readonly #documents: ReadonlyMap<string, ResourceDocument>;
 
   constructor(facts: MeshIndex) {
+    const base = indexBase(baseOf(facts.resources), facts.services);
     this.#facts = facts;
-    this.#hosts = new HostResolver([...facts.services.values()]);
-    this.#sources = sortSources(facts.resources, new ProblemList());
-    this.#workloads = this.#sources.Workload.map((one) =>
-      policyTargetOf(one, this.#sources, this.#hosts),
+    this.#hosts = base.hosts;
+    this.#sources = base.sources;
+    this.#workloads = base.workloads;
+    this.#gateways = base.gateways;
+    this.#index = base.index;
+  }
+
+  find({ kind, namespace, name }: ResourceName): ResourceDocument | undefined {
+    return withNames(this.#facts.resources, new Set([name])).find(
+      (one) => one.metadata.namespace === namespace && kindOf(one) === kind,
     );
-    this.#gateways = this.#workloads.filter(({ spec }) => spec.process.agent === true);
-    this.#documents = new Map(facts.resources.map((one) => [nameKey(resourceNameOf(one)), one]));
-    for (const one of this.#workloads)
-      for (const key of [...pairsOf(one.labels), ...one.backs.map(({ name }) => name)])
-        if (this.#index.get(key)?.push(one) === undefined) this.#index.set(key, [one]);
   }
 
   /** Undefined: the resource is no policy or route. */
@@ -193,7 +209,7 @@ export class ResourceReach {
     });
     return {
       ...(isForMesh ? this.#called(hosts, namespace) : { scope: `calls to ${hosts.join(", ")}` }),
-      parents: parents.filter((one) => this.#documents.has(nameKey(one))),
+      parents: parents.filter((one) => this.find(one) !== undefined),
     };
   }
 
@@ -210,7 +226,7 @@ export class ResourceReach {
     const [services, parents]: [string[], ResourceName[]] = [[], []];
     for (const one of named) {
       const kind = one.kind === "Gateway" ? "KubernetesGateway" : one.kind;
-      const stored = this.#documents.get(nameKey({ ...one, kind }));
+      const stored = this.find({ ...one, kind });
       const ofEntry = stored?.kind === "ServiceEntry" ? readServiceEntry(stored).hosts : [];
       const hosts = kind === "Service" ? [one.name] : ofEntry;
       services.push(...(this.#called(hosts, one.namespace).services ?? []));

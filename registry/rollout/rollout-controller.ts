@@ -14,6 +14,7 @@ import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { FAILED, type Group, latencyQuantile, requestsOf } from "#agent/policy/canary-analysis.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
+import { ofKind } from "#registry/model/document-index.ts";
 import type { Publication } from "#registry/model/units.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { Store } from "#registry/store/store.ts";
@@ -111,9 +112,9 @@ export class RolloutController {
     const nowMs = this.#deps.clock.nowMs();
     // A pending edit must not set the stored Rollout's weight, or end its supervision.
     const stored = latest?.overlay?.stored ?? latest;
-    this.#rollouts = (stored?.resources ?? []).flatMap((document) => {
-      const { kind, metadata, status } = document;
-      if (kind !== "Rollout" || status === undefined) return [];
+    this.#rollouts = ofKind(stored?.resources ?? [], "Rollout").flatMap((document) => {
+      const { metadata, status } = document;
+      if (status === undefined) return [];
       const name = `${metadata.namespace}/${metadata.name}`;
       const knownSinceMs = before.get(`${name} ${status.sinceMs}`)?.knownSinceMs ?? nowMs;
       return [{ name, document, status, knownSinceMs }];

@@ -3,10 +3,13 @@
 
 import { isDeepStrictEqual } from "node:util";
 import { usersOfSecret } from "#agent/api/references.ts";
+import { refOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { diffRows } from "#registry/catalog/diff-rows.ts";
 import { credentialOf } from "#registry/model/gateway-secrets.ts";
+import { fewChangedRows } from "#registry/model/incremental.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
-import { ResourceReach, resourceNameOf } from "#registry/model/resource-reach.ts";
+import { ResourceReach } from "#registry/model/resource-reach.ts";
 import type { SealedSecret } from "#registry/store/store.ts";
 import type { Edge } from "./edge-graph.ts";
 import { MINUTE_MS } from "./edge-record.ts";
@@ -45,9 +48,14 @@ export class RecentChanges {
     for (const [name, verb] of changedSecrets)
       for (const user of facts.resources.filter((user) => usersOfSecret(name, [user]).length > 0))
         note(after, user, `secret ${name} was ${verb}`);
-    for (const [ref, verb] of differences(before.documents, after.documents).slice(-RESOURCES_MAX))
-      for (const version of [before, after]) {
-        const document = version.documents.get(ref);
+    const [old, now] = [before.facts.resources, facts.resources];
+    const { gone, added } = fewChangedRows(old, now) ?? diffRows(old, now);
+    const [had, has] = [byKey(gone), byKey(added)];
+    for (const [ref, verb] of differences(had, has).slice(-RESOURCES_MAX))
+      for (const [version, document] of [
+        [before, had.get(ref)],
+        [after, has.get(ref)],
+      ] as const) {
         if (document === undefined) continue;
         const { namespace, name } = document.metadata;
         note(version, document, `${document.kind} ${namespace}/${name} was ${verb}`);
@@ -95,20 +103,16 @@ function differences<Value>(
     });
 }
 
-const keyOf = ({ kind, namespace, name }: ReturnType<typeof resourceNameOf>): string =>
-  `${kind} ${namespace}/${name}`;
+const byKey = (documents: readonly ResourceDocument[]) =>
+  new Map(documents.map((document) => [refOf(document), document]));
 
 class Version {
   readonly facts: MeshIndex;
-  readonly documents: ReadonlyMap<string, ResourceDocument>;
   #reach: ResourceReach | undefined;
   readonly #redeclared = new WeakMap<Version, string[]>();
 
   constructor(facts: MeshIndex) {
     this.facts = facts;
-    this.documents = new Map(
-      facts.resources.map((document) => [keyOf(resourceNameOf(document)), document]),
-    );
   }
 
   /** `other` is the version at the other side of the change. */
@@ -146,8 +150,7 @@ class Version {
     for (const document of documents) {
       const reach = this.#reach.of(document);
       if (reach === undefined) return undefined;
-      for (const parent of reach.parents)
-        documents.add(this.documents.get(keyOf(parent)) ?? document);
+      for (const parent of reach.parents) documents.add(this.#reach.find(parent) ?? document);
       targets.push(
         reach.workloads.flatMap((workload) => this.#withServices(workload)),
         reach.services.map((host) => `service/${host}`),
