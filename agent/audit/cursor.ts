@@ -42,6 +42,7 @@ const positionOf = (tree: TreeState): string =>
 export async function* batchesAfter(
   source: AuditSource,
   cursor: string | undefined,
+  grow = async (...args: Parameters<typeof withLines>) => withLines(...args),
 ): AsyncGenerator<AuditBatch> {
   const positions = cursor?.split(".") ?? AUDIT_LOGS.map(() => "new");
   for (const record of await source.auditCheckpoints()) {
@@ -53,7 +54,7 @@ export async function* batchesAfter(
     while (!isLast) {
       const { page, loss, count } = await pageAt(source, log, positions[at] as string);
       const lines = page.lines.slice(0, Math.max(0, end.size - page.before.size));
-      const tree = withLines(page.before, lines);
+      const tree = await grow(page.before, lines);
       isLast = tree.size >= end.size || lines.length === 0;
       positions[at] = positionOf(tree);
       if (isLast) lines.push(auditJson(record));

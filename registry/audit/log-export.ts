@@ -1,12 +1,14 @@
 // Sends the server's audit logs and their checkpoints to the sinks of the MeshConfig. The logs are
 // the buffer, and each sink has a cursor in the state directory. Every server sends every record,
 // so that one stopped or hostile server withholds nothing.
+
 import { auditJson, lossRecord } from "#agent/api/operator/audit.ts";
 import type { AuditSinkSpec } from "#agent/api/telemetry/audit-sinks.ts";
 import { AUDIT_CURSOR, type AuditSource, batchesAfter } from "#agent/audit/cursor.ts";
 import { BATCH_CHARS, Deliveries, type DeliveriesDeps } from "#agent/audit/export/deliveries.ts";
 import type { Send } from "#agent/audit/export/sinks.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
+import { withLinesInSlices } from "#registry/store/audit/reader.ts";
 import { charsOf } from "#registry/store/audit/segments.ts";
 
 const CURSOR_BYTES_MAX = 1_024;
@@ -34,7 +36,7 @@ async function deliver(
   let cursor = AUDIT_CURSOR.test(saved) ? saved : undefined;
   let lines: string[] = [];
   const losses: string[] = [];
-  for await (const batch of batchesAfter(logs, cursor)) {
+  for await (const batch of batchesAfter(logs, cursor, withLinesInSlices)) {
     lines = lines.concat(batch.lines);
     cursor = batch.cursor;
     if (batch.loss !== undefined) losses.push(batch.loss);

@@ -22,7 +22,7 @@ export function memo<Args extends readonly unknown[], R>(compute: (...args: Args
   };
 }
 
-export const withNewest = <T>(recent: readonly T[], entry: T): T[] =>
+const withNewest = <T>(recent: readonly T[], entry: T): T[] =>
   [entry, ...recent.filter((one) => one !== entry)].slice(0, VERSIONS_MAX);
 
 /** Returns `(rows) => rows.map(convert)`. A list always gets the same array. */

@@ -1,4 +1,5 @@
 // Queries on the audit logs, for both stores. Memory holds only a few segments and the result.
+
 import {
   AUDIT_LOGS,
   type AuditFilter,
@@ -9,6 +10,7 @@ import {
   parseAuditJson,
 } from "#agent/api/operator/audit.ts";
 import { withLines } from "#agent/audit/tree.ts";
+import { batchesOf, pauseAfter } from "#agent/io/slices.ts";
 import { type AuditSegments, charsOf, EMPTY_HEAD, type Segment } from "./segments.ts";
 
 const SEGMENTS_PER_READ = 32;
@@ -100,7 +102,7 @@ export async function readAuditPage(
   const { before } = found[0] ?? head;
   const lines = found.flatMap((one) => one.lines);
   const skipped = lines.splice(0, Math.max(0, from - before.size));
-  return { before: withLines(before, skipped), lines, size: head.after.size };
+  return { before: await withLinesInSlices(before, skipped), lines, size: head.after.size };
 }
 
 /** Leaves out the segments that were closed after `head` was read. */
@@ -122,4 +124,14 @@ function recordOf(line: string, { hasChanges }: AuditDetail): LoggedRecord | und
   if (hasChanges || record?.changes === undefined) return record;
   const { changes: _, ...summary } = record;
   return summary;
+}
+
+/** A large apply fills one segment, which takes seconds to hash. */
+export async function withLinesInSlices(before: Segment["before"], lines: readonly string[]) {
+  let tree = before;
+  for (const batch of batchesOf(lines)) {
+    tree = withLines(tree, batch);
+    await pauseAfter(batch.length);
+  }
+  return tree;
 }
