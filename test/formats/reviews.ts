@@ -24,6 +24,11 @@ export const REVIEWS: readonly Review[] = [
     changelog: "prove each other's further addresses",
   },
   {
+    paths: ["host-request(restore evidence).bodies?", "host-request(restore evidence).units?"],
+    reason: "A version has more than 25,000 units only once no server of 0.1.0 is connected.",
+    changelog: "100,000 units of configuration",
+  },
+  {
     paths: ["", " install", " migrate", " restore", " rotate-secret"].map(
       (name) => `command(meshctl server${name}).--certificate-lifetime?`,
     ),
