@@ -1,7 +1,7 @@
 // Determines the workload and the identity that a client's processes have after a change. They keep
 // running when their Workload is deleted or leaves their host, and then use the host's identity.
 
-import type { ConnectionAttributes } from "#agent/api/messages/call-record.ts";
+import type { CallGroup, ConnectionAttributes } from "#agent/api/messages/call-record.ts";
 import { qualifiedNameOf, readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
@@ -19,8 +19,6 @@ interface Client {
 export class ChangedClients {
   /** True if some processes get another identity. */
   readonly changesIdentity: boolean = false;
-  /** The hosts whose Workloads change. */
-  readonly changedHosts: ReadonlySet<string>;
   /** By host and former workload. */
   readonly #successors = new Map<string, Client>();
   /** By former identity, alone and with each address of its hosts. */
@@ -30,9 +28,8 @@ export class ChangedClients {
     const { trustDomain } = before.mesh;
     const isChanged = (host: string) =>
       !isSameJson(before.publication.workloadsOn(host), after.publication.workloadsOn(host));
-    this.changedHosts = new Set(before.state.hosts.map(({ name }) => name).filter(isChanged));
-    // Each client is then its own successor.
-    if (this.changedHosts.size === 0) return;
+    // Otherwise each client is its own successor.
+    if (!before.state.hosts.some(({ name }) => isChanged(name))) return;
     for (const { name: host, addresses, serviceAccounts } of before.state.hosts) {
       const clientOf = (document: ResourceDocument | undefined): Client => {
         if (document === undefined)
@@ -72,6 +69,14 @@ export class ChangedClients {
   /** The successor of the local workload of a call that `host` recorded. */
   successor(host: string, { workload }: ConnectionAttributes): Client | undefined {
     return this.#successors.get(`${host} ${workload}`);
+  }
+
+  /** The groups, each with the local workload that has its calls after the change. */
+  withSuccessors(host: string, groups: readonly CallGroup[]): CallGroup[] {
+    return groups.map(({ connection, calls }) => {
+      const { workload } = this.successor(host, connection) ?? connection;
+      return { connection: { ...connection, workload }, calls };
+    });
   }
 
   /** The possible identities of a call's client. Several Workloads may share the recorded one. */

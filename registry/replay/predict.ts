@@ -120,9 +120,8 @@ export async function predict(
   const isUnaffected = unaffectedCalls(change, clients);
   await run.eachHost(hosts, async (host, groups) => {
     if (groups.length === 0) return;
-    const keepsWorkloads = clients.changedHosts.has(host);
-    const old = replayedPart(change.before, host, groups, keepsWorkloads);
-    const now = replayedPart(change.after, host, groups, keepsWorkloads);
+    const old = replayedPart(change.before, host, groups);
+    const now = replayedPart(change.after, host, clients.withSuccessors(host, groups));
     if (isUnaffected(old, now)) return run.skip(ownGroups(change.before, host, groups));
     const before = await run.compile(change.before, host, old);
     const after = await run.compile(change.after, host, now);

@@ -35,10 +35,10 @@ export interface Requester {
   readonly workLimit?: WorkLimit | undefined;
 }
 
-/** The time limit grows with each host that is done, so that it ends a slow run and not a large one. */
+/** The time for waiting. It grows with each host, so that it ends a slow run and not a large one. */
 const RUN_MAX_MS = 8_000;
 const RUN_PER_HOST_MS = 40;
-/** The CLI waits for a minute. */
+/** Includes the computing time. The CLI waits for a minute. */
 const LARGE_RUN_MAX_MS = 45_000;
 /** The computing time that costs a reader or writer its whole work limit. */
 const LIMITED_BUSY_MAX_MS = 3_000;
@@ -96,7 +96,7 @@ export class ReplayRun {
         this.hasFailed ||= reply === undefined && batch?.missing.length !== 0;
         const groups = this.#groupsOf(host, reply);
         if (groups !== undefined) await visit(host, groups);
-        this.#runMaxMs = Math.min(LARGE_RUN_MAX_MS, this.#runMaxMs + RUN_PER_HOST_MS);
+        this.#runMaxMs += RUN_PER_HOST_MS;
         if (this.#isDue) await this.#pause(nextIteration);
       } catch (error) {
         if (!(error instanceof WorkExceeded)) throw error;
@@ -182,7 +182,8 @@ export class ReplayRun {
     this.#busyMs += clock.nowMs() - this.#resumedMs;
     workLimit?.record((WORK_MAX * this.#busyMs) / LIMITED_BUSY_MAX_MS);
     const isSpent = workLimit !== undefined && this.#busyMs > LIMITED_BUSY_MAX_MS;
-    if (isSpent || clock.nowMs() - this.#startMs > this.#runMaxMs) throw new WorkExceeded();
+    const maxMs = Math.min(LARGE_RUN_MAX_MS, this.#runMaxMs + this.#busyMs);
+    if (isSpent || clock.nowMs() - this.#startMs > maxMs) throw new WorkExceeded();
     const result = await wait();
     this.#resumedMs = clock.nowMs();
     return result;

@@ -1,6 +1,5 @@
 // Selects the part of a host's configuration that can act on its recorded calls.
 
-import { representatives } from "#registry/changes/dry-compile-slice.ts";
 import type { CallGroup } from "#agent/api/messages/call-record.ts";
 import { networkOf } from "#agent/api/networks.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
@@ -8,7 +7,7 @@ import { addTo } from "#agent/base/add-to.ts";
 import { isMeshHost } from "#agent/policy/match/hosts.ts";
 import type { CatalogView } from "#registry/catalog/catalog.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
-import { selects } from "#registry/changes/dry-compile-slice.ts";
+import { representatives, selects } from "#registry/changes/dry-compile-slice.ts";
 import { type Part, partOf } from "#registry/changes/mesh-parts.ts";
 import { isGateway, labelOf } from "#registry/changes/rule-references.ts";
 import { memo } from "#registry/model/incremental.ts";
@@ -18,7 +17,7 @@ export function replayedPart(
   candidate: Candidate,
   host: string,
   groups: readonly CallGroup[],
-  keepsWorkloads: boolean,
+  keepsWorkloads = false,
 ): Part {
   const { publication, catalog } = candidate;
   const connections = groups.map(({ connection }) => connection);
@@ -27,7 +26,8 @@ export function replayedPart(
   // An external name resolves if any client of the host sees it, and Sidecars distinguish the clients.
   const isExternal = connections.some(mayLeaveMesh);
   // The certificate that a pod gets depends on all Workloads of the host.
-  const isWhole = keepsWorkloads || hasKind("KubernetesCluster") || (isExternal && hasKind("Sidecar"));
+  const isWhole =
+    keepsWorkloads || hasKind("KubernetesCluster") || (isExternal && hasKind("Sidecar"));
   const workloads = publication.workloadsOn(host);
   const names = new Set(connections.map(({ workload }) => workload.split("/")[1]));
   const kept = new Set([

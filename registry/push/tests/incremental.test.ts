@@ -311,7 +311,7 @@ function compareReplays({ mesh }: PushedMesh, { pick }: Dice): void {
       authority: pick("a.example.org", "api.example.com"),
     };
     const [found, expected] = [
-      replayOf(replayedPart(candidate, host, [{ connection, calls: [] }], false)),
+      replayOf(replayedPart(candidate, host, [{ connection, calls: [] }])),
       whole,
     ].map((replay) =>
       [replay.access(connection, request), replay.route(connection, request)].map((outcome) =>
