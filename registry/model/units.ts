@@ -419,7 +419,7 @@ export class UnitBuilder {
 
   readonly #ofBase = memo(
     (base: Documents, hosts: MeshState["hosts"], tasks: MeshState["tasks"], mesh: MeshSettings) => {
-      const state = { resources: rowsOf(base), hosts, tasks };
+      const state = { resources: rowsOf(base), hosts, tasks: tasks ?? [] };
       const gateways = gatewayIdentities(state, mesh.trustDomain);
       const between = networkGateways(state);
       const dynamic = dynamicEndpoints(state);
