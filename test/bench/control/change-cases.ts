@@ -1,5 +1,6 @@
 // Measures the server's cost of changing one route or one endpoint. The executables run alternately.
 
+import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
 import { median } from "#test/bench/measure.ts";
 import { PROBED, route } from "./documents.ts";
 import type { Figure } from "./figures.ts";
@@ -21,7 +22,12 @@ export const both = <T>({ before, now }: Results<T>, pick: (result: T) => number
 export async function smallChanges(fleets: Fleets, rounds: number): Promise<Figure[]> {
   const routes = await inTurns(fleets, rounds, (fleet, round) => {
     const documents = [route(0, round + 1)];
-    return fleet.measure(() => fleet.server.operate("POST", "/v1/apply?now=1", { documents }));
+    return fleet.measure(async () => {
+      // The two requests of `meshctl apply`.
+      const apply = (query: string) =>
+        fleet.server.operate<ApplyResponse>("POST", `/v1/apply?${query}`, { documents });
+      await apply(`planId=${(await apply("dryRun=1")).planId}`);
+    });
   });
   const endpoints = await inTurns(fleets, rounds, (fleet, round) => {
     const [ready, unready] = round % 2 === 0 ? [[PROBED], []] : [[], [PROBED]];

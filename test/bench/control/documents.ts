@@ -1,10 +1,8 @@
 // The measured mesh. Twenty teams have a namespace and a scaling group each. Every service runs on two hosts of its team, and each team's
 // `web` runs on all of them. One service in ten has a route and a destination rule, and one in four has a policy.
 
-import type { EdgeReport, EdgeSample } from "#agent/api/messages/edge-report.ts";
-import { TRUST_DOMAIN_DEFAULT } from "#agent/api/options/server-options.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import { EDGE_REPORT_INTERVAL_MS, EDGES_FORMAT } from "#agent/api/session/edges.ts";
+import type { Call } from "./host-reports.ts";
 
 export interface Sizes {
   readonly agents: number;
@@ -18,11 +16,30 @@ const serviceName = (index: number): string => `service-${index}`;
 /** The Workload with a probe on host 0, as a readiness report names it. */
 export const PROBED = `${teamOf(0)}/probed`;
 
-const ISTIO = "networking.istio.io/v1";
-const SECURITY = "security.istio.io/v1";
-const range = (length: number): number[] => Array.from({ length }, (_, i) => i);
+export const ISTIO = "networking.istio.io/v1";
+export const SECURITY = "security.istio.io/v1";
+export const range = (length: number): number[] => Array.from({ length }, (_, i) => i);
 
-export function meshDocuments(sizes: Sizes): ResourceDocument[] {
+/** The contents of a mesh. */
+export interface MeshPlan {
+  /** Unique among the plans of one size. */
+  readonly name: string;
+  readonly sizes: Sizes;
+  readonly documents: readonly ResourceDocument[];
+  /** The `NAMESPACE/ACCOUNT` that the team's hosts may use. */
+  accountOf(team: number): string;
+  callsOf(host: number): readonly Call[];
+}
+
+export const teamMesh = (sizes: Sizes): MeshPlan => ({
+  name: "mesh",
+  sizes,
+  documents: meshDocuments(sizes),
+  accountOf: (team) => `${teamOf(team)}/app`,
+  callsOf,
+});
+
+function meshDocuments(sizes: Sizes): ResourceDocument[] {
   const services = range(Math.max(0, sizes.services - TEAMS));
   return [
     ...range(TEAMS).flatMap((team) => [
@@ -36,7 +53,7 @@ export function meshDocuments(sizes: Sizes): ResourceDocument[] {
   ];
 }
 
-function hostsOf(service: number, { agents }: Sizes): string[] {
+export function hostsOf(service: number, { agents }: Sizes): string[] {
   const team = service % TEAMS;
   const size = Math.ceil((agents - team) / TEAMS);
   const first = Math.floor(service / TEAMS) * 2;
@@ -88,36 +105,13 @@ const document = (
   spec: object,
 ): ResourceDocument => ({ apiVersion, kind, metadata: { name, namespace: teamOf(team) }, spec });
 
-/** A traffic report in which the host's `web` calls the `web` of ten other teams. */
-export function edgeReportOf(host: number): EdgeReport {
-  const endOf = (team: number) => ({
-    workload: "web",
+/** The host's `web` calls the `web` of ten other teams. */
+function callsOf(host: number): Call[] {
+  const webOf = (team: number) => ({
+    name: "web",
     namespace: teamOf(team),
-    identity: `spiffe://${TRUST_DOMAIN_DEFAULT}/ns/${teamOf(team)}/sa/app`,
+    account: "app",
+    port: 8_000,
   });
-  const edges = range(10).map(
-    (n): EdgeSample => ({
-      reporter: "source",
-      source: endOf(host),
-      destination: endOf(host + n + 1),
-      service: `web.${teamOf(host + n + 1)}.mesh`,
-      protocol: "http",
-      security: "mutual_tls",
-      requests: 50,
-      failed: 0,
-      failedResponses: [],
-      latencies: [[2, 50]],
-      opened: 0,
-      broken: 0,
-      sentBytes: 50_000,
-      receivedBytes: 10_000,
-    }),
-  );
-  return {
-    type: "edges",
-    format: EDGES_FORMAT,
-    overMs: EDGE_REPORT_INTERVAL_MS,
-    edges,
-    omitted: 0,
-  };
+  return range(10).map((n) => ({ side: "outbound", from: webOf(host), to: webOf(host + n + 1) }));
 }

@@ -1,7 +1,7 @@
 // The cases and figures of `npm run bench:control`.
 import type { Row } from "#test/bench/table.ts";
 
-export const CONTROL_CASES = ["change", "memory", "restart", "failover", "traffic"];
+export const CONTROL_CASES = ["change", "memory", "restart", "failover", "traffic", "commands"];
 
 export interface Figure {
   readonly name: string;

@@ -57,7 +57,7 @@ export class Fleet {
 
   /** Connects a stand-in. Resolves at its first version. */
   async add(index: number, credentials: Credentials): Promise<StandIn> {
-    const standIn = new StandIn(index, credentials, this.server);
+    const standIn = new StandIn(index, credentials, this.server, this.mesh.callsOf(index));
     this.standIns.add(standIn);
     await standIn.start();
     return standIn;

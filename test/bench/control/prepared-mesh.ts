@@ -2,15 +2,17 @@
 // really join, but before any resource or session exists, so that a join is cheap for every
 // executable.
 
-import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync } from "node:fs";
+import { cpSync, existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { Agent } from "node:https";
 import { TRUST_DOMAIN_DEFAULT } from "#agent/api/options/server-options.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinResponse } from "#agent/api/session/session.ts";
 import { createCsr } from "#agent/pki/x509.ts";
+import { DOCUMENTS_PER_APPLY_MAX } from "#registry/changes/check-documents.ts";
 import { apiRequest, type Credentials } from "#test/support/server/config-server-client.ts";
-import { hostName, meshDocuments, type Sizes, TEAMS, teamOf } from "./documents.ts";
+import { hostName, type MeshPlan, type Sizes, TEAMS, teamOf } from "./documents.ts";
+import type { Call } from "./host-reports.ts";
 import { addressOfHost } from "./network.ts";
 import { Server } from "./server.ts";
 
@@ -19,6 +21,7 @@ export interface PreparedMesh {
   readonly stateDir: string;
   /** Credentials of the joined hosts, by host number. */
   readonly hosts: readonly Credentials[];
+  callsOf(host: number): readonly Call[];
 }
 
 const JOINS_AT_ONCE = 4;
@@ -27,28 +30,39 @@ const JOINS_AT_ONCE = 4;
 export async function prepareMesh(
   meshctl: readonly string[],
   directory: string,
-  sizes: Sizes,
+  { name, sizes, documents, accountOf, callsOf }: MeshPlan,
 ): Promise<PreparedMesh> {
-  const stateDir = `${directory}/mesh-${sizes.agents}-${sizes.services}`;
+  const stateDir = `${directory}/${name}-${sizes.agents}-${sizes.services}`;
   const note = `${stateDir}.json`;
-  if (existsSync(note)) return JSON.parse(readFileSync(note, "utf8"));
+  if (existsSync(note)) return { ...JSON.parse(readFileSync(note, "utf8")), callsOf };
+  rmSync(stateDir, { recursive: true, force: true });
   mkdirSync(stateDir, { recursive: true });
   const server = await new Server(meshctl, stateDir).start();
   const secrets: Record<string, string> = {};
   for (let team = 0; team < TEAMS; team++) {
     const group = { name: teamOf(team), hostsMax: 10_000 };
-    secrets[group.name] = await secretOf(server, group.name, { host: "host-*", group });
+    secrets[group.name] = await secretOf(server, group.name, {
+      host: "host-*",
+      group,
+      serviceAccounts: [accountOf(team)],
+    });
   }
   const hosts: Credentials[] = [];
   await inLanes(sizes.agents, JOINS_AT_ONCE, async (i) => {
     hosts[i] = await join(server, secrets, i);
   });
-  await server.operate("POST", "/v1/apply?now=1", { documents: meshDocuments(sizes) });
+  for (const batch of inBatches(documents))
+    await server.operate("POST", "/v1/apply?now=1", { documents: batch });
   await server.stop("SIGTERM");
-  const mesh = { sizes, stateDir, hosts };
+  const mesh = { sizes, stateDir, hosts, callsOf };
   await Bun.write(note, JSON.stringify(mesh));
   return mesh;
 }
+
+/** Splits a set that is too large for one `apply`. */
+export const inBatches = <T>(all: readonly T[]): T[][] => [
+  ...Map.groupBy(all, (_, i) => Math.floor(i / DOCUMENTS_PER_APPLY_MAX)).values(),
+];
 
 /** Returns a new state directory below `directory`. */
 export function copyState({ stateDir }: Pick<PreparedMesh, "stateDir">, directory: string): string {
@@ -59,7 +73,6 @@ export function copyState({ stateDir }: Pick<PreparedMesh, "stateDir">, director
 
 async function secretOf(server: Server, team: string, whom: object): Promise<string> {
   const made = await server.operate<{ token: string }>("POST", "/v1/tokens", {
-    serviceAccounts: [`${team}/app`],
     ttlSeconds: 86_400,
     labels: { team },
     ...whom,

@@ -8,6 +8,7 @@ import { setTimeout } from "node:timers/promises";
 import { ADMIN_PATHS, type AgentStatus } from "#agent/api/session/admin.ts";
 import { run, runOrThrow } from "#cli/demo/lab/shell.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { PublicDir } from "#test/support/base/public-dir.ts";
 import { enter, eventually } from "#test/support/hosts/hosts.ts";
 import type { Calls } from "./calling-app.ts";
 import { addMachine } from "./network.ts";
@@ -20,12 +21,29 @@ export interface Programs {
   readonly directory: string;
 }
 
+/** The directory is removed when this process exits. */
+export async function publicPrograms({
+  meshctl: [executable = "", script],
+}: {
+  readonly meshctl: readonly string[];
+}): Promise<Programs> {
+  if (script !== undefined) throw new Error("real agents need an executable: run `npm run build`");
+  const place = new PublicDir("ironmesh-bench-hosts");
+  process.on("exit", () => place.remove());
+  return {
+    directory: place.directory,
+    runtime: place.runtime,
+    meshctl: place.copy(executable, "meshctl"),
+    app: await place.program(new URL("./calling-app.ts", import.meta.url).pathname),
+  };
+}
+
 const AGENT = {
   uid: UID.agent,
   capabilities: ["net_admin", "net_raw", "net_bind_service", "ipc_lock"],
 };
 const JOIN_RETRIES_MAX = 3;
-const READY_MAX_MS = 60_000;
+const READY_MAX_MS = 300_000;
 /** Read before the benchmark raises its own priority, which children would inherit. */
 const USUAL_NICE = getPriority();
 const withNice = (change: number) => ["nice", "-n", `${USUAL_NICE + change - getPriority()}`];
@@ -35,7 +53,7 @@ export class RealHost {
   failedJoins = 0;
   /** Of the first agent process. */
   pid = 0;
-  readonly #stateDir: string;
+  readonly stateDir: string;
   readonly machine = addMachine();
   readonly #namespace = this.machine.namespace;
   readonly #programs: Programs;
@@ -45,9 +63,9 @@ export class RealHost {
   constructor(name: string, programs: Programs, gapMs: number) {
     this.name = name;
     this.#programs = programs;
-    this.#stateDir = `${programs.directory}/${name}`;
-    mkdirSync(this.#stateDir, { mode: 0o700 });
-    chownSync(this.#stateDir, UID.agent, UID.agent);
+    this.stateDir = `${programs.directory}/${name}`;
+    mkdirSync(this.stateDir, { mode: 0o700 });
+    chownSync(this.stateDir, UID.agent, UID.agent);
     const [file = "", ...words] = [...withNice(0), ...enter(this.#namespace, { uid: UID.backend })];
     const app = [programs.runtime, programs.app, name, `${BACKEND.http}`, `${gapMs}`];
     const env = { PATH: process.env["PATH"] };
@@ -63,16 +81,16 @@ export class RealHost {
     // A start needs a second of CPU. With the CPU share of one of 60 agents, that would take a
     // minute.
     const meshctl = [...withNice(-10), ...enter(this.#namespace, AGENT), this.#programs.meshctl];
-    const state = ["--state-dir", this.#stateDir];
+    const state = ["--state-dir", this.stateDir];
     const join = [...meshctl, "join", "-", "--no-check", "--name", this.name, ...state];
     const how = { input: token, timeoutMs: 120_000 };
     // The first-boot unit also retries.
     while (this.failedJoins < JOIN_RETRIES_MAX && (await run(join, how)).code !== 0)
       this.failedJoins++;
     if (this.failedJoins === JOIN_RETRIES_MAX) await runOrThrow(join, how);
-    const log = openSync(`${this.#stateDir}.log`, "a");
+    const log = openSync(`${this.stateDir}.log`, "a");
     const [file = "", ...words] = [...meshctl, "agent", ...state, "--workers", "1"];
-    const more = ["--admin-socket", `${this.#stateDir}/admin.sock`, "--access-log", "errors"];
+    const more = ["--admin-socket", `${this.stateDir}/admin.sock`, "--access-log", "errors"];
     const { pid } = spawn(file, [...words, ...more, ...options], {
       cwd: "/",
       stdio: ["ignore", log, log],
@@ -98,9 +116,15 @@ export class RealHost {
     );
   }
 
+  /** Kills the agent and the app. */
+  stop(): void {
+    this.#app.kill("SIGKILL");
+    process.kill(this.pid, "SIGKILL");
+  }
+
   /** Replaces the agent's process in place. */
   async upgrade(): Promise<void> {
-    const admin = ["--admin", `${this.#stateDir}/admin.sock`];
+    const admin = ["--admin", `${this.stateDir}/admin.sock`];
     await runOrThrow([this.#programs.meshctl, "upgrade", ...admin], { timeoutMs: READY_MAX_MS });
   }
 
@@ -128,7 +152,7 @@ export class RealHost {
 
   /** The agent's warnings, errors and failed requests. */
   get troubles(): string[] {
-    const lines = readFileSync(`${this.#stateDir}.log`, "utf8").split("\n");
+    const lines = readFileSync(`${this.stateDir}.log`, "utf8").split("\n");
     return lines.filter((line) => line !== "" && !/\binfo\b/i.test(line.slice(0, 80)));
   }
 
@@ -137,12 +161,12 @@ export class RealHost {
    * agents.
    */
   get sawPlaintext(): boolean {
-    return readFileSync(`${this.#stateDir}.log`, "utf8").includes("reset plaintext connections");
+    return readFileSync(`${this.stateDir}.log`, "utf8").includes("reset plaintext connections");
   }
 
   /** Undefined: the agent does not listen yet. */
   #ask(path: string): Promise<Response | undefined> {
-    return fetch(`http://agent${path}`, { unix: `${this.#stateDir}/admin.sock` }).catch(
+    return fetch(`http://agent${path}`, { unix: `${this.stateDir}/admin.sock` }).catch(
       () => undefined,
     );
   }

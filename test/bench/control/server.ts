@@ -27,7 +27,7 @@ export class Server {
   readonly url: string;
   readonly machine: Machine = addMachine(true);
   readonly #command: readonly string[];
-  readonly #stateDir: string;
+  readonly stateDir: string;
   readonly #agent = new Agent({ keepAlive: true });
   #child: ChildProcess | undefined;
 
@@ -35,7 +35,7 @@ export class Server {
   constructor(meshctl: readonly string[], stateDir: string, words: readonly string[] = []) {
     const { namespace, address } = this.machine;
     this.url = `https://${address}:${SERVER_PORT}`;
-    this.#stateDir = stateDir;
+    this.stateDir = stateDir;
     const options = ["--state-dir", stateDir, "--advertise", address, ...words];
     this.#command = ["netns", "exec", namespace, ...meshctl, "server", ...options];
   }
@@ -46,21 +46,28 @@ export class Server {
 
   /** Resolves when its port is open. */
   async start(): Promise<this> {
-    const log = openSync(`${this.#stateDir}/log`, "a");
+    const log = openSync(`${this.stateDir}/log`, "a");
     const child = spawn("ip", this.#command, { stdio: ["ignore", log, log] });
     closeSync(log);
     this.#child = child;
     const untilMs = performance.now() + START_MAX_MS;
     while (
-      !(
-        existsSync(`${this.#stateDir}/${LOCAL_ACCESS_FILE}`) && (await isOpen(this.machine.address))
-      )
+      !(existsSync(`${this.stateDir}/${LOCAL_ACCESS_FILE}`) && (await isOpen(this.machine.address)))
     ) {
       if (child.exitCode !== null || performance.now() > untilMs)
         throw new Error(`the server did not start:\n${this.#read("log").slice(-2_000)}`);
       await setTimeout(20);
     }
     return this;
+  }
+
+  get pid(): number {
+    return this.#child?.pid ?? 0;
+  }
+
+  /** An admin's token. */
+  get token(): string {
+    return this.#read("operator-token").trim();
   }
 
   get log(): string {
@@ -95,7 +102,7 @@ export class Server {
    * as each `meshctl` command does.
    */
   async operate<T>(method: string, path: string, body?: unknown, isFresh = false): Promise<T> {
-    const operator = this.#read("operator-token").trim();
+    const operator = this.token;
     const as = isFresh ? { operator } : { operator, agent: this.#agent };
     const answer = await apiRequest<T>(this, method, path, body, as);
     if (answer.status === 200) return answer.body;
@@ -103,7 +110,7 @@ export class Server {
   }
 
   #read(file: string): string {
-    return readFileSync(`${this.#stateDir}/${file}`, "utf8");
+    return readFileSync(`${this.stateDir}/${file}`, "utf8");
   }
 
   #proc(file: string): string {

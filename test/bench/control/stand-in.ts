@@ -1,4 +1,5 @@
-// A light stand-in for one agent: a real session with the host's own certificate and address. It acknowledges each version at once.
+// A light stand-in for one agent: a real session with the host's own certificate and address. It acknowledges each version, and
+// replies to each query, at once.
 // After goLive() it also pings, reports traffic, gives up on a silent server and reconnects, all with the agent's own timing.
 
 import { createSecureContext, type SecureContext } from "node:tls";
@@ -7,13 +8,15 @@ import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
 import type { MemberChange, PoolTags } from "#agent/api/session/gossip.ts";
 import { SESSION_PROTOCOL } from "#agent/api/session/session.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
+import type { Query } from "#agent/base/pending-queries.ts";
 import { PING_INTERVAL_MS, SILENCE_MAX_MS } from "#agent/control/session/server-session.ts";
 import { ServerChoice } from "#agent/control/state/server-choice.ts";
 import { chunksOf } from "#agent/pki/version-digest.ts";
 import { ANNOUNCED } from "#agent/policy/fail-closed/enforced-fields.ts";
 import type { Credentials } from "#test/support/server/config-server-client.ts";
-import { edgeReportOf, hostName } from "./documents.ts";
+import { hostName } from "./documents.ts";
 import { HeldVersion, parsed } from "./held-version.ts";
+import { type Call, edgeReportOf, QUERY_RESULTS } from "./host-reports.ts";
 import { LightWebSocket } from "./light-websocket.ts";
 import { addressOfHost } from "./network.ts";
 import type { Server } from "./server.ts";
@@ -34,6 +37,7 @@ export class StandIn {
   /** Why the session ended before goLive(). */
   failure: string | undefined;
   readonly #context: SecureContext;
+  readonly #calls: readonly Call[];
   #socket: LightWebSocket | undefined;
   #pool: PoolTags | undefined;
   #first: PromiseWithResolvers<void> = Promise.withResolvers();
@@ -42,8 +46,9 @@ export class StandIn {
   #dialTimer: Timer | undefined;
   #tickTimer: Timer | undefined;
 
-  constructor(index: number, credentials: Credentials, server: Server) {
+  constructor(index: number, credentials: Credentials, server: Server, calls: readonly Call[]) {
     this.index = index;
+    this.#calls = calls;
     this.#context = createSecureContext({ ...credentials, ca: [...server.trustBundle] });
     const config = { host: hostName(index), servers: [server.url] };
     this.choice = new ServerChoice(config, { random: new SeededRandom(index + 1) });
@@ -57,9 +62,14 @@ export class StandIn {
 
   goLive(): void {
     if (this.#report !== undefined) return;
-    this.#report = edgeReportOf(this.index);
+    this.#report = edgeReportOf(this.#calls);
     this.#heardAtMs = performance.now();
     this.#tick(this.index, Math.random() * PING_INTERVAL_MS);
+  }
+
+  /** Sends one traffic report. */
+  report(): void {
+    this.#socket?.send(edgeReportOf(this.#calls));
   }
 
   stop(): void {
@@ -122,7 +132,7 @@ export class StandIn {
       agentVersion: "0.1.0",
       host: hostName(this.index),
       capabilities: ANNOUNCED,
-      features: [SESSION_PROTOCOL],
+      features: [SESSION_PROTOCOL, ...Object.keys(QUERY_RESULTS)],
       ...position,
       chunks: chunksOf(hashes),
       members: this.#pool,
@@ -133,6 +143,15 @@ export class StandIn {
     this.messageAtMs = performance.now();
     const head = Buffer.concat(message.slice(0, HEAD_BYTES), HEAD_BYTES).toString("latin1");
     const type = /^{"type":"([^"]+)"/.exec(head)?.[1] ?? "";
+    if (type === "query") {
+      const { name, requestId } = parsed<Query<keyof typeof QUERY_RESULTS>>(message);
+      this.#socket?.send({
+        type: "reply",
+        name,
+        requestId,
+        result: QUERY_RESULTS[name](this.#calls),
+      });
+    }
     if (type === "servers") this.choice.update(parsed(message));
     if (type === "members") {
       const { to, access } = parsed<MemberChange>(message);

@@ -7,14 +7,13 @@ import { setTimeout } from "node:timers/promises";
 import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
-import { PublicDir } from "#test/support/base/public-dir.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { startConsulServers } from "./consul-servers.ts";
 import type { Figure } from "./figures.ts";
 import type { Contender } from "./fleet.ts";
 import { addressOfHost, ownResolver } from "./network.ts";
 import { inLanes } from "./prepared-mesh.ts";
-import { RealHost } from "./real-host.ts";
+import { publicPrograms, RealHost } from "./real-host.ts";
 import { Server } from "./server.ts";
 
 const CHANGES_PER_SECOND = 100;
@@ -37,17 +36,8 @@ export async function traffic(
   count: number,
   hasProbe: boolean,
 ): Promise<Figure[]> {
-  const [executable = "", script] = contender.meshctl;
-  if (script !== undefined) throw new Error("real agents need an executable: run `npm run build`");
-  const place = new PublicDir("ironmesh-bench-hosts");
-  process.on("exit", () => place.remove());
-  const programs = {
-    directory: place.directory,
-    runtime: place.runtime,
-    meshctl: place.copy(executable, "meshctl"),
-    app: await place.program(new URL("./calling-app.ts", import.meta.url).pathname),
-  };
-  ownResolver(place.directory);
+  const programs = await publicPrograms(contender);
+  ownResolver(programs.directory);
   createServer({ keepAliveTimeout: 0 }, (from, to) => to.end(from.socket.localAddress)).listen(
     BACKEND.http,
     "0.0.0.0",
