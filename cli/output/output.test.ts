@@ -24,6 +24,17 @@ test("a table lines its columns up, without borders or trailing spaces", async (
   expect(await tableText({ columns: ["a"], rows: [], empty: "none" }, false)).toBe("none");
 });
 
+test("a table lines up wide characters and coloured rows by their width on the screen", async () => {
+  const rows = [
+    ["日本", "x"],
+    ["e\u0301", "y"],
+    ["abcde", "z"],
+  ];
+  const paint = (row: number) => (row === 1 ? (cell: string) => `<${cell}>` : undefined);
+  const text = await tableText({ columns: [], rows, paint }, false);
+  expect(text.split("\n")).toEqual(["日本   x", "<e\u0301>      <y>", "abcde  z"]);
+});
+
 test("control characters in table cells never reach the terminal", async () => {
   const rows = [["evil\u001b[31m\r\nname"]];
   const text = await tableText({ columns: ["a"], rows, empty: "" }, false);

@@ -41,42 +41,32 @@ export async function yamlText(value: unknown): Promise<string> {
   return stringify(value, { compat: "yaml-1.1", lineWidth: 0, aliasDuplicateObjects: false });
 }
 
-const NO_BORDERS = {
-  top: "",
-  "top-mid": "",
-  "top-left": "",
-  "top-right": "",
-  bottom: "",
-  "bottom-mid": "",
-  "bottom-left": "",
-  "bottom-right": "",
-  left: "",
-  "left-mid": "",
-  mid: "",
-  "mid-mid": "",
-  right: "",
-  "right-mid": "",
-  middle: "  ",
-};
+const COLUMN_GAP = 2;
+const NOT_ASCII = /[^ -~]/;
 
+/** The table packages need quadratic time: cli-table3 took 14 s for 16,000 rows. */
 export async function tableText(table: Table, isColour: boolean): Promise<string> {
   if (table.rows.length === 0) return table.empty ?? "";
-  const [{ CliTable }, { bold }] = await Promise.all([
-    import("./table-package.ts"),
-    colours(isColour),
-  ]);
-  const drawn = new CliTable({
-    // Empty for a list of key-value rows.
-    head: table.columns.map((name) => bold(name.toUpperCase())),
-    chars: NO_BORDERS,
-    style: { "padding-left": 0, "padding-right": 0, head: [], border: [] },
+  const { bold } = await colours(isColour);
+  // A list of key-value rows has no head.
+  const head = table.columns.length === 0 ? [] : [table.columns.map((name) => name.toUpperCase())];
+  const rows = [...head, ...table.rows].map((row) => row.map(clean));
+  const isAscii = !rows.some((row) => row.some((cell) => NOT_ASCII.test(cell)));
+  const wide = isAscii ? undefined : await import("./width-package.ts");
+  const widthOf = (cell: string): number =>
+    wide !== undefined && NOT_ASCII.test(cell) ? wide.stringWidth(cell) : cell.length;
+  const widths: number[] = [];
+  for (const row of rows)
+    for (const [i, cell] of row.entries()) widths[i] = Math.max(widths[i] ?? 1, widthOf(cell));
+  const lines = rows.map((row, n) => {
+    const paint = n < head.length ? bold : (table.paint?.(n - head.length) ?? plain);
+    const gapAfter = (cell: string, i: number) => (widths[i] ?? 0) - widthOf(cell) + COLUMN_GAP;
+    return row
+      .map((cell, i) => paint(cell) + " ".repeat(gapAfter(cell, i)))
+      .join("")
+      .trimEnd();
   });
-  drawn.push(...table.rows.map((row, i) => row.map(clean).map(table.paint?.(i) ?? plain)));
-  return drawn
-    .toString()
-    .split("\n")
-    .map((line) => line.trimEnd())
-    .join("\n");
+  return lines.join("\n");
 }
 
 const plain = (text: string): string => text;

@@ -118,6 +118,7 @@ export function endpointsTable(
   { clusters, endpoints, failing = {} }: Snapshot,
   names: readonly DnsNameStatus[],
 ): Table {
+  const byName = new Map(names.map((one) => [one.name, one]));
   const rows = clusters.flatMap((cluster) =>
     cluster.endpoints.length === 0
       ? [[cluster.name, cluster.balancer, noneText(cluster), "", ""]]
@@ -125,8 +126,7 @@ export function endpointsTable(
           const endpoint = endpoints[index];
           if (endpoint === undefined) return [[cluster.name, cluster.balancer, "?", "", ""]];
           const by = transportText(endpoint.mesh);
-          const known = names.find(({ name }) => name === endpoint.address);
-          return addressesOf(endpoint, known, failing).map((address) => [
+          return addressesOf(endpoint, byName.get(endpoint.address), failing).map((address) => [
             cluster.name,
             cluster.balancer,
             address,

@@ -53,11 +53,10 @@ export function edgesTable(graph: GraphView, colours?: Colours): Table {
 }
 
 export function statTable({ nodes, edges }: GraphView, colours?: Colours): Table {
+  const inbound = Map.groupBy(edges, ({ destination }) => destination);
   const callers = (id: string): number =>
-    new Set(edges.filter((e) => e.destination === id).map(({ source }) => source)).size;
-  const called = nodes.filter(
-    (n) => n.kind === "service" || edges.some((e) => e.destination === n.id),
-  );
+    new Set(inbound.get(id)?.map(({ source }) => source)).size;
+  const called = nodes.filter(({ kind, id }) => kind === "service" || inbound.has(id));
   const outcomes = outcomeColumns(called);
   return {
     columns: [

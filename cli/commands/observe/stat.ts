@@ -70,11 +70,11 @@ async function stat(
   await print(terminal, options.output, value, () => statTable(graph, paint));
   for (const line of missing) if (!notes.missing?.includes(line)) terminal.err(clean(line));
   if (options.output !== "table") return;
-  const isOneOfSeveral = (row: (typeof rows)[number]): boolean =>
-    breakdown.some((one) => one !== row && one.service === row.service && one.by === row.by);
   for (const by of DIMENSIONS) {
-    const shown = breakdown.filter(
-      (row) => row.by === by && (service !== undefined || isOneOfSeveral(row)),
+    const own = breakdown.filter((row) => row.by === by);
+    const byService = Map.groupBy(own, (row) => row.service);
+    const shown = own.filter(
+      (row) => service !== undefined || byService.get(row.service)?.length !== 1,
     );
     if (shown.length > 0)
       terminal.out(
