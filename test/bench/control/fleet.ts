@@ -82,14 +82,18 @@ export class Fleet {
     while (performance.now() < untilMs) {
       const sinceMs = performance.now();
       await setTimeout(quietMs(this.standIns.size));
-      const failure = [...this.standIns].find((one) => one.failure !== undefined)?.failure;
-      if (failure !== undefined) throw new Error(failure);
+      this.requireSessions();
       const isQuiet = () => [...this.standIns].every(({ messageAtMs }) => messageAtMs < sinceMs);
       if (!isQuiet()) continue;
       const { usage } = this.server;
       if ((await this.#isCurrent()) && isQuiet()) return usage;
     }
     throw new Error(`not all hosts are current after ${CURRENT_MAX_MS / 1_000} s`);
+  }
+
+  /** Throws if a stand-in has lost its session. */
+  requireSessions(): void {
+    for (const { failure } of this.standIns) if (failure !== undefined) throw new Error(failure);
   }
 
   async stop(): Promise<void> {

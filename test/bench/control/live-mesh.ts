@@ -1,8 +1,8 @@
 // A server with its stand-ins and one real agent, and the measurement of one command or request.
 // Commands run on the real agent's host, with an admin's login.
 import { once } from "node:events";
-import { rmSync, writeFileSync } from "node:fs";
-import { setTimeout } from "node:timers/promises";
+import { existsSync, rmSync, writeFileSync } from "node:fs";
+import { setImmediate, setTimeout } from "node:timers/promises";
 import { Worker } from "node:worker_threads";
 import { generateIdentity, identityToRecipient } from "age-encryption";
 import { stringify } from "yaml";
@@ -91,7 +91,7 @@ export class LiveMesh {
     await host.start(token);
     const mesh = new LiveMesh(plan, fleet, host, contender.meshctl, programs.directory);
     await mesh.#logIn();
-    await mesh.#writeInputs();
+    await mesh.#setVariables();
     // A server's first change compiles all services.
     await mesh.change(1);
     await mesh.change(0);
@@ -107,6 +107,7 @@ export class LiveMesh {
   /** With `isCold`, a change precedes the probe. */
   async measure(probe: Probe, isCold: boolean): Promise<ProbeCost> {
     const isOfSet = probe.body === "set" || probe.line.includes("$SET");
+    if (probe.line.includes("$SET")) await this.#writeSet();
     if (isCold) await this.change(++this.#revision);
     if (isOfSet && this.#storedRevision !== 0) await this.change(0);
     writeFileSync(this.#expand("$CHANGED"), stringify(this.#plan.policy(++this.#revision)));
@@ -126,6 +127,7 @@ export class LiveMesh {
     const failure = outcomes.find((one) => one.failure !== undefined)?.failure;
     if (probe.isChange && failure === undefined) await this.#untilDelivered(this.#revision);
     await this.#untilQuiet();
+    this.#fleet.requireSessions();
     const { server, agent } = this.#usage;
     return {
       cli: outcomes.reduce((sum, { cli }) => sum + cli, 0),
@@ -245,8 +247,8 @@ export class LiveMesh {
     ).token;
   }
 
-  async #writeInputs(): Promise<void> {
-    const { subject, client, documents } = this.#plan;
+  async #setVariables(): Promise<void> {
+    const { subject, client } = this.#plan;
     Object.assign(this.#variables, {
       NAME: subject.name,
       NAMESPACE: subject.namespace,
@@ -260,7 +262,15 @@ export class LiveMesh {
       BACKUP: `${this.#directory}/backup`,
       RECIPIENT: await identityToRecipient(await generateIdentity()),
     });
-    for (const [batch, some] of inBatches(documents).entries())
-      writeFileSync(this.#expand("$SET", batch), some.map((one) => stringify(one)).join("---\n"));
+  }
+
+  /** Yields to the stand-ins, which lose their sessions unless they respond to pings. */
+  async #writeSet(): Promise<void> {
+    for (const [batch, some] of inBatches(this.#plan.documents).entries()) {
+      if (existsSync(this.#expand("$SET", batch))) return;
+      const texts: string[] = [];
+      for (const one of some) texts.push(await setImmediate(stringify(one)));
+      writeFileSync(this.#expand("$SET", batch), texts.join("---\n"));
+    }
   }
 }
