@@ -3,6 +3,7 @@
 
 import type { ApplyResponse, OpenedWorkload } from "#agent/api/operator/operator-api.ts";
 import { lacksPrediction, TRAFFIC_RISKS } from "#agent/api/operator/prediction.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
@@ -16,8 +17,9 @@ import { NOTHING_CHECKED, predictionLines } from "#cli/output/prediction-text.ts
 import type { ChangeQuery } from "#registry/changes/routes.ts";
 import type { ChangeOptions } from "./change-options.ts";
 import { followChange } from "./follow-change.ts";
-import { confirmRisks, findRisks } from "./risks.ts";
+import { confirmRisks, findRisks, type Risk } from "./risks.ts";
 import { inTurn, STAGED_CHANGES, throwIfFailed } from "./staged-change.ts";
+import { prepareShortcut } from "./unchanged-set.ts";
 
 const SUBJECTS_PRINTED_MAX = 20;
 /** The change is stored, but `--wait` failed. So the exit code 1 means that nothing is stored. */
@@ -26,6 +28,8 @@ const EXIT_NOT_DELIVERED = 4;
 export interface Change {
   /** The command line does not name the deleted resources, so they need a confirmation. */
   readonly isPrune?: boolean;
+  /** The resources that the change writes, if the CLI knows them. */
+  readonly resources?: readonly ResourceDocument[];
   /** Sends the request: once as a dry run, and once to commit it. */
   send(how: ChangeQuery): Promise<ApplyResponse>;
   /** Adds file and line to a problem. */
@@ -48,6 +52,7 @@ export async function runChange(
     // A prediction waits for agents, so a hostile host could delay an urgent change.
     predict: flag(options.prediction),
   };
+  const shortcut = await prepareShortcut(client, change.resources ?? [], options);
   const plan = await dryRunChange(terminal, change, common);
   if (options.dryRun === true) {
     await print(terminal, options.output, plan, () => tableOf(plan, " (dry run)"));
@@ -59,13 +64,10 @@ export async function runChange(
     if (change !== "unchanged") terminal.err(clean(`${titleOfRef(ref)} will be ${change}`));
   printEffects(terminal, plan);
   await confirmRisks(terminal, risks, options);
-  const accepted = [...risks, ...(options.confirm ?? [])];
-  const confirmed = [
-    ...TRAFFIC_RISKS.filter((risk) => options.yes || accepted.includes(risk)),
-    ...(accepted.includes("no-effect") ? ["no-effect"] : []),
-  ];
-  const how = { ...common, planId: plan.planId, confirm: confirmed.join(",") || undefined };
-  const started = await inTurn(terminal, client, () => send(terminal, change, how, plan.warnings));
+  const how = { ...common, planId: plan.planId, confirm: confirmedRisks(risks, options) };
+  const started =
+    shortcut?.(plan) ??
+    (await inTurn(terminal, client, () => send(terminal, change, how, plan.warnings)));
   const staged =
     started.staged && (await followChange(STAGED_CHANGES, client, terminal, started.staged));
   const applied = staged ? { ...started, staged, version: staged.version } : started;
@@ -81,6 +83,16 @@ export async function runChange(
   } finally {
     throwIfFailed(staged); // takes precedence over a slow agent
   }
+}
+
+/** The accepted risks that the server checks too, separated by commas. */
+function confirmedRisks(risks: readonly Risk[], { yes, confirm = [] }: ChangeOptions) {
+  const accepted = [...risks, ...confirm];
+  const confirmed = [
+    ...TRAFFIC_RISKS.filter((risk) => yes || accepted.includes(risk)),
+    ...(accepted.includes("no-effect") ? ["no-effect"] : []),
+  ];
+  return confirmed.join(",") || undefined;
 }
 
 /** A dry run needs no role. A commit of a plan that cannot match checks the role, and stores nothing. */

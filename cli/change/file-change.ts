@@ -36,6 +36,7 @@ export async function readChange(cli: CommandContext, options: FileChangeOptions
   const client = clientOf(cli, options);
   const change: Change = {
     isPrune: options.prune === true,
+    resources,
     send: (how) => client.v1.apply.$post({ json: { documents: resources, applySet }, query: how }),
     locate,
   };

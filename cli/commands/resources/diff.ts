@@ -53,10 +53,11 @@ async function diff(cli: CommandContext, options: DiffOptions): Promise<void> {
   cli.setExitCode(EXIT.failed); // for any error below
   const { client, change: request, resources } = await readChange(cli, options);
   const plan = await dryRunChange(terminal, request);
-  const [wanted, stored] = [
-    byRef(resources),
-    byRef((await client.v1.resources.$get({ query: {} })).resources),
-  ];
+  const isNeeded = plan.results.some(
+    ({ change }) => change === "configured" || change === "deleted",
+  );
+  const stored = byRef(isNeeded ? (await client.v1.resources.$get({ query: {} })).resources : []);
+  const wanted = byRef(resources);
   const changes: ResourceDiff[] = [];
   for (const { ref, change } of plan.results) {
     if (change === "unchanged") continue;
