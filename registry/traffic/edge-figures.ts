@@ -52,7 +52,7 @@ function connectionFigures(
   sum: Float64Array,
   windowSeconds: number,
 ): ConnectionFigures | undefined {
-  if (sum.subarray(FIELD.opened, FIELD.failedHandshakes).every((amount) => amount < EPSILON))
+  if (sum.slice(FIELD.opened, FIELD.failedHandshakes).every((amount) => amount < EPSILON))
     return undefined;
   const failed = at(sum, FIELD.failedDials);
   const timedOut = Math.max(0, at(sum, FIELD.broken) - failed);
@@ -106,9 +106,9 @@ function refusedRatioOf(sum: Float64Array): number | undefined {
 export const deniedCallsRatioOf = (sum: Float64Array): number =>
   Math.min(1, countDenials(sum) / Math.max(EPSILON, callsOf(sum)));
 
-/** A latency quantile in milliseconds. */
+/** A latency quantile in milliseconds. A copy is cheaper than subarray(), which moves a small array off the heap. */
 export const quantileOf = (sum: Float64Array, q: number): number | undefined =>
-  histogramQuantile(LATENCY_BOUNDS, sum.subarray(FIELD.latencies), q);
+  histogramQuantile(LATENCY_BOUNDS, sum.slice(FIELD.latencies), q);
 
 /** Replies on open connections outweigh a brief incident, but not new connections that keep failing. */
 export function rateHealth(sum: Float64Array): Health {

@@ -21,7 +21,7 @@ import { remainder } from "#agent/base/statistics/call-outcome.ts";
 import { DENIED_RATIO } from "#agent/base/statistics/health.ts";
 import { taskWorkloadOf } from "#agent/base/task-mark.ts";
 import { PLAINTEXT } from "#agent/policy/explain/directory.ts";
-import type { MeshIndex } from "#registry/model/mesh-index.ts";
+import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";
 import {
   byFrequency,
   deniedCallsRatioOf,
@@ -34,6 +34,7 @@ import {
 import { hasSuccess } from "./edge-outcomes.ts";
 import {
   countDenials,
+  countFrom,
   FIELD,
   FIELDS,
   type SummedEdge,
@@ -81,17 +82,15 @@ export function graphOf(
   const { omitted, evicted, refused, missing = [] } = history;
   const naming = new Naming(facts, by);
   const edges = merged(preferSourceReports(windowSumsOf(history, query)), naming);
-  const nodes = new Map<string, { node: Node; sum: Float64Array }>();
-  const nodeSum = (node: Node): Float64Array => {
-    const known = nodes.get(node.id) ?? { node, sum: new Float64Array(FIELDS) };
-    nodes.set(node.id, known);
-    return known.sum;
-  };
-  if (by === "service") for (const host of facts.services.keys()) nodeSum(naming.service(host));
-  for (const { source, destination, sum } of edges) {
-    nodeSum(source);
-    addTo(nodeSum(destination), sum);
-  }
+  const declared =
+    by === "service" ? [...facts.services.keys()].map((host) => naming.service(host)) : [];
+  const ends = edges.flatMap(({ source, destination }) => [source, destination]);
+  const nodes = new Map<string, Node>();
+  for (const node of [...declared, ...ends]) nodes.getOrInsert(node.id, node);
+  const inbound = Map.groupBy(edges, ({ destination }) => destination.id);
+  const idle = nodeFigures([], windowSeconds);
+  const figuresAt = (id: string) =>
+    inbound.has(id) ? nodeFigures(inbound.get(id) ?? [], windowSeconds) : idle;
   const views = edges.map((edge) =>
     withStalledServer(edgeView(edge, windowSeconds), windowSeconds),
   );
@@ -100,7 +99,7 @@ export function graphOf(
     atMs: nowMs,
     windowSeconds,
     nodes: [...nodes.values()]
-      .map(({ node, sum }) => nodeView(node, sum, windowSeconds, facts))
+      .map((node) => nodeView(node, figuresAt(node.id), facts))
       .map(
         (node): NodeView =>
           node.health === "ok" && slowNodes.has(node.id) ? { ...node, health: "degraded" } : node,
@@ -196,7 +195,7 @@ export function sumsByEdge(
   window: Window,
 ): [string, Float64Array][] {
   return edgesIn(history, facts, window)
-    .filter(({ sum }) => sum.subarray(FIELD.latencies).some((count) => count > 0))
+    .filter(({ sum }) => countFrom(sum, 0) > 0)
     .map(({ source, destination, protocol, sum }) => [edgeId(source, destination, protocol), sum]);
 }
 
@@ -409,6 +408,7 @@ export function addTo(sum: Float64Array, more: Float64Array): void {
 class Naming {
   readonly #facts: MeshIndex;
   readonly #by: "service" | "workload";
+  readonly #byIdentityAndHost = new Map<string, Map<string, WorkloadFacts[]>>();
 
   constructor(facts: MeshIndex, by: "service" | "workload") {
     this.#facts = facts;
@@ -436,15 +436,26 @@ class Naming {
   client({ reporter, source }: SummedEdge["facts"]): Node {
     const named = this.caller(source);
     if (reporter === "source") return named;
-    const guessed = this.#facts.workload(source.namespace, source.workload);
-    const isAmbiguous = this.#facts
-      .workloadsOf(source.identity)
-      .some(
-        ({ namespace, name, labels, hosts }) =>
-          guessed?.hosts.isDisjointFrom(hosts) !== true &&
-          this.#workload(namespace, taskWorkloadOf(name, labels) ?? name).id !== named.id,
-      );
+    const isAmbiguous = this.#namesakesOf(source).some(
+      ({ namespace, name, labels }) =>
+        this.#workload(namespace, taskWorkloadOf(name, labels) ?? name).id !== named.id,
+    );
     return isAmbiguous ? identityNode(source.identity, source.namespace) : named;
+  }
+
+  /** The workloads with the client's identity, on the hosts of the workload that the report names. */
+  #namesakesOf({ namespace, workload, identity }: EdgeEnd): readonly WorkloadFacts[] {
+    const all = this.#facts.workloadsOf(identity);
+    const guessed = this.#facts.workload(namespace, workload);
+    if (guessed === undefined) return all;
+    if (all.length <= guessed.hosts.size)
+      return all.filter(({ hosts }) => !hosts.isDisjointFrom(guessed.hosts));
+    const byHost = this.#byIdentityAndHost.getOrInsertComputed(identity, () => {
+      const found = new Map<string, WorkloadFacts[]>();
+      for (const one of all) for (const host of one.hosts) found.getOrInsert(host, []).push(one);
+      return found;
+    });
+    return [...guessed.hosts].flatMap((host) => byHost.get(host) ?? []);
   }
 
   caller({ workload, namespace, identity }: EdgeEnd): Node {
@@ -493,10 +504,15 @@ const ELSEWHERE: Node = {
   kind: "external",
 };
 
+function nodeFigures(inbound: readonly Edge[], windowSeconds: number) {
+  const sum = new Float64Array(FIELDS);
+  for (const edge of inbound) addTo(sum, edge.sum);
+  return { health: rateHealth(sum), figures: figuresOf(sum, windowSeconds) };
+}
+
 function nodeView(
   node: Node,
-  sum: Float64Array,
-  windowSeconds: number,
+  { health, figures }: Pick<NodeView, "health" | "figures">,
   facts: MeshIndex,
 ): NodeView {
   const endpoints = node.id.startsWith("service/")
@@ -505,8 +521,8 @@ function nodeView(
   const versions = new Set(endpoints.flatMap(({ labels }) => labels["version"] ?? []));
   return {
     ...node,
-    health: rateHealth(sum),
-    figures: figuresOf(sum, windowSeconds),
+    health,
+    figures,
     endpoints: endpoints.length,
     versions: [...versions].sort(),
   };

@@ -45,9 +45,24 @@ export const FIELD = Object.fromEntries(
 ) as Readonly<Record<(typeof COUNTS)[number] | "latencies", number>>;
 export const FIELDS = FIELD.latencies + LATENCY_BOUNDS.length + 1;
 
-export function requestCounts(sum: Float64Array): RequestCounts {
-  const outcomes = COUNTED_OUTCOMES.map((outcome) => [outcome, sum[FIELD[outcome]]]);
-  return { requests: sum[FIELD.requests] ?? 0, ...Object.fromEntries(outcomes) };
+/** It runs for each edge and slot, and Object.fromEntries() would cost a tenth of all their time. */
+export const requestCounts = (sum: Float64Array): Required<RequestCounts> => ({
+  requests: sum[FIELD.requests] ?? 0,
+  cancelled: sum[FIELD.cancelled],
+  redirected: sum[FIELD.redirected],
+  rejected: sum[FIELD.rejected],
+  unauthenticated: sum[FIELD.unauthenticated],
+  denied: sum[FIELD.denied],
+  limited: sum[FIELD.limited],
+  failed: sum[FIELD.failed],
+  unanswered: sum[FIELD.unanswered],
+});
+
+/** The requests in this latency bucket and all slower ones. */
+export function countFrom(sum: Float64Array, bucket: number): number {
+  let count = 0;
+  for (let field = FIELD.latencies + bucket; field < FIELDS; field++) count += sum[field] ?? 0;
+  return count;
 }
 
 /** The requests and connections that got a denial of any kind. */

@@ -57,10 +57,11 @@ export function hostTraffic(
   for (const record of edges.records) {
     record.sum(sum.fill(0), window);
     const calls = field("requests") + field("opened");
-    const { harm, neutral } = weighCalls(requestCounts(sum), "upgrade");
+    const counts = requestCounts(sum);
+    const { harm, neutral } = weighCalls(counts, "upgrade");
     const errors = harm + field("broken");
     const responses = field("responses");
-    const { harm: drainHarm, neutral: rejected } = weighCalls(requestCounts(sum), "drain");
+    const { harm: drainHarm, neutral: rejected } = weighCalls(counts, "drain");
     const faults = drainHarm + field("failedDials") + field("stalls");
     if (calls + errors + responses + faults === 0) continue;
     const { reporter, service } = record.facts;

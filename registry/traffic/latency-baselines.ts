@@ -7,7 +7,7 @@ import { HISTOGRAM_BOUNDS, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import type { CallCounts } from "#agent/base/statistics/compare-samples.ts";
 import { SLOW_RESPONSE_MIN_MS } from "#agent/base/statistics/quantile.ts";
 import { quantileOf } from "./edge-figures.ts";
-import { countDenials, FIELD, FIELDS } from "./edge-record.ts";
+import { countDenials, countFrom, FIELD, FIELDS } from "./edge-record.ts";
 
 /** At about 1 KB each. */
 export const BASELINES_MAX = 20_000;
@@ -116,14 +116,12 @@ function usualLatencyOf({ sum, seconds }: Baseline): UsualLatency | undefined {
   return { ...counts, p95Ms, bucket, seconds };
 }
 
-export const countSlow = ({ bucket }: { bucket: number }, sum: Float64Array): SlowCounts => ({
-  calls: countFrom(sum, 0),
-  bad: countFrom(sum, bucket),
-  badMs: LATENCY_BOUNDS.slice(bucket - 1).reduce(
-    (ms, bound, at) => ms + bound * (sum[FIELD.latencies + bucket + at] ?? 0),
-    0,
-  ),
-});
+export function countSlow({ bucket }: { bucket: number }, sum: Float64Array): SlowCounts {
+  let badMs = 0;
+  for (let at = bucket; at <= LATENCY_BOUNDS.length; at++)
+    badMs += (LATENCY_BOUNDS[at - 1] ?? 0) * (sum[FIELD.latencies + at] ?? 0);
+  return { calls: countFrom(sum, 0), bad: countFrom(sum, bucket), badMs };
+}
 
 /**
  * True if slow responses have doubled in rate or in total time. Their share also rises when the fast
@@ -153,7 +151,3 @@ function isSlowMinute(baseline: Baseline, sum: Float64Array): boolean {
   const error = Math.sqrt(pooled * (1 - pooled) * (1 / past.calls + 1 / now.calls));
   return now.bad / now.calls - SLOW_FACTOR * (past.bad / past.calls) > Z_TO_SKIP * error;
 }
-
-/** The requests in this latency bucket and all slower ones. */
-const countFrom = (sum: Float64Array, bucket: number): number =>
-  sum.subarray(FIELD.latencies + bucket).reduce((all, count) => all + count, 0);
