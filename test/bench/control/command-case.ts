@@ -18,24 +18,18 @@ interface CommandCase {
   readonly isCold: boolean;
 }
 
+type Prepare = (contender: Contender, plan: MeshPlan) => Promise<PreparedMesh>;
+
 /** A probe that has used this much CPU skips its remaining rounds. */
 const ROUNDS_CPU_MAX_MS = 10_000;
 const COLUMNS = { cli: "CLI", server: "server", agent: "agent", wait: "/healthz wait" } as const;
 const PARTS = Object.keys(COLUMNS) as (keyof typeof COLUMNS)[];
 
-export async function commandCosts(
-  options: CommandCase,
-  prepare: (contender: Contender, plan: MeshPlan) => Promise<PreparedMesh>,
-): Promise<Figure[]> {
+export async function commandCosts(options: CommandCase, prepare: Prepare): Promise<Figure[]> {
   const figures: Figure[] = [];
   for (const planOf of options.meshes) {
     const plan = planOf();
-    const meshes = new Map<Contender["name"], LiveMesh>();
-    for (const contender of options.contenders)
-      meshes.set(
-        contender.name,
-        await LiveMesh.start(contender, plan, await prepare(contender, plan)),
-      );
+    const meshes = await startMeshes(options.contenders, plan, prepare);
     const title = `${plan.sizes.services} Workloads, ${plan.name}`;
     printHead(
       `${title}, ${plan.sizes.agents} agents: CPU ms (in brackets: the old figure, and the ratio)`,
@@ -51,6 +45,19 @@ export async function commandCosts(
     for (const mesh of meshes.values()) await mesh.stop();
   }
   return figures;
+}
+
+/** Omits an older executable that rejects the mesh. 0.1.0 holds about 4,000 Workloads of the shape `flat`. */
+async function startMeshes(contenders: readonly Contender[], plan: ShapedMesh, prepare: Prepare) {
+  const meshes = new Map<Contender["name"], LiveMesh>();
+  for (const contender of contenders) {
+    const prepared = await prepare(contender, plan).catch((cause: unknown) => {
+      if (contender.name === "now") throw cause;
+      console.error(`bench:control: the old executable cannot store this mesh: ${cause}`);
+    });
+    if (prepared) meshes.set(contender.name, await LiveMesh.start(contender, plan, prepared));
+  }
+  return meshes;
 }
 
 function mainFigures(title: string, all: ReadonlyMap<Probe, Results<ProbeCost>>): Figure[] {

@@ -51,9 +51,12 @@ export async function prepareMesh(
   await inLanes(sizes.agents, JOINS_AT_ONCE, async (i) => {
     hosts[i] = await join(server, secrets, i);
   });
-  for (const batch of inBatches(documents))
-    await server.operate("POST", "/v1/apply?now=1", { documents: batch });
-  await server.stop("SIGTERM");
+  try {
+    for (const batch of inBatches(documents))
+      await server.operate("POST", "/v1/apply?now=1", { documents: batch });
+  } finally {
+    await server.stop("SIGTERM");
+  }
   const mesh = { sizes, stateDir, hosts, callsOf };
   await Bun.write(note, JSON.stringify(mesh));
   return mesh;
