@@ -9,7 +9,6 @@ import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinResponse } from "#agent/api/session/session.ts";
 import { createCsr } from "#agent/pki/x509.ts";
-import { DOCUMENTS_PER_APPLY_MAX } from "#registry/changes/check-documents.ts";
 import { apiRequest, type Credentials } from "#test/support/server/config-server-client.ts";
 import { hostName, type MeshPlan, type Sizes, TEAMS, teamOf } from "./documents.ts";
 import type { Call } from "./host-reports.ts";
@@ -25,6 +24,8 @@ export interface PreparedMesh {
 }
 
 const JOINS_AT_ONCE = 4;
+/** Every release accepts this many. */
+const DOCUMENTS_PER_APPLY_MAX = 20_000;
 
 /** Reuses the mesh that an earlier case left in `directory`. */
 export async function prepareMesh(
