@@ -1,7 +1,7 @@
 // A server with its stand-ins and one real agent, and the measurement of one command or request.
 // Commands run on the real agent's host, with an admin's login.
 import { once } from "node:events";
-import { existsSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { setImmediate, setTimeout } from "node:timers/promises";
 import { Worker } from "node:worker_threads";
 import { generateIdentity, identityToRecipient } from "age-encryption";
@@ -34,9 +34,10 @@ type Outcome = Pick<ProbeCost, "cli" | "failure" | "isCut">;
 
 /** Half of the default window of `meshctl stat`. */
 const REPORT_GAP_MS = 30_000;
+const REPORT_SPACING_MS = 5;
 /** The daemons are quiet when they use less than a tenth of a core for this long. */
 const QUIET_MS = 150;
-const QUIET_WAITS_MAX = 200;
+const QUIET_WAITS_MAX = 100;
 /** Longer than a server delays a push. */
 const PUSH_DELAY_MS = 500;
 const PROBE_MAX_MS = 600_000;
@@ -113,7 +114,9 @@ export class LiveMesh {
     writeFileSync(this.#expand("$CHANGED"), stringify(this.#plan.policy(++this.#revision)));
     rmSync(this.#expand("$BACKUP"), { force: true });
     if (performance.now() - this.#reportedAtMs > REPORT_GAP_MS) {
-      for (const standIn of this.#fleet.standIns) standIn.report();
+      // Real agents do not all report at once.
+      for (const standIn of this.#fleet.standIns)
+        await setTimeout(REPORT_SPACING_MS, standIn.report());
       this.#reportedAtMs = performance.now();
     }
     await this.#untilQuiet();
@@ -157,7 +160,14 @@ export class LiveMesh {
   }
 
   async #untilQuiet(): Promise<void> {
-    const total = () => this.#usage.server + this.#usage.agent;
+    // A thread that waits for a core of a busy machine is not quiet.
+    const queuedMs = (pid: number) =>
+      Number(readFileSync(`/proc/${pid}/schedstat`, "latin1").split(" ")[1]) / 1e6;
+    const total = () =>
+      this.#usage.server +
+      this.#usage.agent +
+      queuedMs(this.#fleet.server.pid) +
+      queuedMs(this.#host.pid);
     for (let i = 0; i < QUIET_WAITS_MAX; i++) {
       const before = total();
       await setTimeout(QUIET_MS);
