@@ -42,7 +42,7 @@ export async function yamlText(value: unknown): Promise<string> {
 }
 
 const COLUMN_GAP = 2;
-const NOT_ASCII = /[^ -~]/;
+const NOT_PRINTABLE_ASCII = /[^ -~]/;
 
 /** The table packages need quadratic time: cli-table3 took 14 s for 16,000 rows. */
 export async function tableText(table: Table, isColour: boolean): Promise<string> {
@@ -50,21 +50,22 @@ export async function tableText(table: Table, isColour: boolean): Promise<string
   const { bold } = await colours(isColour);
   // A list of key-value rows has no head.
   const head = table.columns.length === 0 ? [] : [table.columns.map((name) => name.toUpperCase())];
-  const rows = [...head, ...table.rows].map((row) => row.map(clean));
-  const isAscii = !rows.some((row) => row.some((cell) => NOT_ASCII.test(cell)));
-  const wide = isAscii ? undefined : await import("./width-package.ts");
+  const given = [...head, ...table.rows];
+  // Printable ASCII needs neither cleaning nor a table of widths.
+  const isPlain = !NOT_PRINTABLE_ASCII.test(given.flat().join(""));
+  const rows = isPlain ? given : given.map((row) => row.map(clean));
+  const wide = isPlain ? undefined : await import("./width-package.ts");
   const widthOf = (cell: string): number =>
-    wide !== undefined && NOT_ASCII.test(cell) ? wide.stringWidth(cell) : cell.length;
+    wide !== undefined && NOT_PRINTABLE_ASCII.test(cell) ? wide.stringWidth(cell) : cell.length;
   const widths: number[] = [];
   for (const row of rows)
-    for (const [i, cell] of row.entries()) widths[i] = Math.max(widths[i] ?? 1, widthOf(cell));
+    for (let i = 0; i < row.length; i++)
+      widths[i] = Math.max(widths[i] ?? 1, widthOf(row[i] ?? ""));
   const lines = rows.map((row, n) => {
     const paint = n < head.length ? bold : (table.paint?.(n - head.length) ?? plain);
-    const gapAfter = (cell: string, i: number) => (widths[i] ?? 0) - widthOf(cell) + COLUMN_GAP;
-    return row
-      .map((cell, i) => paint(cell) + " ".repeat(gapAfter(cell, i)))
-      .join("")
-      .trimEnd();
+    const padded = (cell: string, i: number) =>
+      paint(cell) + " ".repeat((widths[i] ?? 0) - widthOf(cell) + COLUMN_GAP);
+    return row.map(padded).join("").trimEnd();
   });
   return lines.join("\n");
 }
