@@ -7,6 +7,7 @@ import { emptyFieldRules, type FieldPath, withoutEmpty } from "./empty-fields.ts
 import { type Envelope, envelopeOf } from "./envelope.ts";
 import type { EnvoyFilterSpec } from "./extensions/envoy-filter.ts";
 import { readPatches } from "./extensions/envoy-patches.ts";
+import { PROBLEMS_MAX } from "./input-limits.ts";
 import { KIND_SCHEMAS, type KindSchema } from "./kind-schemas.ts";
 import { typeOf } from "./kinds.ts";
 import { suitesWarnings } from "./networking/cipher-suites.ts";
@@ -18,8 +19,8 @@ import { routeWarnings } from "./networking/route-warnings.ts";
 import type { ServiceEntrySpec } from "./networking/service-entry.ts";
 import { serviceEntryWarnings } from "./networking/service-entry-warnings.ts";
 import type { VirtualServiceSpec } from "./networking/virtual-service.ts";
-import { canonicalJson } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
+import { type Checked, parseWithFirstIssues } from "./schema/first-issues.ts";
 import { CIPHER_SUITES, DRY_RUN, isDryRun } from "./schema/policy-values.ts";
 import { REGEX_SIZE_SUM_MAX, regexSizeIn } from "./schema/regex.ts";
 import { SYSTEM_NAMESPACE } from "./schema/spiffe.ts";
@@ -42,6 +43,8 @@ export interface CheckedResource {
    */
   readonly resource: ResourceDocument | undefined;
   readonly problems: readonly Problem[];
+  /** The number of errors beyond PROBLEMS_MAX, which `problems` omits. */
+  readonly unlisted?: number;
 }
 
 /**
@@ -58,14 +61,19 @@ export function parseResource(
 
 /** Like parseResource, but also returns the warnings of an accepted resource. */
 export function checkResource(document: unknown, location: SourceLocation = ""): CheckedResource {
-  const reason = sizeReason(document);
-  if (reason === undefined) return checkBoundedResource(document, location);
+  const size = { values: 0, chars: 0, hasEmpty: false };
+  const reason = sizeReason(document, size);
+  if (reason === undefined) return checkBoundedResource(document, location, size);
   const at = typeof location === "string" ? location : location([]);
   const problem: Problem = { ...(at ? { location: at } : {}), path: "", reason, severity: "error" };
   return { resource: undefined, problems: [problem] };
 }
 
-function checkBoundedResource(document: unknown, location: SourceLocation): CheckedResource {
+function checkBoundedResource(
+  document: unknown,
+  location: SourceLocation,
+  size: Size,
+): CheckedResource {
   const problems: Problem[] = [];
   const found = envelopeOf(document);
   const listed = withTargetList(found);
@@ -89,7 +97,7 @@ function checkBoundedResource(document: unknown, location: SourceLocation): Chec
   }
 
   const { spec: schema }: KindSchema = KIND_SCHEMAS[found.kind];
-  const rules = emptyFieldRules(found.apiVersion, found.kind);
+  const rules = size.hasEmpty && emptyFieldRules(found.apiVersion, found.kind);
   const spec = rules
     ? withoutEmpty(schema, listed.spec, {
         ...rules,
@@ -98,10 +106,10 @@ function checkBoundedResource(document: unknown, location: SourceLocation): Chec
       })
     : listed.spec;
   const parsed = parseSpec(schema, spec);
-  for (const issue of parsed.error?.issues ?? [])
-    report("error", ["spec", ...issue.path], issue.message);
-  if (parsed.success) for (const w of warningsOf(found, parsed.data)) report("warning", ...w);
-  const resource = parsed.success ? documentOf(found, parsed.data) : undefined;
+  for (const issue of parsed.issues) report("error", ["spec", ...issue.path], issue.message);
+  const isValid = parsed.issues.length === 0;
+  if (isValid) for (const w of warningsOf(found, parsed.value)) report("warning", ...w);
+  const resource = isValid ? documentOf(found, parsed.value) : undefined;
   for (const error of documentErrors(resource)) report("error", ...error);
   if (found.metadata?.namespace === SYSTEM_NAMESPACE)
     report(
@@ -109,10 +117,10 @@ function checkBoundedResource(document: unknown, location: SourceLocation): Chec
       ["metadata", "namespace"],
       `must not be ${SYSTEM_NAMESPACE}: that namespace is reserved for the mesh`,
     );
-  if (resource !== undefined && canonicalJson(resource).length > UNIT_BYTES_MAX / 4)
+  if (resource !== undefined && JSON.stringify(resource).length > UNIT_BYTES_MAX / 4)
     report("error", [], `is too large: more than ${UNIT_BYTES_MAX / 4} characters`);
   return problems.some((p) => p.severity === "error")
-    ? { resource: undefined, problems }
+    ? { resource: undefined, problems, unlisted: parsed.unlisted }
     : { resource, problems };
 }
 
@@ -131,9 +139,9 @@ const YAML_1_1_FALSE = /^(?:n|N|no|No|NO|off|Off|OFF)$/;
  * Kubernetes reads `yes` and `off` as booleans everywhere. Here they are booleans only where the
  * schema needs one, so a label or header value `on` needs no quotes.
  */
-function parseSpec(schema: z.ZodType, spec: unknown): z.ZodSafeParseResult<unknown> {
-  const parsed = schema.safeParse(spec, { error: errorMap });
-  const paths = (parsed.error?.issues ?? []).flatMap((issue) =>
+function parseSpec(schema: z.ZodType, spec: unknown): Checked<unknown> {
+  const parsed = parseWithFirstIssues(schema, spec, PROBLEMS_MAX, { error: errorMap });
+  const paths = parsed.issues.flatMap((issue) =>
     issue.code === "invalid_type" && issue.expected === "boolean" ? [issue.path] : [],
   );
   if (paths.length === 0) return parsed;
@@ -145,36 +153,32 @@ function parseSpec(schema: z.ZodType, spec: unknown): z.ZodSafeParseResult<unkno
     if (YAML_1_1_TRUE.test(parent[key])) parent[key] = true;
     else if (YAML_1_1_FALSE.test(parent[key])) parent[key] = false;
   }
-  return schema.safeParse(copy, { error: errorMap });
+  return parseWithFirstIssues(schema, copy, PROBLEMS_MAX, { error: errorMap });
 }
 
 const DEPTH_MAX = 64;
 const VALUES_MAX = 65_536;
 
+/** Keys count as values. `hasEmpty`: withoutEmpty() may have a field to drop. */
+type Size = { values: number; chars: number; hasEmpty: boolean };
+
 /**
  * Rejects a document that would be expensive to validate, and stops reading at that point. A YAML
  * alias counts each time that it is used.
  */
-function sizeReason(document: unknown): string | undefined {
-  let values = 0;
-  let chars = 0;
-  const pending: (readonly [value: unknown, depth: number])[] = [[document, 0]];
-  for (const [value, depth] of pending) {
-    if (depth > DEPTH_MAX) return `is nested more than ${DEPTH_MAX} levels deep`;
-    if (typeof value === "string") chars += value.length;
-    if (chars > UNIT_BYTES_MAX) return `is too large: more than ${UNIT_BYTES_MAX / 4} characters`;
-    const children = childrenOf(value);
-    values += children.length;
-    if (values > VALUES_MAX) return `is too large: more than ${VALUES_MAX} values`;
-    for (const child of children) pending.push([child, depth + 1]);
-  }
-  return undefined;
-}
-
-/** The items of a list, or the keys and values of a mapping. */
-function childrenOf(value: unknown): readonly unknown[] {
-  if (typeof value !== "object" || value === null) return [];
-  return Array.isArray(value) ? value : [...Object.keys(value), ...Object.values(value)];
+function sizeReason(value: unknown, size: Size, depth = 0): string | undefined {
+  if (depth > DEPTH_MAX) return `is nested more than ${DEPTH_MAX} levels deep`;
+  if (typeof value === "string") size.chars += value.length;
+  if (size.chars > UNIT_BYTES_MAX)
+    return `is too large: more than ${UNIT_BYTES_MAX / 4} characters`;
+  if (value === null || value === "" || value === 0) size.hasEmpty = true;
+  if (typeof value !== "object" || value === null) return undefined;
+  const children = Array.isArray(value) ? value : Object.keys(value).concat(Object.values(value));
+  size.values += children.length;
+  if (size.values > VALUES_MAX) return `is too large: more than ${VALUES_MAX} values`;
+  let reason: string | undefined;
+  for (const child of children) reason ??= sizeReason(child, size, depth + 1);
+  return reason;
 }
 
 function documentOf(found: Envelope, spec: unknown): ResourceDocument | undefined {

@@ -1,7 +1,7 @@
 // Tests reading resources from YAML files, and the locations in error reports.
 import { expect, test } from "bun:test";
 import { problemText } from "./problem-text.ts";
-import { locateProblem, readResources } from "./read-yaml.ts";
+import { locateProblem, readResourceFiles, readResources } from "./read-yaml.ts";
 import { titleOf } from "./resource.ts";
 
 const examples = new URL("../../docs/examples/", import.meta.url).pathname;
@@ -222,4 +222,56 @@ spec:
   expect(locateProblem(problem, locations).location).toBe("a.yaml:7");
   expect(locateProblem({ ...problem, path: "spec" }, locations).location).toBe("a.yaml:4");
   expect(locateProblem({ ...problem, document: "other" }, locations).location).toBeUndefined();
+});
+
+const policy = (name: string, more = "") =>
+  `apiVersion: security.istio.io/v1\nkind: PeerAuthentication\nmetadata: {name: ${name}}\nspec: {${more}}\n`;
+const keys = (length: number) => Array.from({ length }, (_, i) => `k${i}: 1`).join(", ");
+const textsOf = (text: string) => readResources(text, "f").problems.map(problemText);
+
+test("input beyond a limit gets one error that names the limit, and no document is validated", () => {
+  const item = `- apiVersion: v1\n  a: [${"1,".repeat(200_000)}]\n`;
+  for (const [text, reason] of [
+    ["---\n".repeat(50_001), "more than 50000 documents"],
+    [`kind: List\nitems: [${"1,".repeat(50_001)}]`, "more than 50000 documents"],
+    [`${policy("A")}---\n${"- a\n".repeat(250_001)}`, "more than 250000 values"],
+    [`kind: List\nitems:\n${item.repeat(20)}`, "more than 4000000 values"],
+    ["a\n".repeat(2_100_000), "more than 4194304 characters"],
+    ["[".repeat(10_000), "more than 100 levels"],
+    ["a: \0", "is not text"],
+    [keys(60_000).replaceAll(", ", "\n"), "more than 65536 values"],
+  ] as const)
+    expect(textsOf(text)).toEqual([expect.stringContaining(reason)]);
+});
+
+test("the limits apply to all files together, and so does the search for duplicates", () => {
+  const read = (...texts: string[]) =>
+    readResourceFiles(texts.map((text, i) => ({ location: `f${i}`, text }))).problems;
+  const half = "---\n".repeat(25_001);
+  expect(read(half, half)).toMatchObject([{ reason: expect.stringContaining("50000 documents") }]);
+  expect(read(policy("a"), `# b\n${policy("a")}`)).toMatchObject([{ location: "f1:2" }]);
+});
+
+test("aliases of a long text count towards the limit of values", () => {
+  const text = `kind: List\na: &a ${"x".repeat(200_000)}\nitems: [${"*a,".repeat(2_000)}]`;
+  expect(textsOf(text)).toEqual([expect.stringContaining("aliases for more than 4000000 values")]);
+});
+
+test("errors end at 1,000 with a count of the rest, and quote no long text in full", () => {
+  const texts = textsOf([policy("a", keys(1_500)), policy("b"), policy("C")].join("---\n"));
+  expect(texts).toHaveLength(1_001);
+  expect(texts.at(-1)).toEndWith("errors not listed: 500, documents not checked: 2");
+  expect(textsOf(policy("A".repeat(200_000))).join().length).toBeLessThan(3_000);
+});
+
+test("lines are right after markers, directives, byte order marks and any line end", () => {
+  const text = `\ufeff%YAML 1.1\n# a\n--- # b\n${policy("a")}...\n---\n\ufeff${policy("b", "x: 1")}`;
+  for (const end of ["\n", "\r\n", "\r"])
+    expect(textsOf(text.replaceAll("\n", end))).toEqual([
+      expect.stringMatching(/^f:13: error: document 2, .* spec.x /),
+    ]);
+});
+
+test("a missing colon is reported on its own line", () => {
+  expect(textsOf("---\na: 1\nb 2\nc: 3\n")).toEqual([expect.stringMatching(/^f:3: .* not YAML/)]);
 });

@@ -1,9 +1,9 @@
 // Reads secrets for commands from a file, standard input or a prompt without echo. Never from an
 // argument or the environment.
-import { existsSync, readFileSync, type Stats, statSync } from "node:fs";
+import { existsSync, type Stats, statSync } from "node:fs";
+import { readBoundedText } from "#agent/io/bounded-file.ts";
 import { CommandFailure, usage } from "./failure.ts";
 import type { Terminal } from "./terminal.ts";
-import { decodeText } from "./text-encoding.ts";
 
 /**
  * Matches a token that was passed in place of a file name. It must not be echoed to the terminal or
@@ -34,7 +34,7 @@ export async function readSecret(
       `${file} can be used by others than its owner (mode ${(stats.mode & 0o777).toString(8)})`,
       `if nobody else could have read it: chmod 600 ${file}; else make a new token`,
     );
-  return decodeText(readFileSync(file)).trim();
+  return readBoundedText(file).trim();
 }
 
 /** Always false on Windows, where an ACL decides, and every writable file has the mode 0666. */

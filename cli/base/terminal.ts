@@ -1,4 +1,5 @@
 // A command's input and output: the process's own streams, or a test's.
+import { readStreamText } from "#agent/io/bounded-file.ts";
 
 export interface Terminal {
   /** Writes one or more lines to standard output. */
@@ -9,7 +10,8 @@ export interface Terminal {
   readonly isOutClosed?: boolean;
   readonly isColour: boolean;
   readonly env: Readonly<Record<string, string | undefined>>;
-  readStdin(): Promise<string>;
+  /** Rejects beyond `bytesMax`. Default: SMALL_FILE_BYTES_MAX. */
+  readStdin(bytesMax?: number): Promise<string>;
   /** Prompts for a line without echo. If standard input is not a terminal, reads all of it. */
   readSecret(label: string): Promise<string>;
   /** Prompts for yes or no. Absent: standard input or standard error is not a terminal. */
@@ -35,11 +37,7 @@ export function processTerminal(): Terminal {
     err: (text) => void stderr.write(`${text}\n`),
     isColour: stdout.isTTY === true && !env["NO_COLOR"] && env["TERM"] !== "dumb",
     env,
-    readStdin: async () => {
-      const chunks: Uint8Array[] = [];
-      for await (const chunk of stdin) chunks.push(chunk);
-      return Buffer.concat(chunks).toString("utf8");
-    },
+    readStdin: (bytesMax) => readStreamText(stdin, "standard input", bytesMax),
     readSecret(label) {
       return stdin.isTTY === true ? typeSecret(label) : this.readStdin();
     },

@@ -1,6 +1,7 @@
 // Stores the CLI's login contexts (server URL, CA and operator token) in
 // ~/.config/ironmesh/contexts.json. The mode is 0600, because the file holds tokens.
 // IRONMESH_CONFIG overrides the path.
+
 import { mkdirSync, readFileSync, statSync } from "node:fs";
 import { homedir } from "node:os";
 import { dirname, join } from "node:path";
@@ -9,6 +10,7 @@ import { isUrlList } from "#agent/api/session/server-list.ts";
 import { codeOf } from "#agent/base/errors.ts";
 import { tryParseJson } from "#agent/base/format/json.ts";
 import { writeAtomicSync } from "#agent/io/atomic-file.ts";
+import { readBoundedText } from "#agent/io/bounded-file.ts";
 import { sha256OfAnchor, splitAnchors } from "#agent/io/trust-anchor.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import { isOpenToOthers } from "#cli/base/secret.ts";
@@ -56,7 +58,7 @@ export function readContexts(file: string): Contexts {
         `${file} holds operator tokens and others may read it`,
         `run: chmod 600 ${file}`,
       );
-    text = readFileSync(file, "utf8");
+    text = readBoundedText(file);
   } catch (error) {
     if (codeOf(error) === "ENOENT") return { current: undefined, contexts: {} };
     throw error;

@@ -1,11 +1,9 @@
 // Reads the resources of `-f`: files, directories and `-` for standard input.
-import { readFileSync } from "node:fs";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import { codeOf } from "#agent/base/errors.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { readInputFiles } from "#cli/base/input-files.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
-import { decodeText } from "#cli/base/text-encoding.ts";
 import type { FileOptions } from "#cli/client/command-context.ts";
 import { colours } from "#cli/output/output.ts";
 import { FileListing } from "./file-listing.ts";
@@ -24,24 +22,13 @@ export async function readFiles(
   terminal: Terminal,
 ): Promise<FromFiles> {
   if (paths.length === 0) throw usage("the file is missing", "give -f FILE, -f DIRECTORY or -f -");
-  const {
-    readResources,
-    findDuplicates: findTwice,
-    locateProblem,
-  } = await import("#agent/api/read-yaml.ts");
   const { files, warnings, skippedDirectories } = new FileListing(paths, recursive === true);
-  const read = [];
-  for (const file of files) {
-    const text = file === "-" ? await terminal.readStdin() : readText(file);
-    read.push(readResources(text, file === "-" ? "stdin" : file));
-  }
-  const resources = read.flatMap((r) => r.resources);
-  const problems = [...warnings, ...read.flatMap((r) => r.problems)];
-  if (read.length > 1) problems.push(...findTwice(resources, "the given files"));
-  const locations = new Map(read.flatMap((r) => [...r.locations]));
+  const input = await readInputFiles(files, terminal);
+  const { readResourceFiles, locateProblem } = await import("#agent/api/read-yaml.ts");
+  const { resources, problems, locations } = readResourceFiles(input);
   return {
     resources,
-    problems,
+    problems: [...warnings, ...problems],
     skippedDirectories,
     locate: (problem) => locateProblem(problem, locations),
   };
@@ -75,15 +62,4 @@ export async function printProblems(
   const { red, yellow } = await colours(terminal.isColour);
   for (const problem of problems)
     terminal.err((problem.severity === "error" ? red : yellow)(problemText(problem)));
-}
-
-export function readText(file: string): string {
-  try {
-    return decodeText(readFileSync(file));
-  } catch (error) {
-    const code = codeOf(error) ?? "unreadable";
-    throw new CommandFailure(
-      `cannot read ${file}: ${code === "ENOENT" ? "there is no such file" : code}`,
-    );
-  }
 }

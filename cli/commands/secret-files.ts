@@ -1,25 +1,11 @@
 // Reads certificates from PEM files, or from Secrets and ConfigMaps as `kubectl get -o yaml` prints
 // them.
-import { readFileSync } from "node:fs";
 import { isMapping } from "#agent/api/schema/document.ts";
 import type { CredentialRequest } from "#agent/api/session/credentials.ts";
-import { codeOf } from "#agent/base/errors.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
-import type { Terminal } from "#cli/base/terminal.ts";
 
 export interface NamedCredential extends CredentialRequest {
   readonly name: string;
-}
-
-/** `-` is standard input. */
-export async function readPart(path: string, terminal: Terminal): Promise<string> {
-  if (path === "-") return terminal.readStdin();
-  try {
-    return readFileSync(path, "utf8");
-  } catch (error) {
-    const why = codeOf(error) ?? "unreadable";
-    throw new CommandFailure(`cannot read ${path}: ${why}`);
-  }
 }
 
 /** Key names in Kubernetes, and in Istio's older documents. */
@@ -35,17 +21,15 @@ const REVOKED = ["ca.crl", "crl"];
  * skipped.
  */
 export async function readSecrets(text: string, file: string): Promise<readonly NamedCredential[]> {
-  const { parseAllDocuments } = await import("#cli/output/yaml-package.ts");
-  const parsed = parseAllDocuments(text);
-  const documents = Array.isArray(parsed) ? parsed : [];
-  const broken = documents.find(({ errors }) => errors.length > 0);
-  if (broken !== undefined)
-    throw new CommandFailure(
-      `${file} is not YAML`,
-      "give the output of `kubectl get secret -o yaml`",
-    );
-  const values = documents.flatMap((document): unknown[] => {
-    const value: unknown = document.toJS({ maxAliasCount: 0 });
+  const { readYaml } = await import("#agent/api/yaml/documents.ts");
+  const values = [...readYaml([{ location: file, text }])].flatMap(({ value, findings }) => {
+    const broken = findings.find(({ is }) => is !== "merged_key");
+    // After the colon, the parser's message may quote a private key.
+    if (broken !== undefined)
+      throw new CommandFailure(
+        `${broken.location} ${broken.reason.replace(/(?<=^is not YAML):.*| \*.*/s, "")}`,
+        "give the output of `kubectl get secret -o yaml`",
+      );
     return isMapping(value) && Array.isArray(value["items"]) ? value["items"] : [value];
   });
   const secrets = values

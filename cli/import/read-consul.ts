@@ -1,6 +1,7 @@
 // Reads config entries, intentions, the default verdict and the sidecars from a running Consul. A
 // partial list could lack a deny, so any failed or filtered response aborts the import.
 // https://developer.hashicorp.com/consul/api-docs/config
+import { INPUT_BYTES_MAX } from "#agent/api/input-limits.ts";
 import { isMapping } from "#agent/api/schema/document.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { forEachConcurrently } from "#agent/base/for-each-concurrently.ts";
@@ -16,13 +17,7 @@ import { ConsulHttp, type ConsulResponse } from "#agent/io/consul/http.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { KINDS } from "./consul/entries.ts";
 import { Fields } from "./consul/fields.ts";
-import {
-  type ConsulInput,
-  INPUT_BYTES_MAX,
-  type Registered,
-  type Upstream,
-  type Verdict,
-} from "./consul/input.ts";
+import type { ConsulInput, Registered, Upstream, Verdict } from "./consul/input.ts";
 import { mayRefuse } from "./defaults.ts";
 import type { Loss } from "./losses.ts";
 import { loseRegistration } from "./sidecars.ts";

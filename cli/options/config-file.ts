@@ -6,7 +6,6 @@
 //   metrics 10.0.0.5:15020
 //   no-dns
 
-import { readFileSync, statSync } from "node:fs";
 import {
   type GivenOptions,
   invalidValueText,
@@ -14,6 +13,7 @@ import {
   type OptionRow,
   optionName,
 } from "#agent/api/options/option-table.ts";
+import { readBoundedText } from "#agent/io/bounded-file.ts";
 import { usage } from "#cli/base/failure.ts";
 
 const FILE_BYTES_MAX = 65_536;
@@ -81,13 +81,11 @@ const rowOf = (rows: readonly OptionRow[], name: string) =>
 
 function read(path: string): string {
   try {
-    const { size } = statSync(path);
-    if (size > FILE_BYTES_MAX)
-      throw usage(`${path} has ${size} bytes: a file of options has at most ${FILE_BYTES_MAX}`);
-    return readFileSync(path, "utf8");
+    return readBoundedText(path, FILE_BYTES_MAX);
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException;
-    if (code === undefined) throw error;
+    if (code === undefined)
+      throw usage(`${path} is too large: a file of options has at most ${FILE_BYTES_MAX} bytes`);
     throw usage(`${path} cannot be read: ${code}`, "name an existing file of options");
   }
 }

@@ -1,3 +1,3 @@
 // Re-exports yaml for lazy loading. The minifier of a split build breaks a direct `await import()`
 // of a CommonJS package.
-export { parse, parseAllDocuments, stringify } from "yaml";
+export { stringify } from "yaml";

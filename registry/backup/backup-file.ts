@@ -1,10 +1,11 @@
 // Encrypts and decrypts a backup in the age format (https://c2sp.org/age). A server then needs only
 // a public key. The format detects truncation and edits, but does not authenticate the author.
-import { readFileSync, statSync } from "node:fs";
+
 import { Decrypter, Encrypter, generateX25519Identity, identityToRecipient } from "age-encryption";
 import { BACKUP_BYTES_MAX, type BackupSummary } from "#agent/api/operator/restore.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { writeAtomicSync } from "#agent/io/atomic-file.ts";
+import { readBoundedBytes, readBoundedText } from "#agent/io/bounded-file.ts";
 import { type Archive, readArchive } from "./archive.ts";
 
 /** Returns a public key, and the text of its identity file as age-keygen writes it. */
@@ -36,14 +37,14 @@ export async function writeBackup(
 /** Reads and validates the whole file. Rejects with the reason. */
 export async function readBackup(file: string, identityFile: string): Promise<Archive> {
   const decrypter = new Decrypter();
-  const identities = readFileSync(identityFile, "utf8").match(/^AGE-SECRET-KEY-\S+/gm) ?? [""];
+  const identities = readBoundedText(identityFile).match(/^AGE-SECRET-KEY-\S+/gm) ?? [""];
   try {
     for (const identity of identities) decrypter.addIdentity(identity);
   } catch {
     throw new Error(`${identityFile} has no valid age identity: name the private key's file`);
   }
-  if (statSync(file).size > BACKUP_BYTES_MAX) throw new Error(`${file} is too large for a backup`);
-  const archive = await decrypter.decrypt(readFileSync(file)).catch((cause: unknown) => {
+  const encrypted = readBoundedBytes(file, BACKUP_BYTES_MAX);
+  const archive = await decrypter.decrypt(encrypted).catch((cause: unknown) => {
     throw new Error(
       `${file} cannot be decrypted (${messageOf(cause).slice(0, 80)}): check that it is a complete backup, and that ${identityFile} is its key`,
     );

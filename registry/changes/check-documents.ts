@@ -1,13 +1,13 @@
 // The first step of an apply: validates each document by itself, without the mesh's state.
+
+import { DOCUMENTS_MAX } from "#agent/api/input-limits.ts";
+import { ProblemList } from "#agent/api/problem-list.ts";
 import { refOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { checkRemembered } from "./valid-documents.ts";
 import { TOO_MUCH_WORK, type WorkLimit } from "./work-limit.ts";
 
-export const DOCUMENTS_PER_APPLY_MAX = 20_000;
-/** Validation stops after this many errors, and lists no more warnings than this. */
-const PROBLEMS_MAX = 1_000;
 const TIME_SLICE_MS = 20;
 
 /**
@@ -21,44 +21,31 @@ export async function checkDocuments(
   readonly documents: readonly ResourceDocument[];
   readonly problems: readonly Problem[];
 }> {
-  const problems = new BoundedProblems();
+  const problems = new ProblemList();
   const documents = new Map<string, ResourceDocument>();
-  if (values.length > DOCUMENTS_PER_APPLY_MAX) {
-    const reason = `${values.length} documents at once; at most ${DOCUMENTS_PER_APPLY_MAX}`;
+  if (values.length > DOCUMENTS_MAX) {
+    const reason = `${values.length} documents at once; at most ${DOCUMENTS_MAX}`;
     return { documents: [], problems: [{ path: "", reason, severity: "error" }] };
   }
   const yieldIfDue = timeSlices();
   for (const [i, value] of values.entries()) {
+    if (problems.skips(1)) continue;
     await yieldIfDue();
     if (workLimit?.admitsExpressions(value) === false)
       return { documents: [], problems: [TOO_MUCH_WORK] };
     const checked = checkRemembered(value, `document ${i + 1}`);
-    for (const problem of checked.problems) problems.add(problem);
-    if (problems.isFull) break;
+    problems.add(checked.problems, checked.unlisted);
     if (checked.resource === undefined) continue;
     const ref = refOf(checked.resource);
     if (documents.has(ref)) {
       const document = titleOf(checked.resource);
       const location = `document ${i + 1}`;
       const reason = "appears twice in this apply: keep one";
-      problems.add({ document, location, path: "metadata.name", reason, severity: "error" });
+      problems.add([{ document, location, path: "metadata.name", reason, severity: "error" }]);
     }
     documents.set(ref, checked.resource);
   }
   return { documents: [...documents.values()], problems: problems.list };
-}
-
-class BoundedProblems {
-  readonly list: Problem[] = [];
-  readonly #counts = { error: 0, warning: 0 };
-
-  get isFull(): boolean {
-    return this.#counts.error >= PROBLEMS_MAX;
-  }
-
-  add(problem: Problem): void {
-    if (this.#counts[problem.severity]++ < PROBLEMS_MAX) this.list.push(problem);
-  }
 }
 
 /** Returns a function that yields to the event loop if it has not done so for TIME_SLICE_MS. */

@@ -3,6 +3,7 @@
 import { type Context, Hono } from "hono";
 import { createMiddleware } from "hono/factory";
 import * as z from "zod";
+import { DOCUMENTS_MAX, INPUT_VALUES_MAX } from "#agent/api/input-limits.ts";
 import { APPLY_SET_NAME } from "#agent/api/operator/apply-set.ts";
 import { CHANGE_ID } from "#agent/api/operator/audit.ts";
 import {
@@ -36,7 +37,6 @@ import type { EditCheck } from "#registry/model/edits.ts";
 import { suggestPolicies } from "#registry/replay/suggest-policy.ts";
 import { applyOrStage, type StagedApplyDeps } from "#registry/staging/staged-apply.ts";
 import type { MeshState } from "#registry/store/store.ts";
-import { DOCUMENTS_PER_APPLY_MAX } from "./check-documents.ts";
 import { confirmGaps, meshGaps } from "./mesh-gaps.ts";
 import type { ApplyRequest, Refusal } from "./plan/change.ts";
 import { readChange, revealsSecrets } from "./undo-log.ts";
@@ -50,7 +50,7 @@ const flag = z.boolean().optional();
 const applyBody = validateBody.extend({
   delete: z
     .array(z.strictObject({ apiVersion: part, kind: part, namespace: part, name: part }))
-    .max(DOCUMENTS_PER_APPLY_MAX)
+    .max(DOCUMENTS_MAX)
     .optional(),
   ignoresNotFound: flag,
   applySet: z
@@ -246,14 +246,14 @@ export function resourceRoutes(deps: ResourceRoutesDeps) {
   const bodyWork = limitWork(deps, { hasBody: true });
   const options = queryParams(changeQuery);
   return new Hono<WorkEnv>()
-    .post("/v1/apply", limit, bodyWork, validBody(applyBody), options, (c) =>
+    .post("/v1/apply", limit, bodyWork, validBody(applyBody, INPUT_VALUES_MAX), options, (c) =>
       applyAs(c, deps, c.req.valid("json")),
     )
     .post("/v1/changes/:id/undo", work, options, (c) => undo(c, deps))
     .get("/v1/policy/suggestion", work, queryParams(suggestionQuery), (c) =>
       suggest(c, c.req.valid("query"), deps),
     )
-    .post("/v1/validate", limit, bodyWork, validBody(validateBody), async (c) => {
+    .post("/v1/validate", limit, bodyWork, validBody(validateBody, INPUT_VALUES_MAX), async (c) => {
       const problems = await mesh.validate(c.req.valid("json").documents, {
         ignoresProviderHeaders: !isAdmin(c.get("roles")),
         isByAdmin: isAdmin(c.get("roles")),

@@ -1,10 +1,10 @@
 // Serves the dashboard on a port of its own, with a certificate that browsers trust. The main port
 // cannot use that certificate, because agents and the CLI verify it against the mesh's root.
 import { createPrivateKey, X509Certificate } from "node:crypto";
-import { readFile } from "node:fs/promises";
 import { messageOf } from "#agent/base/errors.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
+import { readSmallFile } from "#agent/io/bounded-file.ts";
 import { continueInBatches } from "#agent/os/tcp/accept-in-batches.ts";
 import { clampMssOfPort } from "#agent/os/tcp/listening-socket.ts";
 import { isLive } from "#registry/dashboard/live.ts";
@@ -56,7 +56,7 @@ export async function readDashboardCredentials({
   keyFile,
 }: DashboardPortConfig): Promise<TlsCredentials> {
   try {
-    const [chain, keyPem] = [await readFile(certFile, "utf8"), await readFile(keyFile, "utf8")];
+    const [chain, keyPem] = [await readSmallFile(certFile), await readSmallFile(keyFile)];
     if (!new X509Certificate(chain).checkPrivateKey(createPrivateKey(keyPem)))
       throw new Error("the key does not match the first certificate");
     return { keyPem, chainPem: [chain], trustDomain: "", trustBundle: [] };

@@ -3,6 +3,7 @@
 
 import { type Context, Hono } from "hono";
 import * as z from "zod";
+import { INPUT_VALUES_MAX } from "#agent/api/input-limits.ts";
 import { serverIdentity } from "#agent/api/schema/spiffe.ts";
 import { BULK_BYTES_MAX } from "#registry/peers/other-servers.ts";
 import {
@@ -25,7 +26,7 @@ type Topic = ((c: Context<Env>) => Promise<unknown>) & { readonly bytesMax?: num
 export const topic =
   <T>(schema: z.ZodType<T>, handler: (schema: T) => unknown): Topic =>
   async (c) => {
-    const body = await readBody(c, schema);
+    const body = await readBody(c, schema, INPUT_VALUES_MAX);
     return body.ok ? handler(body.value) : body.error;
   };
 

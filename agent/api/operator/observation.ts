@@ -1,6 +1,8 @@
 // Schema of the listeners and traffic that `meshctl adopt --observe` recorded on one host. It is
 // saved to a file and sent to the server.
+
 import * as z from "zod";
+import { parseWithFirstIssues } from "#agent/api/schema/first-issues.ts";
 import { isAddress } from "#agent/api/schema/schema-parts.ts";
 import { tryParseJson } from "#agent/base/format/json.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
@@ -90,8 +92,8 @@ export type Observation = z.infer<typeof observation>;
 export function parseObservation(text: string): Result<Observation, string> {
   const value = tryParseJson(text);
   if (value === undefined) return err("is not valid JSON");
-  const parsed = observation.safeParse(value);
-  if (parsed.success) return ok(parsed.data);
-  const [{ path = [], message = "" } = {}] = parsed.error.issues;
+  const parsed = parseWithFirstIssues(observation, value, 1, { abortEarly: true });
+  if (parsed.issues.length === 0) return ok(parsed.value);
+  const [{ path = [], message = "" } = {}] = parsed.issues;
   return err(`${path.join(".") || "the whole"}: ${message}`);
 }

@@ -26,6 +26,7 @@ export function rejectUnmatchableCondition(given: Fields & { key: string }, repo
 /** Checks a field, such as `ports`, and its negation, such as `notPorts`. */
 function checkLists(given: Fields, field: string, check: Check | undefined, report: Report): void {
   const negated = `not${field.charAt(0).toUpperCase()}${field.slice(1)}`;
+  if (given[field] === undefined && given[negated] === undefined) return;
   const listOf = (name: string): readonly unknown[] => [given[name] ?? []].flat();
   for (const name of [field, negated])
     listOf(name).forEach((pattern, i) => {

@@ -1,8 +1,10 @@
 // Reads and validates the token and the TLS files for Consul. No message contains their content.
+
 import { createPrivateKey, X509Certificate } from "node:crypto";
-import { readdirSync, readFileSync, statSync } from "node:fs";
+import { readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
-import { codeOf } from "#agent/base/errors.ts";
+import { codeOf, messageOf } from "#agent/base/errors.ts";
+import { readBoundedText } from "#agent/io/bounded-file.ts";
 import type { ClientTls } from "#agent/io/http-client.ts";
 import type { ConsulAccess } from "./access.ts";
 import { ConsulFailure } from "./failure.ts";
@@ -70,14 +72,14 @@ const filesAt = (path: string): readonly string[] =>
 const readPem = (file: string, blocks: RegExp): string =>
   (readText(file).match(blocks) ?? []).map((block) => `${block}\n`).join("");
 
-const readText = (file: string): string => withFileErrors(file, () => readFileSync(file, "utf8"));
+const readText = (file: string): string => withFileErrors(file, () => readBoundedText(file));
 
 function withFileErrors<T>(path: string, read: () => T): T {
   try {
     return read();
   } catch (cause) {
     throw invalid(
-      `cannot read ${path} (${codeOf(cause)})`,
+      `cannot read ${path} (${codeOf(cause) ?? messageOf(cause)})`,
       `check that it exists, and that user ${process.geteuid?.()} may read it; the systemd service cannot see /home, /root and /tmp`,
     );
   }

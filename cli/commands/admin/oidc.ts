@@ -1,7 +1,6 @@
 // Implements `meshctl auth oidc`: configures the OpenID provider for user logins, and the roles of its
 // groups.
 
-import { readFileSync } from "node:fs";
 import { type Command, Option } from "commander";
 import {
   CALLBACK_PATH,
@@ -10,6 +9,7 @@ import {
   SUBJECT_FORMS,
 } from "#agent/api/operator/oidc.ts";
 import type { Role } from "#agent/api/operator/roles.ts";
+import { readBoundedText } from "#agent/io/bounded-file.ts";
 import { usage } from "#cli/base/failure.ts";
 import { readSecret } from "#cli/base/secret.ts";
 import {
@@ -100,7 +100,7 @@ async function set(cli: CommandContext, options: SetOptions): Promise<void> {
       groupsClaim,
       clientSecret:
         clientSecretFile && (await readSecret(cli.terminal, "client secret", clientSecretFile)),
-      caPem: caFile && readFileSync(caFile, "utf8"),
+      caPem: caFile && readBoundedText(caFile),
       urls: options.url ?? [new URL(contextOf(cli, options).server).origin],
       scopes: options.scopes.split(/[, ]+/).filter(Boolean),
       sessionSeconds,

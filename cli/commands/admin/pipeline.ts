@@ -1,6 +1,7 @@
 // Implements `meshctl auth pipeline`: binds the claims of CI systems' OIDC tokens to roles.
-import { readFileSync } from "node:fs";
+
 import { type BoundClaims, claimsText, PIPELINE_PREFIX } from "#agent/api/operator/pipelines.ts";
+import { readBoundedText } from "#agent/io/bounded-file.ts";
 import { usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
@@ -57,7 +58,7 @@ const addSet: AddCommand = (pipeline, cli) => {
         claims: parseClaims(options.claim),
         roles,
         sessionSeconds: parseSeconds("--session", options.session, "1m", "1h"),
-        caPem: caFile && readFileSync(caFile, "utf8"),
+        caPem: caFile && readBoundedText(caFile),
       };
       const { isChanged } = await clientOf(cli, options).v1.pipelines[":name"].$put({
         param: { name },

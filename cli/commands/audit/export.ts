@@ -7,7 +7,6 @@ import {
   fstatSync,
   fsyncSync,
   openSync,
-  readFileSync,
   readSync,
   writeFileSync,
 } from "node:fs";
@@ -15,6 +14,7 @@ import { type Command, Option } from "commander";
 import { asciiJson, type LoggedRecord, parseAuditJson } from "#agent/api/operator/audit.ts";
 import { AUDIT_CURSOR, batchesAfter } from "#agent/audit/cursor.ts";
 import { writeAtomicSync } from "#agent/io/atomic-file.ts";
+import { readBoundedText } from "#agent/io/bounded-file.ts";
 import { EXIT_FAILED, usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
@@ -85,7 +85,7 @@ async function exportAudit(cli: CommandContext, options: ExportOptions): Promise
 function firstCursor({ after, appendTo }: ExportOptions): string | undefined {
   const file = `${appendTo}.cursor`;
   const isSaved = appendTo !== undefined && existsSync(file);
-  const cursor = isSaved ? readFileSync(file, "utf8").trim() : after;
+  const cursor = isSaved ? readBoundedText(file).trim() : after;
   if (cursor === undefined || AUDIT_CURSOR.test(cursor)) return cursor;
   throw usage(`${isSaved ? file : "--after"} holds no cursor of an earlier export`);
 }

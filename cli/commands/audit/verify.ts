@@ -1,7 +1,6 @@
 // Implements `meshctl auth audit checkpoint` and `meshctl auth audit verify`.
 
 import { createReadStream } from "node:fs";
-import { createInterface } from "node:readline";
 import { type Command, Option } from "commander";
 import {
   AUDIT_LOGS,
@@ -14,6 +13,7 @@ import { leafHash, type RetainedTree } from "#agent/audit/tree.ts";
 import { countDropped, downloadLog, type Evidence, verifyLog } from "#agent/audit/verify.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { SMALL_FILE_BYTES_MAX } from "#agent/io/bounded-file.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
@@ -126,10 +126,7 @@ function resultOf(
 /** Skips other lines, and the text before a record, such as a syslog header. */
 async function readEvidence(file: string, all: ReadonlyMap<string, Evidence>): Promise<void> {
   let number = 0;
-  for await (const text of createInterface({
-    input: createReadStream(file),
-    crlfDelay: Infinity,
-  })) {
+  for await (const text of linesOf(file)) {
     number++;
     const line = text.slice(text.indexOf('{"id":')).trimEnd();
     const record = parseAuditJson(line);
@@ -150,4 +147,20 @@ async function readEvidence(file: string, all: ReadonlyMap<string, Evidence>): P
         (evidence.leaves.get(index) ?? new Set<string>()).add(leafHash(line)),
       );
   }
+}
+
+/** The file may have any size. Unlike this function, node:readline has no limit for a line. */
+async function* linesOf(file: string): AsyncIterable<string> {
+  let open = "";
+  for await (const chunk of createReadStream(file, "utf8")) {
+    const [first = "", ...others] = String(chunk).split("\n");
+    const lines = [open + first, ...others];
+    open = lines.pop() ?? "";
+    yield* lines;
+    if (open.length > SMALL_FILE_BYTES_MAX)
+      throw new CommandFailure(
+        `${file} has a line of more than ${SMALL_FILE_BYTES_MAX} characters`,
+      );
+  }
+  yield open;
 }

@@ -2,9 +2,9 @@
 // The kubeconfig's own user only reads the service account's token, and never reaches the servers.
 import { runProgram } from "#agent/io/program.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { readInput } from "#cli/base/input-files.ts";
 import { readSecret } from "#cli/base/secret.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
-import { readPart } from "#cli/commands/secret-files.ts";
 import { accountOfCluster } from "./rbac.ts";
 
 /** A login plug-in may wait for a browser. */
@@ -28,7 +28,7 @@ export async function readCredentials(
   options: CredentialOptions,
 ) {
   const { apiServer, caFile, tokenFile } = options;
-  const ca = caFile === undefined ? undefined : await readPart(caFile, terminal);
+  const ca = caFile === undefined ? undefined : await readInput(caFile, terminal);
   const given =
     tokenFile === undefined ? undefined : await readSecret(terminal, "token", tokenFile);
   if ((options.kubeconfig ?? options.kubeContext) === undefined) {

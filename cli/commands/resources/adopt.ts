@@ -1,13 +1,13 @@
 // Implements `meshctl adopt`: parses the mode (observe, propose, apply) and
 // dispatches to cli/adopt/.
 
-import { readFileSync } from "node:fs";
 import { type Command, Option } from "commander";
 import type { Observation } from "#agent/api/operator/observation.ts";
 import { STATE_DIR } from "#agent/api/options/agent-options.ts";
 import { duration } from "#agent/api/options/duration-type.ts";
 import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
 import { STEP_WITHIN_MAX_MS, STEP_WITHIN_MIN_MS } from "#agent/api/session/adoption.ts";
+import { readBoundedText } from "#agent/io/bounded-file.ts";
 import { ADOPTION_STEPS } from "#cli/adopt/pending-steps.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { yesOption } from "#cli/change/change-options.ts";
@@ -202,10 +202,12 @@ async function apply(cli: CommandContext, given: AdoptOptions): Promise<void> {
   );
 }
 
+const OBSERVATION_BYTES_MAX = 32 * 1_048_576;
+
 async function read(files: readonly string[]): Promise<readonly Observation[]> {
   const { parseObservation } = await import("#agent/api/operator/observation.ts");
   const all = files.map((file) => {
-    const parsed = parseObservation(readFileSync(file, "utf8"));
+    const parsed = parseObservation(readBoundedText(file, OBSERVATION_BYTES_MAX));
     if (parsed.ok) return parsed.value;
     throw new CommandFailure(
       `${file}: ${parsed.error}`,

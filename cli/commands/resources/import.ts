@@ -1,7 +1,10 @@
 // Implements `meshctl resource import`: translates Consul's config entries or Istio's EnvoyFilters
 // into resources, and lists the losses.
+
 import { type Command, Option } from "commander";
+import { PROBLEMS_MAX } from "#agent/api/input-limits.ts";
 import { EXIT_FAILED, usage } from "#cli/base/failure.ts";
+import { readInputFiles } from "#cli/base/input-files.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -12,7 +15,7 @@ import {
   recursiveOption,
 } from "#cli/client/command-context.ts";
 import { FileListing } from "#cli/commands/file-listing.ts";
-import { printProblems, readText } from "#cli/commands/resource-files.ts";
+import { printProblems } from "#cli/commands/resource-files.ts";
 import { examples } from "#cli/help/help.ts";
 import type { ConsulInput } from "#cli/import/consul/input.ts";
 import { changesTraffic, inOrder, type Loss } from "#cli/import/losses.ts";
@@ -107,13 +110,7 @@ async function importEnvoyFilters(
   await printProblems(listing.warnings, terminal);
   if (listing.files.length === 0)
     throw usage("the file is missing", "give files, directories, or - for standard input");
-  const input = [];
-  for (const file of listing.files)
-    input.push(
-      file === "-"
-        ? { location: "stdin", text: await terminal.readStdin() }
-        : { location: file, text: readText(file) },
-    );
+  const input = await readInputFiles(listing.files, terminal);
   const { translateEnvoyFilters } = await import("#cli/import/envoy/translate.ts");
   const { commentedYaml } = await import("#cli/import/write.ts");
   const { documents, losses, patchCount } = await translateEnvoyFilters(
@@ -183,7 +180,9 @@ async function reportLosses(
 ): Promise<void> {
   const { terminal } = cli;
   const { lossLines } = await import("#cli/import/write.ts");
-  for (const line of losses.flatMap(lossLines)) terminal.err(line);
+  for (const line of losses.slice(0, PROBLEMS_MAX).flatMap(lossLines)) terminal.err(line);
+  if (losses.length > PROBLEMS_MAX)
+    terminal.err(`${losses.length - PROBLEMS_MAX} more losses are listed only in the result`);
   const serious = losses.filter(changesTraffic).length;
   const steps = losses.filter(({ effect }) => effect === "todo").length;
   terminal.err(
@@ -211,7 +210,7 @@ async function readInput(
       "give --default-policy allow or deny: it is default_intention_policy, else acl.default_policy, and allow without ACLs",
     );
   const { readEntryFiles } = await import("#cli/import/consul/input.ts");
-  const read = await readEntryFiles(filename, () => terminal.readStdin(), defaultVerdict);
+  const read = await readEntryFiles(filename, terminal, defaultVerdict);
   const { CONSUL_NAMESPACE: namespace, CONSUL_PARTITION: partition } = env;
   return { ...read, defaultVerdict, datacenter, namespace, partition };
 }

@@ -5,9 +5,9 @@ import { pathToFileURL } from "node:url";
 import type { Command } from "commander";
 import type { PluginTestReport, Sample } from "#agent/api/extensions/plugin-samples.ts";
 import { typeOf } from "#agent/api/kinds.ts";
-import { messageOf } from "#agent/base/errors.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "#cli/base/failure.ts";
+import { readInput } from "#cli/base/input-files.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import {
   type AddCommand,
@@ -16,12 +16,7 @@ import {
   type OptionsOf,
   outputOption,
 } from "#cli/client/command-context.ts";
-import {
-  type FromFiles,
-  printProblems,
-  readFiles,
-  readText,
-} from "#cli/commands/resource-files.ts";
+import { type FromFiles, printProblems, readFiles } from "#cli/commands/resource-files.ts";
 import { examples } from "#cli/help/help.ts";
 import { clean, colours, print } from "#cli/output/output.ts";
 
@@ -63,11 +58,11 @@ export const addPlugin: AddCommand = (program, cli) => {
 
 async function test(cli: CommandContext, file: string, options: TestOptions): Promise<void> {
   const { terminal } = cli;
-  const samples = await readSamples(options);
+  const samples = await readSamples(options, terminal);
   if (options.pluginConfig !== undefined && !file.endsWith(".wasm"))
     throw usage("--plugin-config is for a .wasm file", "write pluginConfig in the resource");
   const read = /\.(?:lua|wasm)$/.test(file)
-    ? await wrapCode(file, options)
+    ? await wrapCode(file, options, terminal)
     : await readFiles({ filename: [file] }, terminal);
   await printProblems(read.problems, terminal);
   if (read.problems.some(({ severity }) => severity === "error"))
@@ -121,10 +116,11 @@ async function printResults(
 async function wrapCode(
   file: string,
   { pluginConfig = "{}" }: TestOptions,
+  terminal: Terminal,
 ): Promise<Omit<FromFiles, "skippedDirectories">> {
   const { checkResource } = await import("#agent/api/parse-resource.ts");
   const spec = file.endsWith(".lua")
-    ? { lua: { inlineCode: readText(file) } }
+    ? { lua: { inlineCode: await readInput(file, terminal) } }
     : {
         wasm: {
           url: pathToFileURL(file).href,
@@ -144,11 +140,12 @@ async function wrapCode(
   return { resources: resource === undefined ? [] : [resource], problems, locate };
 }
 
-async function readSamples({
-  samples: file,
-  path,
-  header,
-}: TestOptions): Promise<readonly Sample[]> {
+const ISSUES_LISTED_MAX = 20;
+
+async function readSamples(
+  { samples: file, path, header }: TestOptions,
+  terminal: Terminal,
+): Promise<readonly Sample[]> {
   if (file !== undefined && (path ?? header) !== undefined)
     throw usage("--path and --header cannot be combined with --samples", "write them in the file");
   const headers = new Map<string, string[]>();
@@ -160,25 +157,25 @@ async function readSamples({
   const written =
     file === undefined
       ? [{ request: { path, headers: Object.fromEntries(headers) } }]
-      : await parseYaml(readText(file), file);
+      : await parseYaml(await readInput(file, terminal), file);
   const { samplesSchema } = await import("#agent/api/extensions/plugin-samples.ts");
-  const parsed = samplesSchema.safeParse(written);
-  if (parsed.success) return parsed.data;
+  const { issuesText, parseWithFirstIssues } = await import("#agent/api/schema/first-issues.ts");
+  const parsed = parseWithFirstIssues(samplesSchema, written, ISSUES_LISTED_MAX);
+  if (parsed.issues.length === 0) return parsed.value;
   const { pathText } = await import("#agent/api/parse-resource.ts");
-  const reasons = parsed.error.issues.map(
-    (issue) => `${pathText(["samples", ...issue.path])}: ${issue.message}`,
+  const reasons = issuesText(
+    parsed,
+    ({ path, message }) => `${pathText(["samples", ...path])}: ${message}`,
   );
   throw usage(
-    `${file ?? "--header"}: ${reasons.join("; ")}`,
+    `${file ?? "--header"}: ${reasons}`,
     "/usr/share/doc/ironmesh/docs/tasks/plugins.md shows the format",
   );
 }
 
 async function parseYaml(text: string, origin: string): Promise<unknown> {
-  const { parse } = await import("#cli/output/yaml-package.ts");
-  try {
-    return parse(text);
-  } catch (cause) {
-    throw usage(`${origin} is malformed: ${messageOf(cause)}`);
-  }
+  const { readOneYaml } = await import("#agent/api/yaml/documents.ts");
+  const read = readOneYaml({ location: origin, text });
+  if (read.ok) return read.value.value;
+  throw usage(`${origin} is malformed: ${read.error}`);
 }

@@ -2,6 +2,7 @@
 // it.
 import { type CredentialView, LETS_ENCRYPT } from "#agent/api/session/credentials.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
+import { readInput } from "#cli/base/input-files.ts";
 import { sendConfirmed, withConfirmOptions } from "#cli/change/broken-calls.ts";
 import {
   type AddCommand,
@@ -11,7 +12,6 @@ import {
   outputOption,
 } from "#cli/client/command-context.ts";
 import type { ServerClient } from "#cli/client/server-client.ts";
-import { readPart } from "#cli/commands/secret-files.ts";
 import { examples } from "#cli/help/help.ts";
 import { print } from "#cli/output/output.ts";
 import type { OrderRequest } from "#registry/credentials/routes.ts";
@@ -43,7 +43,7 @@ export const addOrder: AddCommand = (secret, cli) => {
     .action(async (name, options) => {
       const { terminal } = cli;
       const { host: hosts, email, acmeServer: directory, acmeCa, agreeToTerms } = options;
-      const roots = acmeCa === undefined ? undefined : await readPart(acmeCa, terminal);
+      const roots = acmeCa === undefined ? undefined : await readInput(acmeCa, terminal);
       const request: OrderRequest = {
         hosts,
         email,

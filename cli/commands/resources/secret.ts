@@ -1,8 +1,11 @@
 // Implements `meshctl resource secret`: creates, lists and deletes the gateway certificates that the config
 // server distributes.
+
 import type { Command } from "commander";
+import { INPUT_BYTES_MAX } from "#agent/api/input-limits.ts";
 import { CREDENTIAL_NAME, type CredentialView } from "#agent/api/session/credentials.ts";
 import { usage } from "#cli/base/failure.ts";
+import { readInput } from "#cli/base/input-files.ts";
 import { sendConfirmed, withConfirmOptions } from "#cli/change/broken-calls.ts";
 import {
   type AddCommand,
@@ -12,7 +15,7 @@ import {
   type OptionsOf,
   outputOption,
 } from "#cli/client/command-context.ts";
-import { type NamedCredential, readPart, readSecrets } from "#cli/commands/secret-files.ts";
+import { type NamedCredential, readSecrets } from "#cli/commands/secret-files.ts";
 import { examples } from "#cli/help/help.ts";
 import { print, shortDuration } from "#cli/output/output.ts";
 import { addOrder } from "./secret-order.ts";
@@ -149,7 +152,10 @@ async function readGiven(
   const parts = [cert, key, ca, clientSecret].filter((one) => one !== undefined);
   if (filename !== undefined) {
     if (parts.length > 0) throw usage("give -f, or --cert, --key and --ca, not both");
-    const secrets = await readSecrets(await readPart(filename, terminal), filename);
+    const secrets = await readSecrets(
+      await readInput(filename, terminal, INPUT_BYTES_MAX),
+      filename,
+    );
     const [first] = secrets;
     if (name === undefined || first === undefined) return secrets;
     if (secrets.length > 1) throw usage(`${filename} has several Secrets: leave out the name`);
@@ -162,7 +168,7 @@ async function readGiven(
   if (parts.filter((one) => one === "-").length > 1)
     throw usage("only one of the files can be standard input");
   const read = async (file: string | undefined) =>
-    file === undefined ? undefined : await readPart(file, terminal);
+    file === undefined ? undefined : await readInput(file, terminal);
   const [certificate, keyText] = [await read(cert), await read(key)];
   return [
     {

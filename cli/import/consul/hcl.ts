@@ -1,6 +1,7 @@
 // Parses the data subset of HCL 1, the format of `consul config write`
 // (https://github.com/hashicorp/hcl/tree/v1.0.0#syntax). It rejects everything else, such as
 // `${...}`. docs/design/plugins.md explains why no library is used.
+import { STEP_VALUES_MAX } from "#agent/api/input-limits.ts";
 import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 
@@ -32,9 +33,16 @@ export function parseHcl(text: string): Result<Mapping, HclError> {
   }
 }
 
+function blocksOf(value: unknown): Mapping[] {
+  const blocks = [value].flat();
+  if (blocks.every(isMapping)) return blocks;
+  throw new Malformed("an attribute is given twice");
+}
+
 class Reader {
   readonly #text: string;
   #at = 0;
+  #values = 0;
 
   constructor(text: string) {
     this.#text = text;
@@ -47,20 +55,30 @@ class Reader {
   /** Ends at the end of the text at depth 0, and at `}` otherwise. */
   body(depth: number): Mapping {
     const found = new Map<string, unknown>();
+    const blocks = new Map<string, Mapping[]>();
     while (this.#match(depth === 0 ? /$/y : /\}/y) === undefined) {
       const key = this.#key();
       const value = this.#match(/=/y) === undefined ? this.#block(depth) : this.#value(depth);
       const before = found.get(key);
-      const all = before === undefined ? undefined : [before, value].flat();
-      if (all?.every(isMapping) === false) throw new Malformed("an attribute is given twice");
-      found.set(key, all ?? value);
+      if (before === undefined) found.set(key, value);
+      else {
+        const all = blocks.getOrInsertComputed(key, () => blocksOf(before));
+        for (const block of blocksOf(value)) all.push(block);
+        found.set(key, all);
+      }
       this.#match(/,/y);
     }
     return Object.fromEntries(found);
   }
 
+  #count(depth: number): void {
+    if (depth >= DEPTH_MAX) throw new Malformed(`nested too deeply: more than ${DEPTH_MAX} levels`);
+    if (++this.#values > STEP_VALUES_MAX)
+      throw new Malformed(`more than ${STEP_VALUES_MAX} values`);
+  }
+
   #block(depth: number): Mapping {
-    if (depth >= DEPTH_MAX) throw new Malformed("blocks are nested too deeply");
+    this.#count(depth);
     if (this.#match(/\{/y) !== undefined) return this.body(depth + 1);
     return Object.fromEntries([[this.#key("`=` or `{`"), this.#block(depth + 1)]]);
   }
@@ -72,7 +90,7 @@ class Reader {
   }
 
   #value(depth: number): unknown {
-    if (depth >= DEPTH_MAX) throw new Malformed("values are nested too deeply");
+    this.#count(depth);
     if (this.#match(/\{/y) !== undefined) return this.body(depth + 1);
     if (this.#match(/\[/y) !== undefined) return this.#list(depth + 1);
     const text = this.#string() ?? this.#match(HEREDOC)?.[2];

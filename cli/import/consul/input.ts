@@ -1,16 +1,16 @@
 // The input of an import, and its reader for files. cli/import/read-consul.ts builds the same input
 // from a running Consul.
-import { lstatSync, readdirSync, readFileSync, statSync } from "node:fs";
+import { lstatSync, readdirSync, statSync } from "node:fs";
 import { join } from "node:path";
+import { parseBoundedJson } from "#agent/api/bounded-json.ts";
+import { DOCUMENTS_MAX, INPUT_VALUES_MAX } from "#agent/api/input-limits.ts";
 import { isMapping } from "#agent/api/schema/document.ts";
-import { codeOf } from "#agent/base/errors.ts";
-import { tryParseJson } from "#agent/base/format/json.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
+import { readInputFiles } from "#cli/base/input-files.ts";
+import type { Terminal } from "#cli/base/terminal.ts";
 import type { Advice, Loss } from "#cli/import/losses.ts";
 import { Fields, type Origin } from "./fields.ts";
 import { parseHcl } from "./hcl.ts";
-
-export const INPUT_BYTES_MAX = 64 * 1024 * 1024;
 
 export type Verdict = "allow" | "deny";
 
@@ -61,21 +61,18 @@ export interface ConsulInput {
  */
 export async function readEntryFiles(
   paths: readonly string[],
-  readStdin: () => Promise<string>,
+  terminal: Terminal,
   verdict: Verdict,
 ): Promise<Pick<ConsulInput, "entries" | "losses">> {
-  const entries: RawEntry[][] = [];
+  const entries: RawEntry[] = [];
   const losses: Loss[] = [];
-  for (const file of paths.flatMap((path) => filesOf(path, losses))) {
-    const location = file === "-" ? "stdin" : file;
-    const text = file === "-" ? await readStdin() : readBounded(file);
-    const values = [parse(text.replace(/^\ufeff/, ""), location)].flat();
-    const found = values.flatMap((one) =>
-      unwrap(one, { location, entry: "agent", losses }, verdict),
-    );
-    entries.push(found.map((value) => ({ value, location })));
-  }
-  return { entries: entries.flat(), losses };
+  const files = paths.flatMap((path) => filesOf(path, losses));
+  for (const { location, text } of await readInputFiles(files, terminal))
+    for (const one of [await parse(text, location)].flat())
+      for (const value of unwrap(one, { location, entry: "agent", losses }, verdict))
+        if (entries.push({ value, location }) > DOCUMENTS_MAX)
+          throw new CommandFailure(`the input has more than ${DOCUMENTS_MAX} entries`, "split it");
+  return { entries, losses };
 }
 
 const PROSE = /\.(?:md|txt)$|(?:^|\/)(?:README|LICENSE)$/i;
@@ -97,21 +94,10 @@ function filesOf(path: string, losses: Loss[]): string[] {
   return names.map((name) => join(path, name));
 }
 
-/** Throws CommandFailure for a file that is missing, unreadable or too large. */
-function readBounded(file: string): string {
-  try {
-    if (statSync(file).size <= INPUT_BYTES_MAX) return readFileSync(file, "utf8");
-  } catch (error) {
-    const code = codeOf(error) ?? "unreadable";
-    throw new CommandFailure(`cannot read ${file}: ${code}`, "check its path and permissions");
-  }
-  throw new CommandFailure(`${file} is larger than ${INPUT_BYTES_MAX} bytes`, "split the file");
-}
-
 const FROM_CONSUL = "import from the Consul that holds the entries: run the command without -f";
 
-function parse(text: string, location: string): unknown {
-  if (/^\s*(?:apiVersion:|"apiVersion"\s*:)/m.test(text) || /\.ya?ml$/i.test(location))
+async function parse(text: string, location: string): Promise<unknown> {
+  if (/^[ \t]*(?:apiVersion:|"apiVersion"\s*:)/m.test(text) || /\.ya?ml$/i.test(location))
     throw new CommandFailure(
       `${location}: YAML and Kubernetes resources are not read`,
       FROM_CONSUL,
@@ -127,9 +113,11 @@ function parse(text: string, location: string): unknown {
 }
 
 /** Rejects a repeated key, of which JSON.parse would drop the first value. */
-function parseJson(text: string, location: string): unknown {
+async function parseJson(text: string, location: string): Promise<unknown> {
+  const parsed = await parseBoundedJson(text, INPUT_VALUES_MAX);
+  if (!parsed.ok) throw new CommandFailure(`${location} ${parsed.error}`, "split the file");
   // The parser's message may quote a private key.
-  const value = tryParseJson(text);
+  const { value } = parsed;
   if (value === undefined)
     throw new CommandFailure(`${location} is not valid JSON`, "find the place with `jq . FILE`");
   const open: Set<unknown>[] = [];

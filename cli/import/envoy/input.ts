@@ -1,14 +1,11 @@
 // Reads the documents of an import. EnvoyFilters become patches, and other documents pass through.
-import { LineCounter } from "yaml";
 import type { EnvoyFilterSpec } from "#agent/api/extensions/envoy-filter.ts";
 import { ProtoMessage } from "#agent/api/extensions/proto-json.ts";
-import { parseKubernetesYaml, valueOfDocument } from "#agent/api/kubernetes-yaml.ts";
 import { checkResource } from "#agent/api/parse-resource.ts";
-import { itemsOf } from "#agent/api/read-yaml.ts";
 import { canonicalJson, refOf, titleOf } from "#agent/api/resource.ts";
 import { DEFAULT_NAMESPACE, ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
-import { messageOf } from "#agent/base/errors.ts";
+import { type InputFile, readYaml } from "#agent/api/yaml/documents.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import { type Draft, merged, validated } from "./draft.ts";
 import { type EnvoyFilter, Patch, Untranslatable } from "./patch.ts";
@@ -16,19 +13,12 @@ import { luaFilter } from "./plugins.ts";
 import { addStored } from "./stored.ts";
 import { gatewaysWithout, selectWorkloads } from "./workloads.ts";
 
-export interface InputFile {
-  readonly location: string;
-  readonly text: string;
-}
-
 /** Throws a CommandFailure for a file that is not YAML. */
 export function readInput(files: readonly InputFile[], draft: Draft, namespace?: string): void {
-  const documents = files.flatMap((file) =>
-    readDocuments(file, draft).map((document) => ({
-      ...file,
-      document: inNamespace(document, namespace),
-    })),
-  );
+  const documents = readDocuments(files, draft).map(({ location, document }) => ({
+    location,
+    document: inNamespace(document, namespace),
+  }));
   const filters = documents.filter(({ document }) => isFilter(document));
   // The EnvoyFilters come last, because they refer to Workloads and Gateways.
   addDocuments(
@@ -107,27 +97,23 @@ function addDocument(
   draft.patches.push(...patches);
 }
 
-function readDocuments({ location, text }: InputFile, draft: Draft): Mapping[] {
-  const lines = new LineCounter();
-  try {
-    return parseKubernetesYaml(text, lines).flatMap((document) => {
-      for (const error of document.errors) {
-        if (error.code !== "DUPLICATE_KEY") throw error;
-        draft.report({ location, title: `line ${lines.linePos(error.pos[0]).line}` }, [
+function readDocuments(files: readonly InputFile[], draft: Draft) {
+  return [...readYaml(files)].flatMap(({ file, items, findings }) => {
+    for (const { location, reason, is } of findings) {
+      if (is === "invalid")
+        throw new CommandFailure(
+          `${location} ${reason}`,
+          "correct it, or render the template first",
+        );
+      if (is === "repeated_key")
+        draft.report({ location: file, title: `line ${location.slice(file.length + 1)}` }, [
           "todo",
           "a key is repeated, and only its last value applies, as with `kubectl apply`",
           "check that the earlier values are not needed",
         ]);
-      }
-      const value = document.contents && valueOfDocument(document, () => undefined);
-      return value === null ? [] : itemsOf(value).map(([item]) => (isMapping(item) ? item : {}));
-    });
-  } catch (error) {
-    throw new CommandFailure(
-      `${location} is not YAML: ${messageOf(error)}`,
-      "correct it, or render the template first",
-    );
-  }
+    }
+    return items.map(([item]) => ({ location: file, document: isMapping(item) ? item : {} }));
+  });
 }
 
 function readFilter(written: Mapping, location: string, draft: Draft): Patch[] {

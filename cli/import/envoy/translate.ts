@@ -5,6 +5,7 @@
 import type { SpecPath } from "#agent/api/extensions/plugin-code.ts";
 import { titleOf } from "#agent/api/resource.ts";
 import type { Mapping, ResourceDocument } from "#agent/api/schema/document.ts";
+import type { InputFile } from "#agent/api/yaml/documents.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { type Advice, type Effect, inOrder, type Loss, NO_ACTION } from "#cli/import/losses.ts";
 import type { Programs } from "#cli/options/programs.ts";
@@ -21,7 +22,7 @@ import { translateExtAuthz } from "./authorization.ts";
 import { translateBuffer, translateCompressor } from "./bodies.ts";
 import { Draft, merged, type Translator, validated } from "./draft.ts";
 import { translateProcessorRoutes } from "./ext-proc.ts";
-import { type InputFile, readInput } from "./input.ts";
+import { readInput } from "./input.ts";
 import { type EnvoyFilter, type Patch, shortType } from "./patch.ts";
 import {
   isPlugin,

@@ -1,9 +1,11 @@
 // Logs in to HashiCorp Vault, and sends requests to its HTTP API. It reads the credential and the CA
 // file at each use. It follows no redirect, so only the configured address receives a credential.
-import { readFile, stat } from "node:fs/promises";
+
+import { stat } from "node:fs/promises";
 import * as z from "zod";
 import { messageOf } from "#agent/base/errors.ts";
 import { parseExternalJson } from "#agent/base/format/external-json.ts";
+import { readSmallFile } from "#agent/io/bounded-file.ts";
 import { httpRequest, targetOf } from "#agent/io/http-client.ts";
 import type { VaultConfig } from "./vault-config.ts";
 
@@ -87,7 +89,7 @@ export class VaultClient {
 
   async #send(url: URL, token: string | undefined, body: object | undefined) {
     const { caFile, namespace } = this.#config;
-    const ca = caFile === undefined ? undefined : await readFile(caFile, "utf8");
+    const ca = caFile === undefined ? undefined : await readSmallFile(caFile);
     // An empty list would select the runtime's CAs.
     if (ca?.includes("BEGIN CERTIFICATE") === false)
       throw new Error(`${caFile} has no certificate`);
@@ -120,7 +122,7 @@ async function readCredential(file: string): Promise<string> {
   };
   const stats = await stat(file).catch(unreadable);
   if ((stats.mode & 0o007) !== 0) throw new Error(`all users can access ${file}: chmod o= ${file}`);
-  const text = stats.isFile() ? (await readFile(file, "utf8").catch(unreadable)).trim() : "";
+  const text = stats.isFile() ? (await readSmallFile(file).catch(unreadable)).trim() : "";
   if (!CREDENTIAL.test(text)) throw new Error(`${file} is invalid: write one token or secret ID`);
   return text;
 }

@@ -1,13 +1,13 @@
 // Tests the YAML that Kubernetes takes beyond YAML 1.2. The expected values are those of
 // sigs.k8s.io/yaml 1.6.0.
 import { expect, test } from "bun:test";
+import { readResources } from "#agent/api/read-yaml.ts";
 import { yamlText } from "#cli/output/output.ts";
-import { parseKubernetesYaml, valueOfDocument } from "./kubernetes-yaml.ts";
-import { readResources } from "./read-yaml.ts";
+import { readYaml } from "./documents.ts";
 
 function parsed(text: string): unknown {
-  const [document] = parseKubernetesYaml(text);
-  return document && (document.errors[0]?.message ?? valueOfDocument(document, () => {}));
+  const [document] = readYaml([{ location: "f", text }]);
+  return document?.findings.find(({ is }) => is !== "merged_key")?.reason ?? document?.value;
 }
 
 const SAME_AS_KUBERNETES: readonly (readonly [text: string, value: unknown])[] = [
@@ -62,7 +62,7 @@ test("merges of merges count towards the limit of aliases", () => {
     (_, i) => `k${i + 1}: &a${i + 1} { <<: [*a${i}, *a${i}] }`,
   );
   expect(problemsIn(["k0: &a0 { a: 1 }", ...levels].join("\n"))).toEqual([
-    expect.stringContaining("alias count"),
+    expect.stringContaining("aliases for more than 4000000 values"),
   ]);
 });
 
