@@ -33,8 +33,8 @@ test("each limit is named, and strings do not count", async () => {
   const list = (item: string, length: number) => `[${Array(length).fill(item).join(",")}]`;
   for (const [text, error] of [
     [`{"documents":${list("{}", 50_001)}}`, "has a list of more than 50000 items"],
-    [`{"documents":[${list("1", 250_001)}]}`, "has an item with more than 250000 values"],
-    [`{"a":{"b":${list("1", 250_001)}}}`, "has an item with more than 250000 values"],
+    [`{"documents":[${list("1", 100_001)}]}`, "has an item with more than 100000 values"],
+    [`{"a":{"b":${list("1", 100_001)}}}`, "has an item with more than 100000 values"],
     [list(LARGE, 200), "has more than 4000000 values"],
     ["[".repeat(101), "is nested more than 100 levels deep"],
   ] as const)

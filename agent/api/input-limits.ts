@@ -7,7 +7,7 @@ export const DOCUMENTS_MAX = 50_000;
 /** Values of all these documents. */
 export const INPUT_VALUES_MAX = 4_000_000;
 /** Values that a parser reads in one step, which is one document or one item of a list. */
-export const STEP_VALUES_MAX = 250_000;
+export const STEP_VALUES_MAX = 100_000;
 /** Levels of nesting that a parser reads. A List adds two to those of its resources. */
 export const NESTING_MAX = 100;
 /** Errors that one validation lists, and also warnings. */

@@ -21,9 +21,9 @@ export class ProblemList {
     this.#counts.error += unlisted;
   }
 
-  /** Call it before each document. True once the list is full, and then it counts the document. */
-  skipsDocument(): boolean {
-    if (this.#counts.error >= PROBLEMS_MAX) this.#unchecked++;
+  /** Call it before checking further documents. True once the list is full, and then it counts them. */
+  skips(documents: number): boolean {
+    if (this.#counts.error >= PROBLEMS_MAX) this.#unchecked += documents;
     return this.#unchecked > 0;
   }
 

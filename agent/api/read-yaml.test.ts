@@ -230,16 +230,18 @@ const keys = (length: number) => Array.from({ length }, (_, i) => `k${i}: 1`).jo
 const textsOf = (text: string) => readResources(text, "f").problems.map(problemText);
 
 test("input beyond a limit gets one error that names the limit, and no document is validated", () => {
-  const item = `- apiVersion: v1\n  a: [${"1,".repeat(200_000)}]\n`;
+  const item = `- apiVersion: v1\n  a: [${"1,".repeat(90_000)}]\n`;
   for (const [text, reason] of [
     ["---\n".repeat(50_001), "more than 50000 documents"],
     [`kind: List\nitems: [${"1,".repeat(50_001)}]`, "more than 50000 documents"],
-    [`${policy("A")}---\n${"- a\n".repeat(250_001)}`, "more than 250000 values"],
-    [`kind: List\nitems:\n${item.repeat(20)}`, "more than 4000000 values"],
-    ["a\n".repeat(2_100_000), "more than 4194304 characters"],
+    [`${policy("A")}---\n${"- - a\n".repeat(50_001)}`, "more than 100000 values"],
+    [`kind: List\nitems:\n${item.repeat(45)}`, "more than 4000000 values"],
+    ["a".repeat(4_200_000), "more than 4194304 characters"],
+    ["a\n".repeat(100_001), "more than 100000 lines"],
     ["[".repeat(10_000), "more than 100 levels"],
     ["a: \0", "is not text"],
-    [keys(60_000).replaceAll(", ", "\n"), "more than 65536 values"],
+    [keys(60_000).replaceAll(", ", "\n"), "more than 100000 values"],
+    [keys(33_000).replaceAll(", ", "\n"), "more than 65536 values"],
   ] as const)
     expect(textsOf(text)).toEqual([expect.stringContaining(reason)]);
 });

@@ -28,14 +28,14 @@ export function readResourceFiles(files: readonly InputFile[]): ReadResources {
   const problems = new ProblemList();
   const locations = new Map<string, (path: FieldPath) => string>();
   const refs = new Set<string>();
-  for (const { number, items, findings, locate } of readYaml(files)) {
+  for (const { number, following, items, findings, locate } of readYaml(files)) {
     const report = (found: readonly Problem[], unlisted = 0): void => {
       const numbered = found.map((one) => withDocumentNumber(one, number));
       problems.add(numbered.sort(byLine), unlisted);
     };
     report(findings.map(problemOf));
     for (const [item, path] of findings.some(isError) ? [] : items) {
-      if (problems.skipsDocument()) continue;
+      if (problems.skips(1)) continue;
       const at = (inner: FieldPath) => locate([...path, ...inner]);
       const { resource, problems: found, unlisted } = checkResource(item, at);
       report(found, unlisted);
@@ -50,6 +50,7 @@ export function readResourceFiles(files: readonly InputFile[]): ReadResources {
       resources.push(resource);
       locations.set(title, at);
     }
+    if (problems.skips(following)) break;
   }
   return { resources, problems: problems.list, locations };
 }

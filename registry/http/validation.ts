@@ -5,7 +5,6 @@ import type { Context, MiddlewareHandler } from "hono";
 import { bodyLimit } from "hono/body-limit";
 import * as z from "zod";
 import { parseBoundedJson } from "#agent/api/bounded-json.ts";
-import { STEP_VALUES_MAX } from "#agent/api/input-limits.ts";
 import { clip } from "#agent/api/problem-list.ts";
 import { type Checked, parseWithFirstIssues } from "#agent/api/schema/first-issues.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
@@ -14,6 +13,8 @@ import { type ErrorResponse, refuse } from "./errors.ts";
 
 /** The default limit of a body. An operator's apply uses OPERATOR_BODY_BYTES_MAX. */
 export const BODY_BYTES_MAX = 1_048_576;
+/** The default limit. An apply and a query of another server use INPUT_VALUES_MAX. */
+const BODY_VALUES_MAX = 150_000;
 const ISSUES_LISTED_MAX = 20;
 /** In a longer body, the first error of a type ends the search, because millions could follow. */
 const FULLY_CHECKED_CHARS_MAX = 32_768;
@@ -90,7 +91,7 @@ export const bounded = (bytesMax: number) =>
 export async function readBody<T>(
   c: Context,
   schema: z.ZodType<T>,
-  valuesMax = STEP_VALUES_MAX,
+  valuesMax = BODY_VALUES_MAX,
 ): Promise<Result<T, ErrorResponse>> {
   const text = await c.req.text().catch(() => "");
   const json = await parseBoundedJson(text, valuesMax, timeSlices());

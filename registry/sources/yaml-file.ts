@@ -8,7 +8,7 @@ import { readBoundedText, SMALL_FILE_BYTES_MAX } from "#agent/io/bounded-file.ts
 import { SourceFailure } from "./source.ts";
 
 /** Room for the 20,000 endpoints of a source, with their ports and labels. */
-const VALUES_MAX = 500_000;
+const VALUES_MAX = 1_000_000;
 const ERRORS_LISTED_MAX = 5;
 
 /** Throws a SourceFailure unless `path` is a readable regular file of at most 4 MiB. */

@@ -40,12 +40,14 @@ interface PlacedDocument extends YamlDocument {
   readonly file: string;
   /** Counts from 1 in each file. Absent: this is no document, but the refusal of the whole input. */
   readonly number?: number;
+  /** The number of later documents in all files. */
+  readonly following: number;
   /** The items of a List, or else the value, unless it is null. */
   readonly items: readonly (readonly [item: unknown, path: FieldPath])[];
 }
 
 /** A document's text, which may be only comments, and its first line. */
-type Source = InputFile & { readonly line: number; readonly isFirst: boolean };
+type Source = InputFile & { readonly line: number };
 
 /** `stepValuesMax` bounds a document, or an item of a List. */
 export function* readYaml(
@@ -53,30 +55,38 @@ export function* readYaml(
   stepValuesMax = STEP_VALUES_MAX,
 ): Generator<PlacedDocument> {
   const sources: Source[] = [];
-  const input = { values: 0, aliasedValues: 0 };
+  const input = { values: 0, lines: 0, aliasedValues: 0 };
   const refusal = ({ location: file, line }: Source, reason: string) => ({
     file,
+    following: 0,
     items: [],
     ...invalid(`${file}:${line}`, reason),
   });
-  for (const source of sourcesOf(files)) {
+  for (const source of sourcesOf(files, input)) {
     const isTooMany = sources.push(source) > DOCUMENTS_MAX;
     const reason = isTooMany ? TOO_MANY : limitReason(source.text, input, stepValuesMax);
     if (reason !== undefined) return yield refusal(source, reason);
   }
   let [number, count] = [0, 0];
-  for (const source of sources) {
-    if (source.isFirst) number = 0;
-    const document = parseDocument(source, input);
+  for (const [i, source] of sources.entries()) {
+    if (source.line === 1) number = 0;
+    const document = parseDocument({ ...source, text: normalized(source.text) }, input);
     if (document === undefined) continue;
     const items = itemsOf(document.value);
     count += items.length;
     if (count > DOCUMENTS_MAX) return yield refusal(source, TOO_MANY);
-    yield { file: source.location, number: ++number, items, ...document };
+    yield {
+      file: source.location,
+      number: ++number,
+      following: sources.length - i - 1,
+      items,
+      ...document,
+    };
   }
 }
 
-const TOO_MANY = `the input has more than ${DOCUMENTS_MAX} documents: split it`;
+const tooMany = (limit: string): string => `the input has more than ${limit}: split it`;
+const TOO_MANY = tooMany(`${DOCUMENTS_MAX} documents`);
 
 /**
  * Unwraps a `v1 List`, as printed by `kubectl get -o yaml` and `meshctl get -o json`, or a typed
@@ -105,43 +115,55 @@ export function readOneYaml(file: InputFile, valuesMax?: number): Result<YamlDoc
 }
 
 /** The line break before `---` or `...`. No scalar can contain such a line. */
-const BOUNDARY = /\n(?=(?:---|\.\.\.)(?:[ \t\r\n]|$))/g;
+const BOUNDARY = /[\r\n](?=\ufeff?(?:---|\.\.\.)(?:[ \t\r\n]|$))/g;
 
-function* sourcesOf(files: readonly InputFile[]): Generator<Source> {
-  for (const { location, text: written } of files) {
-    // Concatenated files keep their byte order marks. Kubernetes ignores the version of YAML.
-    const text = written
-      .replace(/\r(?!\n)/g, "\n")
-      .replace(/^(?:\ufeff?%(?:YAML|TAG) .*|\ufeff)/gm, "");
-    let [start, line] = [0, 1];
+/** The caller counts the lines of each source into `input`. */
+function* sourcesOf(files: readonly InputFile[], input: { lines: number }): Generator<Source> {
+  for (const { location, text } of files) {
+    let start = 0;
+    input.lines = 1;
     for (const { index } of text.matchAll(BOUNDARY)) {
-      yield { location, text: text.slice(start, index + 1), line, isFirst: start === 0 };
-      for (let at = start; at <= index; at = text.indexOf("\n", at) + 1) line++;
+      yield { location, text: text.slice(start, index + 1), line: input.lines };
       start = index + 1;
     }
-    yield { location, text: text.slice(start), line, isFirst: start === 0 };
+    yield { location, text: text.slice(start), line: input.lines };
   }
 }
 
-/** Punctuation that announces a value, and the word that marks the next item of a List. */
-const VALUE_MARK = /[,[{]|[-?:]\s|apiVersion/g;
+/** Concatenated files keep their byte order marks. Kubernetes ignores the version of YAML. */
+const normalized = (text: string): string =>
+  text.replace(/\r(?!\n)/g, "\n").replace(/^(?:\ufeff?%(?:YAML|TAG) .*|\ufeff)/gm, "");
+
+/** Punctuation that announces a value, a line break, and the word that marks an item of a List. */
+const MARK = /[,[{\n]|[-?:](?=\s)|\r\n?|apiVersion/g;
 const STEP_CHARS_MAX = 4_194_304;
 
-/** Counts punctuation in texts and comments too, so the count is only an estimate. */
-function limitReason(text: string, input: { values: number }, max: number): string | undefined {
-  if (text.includes("\0")) return "is not text: save it as UTF-8";
-  let [start, values] = [0, 0];
-  VALUE_MARK.lastIndex = 0;
-  for (let isFound = true; isFound; values++) {
-    isFound = VALUE_MARK.test(text);
-    const end = isFound ? VALUE_MARK.lastIndex : text.length;
-    if (end - start > STEP_CHARS_MAX) return `is too large: more than ${STEP_CHARS_MAX} characters`;
-    if (values > max) return `is too large: more than ${max} values`;
-    if (++input.values > INPUT_VALUES_MAX)
-      return `the input has more than ${INPUT_VALUES_MAX} values: split it`;
-    if (text[end - 1] === "n") [start, values] = [end, 0];
+/** Adds the text to `input`. Punctuation in texts and comments counts as values too. */
+function limitReason(text: string, input: { values: number; lines: number }, max: number) {
+  // biome-ignore lint/suspicious/noControlCharactersInRegex: only binary data and UTF-16 have them
+  if (/[\0-\x06]/.test(text)) return "is not text: save it as UTF-8";
+  let step = { start: 0, keys: 0, ...input };
+  MARK.lastIndex = 0;
+  for (let isFound = true; isFound; ) {
+    isFound = MARK.test(text);
+    const end = isFound ? MARK.lastIndex : text.length;
+    const mark = isFound ? text[end - 1] : "";
+    if (mark === "\n" || mark === "\r") input.lines++;
+    else input.values++;
+    if (mark === ":") step.keys++;
+    const values = input.values - step.values + step.keys;
+    const reason = excessOf(end - step.start, values, input.lines - step.lines, max);
+    if (reason !== undefined) return `is too large: more than ${reason}`;
+    if (input.values > INPUT_VALUES_MAX) return tooMany(`${INPUT_VALUES_MAX} values`);
+    if (mark === "n") step = { start: end, keys: 0, ...input };
   }
   return undefined;
+}
+
+function excessOf(chars: number, values: number, lines: number, max: number): string | undefined {
+  if (chars > STEP_CHARS_MAX) return `${STEP_CHARS_MAX} characters`;
+  if (values > max) return `${max} values`;
+  return lines > max ? `${max} lines` : undefined;
 }
 
 function invalid(location: string, reason: string): YamlDocument {
