@@ -7,6 +7,7 @@ import { codeOf, messageOf } from "#agent/base/errors.ts";
 import { ignoreHangup, ignoreUserSignals } from "#agent/os/process/signals.ts";
 import type { RedirectVerb } from "#agent/redirect/auto-revert.ts";
 import { CommandFailure } from "./base/failure.ts";
+import { safeText } from "./base/safe-text.ts";
 import { exitAfterOutput, processTerminal } from "./base/terminal.ts";
 import { offlinePrograms } from "./offline-programs.ts";
 import type { ApplyOptions, Programs } from "./options/programs.ts";
@@ -125,7 +126,7 @@ async function redirect(verb: RedirectVerb, options: AgentOptions, how: ApplyOpt
     },
     {
       ...how,
-      print: (line) => void process.stderr.write(`${line}\n`),
+      print: (line) => void process.stderr.write(`${safeText(line)}\n`),
       runner: hostRunner(),
       owners: users.ownersOfHost(hostRunner(), new ContainerCgroups(files)),
       loadSnapshot: () => readStoredSnapshot(stored, { files, log }),

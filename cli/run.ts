@@ -6,6 +6,7 @@ import { stackOf } from "#agent/base/errors.ts";
 import { VERSION } from "#agent/base/release.ts";
 import { COMMIT } from "#agent/io/commit.ts";
 import { CommandFailure, EXIT_FAILED, EXIT_USAGE } from "./base/failure.ts";
+import { linesOf } from "./base/safe-text.ts";
 import type { Terminal } from "./base/terminal.ts";
 import type { AddCommand, CommandContext } from "./client/command-context.ts";
 import { addCa } from "./commands/admin/ca.ts";
@@ -64,7 +65,7 @@ import { type CommandHelp, examples, helpOf, styleHelp } from "./help/help.ts";
 import { requireKnownCommand } from "./help/unknown-command.ts";
 import { rejectHostOnly } from "./host-only.ts";
 import type { Programs } from "./options/programs.ts";
-import { cleanLines, colours } from "./output/output.ts";
+import { colours } from "./output/output.ts";
 
 /** A command that only has subcommands. */
 const noun =
@@ -203,8 +204,10 @@ function programOf(cli: CommandContext, firstWord = ""): Command {
   for (const command of treeOf(program)) {
     styleHelp(command);
     command.exitOverride().configureOutput({
-      writeOut: (text) => terminal.out(text.trimEnd()),
-      writeErr: (text) => terminal.err(text.trimEnd()),
+      writeOut: (text) => terminal.out(linesOf(text)),
+      writeErr: (text) => terminal.err(linesOf(text)),
+      // An error quotes the arguments.
+      outputError: (text) => terminal.err(text.trimEnd().split(/\n(?=\(Did you mean .*$)/)),
       getOutHasColors: () => terminal.isColour,
       getErrHasColors: () => terminal.isColour,
     });
@@ -226,14 +229,14 @@ export async function reportFailure(error: unknown, terminal: Terminal): Promise
   if (error instanceof CommanderError) return error.exitCode === 0 ? 0 : EXIT_USAGE;
   const { red } = await colours(terminal.isColour);
   if (error instanceof CommandFailure) {
-    terminal.err(`${red("error:")} ${cleanLines(error.message)}`);
-    if (error.hint !== undefined) terminal.err(cleanLines(error.hint));
+    terminal.err(linesOf(`${red("error:")} ${error.message}`));
+    if (error.hint !== undefined) terminal.err(error.hint);
     return error.exitCode;
   }
   if (error instanceof Error && !isBug(error)) {
-    terminal.err(`${red("error:")} ${cleanLines(error.message)}`);
-    if ("hint" in error) terminal.err(cleanLines(String(error.hint)));
-  } else terminal.err(`${red("bug:")} ${stackOf(error)}`);
+    terminal.err(`${red("error:")} ${error.message}`);
+    if ("hint" in error) terminal.err(String(error.hint));
+  } else terminal.err(`${red("bug:")} ${stackOf(error)}`.split(/\n(?= +at )/));
   return EXIT_FAILED;
 }
 

@@ -43,7 +43,7 @@ export function warningFor(command: string, arg: string | undefined, token: stri
       ? "it is out of them now; the shell's history may still hold it"
       : `${still.join(" and ")} shows it until this command ends; the shell's history may hold it too`,
     `next time: \`${command} -\` and paste it, or --token-file FILE`,
-  ].join("\n");
+  ];
 }
 
 function wasTokenRemoved(): boolean {

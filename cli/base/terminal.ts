@@ -1,11 +1,13 @@
 // A command's input and output: the process's own streams, or a test's.
+
 import { readStreamText } from "#agent/io/bounded-file.ts";
+import { type Lines, safeText } from "./safe-text.ts";
 
 export interface Terminal {
-  /** Writes one or more lines to standard output. */
-  out(text: string): void;
-  /** Writes a line to standard error: progress, warnings and errors. */
-  err(text: string): void;
+  /** Writes to standard output, through safeText(). */
+  out(lines: Lines): void;
+  /** The same for standard error: progress, warnings and errors. */
+  err(lines: Lines): void;
   /** True once standard output has no reader. */
   readonly isOutClosed?: boolean;
   readonly isColour: boolean;
@@ -33,8 +35,8 @@ export function processTerminal(): Terminal {
     get isOutClosed() {
       return isOutClosed;
     },
-    out: (text) => void stdout.write(`${text}\n`),
-    err: (text) => void stderr.write(`${text}\n`),
+    out: (lines) => void stdout.write(`${safeText(lines)}\n`),
+    err: (lines) => void stderr.write(`${safeText(lines)}\n`),
     isColour: stdout.isTTY === true && !env["NO_COLOR"] && env["TERM"] !== "dumb",
     env,
     readStdin: (bytesMax) => readStreamText(stdin, "standard input", bytesMax),
@@ -51,7 +53,7 @@ export function processTerminal(): Terminal {
 async function confirm(question: string): Promise<boolean> {
   const { stdin, stderr } = process;
   const { createInterface } = await import("node:readline");
-  stderr.write(`${question} [y/N] `);
+  stderr.write(`${safeText(question)} [y/N] `);
   if (stdin.readableEnded) return false;
   for await (const line of createInterface({ input: stdin })) return /^y(es)?$/i.test(line.trim());
   return false;

@@ -225,8 +225,8 @@ function textOf(cause: unknown): string {
 const errorsOf = (hosts: readonly HostUpgrade[]): readonly string[] =>
   hosts.flatMap(({ host, error }) => (error === undefined ? [] : [`${host}: ${error}`]));
 
-function listed(title: string, lines: readonly string[]): string {
+function listed(title: string, lines: readonly string[]): string[] {
   const more = lines.length - LINES_MAX;
   const visible = [...lines.slice(0, LINES_MAX), ...(more > 0 ? [`and ${more} more`] : [])];
-  return [title, ...visible.map((line) => `  ${clean(line)}`)].join("\n");
+  return [title, ...visible.map((line) => `  ${clean(line)}`)];
 }

@@ -159,7 +159,7 @@ async function awaitAgents(
     terminal,
   ).catch((error: unknown) => {
     if (!(error instanceof CommandFailure)) throw error;
-    throw new CommandFailure(error.message, error.hint, EXIT_NOT_DELIVERED);
+    throw new CommandFailure(error.message.split("\n"), error.hint, EXIT_NOT_DELIVERED);
   });
   terminal.err(
     `${agents} connected ${agents === 1 ? "agent runs" : "agents run"} version ${version} after ${tookMs} ms`,

@@ -1,6 +1,8 @@
 // Tests the JSON result of adoptions and canary upgrades.
+
 import { expect, test } from "bun:test";
 import { CommandFailure } from "#cli/base/failure.ts";
+import { type Lines, safeText } from "#cli/base/safe-text.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { printOutcome } from "./outcome.ts";
 
@@ -10,8 +12,8 @@ test.each([
   [1, undefined],
 ])("with exit code %d, standard output holds only the result", async (code, result) => {
   let printed: unknown;
-  const out = (text: string) => {
-    printed = JSON.parse(text);
+  const out = (text: Lines) => {
+    printed = JSON.parse(safeText(text));
   };
   const terminal = { out, err() {} } as unknown as Terminal;
   const exitCode = await printOutcome(terminal, { output: "json" }, async (progress) => {

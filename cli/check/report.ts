@@ -11,10 +11,10 @@ const LEVEL_LABELS: Readonly<Record<Level, string>> = {
 };
 
 /** With `onlyProblems`, passed checks are counted but not listed. */
-export async function reportText(
+export async function reportLines(
   findings: readonly Finding[],
   { onlyProblems, isColour }: { readonly onlyProblems: boolean; readonly isColour: boolean },
-): Promise<string> {
+): Promise<string[]> {
   const { bold, green, yellow, red } = await colours(isColour);
   const paint = { ok: green, warning: yellow, error: red };
   const listed = onlyProblems ? findings.filter(({ level }) => level !== "ok") : findings;
@@ -30,7 +30,7 @@ export async function reportText(
     ];
   });
   const counts = countsText(findings);
-  return (onlyProblems ? [counts, ...lines] : [...lines, counts]).join("\n");
+  return onlyProblems ? [counts, ...lines] : [...lines, counts];
 }
 
 export function countsText(findings: readonly Finding[]): string {

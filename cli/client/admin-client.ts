@@ -16,6 +16,7 @@ import type { MembersResponse } from "#agent/api/session/gossip.ts";
 import { isTooOld, VERSION } from "#agent/base/release.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { CommandFailure, EXIT_FAILED } from "#cli/base/failure.ts";
+import { linesOf } from "#cli/base/safe-text.ts";
 import { exchange } from "./exchange.ts";
 
 const RESPONSE_TIMEOUT_MS = 10_000;
@@ -73,7 +74,7 @@ export class AdminClient {
         ? `${RESTART_REQUIRED}: agent ${(await this.status()).agentVersion} does not support --keep-build; run \`systemctl restart ironmesh-agent\``
         : body.trim().slice(0, 1_000);
     throw new CommandFailure(
-      reason,
+      linesOf(reason),
       "the old process keeps serving; `journalctl -u ironmesh-agent -n 50` shows the log of both",
       requiresRestart(reason) ? EXIT_RESTART_REQUIRED : EXIT_FAILED,
     );

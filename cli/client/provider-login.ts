@@ -18,7 +18,7 @@ export async function logInByProvider(
   isPasted: boolean,
 ): Promise<LoggedIn> {
   const started = await client.v1.oidc.start.$post({ json: { isPasted } });
-  terminal.err(`Open this in a browser, on any machine:\n\n  ${clean(started.url)}\n`);
+  terminal.err(["Open this in a browser, on any machine:", "", `  ${started.url}`, ""]);
   if (started.device !== undefined)
     return confirmed(terminal, client, started.handle, started.device);
   terminal.err(

@@ -29,8 +29,10 @@ export class Refusal extends CommandFailure {
 
   constructor(error: ApiError["error"]) {
     const { code, message, hint, problems = [] } = error;
-    const lines = [message, ...problems.map((p) => `  ${problemText(p)}`)];
-    super(lines.join("\n"), hint ?? nextFor(code));
+    // Only this message is a list: the calls that a change breaks.
+    const head = code === "unconfirmed" ? message.split("\n") : [message];
+    const lines = [...head, ...problems.map((p) => `  ${problemText(p)}`)];
+    super(lines, hint ?? nextFor(code));
     this.code = code;
     this.#error = error;
   }

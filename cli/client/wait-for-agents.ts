@@ -56,7 +56,7 @@ export async function waitForAgents(
         [
           `after ${tookMs} ms not on version ${version}: ${[...late.map((h) => h.name), ...unknown.map((name) => `${name} (unknown)`)].join(", ")}`,
           ...missing.map(clean),
-        ].join("\n"),
+        ],
         "the change is stored and will still be delivered; `meshctl status` shows each host's version",
       );
     await terminal.sleep(POLL_MS);
@@ -108,7 +108,7 @@ function refused(hosts: readonly HostStatus[], version: number): CommandFailure 
     (host) => `  ${host.name}: ${clean(host.nack?.reasons.join("; ") ?? "")}`,
   );
   return new CommandFailure(
-    [`refused version ${version} and still run the one before:`, ...reasons].join("\n"),
+    [`refused version ${version} and still run the one before:`, ...reasons],
     "correct the resources and apply again, or upgrade those agents",
   );
 }
@@ -120,7 +120,7 @@ const hasWriteFailed = ({ unstoredFrom, storageProblem }: HostStatus): boolean =
 function notStored(hosts: readonly HostStatus[], version: number): CommandFailure {
   const reasons = hosts.map((host) => `  ${host.name}: ${clean(host.storageProblem ?? "")}`);
   return new CommandFailure(
-    [`version ${version} is enforced, but not stored on these hosts:`, ...reasons].join("\n"),
+    [`version ${version} is enforced, but not stored on these hosts:`, ...reasons],
     "repair their disks; the agents retry by themselves. Until then, an agent that restarts without a server runs an older version",
   );
 }

@@ -1,6 +1,8 @@
 // Implements `meshctl completion`: generates the bash and zsh completion script from the command
 // tree.
+
 import { usage } from "#cli/base/failure.ts";
+import { linesOf } from "#cli/base/safe-text.ts";
 import type { AddCommand } from "#cli/client/command-context.ts";
 import { allCommands, type CommandHelp, examples, helpOf } from "#cli/help/help.ts";
 import { FORMATS } from "#cli/output/output.ts";
@@ -14,7 +16,7 @@ export const addCompletion: AddCommand = (program, { terminal }) => {
       "Prints a script that completes meshctl's commands and options. The .deb and .rpm packages already install it for bash and zsh.",
     )
     .argument("<shell>", "name of the shell: bash or zsh")
-    .action((shell) => terminal.out(completionScript(helpOf(program), shell)));
+    .action((shell) => terminal.out(linesOf(completionScript(helpOf(program), shell))));
   examples(
     command,
     "source <(meshctl completion bash)",

@@ -4,6 +4,7 @@ import { Option } from "commander";
 import { VERSION } from "#agent/base/release.ts";
 import { COMMIT } from "#agent/io/commit.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
+import { linesOf } from "#cli/base/safe-text.ts";
 import { type AddCommand, outputOption } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { print } from "#cli/output/output.ts";
@@ -20,7 +21,7 @@ export const addVersion: AddCommand = (program, { terminal }) => {
     )
     .action(async ({ output, licenses }) =>
       licenses
-        ? terminal.out(await readLicenses())
+        ? terminal.out(linesOf(await readLicenses()))
         : print(
             terminal,
             output,

@@ -1,14 +1,14 @@
 // Formats the output of `meshctl resource import`: the resources as YAML, and the settings that could
 // not be translated, each with its remedy.
-import { clean, cleanLines } from "#cli/output/output.ts";
-import { stringify } from "#cli/output/yaml-package.ts";
+import { safeText } from "#cli/base/safe-text.ts";
+import { toYaml } from "#cli/output/yaml-package.ts";
 import type { Loss } from "./losses.ts";
 import type { ExpectedService, Imported } from "./translate.ts";
 
 /** Two lines: the loss, and the remedy. */
 export function lossLines({ effect, location, entry, path, reason, hint }: Loss): string[] {
   const where = [location, entry, path].filter(Boolean).join(": ");
-  return [`${effect.padEnd(8)} ${where}: ${reason}`, `${" ".repeat(8)} next: ${hint}`].map(clean);
+  return [`${effect.padEnd(8)} ${where}: ${reason}`, `${" ".repeat(8)} next: ${hint}`];
 }
 
 /** Comments at the top list the expected Workloads and the losses, so that a review of the file shows them. */
@@ -31,9 +31,8 @@ export function commentedYaml(
     ...(losses.length === 0 ? [] : ["", "Not translated:"]),
     ...losses.flatMap(lossLines),
   ].map((line) => `# ${line}`.trimEnd());
-  const options = { compat: "yaml-1.1", lineWidth: 0, aliasDuplicateObjects: false };
-  const documents = resources.map((one) => stringify(one, options).trimEnd());
-  return [cleanLines(head.join("\n")), ...documents].join("\n---\n");
+  const documents = resources.map((one) => toYaml(one).trimEnd());
+  return [safeText(head), ...documents].join("\n---\n");
 }
 
 function serviceLine({ name, protocol, needsLabel }: ExpectedService): string {

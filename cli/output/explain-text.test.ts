@@ -1,10 +1,12 @@
 // Tests the text output of `meshctl explain`.
+
 import { expect, test } from "bun:test";
 import type { DecisionResponse } from "#agent/api/messages/decision.ts";
 import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
 import { explainDecision } from "#agent/policy/explain/explain-decision.ts";
+import { safeText } from "#cli/base/safe-text.ts";
 import { serverWorkload, snapshot } from "#test/support/mesh/mesh-fixture.ts";
-import { decisionText } from "./explain-text.ts";
+import { decisionLines } from "./explain-text.ts";
 import type { Colours } from "./output.ts";
 
 const plain = (text: string): string => text;
@@ -54,7 +56,7 @@ const textOf = (version: number, ...rules: AuthorizationRule[]): Promise<string>
   const then = workload(rule("mesh/ns/default/sa/other"));
   const now = snapshot("north", { version, workloads: [workload(...rules)] });
   const explanation = explainDecision({ record: RECORD, workload: then }, now);
-  return decisionText(explanation, 60_000, COLOURS);
+  return decisionLines(explanation, 60_000, COLOURS).then(safeText);
 };
 
 test("a denial that still applies is printed with the line that would allow it", async () => {
@@ -79,7 +81,7 @@ test("a denial without a policy is printed with its cause and the next step", as
   const { request: _, ...connection } = RECORD;
   const record = { ...connection, cause: "connection", by: "not_declared", times: 1 } as const;
   const explanation = explainDecision({ record, workload: undefined }, snapshot("north"));
-  expect((await decisionText(explanation, 60_000, COLOURS)).split("\n")).toEqual([
+  expect(await decisionLines(explanation, 60_000, COLOURS)).toEqual([
     "decision 3h7k2q-0a1b2-c of host north, 60s ago, by version 1.1",
     "",
     "DENIED  spiffe://mesh/ns/default/sa/client -> default/server port 8080: a connection",

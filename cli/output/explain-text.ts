@@ -16,42 +16,43 @@ import {
   VERDICT_HEALTH,
 } from "#agent/api/operator/explain-parts.ts";
 import type { PolicyChange } from "#agent/api/session/explain.ts";
+import { type Lines, linesOf, paragraphs } from "#cli/base/safe-text.ts";
 import { type Colours, clean, shortDuration, yamlText } from "./output.ts";
 
-export async function explainResponseText(
+export async function explainResponseLines(
   { results, notes }: ExplainResponse,
   colours: Colours,
-): Promise<string> {
-  const parts: string[] = [];
+): Promise<string[]> {
+  const parts: Lines[] = [];
   for (const alike of groupedResults(results)) {
     const [first, ...others] = alike;
     if (first === undefined) continue;
     const also = others.map(({ explanation }) => explanation.query.to.workload);
-    parts.push(await explanationText(first.explanation, also, colours));
+    parts.push(await explanationLines(first.explanation, also, colours));
   }
-  return [...parts, ...notes.map((note) => `note: ${clean(note)}`)].join("\n\n");
+  return paragraphs([...parts, ...notes.map((note) => `note: ${note}`)]);
 }
 
 /**
  * Formats a recorded denial: where, when and how often, its cause, and the verdict under the
  * current policies.
  */
-export async function decisionText(
+export async function decisionLines(
   { host, record, reason, hint, explanation, now }: DecisionResponse,
   nowMs: number,
   colours: Colours,
-): Promise<string> {
+): Promise<string[]> {
   const { bold, red, green } = colours;
   const { id, firstAtMs, lastAtMs, times, epoch, version } = record;
   const ago = (ms: number): string => `${shortDuration(nowMs - ms)} ago`;
   const often =
     times === 1 ? ago(firstAtMs) : `${times} times, first ${ago(firstAtMs)}, last ${ago(lastAtMs)}`;
   const head = `decision ${clean(id)} of host ${clean(host)}, ${often}, by version ${epoch}.${version}`;
-  const parts = [
+  const parts: Lines[] = [
     explanation === undefined
-      ? [`${bold(red("DENIED"))}  ${clean(recordText(record))}`, clean(reason)].join("\n")
+      ? [`${bold(red("DENIED"))}  ${clean(recordText(record))}`, reason]
       : // Omit the suggested change if the policies have changed since.
-        await explanationText(
+        await explanationLines(
           now === undefined ? explanation : withoutSuggestions(explanation),
           [],
           colours,
@@ -61,8 +62,8 @@ export async function decisionText(
   if (now?.verdict === "allowed")
     parts.push(`${bold(green("ALLOWED"))} by the current policies: ${clean(now.reason)}`);
   else if (now !== undefined)
-    parts.push(`by the current policies:\n${await explanationText(now, [], colours)}`);
-  return [head, ...parts].join("\n\n");
+    parts.push(["by the current policies:", ...(await explanationLines(now, [], colours))]);
+  return paragraphs([head, ...parts]);
 }
 
 const withoutSuggestions = (explanation: Explanation): Explanation => ({
@@ -78,11 +79,11 @@ function recordText({ from, to, request }: DecisionResponse["record"]): string {
   return `${caller} -> ${called}${port}: ${requestText(request, to.serverName)}`;
 }
 
-export async function explanationText(
+export async function explanationLines(
   explanation: Explanation,
   also: readonly string[],
   colours: Colours,
-): Promise<string> {
+): Promise<string[]> {
   const { verdict, reason, query, steps, admit, notes } = explanation;
   const { bold } = colours;
   const word = colours[COLOURS[VERDICT_HEALTH[verdict]]](verdict.toUpperCase());
@@ -95,7 +96,7 @@ export async function explanationText(
   if (admit.length > 0) lines.push("", bold("to admit it:"));
   for (const change of admit) lines.push(...(await changeLines(change, colours)));
   for (const note of notes) lines.push(`note: ${clean(note)}`);
-  return lines.join("\n");
+  return lines;
 }
 
 const COLOURS = { ok: "green", failing: "red", degraded: "yellow", idle: "dim" } as const;
@@ -110,7 +111,7 @@ function stepLines(step: ExplainStep, colours: Colours): string[] {
 async function changeLines(change: PolicyChange, colours: Colours): Promise<string[]> {
   const { kind, name, edit, path, value, widens } = change;
   const { green, yellow } = colours;
-  const yaml = (await yamlText(edit === "add" ? [value] : value)).trimEnd().split("\n");
+  const yaml = linesOf(await yamlText(edit === "add" ? [value] : value));
   const title = clean(`${kind} ${name}`);
   const head = {
     add: `  in ${title}, at ${path}, add`,

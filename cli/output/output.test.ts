@@ -1,8 +1,11 @@
 // Tests the CLI's output: tables, diffs, durations, and the removal of control characters.
+
 import { expect, test } from "bun:test";
+import { parse } from "yaml";
 import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
 import { lineDiff } from "#agent/base/format/line-diff.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
+import { type Lines, safeText } from "#cli/base/safe-text.ts";
 import { processTerminal } from "#cli/base/terminal.ts";
 import { waitForAgents } from "#cli/client/wait-for-agents.ts";
 import { reportFailure } from "#cli/run.ts";
@@ -46,18 +49,24 @@ test.each(["json", "yaml"] as const)(
   async (format) => {
     const value = { name: "evil\u001b[31m\r\u009b2J\u202ename\nline" };
     const printed: string[] = [];
-    const terminal = { ...processTerminal(), out: (text: string) => void printed.push(text) };
+    const terminal = {
+      ...processTerminal(),
+      out: (text: Lines) => void printed.push(...[text].flat()),
+    };
     await print(terminal, format, value, () => ({ columns: [], rows: [], empty: "" }));
     // biome-ignore lint/suspicious/noControlCharactersInRegex: they are what is looked for
     expect(printed.join("")).not.toMatch(/[\x00-\x09\x0b-\x1f\x7f-\x9f\u202e]/);
-    if (format === "json") expect(JSON.parse(printed.join(""))).toEqual(value);
+    expect((format === "json" ? JSON.parse : parse)(safeText(printed))).toEqual(value);
   },
 );
 
 test("control characters are removed from an error message, and its line breaks stay", async () => {
   const errorLines: string[] = [];
-  const terminal = { ...processTerminal(), err: (text: string) => void errorLines.push(text) };
-  const failure = new CommandFailure("refused:\n  vm1: \u001b[2Jx", "do\u009b2J this");
+  const terminal = {
+    ...processTerminal(),
+    err: (text: Lines) => void errorLines.push(safeText(text)),
+  };
+  const failure = new CommandFailure(["refused:", "  vm1: \u001b[2Jx"], "do\u009b2J this");
   await reportFailure(failure, { ...terminal, isColour: false });
   expect(errorLines).toEqual(["error: refused:\n  vm1:  [2Jx", "do 2J this"]);
 });

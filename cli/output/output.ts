@@ -1,6 +1,8 @@
 // Prints command output as a table, JSON or YAML. The packages are loaded on first use.
+
 import { escapeJsonForTerminal } from "#agent/base/log.ts";
 import { usage } from "#cli/base/failure.ts";
+import { type Lines, linesOf, OWN_CSI, safeText } from "#cli/base/safe-text.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 
 export const FORMATS = ["table", "json", "yaml"] as const;
@@ -20,7 +22,7 @@ export interface Table {
   /** Returns a row's colour function, or undefined for no colour. */
   readonly paint?: (row: number) => ((cell: string) => string) | undefined;
   /** Printed instead of the table if there are no rows. */
-  readonly empty?: string | undefined;
+  readonly empty?: Lines | undefined;
 }
 
 /** Prints `value` for JSON and YAML, and otherwise `table`, which may be a message. */
@@ -28,17 +30,19 @@ export async function print(
   terminal: Terminal,
   format: Format,
   value: unknown,
-  table: string | (() => Table) = "",
+  table: Lines | (() => Table) = "",
 ): Promise<void> {
-  if (format === "json") terminal.out(jsonText(value, 2));
-  else if (format === "yaml") terminal.out(cleanLines((await yamlText(value)).trimEnd()));
-  else if (typeof table === "string") terminal.out(table);
-  else terminal.out(await tableText(table(), terminal.isColour));
+  if (format === "json") terminal.out(linesOf(jsonText(value, 2)));
+  else if (format === "yaml") terminal.out(linesOf(await yamlText(value)));
+  else if (typeof table !== "function") terminal.out(table);
+  else terminal.out(await tableLines(table(), terminal.isColour));
 }
 
+export const tableLines = async (table: Table, isColour: boolean): Promise<string[]> =>
+  linesOf(await tableText(table, isColour));
+
 export async function yamlText(value: unknown): Promise<string> {
-  const { stringify } = await import("./yaml-package.ts");
-  return stringify(value, { compat: "yaml-1.1", lineWidth: 0, aliasDuplicateObjects: false });
+  return (await import("./yaml-package.ts")).toYaml(value);
 }
 
 const COLUMN_GAP = 2;
@@ -46,7 +50,7 @@ const NOT_PRINTABLE_ASCII = /[^ -~]/;
 
 /** The table packages need quadratic time: cli-table3 took 14 s for 16,000 rows. */
 export async function tableText(table: Table, isColour: boolean): Promise<string> {
-  if (table.rows.length === 0) return table.empty ?? "";
+  if (table.rows.length === 0) return safeText(table.empty ?? "");
   const { bold } = await colours(isColour);
   // A list of key-value rows has no head.
   const head = table.columns.length === 0 ? [] : [table.columns.map((name) => name.toUpperCase())];
@@ -72,25 +76,27 @@ export async function tableText(table: Table, isColour: boolean): Promise<string
 
 const plain = (text: string): string => text;
 
-/** Control characters, line separators, and bidirectional text marks. */
-// biome-ignore lint/suspicious/noControlCharactersInRegex: they are what is taken out
-const UNSAFE_CHARACTERS = /[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g;
-
-/**
- * Sanitizes untrusted text, so that it can neither inject terminal escapes nor break a table's
- * lines.
- */
-export const clean = (text: string): string => text.replaceAll(UNSAFE_CHARACTERS, " ");
-
-/** Like clean(), but preserves line feeds. */
-export const cleanLines = (text: string): string => text.split("\n").map(clean).join("\n");
+/** For a cell of a table or of a CSV file, which can hold no tab either. */
+export const clean = (text: string): string => safeText(text).replaceAll("\t", " ");
 
 export const jsonText = (value: unknown, indent?: number): string =>
   escapeJsonForTerminal(JSON.stringify(value, undefined, indent));
 
-export async function colours(isColour: boolean) {
+/** Only these colours pass safeText(). */
+export async function colours(isColour: boolean): Promise<Colours> {
   const { picocolors } = await import("./colour-package.ts");
-  return picocolors.createColors(isColour);
+  const all = picocolors.createColors(isColour);
+  const own = (name: keyof Colours) => {
+    const [open, close] = all[name](" ").replaceAll("\x1b[", OWN_CSI).split(" ");
+    return (text: string) => `${open}${text}${close}`;
+  };
+  return {
+    red: own("red"),
+    green: own("green"),
+    yellow: own("yellow"),
+    dim: own("dim"),
+    bold: own("bold"),
+  };
 }
 
 /** Describes a host's clock skew, such as `its clock is 12m ahead`. */

@@ -1,3 +1,22 @@
-// Re-exports yaml for lazy loading. The minifier of a split build breaks a direct `await import()`
-// of a CommonJS package.
-export { stringify } from "yaml";
+// Writes YAML. Load it lazily, through this file: the minifier of a split build breaks a direct
+// `await import()` of a CommonJS package.
+import { type ScalarTag, stringify } from "yaml";
+import { escapeJsonForTerminal } from "#agent/base/log.ts";
+
+/** The library leaves these characters raw, and the terminal would replace them. */
+const ESCAPED_TEXT: ScalarTag = {
+  tag: "tag:yaml.org,2002:str",
+  default: true,
+  identify: (value) =>
+    typeof value === "string" && /[\x7f-\x9f\u2028-\u202e\u2066-\u2069]/.test(value),
+  resolve: (text) => text,
+  stringify: ({ value }) => escapeJsonForTerminal(JSON.stringify(value)),
+};
+
+export const toYaml = (value: unknown): string =>
+  stringify(value, {
+    compat: "yaml-1.1",
+    lineWidth: 0,
+    aliasDuplicateObjects: false,
+    customTags: (tags) => [ESCAPED_TEXT, ...tags],
+  });

@@ -5,7 +5,6 @@ import type { GatewayAddress } from "#agent/base/net/net.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import type { ServerClient } from "#cli/client/server-client.ts";
-import { cleanLines } from "#cli/output/output.ts";
 import { BrowserFilter } from "./browser-filter.ts";
 import { TunnelClient } from "./tunnel-client.ts";
 import { isLoggedOut, UserIdentity } from "./user-identity.ts";
@@ -35,7 +34,7 @@ export async function portForward(config: PortForwardConfig, deps: PortForwardDe
   const ended = Promise.withResolvers<unknown>();
   const report = (error: unknown): void => {
     if (isLoggedOut(error)) ended.resolve(error);
-    else terminal.err(cleanLines(`error: ${messageOf(error)}`));
+    else terminal.err(`error: ${messageOf(error)}`);
   };
   await using stack = new AsyncDisposableStack();
   const identity = stack.use(new UserIdentity(deps.client, report));
@@ -60,7 +59,7 @@ export async function portForward(config: PortForwardConfig, deps: PortForwardDe
       lines.push(`Forwarding from ${host}:${port} -> ${remote}`);
     }
   }
-  terminal.out(lines.join("\n"));
+  terminal.out(lines);
   throw await ended.promise;
 }
 

@@ -11,6 +11,8 @@ import { existsSync, rmSync, writeFileSync } from "node:fs";
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { VERSION } from "#agent/base/release.ts";
+import { CommandFailure } from "#cli/base/failure.ts";
+import { linesOf, paragraphs } from "#cli/base/safe-text.ts";
 import type { Programs } from "#cli/options/programs.ts";
 import { checkBlockedContainers } from "./blocked-containers.ts";
 import { checkClosedContainers } from "./closed-containers.ts";
@@ -47,8 +49,8 @@ export async function findObstacles(
   return found;
 }
 
-export const obstaclesText = (obstacles: readonly Obstacle[]): string =>
-  obstacles.map(({ problem, remedy }) => `${problem}\n${remedy}`).join("\n\n");
+export const obstacleLines = (obstacles: readonly Obstacle[]): string[] =>
+  paragraphs(obstacles.map(({ problem, remedy }) => [problem, remedy].flatMap(linesOf)));
 
 /** For the new process. Throws unless it may replace an agent of the previous release. */
 export async function refuseUnconfirmed(options: AgentOptions, programs: Programs): Promise<void> {
@@ -57,9 +59,10 @@ export async function refuseUnconfirmed(options: AgentOptions, programs: Program
     ({ isFatal }) => isFatal || !isConfirmed,
   );
   if (open.length > 0)
-    throw new Error(
-      `the upgrade to ${VERSION} would break calls; run \`meshctl upgrade\` on this host:\n${obstaclesText(open)}`,
-    );
+    throw new CommandFailure([
+      `the upgrade to ${VERSION} would break calls; run \`meshctl upgrade\` on this host:`,
+      ...obstacleLines(open),
+    ]);
 }
 
 /** Runs `upgrade` while the new process can see the operator's confirmation. */

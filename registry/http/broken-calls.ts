@@ -30,7 +30,8 @@ export const inTurn =
 /** Responds with 409. Each effect is one line of the message. */
 export function refuseUnconfirmed(c: Context, effects: readonly string[]) {
   const more = effects.length > LINES_MAX ? [`and ${effects.length - LINES_MAX} more effects`] : [];
-  return refuse(c, 409, "unconfirmed", [...effects.slice(0, LINES_MAX), ...more].join("\n"), {
+  const lines = [...effects.slice(0, LINES_MAX), ...more].map((one) => one.replaceAll("\n", " "));
+  return refuse(c, 409, "unconfirmed", lines.join("\n"), {
     hint: "nothing was changed; if that is intended, add ?confirm=broken-calls",
   });
 }

@@ -106,7 +106,7 @@ async function admit(
   const found = await identify(c, deps);
   if (!found.ok) {
     const wasRestored = (await deps.store.secret(SUSPENDED_ACCESS)) !== undefined;
-    const hint = wasRestored ? `${LOG_IN_AGAIN}\n${AFTER_RESTORE}` : LOG_IN_AGAIN;
+    const hint = wasRestored ? `${LOG_IN_AGAIN}; ${AFTER_RESTORE}` : LOG_IN_AGAIN;
     return refuse(c, 401, "unauthorized", found.error, { hint });
   }
   const { operator, roles } = found.value;

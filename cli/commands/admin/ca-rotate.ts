@@ -8,6 +8,7 @@ import {
 } from "#agent/api/operator/rotation.ts";
 import { SERVER_OPTIONS } from "#agent/api/options/server-options.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
+import { linesOf } from "#cli/base/safe-text.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { yesOption } from "#cli/change/change-options.ts";
 import type { AddCommand, CommandContext, OptionsOf } from "#cli/client/command-context.ts";
@@ -117,7 +118,7 @@ async function rotate(
     return json === undefined ? rotation.$get() : rotation.$post({ json });
   };
   let status = await call();
-  if (options.status) return terminal.out(`${progressText(status, Infinity)}\n${rootText(status)}`);
+  if (options.status) return terminal.out([progressText(status, Infinity), rootText(status)]);
   const step = riskyStep(options, status);
   if (step)
     await confirmForClusters(
@@ -155,7 +156,7 @@ function reportEnd(
   options: RotateOptions,
 ): void {
   terminal.out(rootText(last));
-  if (options.compromised) terminal.err(AFTER_COMPROMISE);
+  if (options.compromised) terminal.err(linesOf(AFTER_COMPROMISE));
   else if (last.lagging.length > 0) terminal.out(progressText(last, NAMES_MAX));
   if (
     (first.phase === "distribute" || first.phase === "renew") &&
@@ -180,7 +181,7 @@ async function startRequest(
       ? commands.createNewCa(options.rootKeyOut, options.builtIn === true)
       : commands.readNewCa(options.cacerts));
   for (const warning of warnings) terminal.err(`warning: ${clean(warning)}`);
-  if (options.pause) terminal.out(ca.root.certificatePem.trimEnd());
+  if (options.pause) terminal.out(linesOf(ca.root.certificatePem));
   return {
     action: "start",
     ca,

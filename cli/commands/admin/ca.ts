@@ -1,5 +1,7 @@
 // Implements `meshctl ca`: imports an operator's CA, and takes the built-in root key offline.
+
 import { SERVER_OPTIONS } from "#agent/api/options/server-options.ts";
+import { linesOf } from "#cli/base/safe-text.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
@@ -47,7 +49,7 @@ const addCsr: AddCommand = (ca, cli) => {
       "Creates a key that stays on this server, and prints a certificate signing request (CSR) for your CA. Each run uses the same key until you import its certificate.",
     )
     .action(async (_, own) => {
-      cli.terminal.out((await (await open(cli, own)).csr()).trimEnd());
+      cli.terminal.out(linesOf(await (await open(cli, own)).csr()));
       cli.terminal.err("next: sign the request with your CA, then run `meshctl ca import DIR`");
     });
   examples(command, "meshctl ca csr > ca.csr");

@@ -80,13 +80,11 @@ const addCreate: AddCommand = (operator, cli) => {
         );
       if (options.output !== "table") return;
       const context = contextFor(cli, options);
-      terminal.err(
-        [
-          `${name} has the roles ${made.roles.join(", ")}`,
-          `${name}'s token, valid until ${day(made.expiresAtMs)}; it is not shown again. Next, then paste it:`,
-          `  meshctl auth login ${context.server} --ca-sha256 ${caSha256Of(context)}`,
-        ].join("\n"),
-      );
+      terminal.err([
+        `${name} has the roles ${made.roles.join(", ")}`,
+        `${name}'s token, valid until ${day(made.expiresAtMs)}; it is not shown again. Next, then paste it:`,
+        `  meshctl auth login ${context.server} --ca-sha256 ${caSha256Of(context)}`,
+      ]);
     });
   examples(
     command,

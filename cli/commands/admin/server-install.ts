@@ -38,12 +38,10 @@ export const addServerInstall: AddCommand = (server, cli) => {
       const token = join(SERVER_STATE_DIR, "operator-token");
       if (!existsSync(token)) return; // operators have tokens of their own by now
       const hash = readFileSync(join(SERVER_STATE_DIR, "ca-sha256"), "utf8").trim();
-      terminal.err(
-        [
-          "next, here as root:",
-          `  meshctl auth login ${url} --ca-sha256 ${hash} --token-file ${token}`,
-        ].join("\n"),
-      );
+      terminal.err([
+        "next, here as root:",
+        `  meshctl auth login ${url} --ca-sha256 ${hash} --token-file ${token}`,
+      ]);
     });
   examples(
     command,

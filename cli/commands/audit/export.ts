@@ -74,7 +74,7 @@ async function exportAudit(cli: CommandContext, options: ExportOptions): Promise
     }
     const lines = [...head, ...batch.lines.map(format === "csv" ? csvLine : asciiJson)];
     if (file !== undefined) append(file, lines, batch.cursor);
-    else terminal.out(lines.join("\n"));
+    else terminal.out(lines);
     cursor = batch.cursor;
     count += batch.lines.length;
     head = [];

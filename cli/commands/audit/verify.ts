@@ -52,7 +52,7 @@ export const addAuditVerify: AddCommand = (audit, cli) => {
     .addOption(contextOption())
     .action(async (options) => {
       const client = auditSource(clientOf(cli, { ...audit.opts(), ...options }));
-      cli.terminal.out((await client.auditCheckpoints()).map(auditJson).join("\n"));
+      cli.terminal.out((await client.auditCheckpoints()).map(auditJson));
     });
   examples(checkpoint, "meshctl auth audit checkpoint > checkpoint.jsonl");
   const command = defineVerify(audit).action((files, options) =>
@@ -126,7 +126,7 @@ function resultOf(
 /** Skips other lines, and the text before a record, such as a syslog header. */
 async function readEvidence(file: string, all: ReadonlyMap<string, Evidence>): Promise<void> {
   let number = 0;
-  for await (const text of linesOf(file)) {
+  for await (const text of readLines(file)) {
     number++;
     const line = text.slice(text.indexOf('{"id":')).trimEnd();
     const record = parseAuditJson(line);
@@ -150,7 +150,7 @@ async function readEvidence(file: string, all: ReadonlyMap<string, Evidence>): P
 }
 
 /** The file may have any size. Unlike this function, node:readline has no limit for a line. */
-async function* linesOf(file: string): AsyncIterable<string> {
+async function* readLines(file: string): AsyncIterable<string> {
   let open = "";
   for await (const chunk of createReadStream(file, "utf8")) {
     const [first = "", ...others] = String(chunk).split("\n");

@@ -1,14 +1,16 @@
 // Implements `meshctl server review` and `confirm`, which end a restore.
+
 import { join } from "node:path";
 import type { RestoreReview } from "#agent/api/operator/restore.ts";
 import { SERVER_STATE_DIR } from "#agent/api/options/server-options.ts";
 import { usage } from "#cli/base/failure.ts";
+import { linesOf } from "#cli/base/safe-text.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import type { AddCommand } from "#cli/client/command-context.ts";
 import { caSha256Of, localAccess } from "#cli/client/contexts.ts";
 import { ServerClient } from "#cli/client/server-client.ts";
 import { examples } from "#cli/help/help.ts";
-import { tableText, yamlText } from "#cli/output/output.ts";
+import { tableLines, yamlText } from "#cli/output/output.ts";
 import { withStateDir } from "./server-backup.ts";
 
 export const addServerReview: AddCommand = (server, { terminal }) => {
@@ -22,7 +24,8 @@ export const addServerReview: AddCommand = (server, { terminal }) => {
       if (!resources) return printReview(terminal, stateDir);
       const { pending } = await new ServerClient(localAccess(stateDir)).v1.server.restore.$get();
       for (const { document } of pending?.findings ?? [])
-        if (document) terminal.out(`---\n${await yamlText({ ...document, status: undefined })}`);
+        if (document)
+          terminal.out(["---", ...linesOf(await yamlText({ ...document, status: undefined })), ""]);
     });
   examples(command, "meshctl server review", "meshctl server review --resources > newer.yaml");
 };
@@ -64,28 +67,29 @@ export async function printReview(terminal: Terminal, stateDir: string): Promise
     return printSuspended(terminal, review);
   }
   const { id, restoredVersion, newestVersion, findings } = review.pending;
-  terminal.out(`the backup has version ${restoredVersion}; hosts prove version ${newestVersion}\n`);
+  terminal.out([
+    `the backup has version ${restoredVersion}; hosts prove version ${newestVersion}`,
+    "",
+  ]);
   const rows = findings.map(({ subject, found, effect }) => [subject, found, effect]);
   const table = { columns: ["subject", "finding", "after the confirmation"], rows, empty: "" };
-  terminal.out(rows.length > 0 ? await tableText(table, terminal.isColour) : "no differences");
+  terminal.out(rows.length > 0 ? await tableLines(table, terminal.isColour) : "no differences");
   await printSuspended(terminal, review);
   const where = stateDir === SERVER_STATE_DIR ? "" : ` --state-dir ${stateDir}`;
-  terminal.out(
-    [
-      "",
-      "Hosts keep their configuration, and renew no certificate until you confirm.",
-      "To repeat lost changes first, log in with the new token:",
-      `  meshctl auth login ${access.server} --ca-sha256 ${caSha256Of(access)} --token-file ${join(stateDir, "operator-token")}`,
-      "To accept these findings:",
-      `  meshctl server confirm ${id}${where}`,
-    ].join("\n"),
-  );
+  terminal.out([
+    "",
+    "Hosts keep their configuration, and renew no certificate until you confirm.",
+    "To repeat lost changes first, log in with the new token:",
+    `  meshctl auth login ${access.server} --ca-sha256 ${caSha256Of(access)} --token-file ${join(stateDir, "operator-token")}`,
+    "To accept these findings:",
+    `  meshctl server confirm ${id}${where}`,
+  ]);
 }
 
 async function printSuspended(terminal: Terminal, { suspended }: RestoreReview): Promise<void> {
   if (suspended.length === 0) return;
   const rows = suspended.map(({ name, detail }) => [name, detail]);
   const table = { columns: ["suspended credential", "detail"], rows, empty: "" };
-  terminal.out(`\n${await tableText(table, terminal.isColour)}`);
+  terminal.out(["", ...(await tableLines(table, terminal.isColour))]);
   terminal.out("If one was not revoked since the backup: meshctl server confirm --reinstate NAME");
 }

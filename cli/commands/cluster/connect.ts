@@ -1,9 +1,11 @@
 // Implements `meshctl cluster connect`: checks the cluster, then stores its token and its resource.
+
 import { type Command, Option } from "commander";
 import type { KubernetesClusterSpec } from "#agent/api/ironmesh/kubernetes-cluster.ts";
 import { typeOf } from "#agent/api/kinds.ts";
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { linesOf } from "#cli/base/safe-text.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { type Change, runChange } from "#cli/change/change-flow.ts";
 import { withChangeOptions } from "#cli/change/change-options.ts";
@@ -103,11 +105,11 @@ async function connect(cli: CommandContext, name: string, options: ConnectOption
     spec,
   };
   await requireValid(document);
-  if (options.printRbac) return terminal.out(await rbacText(name, spec));
+  if (options.printRbac) return terminal.out(linesOf(await rbacText(name, spec)));
   const client = clientOf(cli, options);
   const routes = client.v1.clusters[":name"];
   const failForRbac = async (reason: string) => {
-    terminal.out(await rbacText(name, spec));
+    terminal.out(linesOf(await rbacText(name, spec)));
     return new CommandFailure(
       `nothing was changed: ${reason}`,
       "apply the printed RBAC with `kubectl apply -f -`, and run this command again",

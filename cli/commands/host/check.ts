@@ -7,7 +7,7 @@ import type { Terminal } from "#cli/base/terminal.ts";
 import { NO_AGENT } from "#cli/check/checks/agent.ts";
 import { findingsOf } from "#cli/check/checks/all-checks.ts";
 import { readFacts } from "#cli/check/read-facts.ts";
-import { reportText } from "#cli/check/report.ts";
+import { reportLines } from "#cli/check/report.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -66,7 +66,7 @@ async function check(cli: CommandContext, options: CheckOptions): Promise<void> 
   const isTable = options.output === "table";
   if (!isTable) return print(terminal, options.output, { findings, counts });
   const onlyProblems = options.problems === true;
-  terminal.out(await reportText(findings, { onlyProblems, isColour: terminal.isColour }));
+  terminal.out(await reportLines(findings, { onlyProblems, isColour: terminal.isColour }));
 }
 
 async function tokenOf(
@@ -111,8 +111,11 @@ export async function printHostProblems(
   try {
     const all = await findingsHere(cli, typed, undefined);
     const findings = agent === "here" ? all : all.filter(({ check }) => check !== NO_AGENT);
-    const text = await reportText(findings, { onlyProblems: true, isColour: terminal.isColour });
-    terminal.err(`this host was checked: ${text}`);
+    const [counts, ...lines] = await reportLines(findings, {
+      onlyProblems: true,
+      isColour: terminal.isColour,
+    });
+    terminal.err([`this host was checked: ${counts}`, ...lines]);
   } catch (error) {
     const why = messageOf(error);
     terminal.err(`this host has joined, but could not be checked: ${why}; try \`meshctl check\``);

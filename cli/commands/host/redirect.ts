@@ -1,8 +1,10 @@
 // Implements `meshctl host redirect`: plans, applies, compares and removes this host's redirect rules.
+
 import { duration } from "#agent/api/options/duration-type.ts";
 import { readText } from "#agent/io/host-files.ts";
 import type { RedirectVerb } from "#agent/redirect/auto-revert.ts";
 import { CommandFailure, EXIT_FAILED, usage } from "#cli/base/failure.ts";
+import { linesOf } from "#cli/base/safe-text.ts";
 import { type AddCommand, type CommandContext, parser } from "#cli/client/command-context.ts";
 import { examples, withRawOptions } from "#cli/help/help.ts";
 import { cleanSavedFirewalls } from "#cli/host/saved-firewall.ts";
@@ -109,9 +111,9 @@ async function run(
   const outcome = await programs.redirect(verb, options, { isBoot, confirmWithinMs });
   switch (outcome.is) {
     case "failed":
-      throw new CommandFailure(outcome.reason);
+      throw new CommandFailure(linesOf(outcome.reason));
     case "done":
-      terminal.out(outcome.text.trimEnd());
+      terminal.out(linesOf(outcome.text));
       for (const line of outcome.warnings ?? []) terminal.out(`warning: ${line}`);
       return;
     case "differences":

@@ -25,7 +25,7 @@ import {
 import { adminOf, adminOption } from "#cli/client/local-agent.ts";
 import { examples } from "#cli/help/help.ts";
 import { parseAgentOptions } from "#cli/options/agent-options.ts";
-import { findObstacles, obstaclesText, whileConfirmed } from "#cli/upgrade-check/upgrade-check.ts";
+import { findObstacles, obstacleLines, whileConfirmed } from "#cli/upgrade-check/upgrade-check.ts";
 
 /** Shorter observations see no traffic of the new build, because agents report every 5 s. */
 const STAGE_DURATION = duration("20s", "24h");
@@ -159,7 +159,7 @@ async function reviewUpgrade(
   const agent = parseAgentOptions(args);
   const obstacles = await findObstacles(agent, programs);
   if (obstacles.length === 0) return undefined;
-  terminal.out(obstaclesText(obstacles));
+  terminal.out(obstacleLines(obstacles));
   if (dryRun || obstacles.some(({ isFatal }) => isFatal))
     throw new CommandFailure(
       `${host} is not ready for ${VERSION}, and nothing was changed`,

@@ -5,6 +5,7 @@ import type { Command } from "commander";
 import { rootOf, splitAnchors } from "#agent/io/trust-anchor.ts";
 import { sha256OfCertificate } from "#agent/pki/pem.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
+import { linesOf } from "#cli/base/safe-text.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -50,7 +51,7 @@ async function dashboard(cli: CommandContext, options: DashboardOptions): Promis
     terminal.out(token);
   }
   const roots = splitAnchors(caPem).map(rootOf);
-  if (options.ca === true) terminal.out(roots.join("").trimEnd());
+  if (options.ca === true) terminal.out(linesOf(roots.join("")));
   if (options.token === true || options.ca === true) return;
   const url = await clientOf(cli, options).dashboard();
   const rootSha256 = sha256OfCertificate(roots[0] ?? "") ?? "";

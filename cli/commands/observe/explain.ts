@@ -20,7 +20,7 @@ import {
 } from "#cli/client/command-context.ts";
 import { adminOf, adminOption, agentOption, usesAgent } from "#cli/client/local-agent.ts";
 import { examples } from "#cli/help/help.ts";
-import { decisionText, explainResponseText } from "#cli/output/explain-text.ts";
+import { decisionLines, explainResponseLines } from "#cli/output/explain-text.ts";
 import { colours, print } from "#cli/output/output.ts";
 
 const EXIT = { explained: 0, denied: 1, failed: 2 };
@@ -101,7 +101,7 @@ async function explain(cli: CommandContext, options: ExplainOptions): Promise<vo
   const response = await runQuery(cli, { ...queryOf(options), from, to }, options);
   const isDenied = response.results.some(({ explanation }) => explanation.verdict === "denied");
   if (options.output === "table")
-    terminal.out(await explainResponseText(response, await colours(terminal.isColour)));
+    terminal.out(await explainResponseLines(response, await colours(terminal.isColour)));
   else await print(terminal, options.output, response);
   cli.setExitCode(isDenied ? EXIT.denied : EXIT.explained);
 }
@@ -122,7 +122,7 @@ async function explainDecision(
     : await clientOf(cli, options).v1.decisions[":id"].$get({ param: { id } });
   if (options.output === "table") {
     const paint = await colours(terminal.isColour);
-    terminal.out(await decisionText(response, terminal.nowMs(), paint));
+    terminal.out(await decisionLines(response, terminal.nowMs(), paint));
   } else await print(terminal, options.output, response);
   cli.setExitCode(EXIT.explained);
 }

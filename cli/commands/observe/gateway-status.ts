@@ -9,7 +9,7 @@ import { formatList } from "#agent/base/format/list-format.ts";
 import { EXIT_FAILED } from "#cli/base/failure.ts";
 import type { CommandContext } from "#cli/client/command-context.ts";
 import { statusText } from "#cli/output/gateway-api-status.ts";
-import { clean, type Format, print, tableText } from "#cli/output/output.ts";
+import { clean, type Format, print, tableLines } from "#cli/output/output.ts";
 
 export async function printGateways(
   cli: CommandContext,
@@ -40,11 +40,12 @@ export async function printGateways(
     ([resource, conditions]) => [resource, statusText({ conditions })],
   );
   if (rows.length > 0)
-    terminal.out(
-      `\n${await tableText({ columns: ["resource", "conditions"], rows }, terminal.isColour)}`,
-    );
+    terminal.out([
+      "",
+      ...(await tableLines({ columns: ["resource", "conditions"], rows }, terminal.isColour)),
+    ]);
   const problems = problemLines(view);
-  if (problems.length > 0) terminal.out(`\n${problems.map((line) => clean(line)).join("\n")}`);
+  if (problems.length > 0) terminal.out(["", ...problems]);
 }
 
 function listenerCells({ gateway, host, error, isReady, listener, state }: ListenerRow): string[] {

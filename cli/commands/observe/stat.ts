@@ -12,7 +12,7 @@ import {
   outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean, colours, print, tableText } from "#cli/output/output.ts";
+import { clean, colours, print, tableLines } from "#cli/output/output.ts";
 import {
   breakdownTable,
   notesOf,
@@ -77,9 +77,10 @@ async function stat(
       (row) => service !== undefined || byService.get(row.service)?.length !== 1,
     );
     if (shown.length > 0)
-      terminal.out(
-        `\n${await tableText(breakdownTable(graph, by, shown, paint), terminal.isColour)}`,
-      );
+      terminal.out([
+        "",
+        ...(await tableLines(breakdownTable(graph, by, shown, paint), terminal.isColour)),
+      ]);
   }
   for (const line of [...slowLines(all, slowEdges), ...whyRefused(graph), ...notesOf(graph)])
     terminal.err(clean(line));

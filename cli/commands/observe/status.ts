@@ -26,7 +26,7 @@ import {
   configVersionText,
   hostWarnings,
 } from "#cli/output/host-text.ts";
-import { clean, print, shortDuration, type Table, tableText } from "#cli/output/output.ts";
+import { clean, print, shortDuration, type Table, tableLines } from "#cli/output/output.ts";
 import { printGateways } from "./gateway-status.ts";
 import { addSilence } from "./silence.ts";
 
@@ -175,7 +175,7 @@ async function printSources(
   ]);
   const columns = ["source", "type", "state", "services", "endpoints", "tasks"];
   if (rows.length > 0)
-    terminal.out(`\n${await tableText({ columns, rows, empty: "" }, terminal.isColour)}`);
+    terminal.out(["", ...(await tableLines({ columns, rows, empty: "" }, terminal.isColour))]);
   for (const { name, problem, hint, notes } of sources) {
     const problemLines =
       problem === undefined ? [] : [[problem, hint ?? []].flat().join("; next: ")];

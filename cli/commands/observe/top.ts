@@ -6,6 +6,7 @@ import { type Command, Option } from "commander";
 import { duration } from "#agent/api/options/duration-type.ts";
 import { wholeNumber } from "#agent/api/options/option-table.ts";
 import type { AgentShare } from "#agent/api/session/edges.ts";
+import { OWN_CSI } from "#cli/base/safe-text.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -16,11 +17,11 @@ import {
   parser,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { colours, jsonText, print, tableText } from "#cli/output/output.ts";
+import { colours, jsonText, print, tableLines } from "#cli/output/output.ts";
 import { edgesTable, ofNamespace, windowOption } from "#cli/output/traffic-tables.ts";
 
 const SHARES_SHOWN = 20;
-const HOME_AND_CLEAR = "\x1b[H\x1b[J";
+const HOME_AND_CLEAR = `${OWN_CSI}H${OWN_CSI}J`;
 
 const defineTop = (program: Command) =>
   program
@@ -69,13 +70,11 @@ async function top(cli: CommandContext, options: OptionsOf<typeof defineTop>) {
     if (options.output === "json") terminal.out(jsonText(view));
     else if (options.output === "yaml") await print(terminal, "yaml", view);
     else {
-      const table = await tableText(edgesTable(graph, paint), terminal.isColour);
+      const table = await tableLines(edgesTable(graph, paint), terminal.isColour);
       const time = new Date(graph.atMs).toISOString().slice(11, 19);
       const title = `${time} UTC   last ${graph.windowSeconds} s   ${client.server}`;
-      const head = [title, ...new Set([...(graph.notes.missing ?? []), ...shares.missing])].join(
-        "\n",
-      );
-      terminal.out(`${terminal.isColour ? HOME_AND_CLEAR : ""}${head}\n${table}`);
+      const missing = new Set([...(graph.notes.missing ?? []), ...shares.missing]);
+      terminal.out([`${terminal.isColour ? HOME_AND_CLEAR : ""}${title}`, ...missing, ...table]);
       await printShares(terminal, shares.rows);
     }
     if (options.rounds !== undefined && round >= options.rounds) return;
@@ -96,5 +95,5 @@ async function printShares(terminal: CommandContext["terminal"], shares: readonl
       percent(row.share),
       percent(row.threads),
     ]);
-  terminal.out(`\n${await tableText({ columns, rows }, terminal.isColour)}`);
+  terminal.out(["", ...(await tableLines({ columns, rows }, terminal.isColour))]);
 }

@@ -10,6 +10,7 @@ import { STEP_WITHIN_MAX_MS, STEP_WITHIN_MIN_MS } from "#agent/api/session/adopt
 import { readBoundedText } from "#agent/io/bounded-file.ts";
 import { ADOPTION_STEPS } from "#cli/adopt/pending-steps.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { linesOf } from "#cli/base/safe-text.ts";
 import { yesOption } from "#cli/change/change-options.ts";
 import { printOutcome } from "#cli/change/outcome.ts";
 import {
@@ -158,7 +159,7 @@ async function adopt(
     ]);
     const proposal = propose(seen, { shared });
     refuseUnusedNames(shared, proposal.workloads);
-    return terminal.out(writeProposal(proposal, seen));
+    return terminal.out(linesOf(writeProposal(proposal, seen)));
   }
   if (mode === "apply") return await apply(cli, given);
   const { observed, workloads, yaml } = await clientOf(cli, given).v1.adoption.proposal.$get({
@@ -170,7 +171,7 @@ async function adopt(
       "run `meshctl adopt --observe` on joined hosts, or name the files of --save",
     );
   refuseUnusedNames(shared, workloads);
-  terminal.out(yaml);
+  terminal.out(linesOf(yaml));
 }
 
 async function apply(cli: CommandContext, given: AdoptOptions): Promise<void> {

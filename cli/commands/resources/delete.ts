@@ -64,7 +64,7 @@ async function remove(
       const lines = targets.map(
         (one) => `${titleOf(one)} ${deleted.has(refOf(one)) ? "deleted" : "was not there"}`,
       );
-      return { columns: [], rows: [], empty: lines.join("\n") };
+      return { columns: [], rows: [], empty: lines };
     },
   };
   await runChange(cli.terminal, client, change, options);

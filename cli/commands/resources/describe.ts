@@ -1,4 +1,5 @@
 // Implements `meshctl describe`: shows one resource with its current warnings and recent changes.
+
 import type { Command } from "commander";
 import type { GatewayApiStatus } from "#agent/api/gateway-api/status.ts";
 import { kindOf, namespaceFor, typeOf } from "#agent/api/kinds.ts";
@@ -9,6 +10,7 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { labelsText, summaryOf } from "#agent/api/summary.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { linesOf, paragraphs } from "#cli/base/safe-text.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -20,7 +22,7 @@ import {
 import { isServiceWord, parseKind, splitTarget } from "#cli/commands/kinds.ts";
 import { examples } from "#cli/help/help.ts";
 import { conditionTable, statusIn } from "#cli/output/gateway-api-status.ts";
-import { clean, cleanLines, print, tableText, yamlText } from "#cli/output/output.ts";
+import { clean, print, tableLines, yamlText } from "#cli/output/output.ts";
 import { describeService } from "./services.ts";
 
 /** The server matches the audit log by substring, so its response also has similar names. */
@@ -87,7 +89,7 @@ async function describeResource(
   const status = statusIn(listed, resource);
   const description = { resource, status, problems, changes: changes.slice(0, CHANGES_MAX) };
   const { terminal } = cli;
-  if (options.output === "table") terminal.out(await descriptionText(description));
+  if (options.output === "table") terminal.out(await descriptionLines(description));
   else await print(terminal, options.output, description);
 }
 
@@ -105,12 +107,12 @@ const metadataTable = (resource: ResourceDocument) => {
   return { columns: [], rows, empty: "" };
 };
 
-async function descriptionText(description: {
+async function descriptionLines(description: {
   readonly resource: ResourceDocument;
   readonly status: GatewayApiStatus | undefined;
   readonly problems: readonly Problem[];
   readonly changes: readonly LoggedRecord[];
-}): Promise<string> {
+}): Promise<string[]> {
   const { resource, status, problems, changes } = description;
   const { problemText } = await import("#agent/api/problem-text.ts");
   const rows = changes.map(({ time, version, user, action, changes: fields = [] }) => [
@@ -121,10 +123,10 @@ async function descriptionText(description: {
   ]);
   const columns = ["time", "version", "operator", "change"];
   const sections = Object.entries({
-    Spec: cleanLines((await yamlText(resource.spec)).trimEnd()),
-    ...(status && { Conditions: await tableText(conditionTable(status), false) }),
-    Warnings: problems.map((one) => clean(problemText(one))).join("\n") || "none",
-    Changes: await tableText({ columns, rows, empty: "none in the audit log" }, false),
-  }).map(([heading, text]) => `${heading}:\n${text.replace(/^/gm, "  ")}`);
-  return [await tableText(metadataTable(resource), false), ...sections].join("\n\n");
+    Spec: linesOf(await yamlText(resource.spec)),
+    ...(status && { Conditions: await tableLines(conditionTable(status), false) }),
+    Warnings: problems.length > 0 ? problems.map(problemText) : ["none"],
+    Changes: await tableLines({ columns, rows, empty: "none in the audit log" }, false),
+  }).map(([heading, lines]) => [`${heading}:`, ...lines.map((line) => `  ${line}`)]);
+  return paragraphs([await tableLines(metadataTable(resource), false), ...sections]);
 }

@@ -17,7 +17,7 @@ import {
   outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { cleanLines, colours, print, yamlText } from "#cli/output/output.ts";
+import { colours, print, yamlText } from "#cli/output/output.ts";
 
 interface ResourceDiff {
   readonly ref: string;
@@ -81,7 +81,7 @@ async function printChanges(terminal: Terminal, changes: readonly ResourceDiff[]
   const { red, green, bold } = await colours(terminal.isColour);
   for (const { ref, change, lines } of changes) {
     terminal.out(bold(`${titleOfRef(ref)}${SUFFIXES[change]}`));
-    for (const line of lines.map(cleanLines))
+    for (const line of lines)
       terminal.out(line.startsWith("-") ? red(line) : line.startsWith("+") ? green(line) : line);
   }
 }

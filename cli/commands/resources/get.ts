@@ -1,10 +1,12 @@
 // Implements `meshctl get`: lists stored resources.
+
 import type { Command } from "commander";
 import { kindOf, typeOf } from "#agent/api/kinds.ts";
 import type { ListResponse } from "#agent/api/operator/operator-api.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { summaryOf } from "#agent/api/summary.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
+import { linesOf } from "#cli/base/safe-text.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -68,7 +70,7 @@ async function get(
   // A single named resource is printed as is, and several in a form that `apply` accepts.
   if (options.output === "yaml") {
     const texts = await Promise.all(items.map((doc) => yamlText(doc)));
-    if (texts.length > 0) cli.terminal.out(texts.join("---\n").trimEnd());
+    if (texts.length > 0) cli.terminal.out(linesOf(texts.join("---\n")));
     return;
   }
   const value =

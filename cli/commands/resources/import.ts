@@ -5,6 +5,7 @@ import { type Command, Option } from "commander";
 import { PROBLEMS_MAX } from "#agent/api/input-limits.ts";
 import { EXIT_FAILED, usage } from "#cli/base/failure.ts";
 import { readInputFiles } from "#cli/base/input-files.ts";
+import { linesOf } from "#cli/base/safe-text.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -119,9 +120,11 @@ async function importEnvoyFilters(
     { namespace: given.namespace, stored: await readStored(cli, given) },
   );
   terminal.out(
-    given.output === "json"
-      ? jsonText({ apiVersion: "v1", kind: "List", items: documents, losses }, 2)
-      : commentedYaml(["Written by `meshctl resource import envoyfilter`."], documents, losses),
+    linesOf(
+      given.output === "json"
+        ? jsonText({ apiVersion: "v1", kind: "List", items: documents, losses }, 2)
+        : commentedYaml(["Written by `meshctl resource import envoyfilter`."], documents, losses),
+    ),
   );
   await reportLosses(
     cli,
@@ -160,9 +163,11 @@ async function importConsul(cli: CommandContext, given: CommandOptions): Promise
   const losses = inOrder([...translated.losses, ...compared]);
   const { resources, services } = translated;
   terminal.out(
-    given.output === "json"
-      ? jsonText({ apiVersion: "v1", kind: "List", items: resources, services, losses }, 2)
-      : yamlOf({ resources, services, losses }, input.defaultVerdict),
+    linesOf(
+      given.output === "json"
+        ? jsonText({ apiVersion: "v1", kind: "List", items: resources, services, losses }, 2)
+        : yamlOf({ resources, services, losses }, input.defaultVerdict),
+    ),
   );
   await reportLosses(
     cli,

@@ -106,9 +106,11 @@ async function printResults(
       ...result.events.map((line) => `  ${clean(line)}`),
       ...result.failures.map((line) => red(`  FAILED: ${clean(line)}`)),
     ];
-    terminal.out(
-      `${bold(clean(`${request}: ${status} from ${repliedBy}`))}\n${lines.join("\n") || "  no changes"}\n`,
-    );
+    terminal.out([
+      bold(`${request}: ${status} from ${repliedBy}`),
+      ...(lines.length > 0 ? lines : ["  no changes"]),
+      "",
+    ]);
   }
 }
 

@@ -1,5 +1,7 @@
 // Implements `meshctl policy suggest`: prints the least policies for the recorded calls as YAML.
+
 import type { PolicySuggestion } from "#agent/api/operator/policy-suggestion.ts";
+import { linesOf } from "#cli/base/safe-text.ts";
 import {
   type AddCommand,
   clientOf,
@@ -7,7 +9,7 @@ import {
   outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean } from "#cli/output/output.ts";
+import { clean, print, yamlText } from "#cli/output/output.ts";
 import { period } from "#cli/output/prediction-text.ts";
 
 export const addPolicySuggest: AddCommand = (policy, cli) => {
@@ -27,10 +29,10 @@ export const addPolicySuggest: AddCommand = (policy, cli) => {
         query: { namespace: options.namespace, workload },
       });
       for (const warning of suggestion.warnings) terminal.err(`warning: ${clean(warning)}`);
-      if (options.output === "json") return terminal.out(JSON.stringify(suggestion, null, 2));
-      const { stringify } = await import("#cli/output/yaml-package.ts");
+      if (options.output === "json") return print(terminal, "json", suggestion);
       for (const line of commentsOf(suggestion)) terminal.out(`# ${clean(line)}`);
-      for (const policy of suggestion.policies) terminal.out(`---\n${stringify(policy).trimEnd()}`);
+      for (const policy of suggestion.policies)
+        terminal.out(["---", ...linesOf(await yamlText(policy))]);
     });
   examples(command, "meshctl policy suggest", "meshctl policy suggest hello -n default");
 };

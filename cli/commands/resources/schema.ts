@@ -1,4 +1,5 @@
 // Implements `meshctl resource schema`: prints the JSON Schema of resource files.
+import { linesOf } from "#cli/base/safe-text.ts";
 import type { AddCommand } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 
@@ -11,7 +12,7 @@ export const addSchema: AddCommand = (program, cli) => {
     )
     .action(async () => {
       const { resourceSchemaText } = await import("#agent/api/json-schema.ts");
-      cli.terminal.out(resourceSchemaText());
+      cli.terminal.out(linesOf(resourceSchemaText()));
     });
   examples(command, "meshctl resource schema > resources.schema.json");
 };

@@ -8,7 +8,7 @@ import {
   type OutputOptions,
   type ServerOptions,
 } from "#cli/client/command-context.ts";
-import { print, tableText } from "#cli/output/output.ts";
+import { print, tableLines } from "#cli/output/output.ts";
 import { edgesTable } from "#cli/output/traffic-tables.ts";
 
 interface Options extends OutputOptions, ServerOptions {
@@ -80,5 +80,9 @@ export async function describeService(
   }));
   if (options.output !== "table") return;
   const traffic = { ...edgesTable({ ...graph, edges }), empty: "none" };
-  terminal.out(`\nTraffic of the last minute:\n${await tableText(traffic, terminal.isColour)}`);
+  terminal.out([
+    "",
+    "Traffic of the last minute:",
+    ...(await tableLines(traffic, terminal.isColour)),
+  ]);
 }

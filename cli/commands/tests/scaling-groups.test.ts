@@ -17,6 +17,7 @@ import type { TokenView } from "#agent/api/operator/operator-api.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { joinHost } from "#agent/control/identity/join.ts";
 import { readHostState, recordRemoval } from "#agent/control/state/host-state.ts";
+import { type Lines, safeText } from "#cli/base/safe-text.ts";
 import { processTerminal } from "#cli/base/terminal.ts";
 import type { CommandContext } from "#cli/client/command-context.ts";
 import type { Programs } from "#cli/options/programs.ts";
@@ -46,7 +47,7 @@ const nameOf = async (machine: string) => (await readHostState(join(root, machin
 /** `join --wait`. Each of its pauses runs the next of `events` instead of sleeping. Returns the exit code and all output. */
 async function wait(machine: string, ...events: (() => unknown)[]) {
   const lines: string[] = [];
-  const record = (text: string): void => void lines.push(text);
+  const record = (text: Lines): void => void lines.push(safeText(text));
   const sleep = async (): Promise<void> => {
     const event = events.shift();
     if (event === undefined) throw new Error("still waiting");

@@ -1,5 +1,6 @@
 // Runs the CLI in this process and captures its output.
 
+import { safeText } from "#cli/base/safe-text.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { offlinePrograms } from "#cli/offline-programs.ts";
 import type { Programs } from "#cli/options/programs.ts";
@@ -57,8 +58,8 @@ export async function meshctl(
 ): Promise<CliResult> {
   const lines: Record<"out" | "err", string[]> = { out: [], err: [] };
   const terminal: Terminal = {
-    out: (text) => void lines.out.push(text),
-    err: (text) => void lines.err.push(text),
+    out: (text) => void lines.out.push(safeText(text)),
+    err: (text) => void lines.err.push(safeText(text)),
     isColour,
     // An agent that runs on the developer's machine must not receive the tests' commands.
     env: { IRONMESH_ADMIN_SOCKET: "/nonexistent/admin.sock", ...env },
