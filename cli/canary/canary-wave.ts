@@ -8,7 +8,7 @@ import { isVerified } from "#agent/base/statistics/health.ts";
 import { CommandFailure, EXIT_FAILED } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { Refusal } from "#cli/client/server-client.ts";
-import { clean, shortDuration } from "#cli/output/output.ts";
+import { shortDuration } from "#cli/output/output.ts";
 import type { UpgradeClient } from "./upgrade-client.ts";
 import { evidenceOfWave, findRegressions } from "./verdict.ts";
 import type { Candidate } from "./waves.ts";
@@ -228,5 +228,5 @@ const errorsOf = (hosts: readonly HostUpgrade[]): readonly string[] =>
 function listed(title: string, lines: readonly string[]): string[] {
   const more = lines.length - LINES_MAX;
   const visible = [...lines.slice(0, LINES_MAX), ...(more > 0 ? [`and ${more} more`] : [])];
-  return [title, ...visible.map((line) => `  ${clean(line)}`)];
+  return [title, ...visible.map((line) => `  ${line}`)];
 }

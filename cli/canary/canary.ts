@@ -5,7 +5,7 @@ import type { HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
 import { NOT_CONNECTED, TRAFFIC_WINDOW_SECONDS_MAX } from "#agent/api/session/upgrades.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
-import { clean, shortDuration } from "#cli/output/output.ts";
+import { shortDuration } from "#cli/output/output.ts";
 import { type CanaryDeps, type CanaryLimits, CanaryWave } from "./canary-wave.ts";
 import { type Candidate, planWaves, type WaveLimits } from "./waves.ts";
 
@@ -128,7 +128,7 @@ async function candidatesOf(
   const others = hosts.filter((one) => !isCurrent(one));
   const byObstacle = Map.groupBy(others, ({ error, report }) => error ?? report?.trouble);
   for (const [obstacle, some] of byObstacle)
-    if (obstacle !== undefined) terminal.out(`skipped ${namesOf(some)}: ${clean(obstacle)}`);
+    if (obstacle !== undefined) terminal.out(`skipped ${namesOf(some)}: ${obstacle}`);
   const pending = byObstacle.get(undefined) ?? [];
   const { rows } = await client.hostTraffic({
     hosts: pending.map(({ host }) => host),

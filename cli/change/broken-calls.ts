@@ -3,7 +3,6 @@
 import type { Command } from "commander";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { Refusal } from "#cli/client/server-client.ts";
-import { clean } from "#cli/output/output.ts";
 import { yesOption } from "./change-options.ts";
 import { collectRisks, confirmRisks } from "./risks.ts";
 
@@ -35,6 +34,6 @@ export const isConfirmed = ({ yes, confirm = [] }: ConfirmOptions): boolean =>
 
 /** Prints the effects, and throws a CommandFailure unless the operator accepts them at a prompt. */
 export function confirmEffects(terminal: Terminal, effects: readonly string[]): Promise<void> {
-  for (const effect of effects) terminal.err(clean(effect));
+  for (const effect of effects) terminal.err(effect);
   return confirmRisks(terminal, ["broken-calls"], {});
 }

@@ -12,7 +12,7 @@ import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
 import { flag } from "#cli/client/typed-routes.ts";
 import { DEFAULT_WAIT_MS, DISCONNECTED_TEXT, waitForAgents } from "#cli/client/wait-for-agents.ts";
 import { printProblems } from "#cli/commands/resource-files.ts";
-import { clean, print, type Table } from "#cli/output/output.ts";
+import { print, type Table } from "#cli/output/output.ts";
 import { NOTHING_CHECKED, predictionLines } from "#cli/output/prediction-text.ts";
 import type { ChangeQuery } from "#registry/changes/routes.ts";
 import type { ChangeOptions } from "./change-options.ts";
@@ -61,7 +61,7 @@ export async function runChange(
   const risks = findRisks(plan, change.isPrune);
   if (risks.length > 0 && !options.yes) await requireRole(terminal, change, common);
   for (const { ref, change } of risks.length > 0 ? plan.results : [])
-    if (change !== "unchanged") terminal.err(clean(`${titleOfRef(ref)} will be ${change}`));
+    if (change !== "unchanged") terminal.err(`${titleOfRef(ref)} will be ${change}`);
   printEffects(terminal, plan);
   await confirmRisks(terminal, risks, options);
   const how = { ...common, planId: plan.planId, confirm: confirmedRisks(risks, options) };
@@ -112,14 +112,14 @@ export function printEffects(terminal: Terminal, plan: ApplyResponse): void {
   if (lacksPrediction(plan)) terminal.err(NOTHING_CHECKED);
   for (const line of prediction ? predictionLines(prediction) : []) terminal.err(line);
   for (const text of unverifiable.slice(0, SUBJECTS_PRINTED_MAX))
-    terminal.err(clean(`cannot verify ${text}`));
-  for (const one of opened) terminal.err(`warning: ${clean(openedText(one))}`);
+    terminal.err(`cannot verify ${text}`);
+  for (const one of opened) terminal.err(`warning: ${openedText(one)}`);
   for (const [protection, losses] of Map.groupBy(weakened, (loss) => loss.protection)) {
     const subjects = formatList(
       losses.map(({ subject }) => subject),
       SUBJECTS_PRINTED_MAX,
     );
-    terminal.err(clean(`warning: removes ${protection} from ${subjects}`));
+    terminal.err(`warning: removes ${protection} from ${subjects}`);
   }
 }
 
@@ -164,7 +164,7 @@ async function awaitAgents(
   terminal.err(
     `${agents} connected ${agents === 1 ? "agent runs" : "agents run"} version ${version} after ${tookMs} ms`,
   );
-  for (const text of missing) terminal.err(`warning: ${clean(text)}`);
+  for (const text of missing) terminal.err(`warning: ${text}`);
   if (disconnected.length > 0) terminal.err(`${DISCONNECTED_TEXT}: ${disconnected.join(", ")}`);
 }
 

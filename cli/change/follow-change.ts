@@ -8,7 +8,6 @@ import {
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import type { ServerClient } from "#cli/client/server-client.ts";
-import { clean } from "#cli/output/output.ts";
 
 const POLL_MS = 250;
 
@@ -41,7 +40,7 @@ export async function followChange<View extends PendingView>(
   for (let view = first; ; ) {
     const progress = `${kind.noun} ${view.id}: ${kind.progressText(view)}`;
     for (const line of [progress, ...view.notes.map((note) => `  ${note}`)]) {
-      if (!logged.has(line)) log(clean(line));
+      if (!logged.has(line)) log(line);
       logged.add(line);
     }
     if (hasEnded(view)) return view;
@@ -57,7 +56,7 @@ export async function followChange<View extends PendingView>(
       readAtMs = terminal.nowMs();
     } else if (terminal.nowMs() - readAtMs > view.leftMs + kind.graceMs)
       throw new CommandFailure(
-        `no config server reports the result of the ${kind.noun} ${clean(view.id)}`,
+        `no config server reports the result of the ${kind.noun} ${view.id}`,
         `agents roll it back unless a server has promoted it: check \`${kind.command} status\` later`,
       );
   }

@@ -2,7 +2,7 @@
 // line.
 
 import { countsOf, type Finding, GROUPS, type Level } from "#cli/host/finding.ts";
-import { clean, colours } from "#cli/output/output.ts";
+import { colours } from "#cli/output/output.ts";
 
 const LEVEL_LABELS: Readonly<Record<Level, string>> = {
   ok: "ok",
@@ -24,8 +24,8 @@ export async function reportLines(
     return [
       bold(group),
       ...ofGroup.flatMap(({ level, message, hint }) => [
-        `  ${paint[level](LEVEL_LABELS[level].padEnd(8))}${clean(message)}`,
-        ...(hint === undefined ? [] : [`  ${" ".repeat(8)}next: ${clean(hint)}`]),
+        `  ${paint[level](LEVEL_LABELS[level].padEnd(8))}${message}`,
+        ...(hint === undefined ? [] : [`  ${" ".repeat(8)}next: ${hint}`]),
       ]),
     ];
   });

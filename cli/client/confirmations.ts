@@ -2,7 +2,6 @@
 import type { Confirmations } from "#agent/api/session/revocations.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
-import { clean } from "#cli/output/output.ts";
 import type { ServerClient } from "./server-client.ts";
 
 /** Each pause is this much longer than the last, because each poll is a new TLS connection. */
@@ -24,7 +23,7 @@ export async function reportConfirmations(
     const [lagging, disconnected] = [now.lagging.filter(isOpen), now.disconnected.filter(isOpen)];
     if (lagging.length === 0 || polls >= POLLS_MAX) {
       const result = { ...now, confirmed: [...confirmed].sort(), lagging, disconnected };
-      for (const line of linesOf(result)) terminal.err(clean(line));
+      for (const line of linesOf(result)) terminal.err(line);
       return result;
     }
     await terminal.sleep((polls + 1) * POLL_STEP_MS);

@@ -3,7 +3,6 @@
 import type { FinishResponse, StartResponse } from "#agent/api/operator/oidc.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
-import { clean } from "#cli/output/output.ts";
 import { Refusal, type ServerClient } from "./server-client.ts";
 
 type LoggedIn = Extract<FinishResponse, { readonly is: "done" }>;
@@ -49,7 +48,7 @@ async function confirmed(
   { userCode, intervalSeconds }: NonNullable<StartResponse["device"]>,
 ): Promise<LoggedIn> {
   terminal.err(
-    `Enter or confirm the code ${clean(userCode)} there. If the provider refuses that, use --paste.`,
+    `Enter or confirm the code ${userCode} there. If the provider refuses that, use --paste.`,
   );
   for (let intervalMs = Math.max(1, intervalSeconds) * 1000; ; ) {
     await terminal.sleep(Math.min(intervalMs, INTERVAL_MAX_MS));

@@ -6,7 +6,6 @@ import type { MembersResponse } from "#agent/api/session/gossip.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
-import { clean } from "#cli/output/output.ts";
 
 export const DEFAULT_WAIT_MS = 30_000;
 const POLL_MS = 50;
@@ -55,7 +54,7 @@ export async function waitForAgents(
       throw new CommandFailure(
         [
           `after ${tookMs} ms not on version ${version}: ${[...late.map((h) => h.name), ...unknown.map((name) => `${name} (unknown)`)].join(", ")}`,
-          ...missing.map(clean),
+          ...missing,
         ],
         "the change is stored and will still be delivered; `meshctl status` shows each host's version",
       );
@@ -90,9 +89,7 @@ export async function waitForDelivery(
     const running = disconnected.filter((name) => alive.has(name));
     if (running.length === 0)
       return terminal.err(`warning: ${DISCONNECTED_TEXT}: ${formatList(disconnected, NAMES_MAX)}`);
-    const reason = clean(
-      `these agents run without a config server: ${formatList(running, NAMES_MAX)}`,
-    );
+    const reason = `these agents run without a config server: ${formatList(running, NAMES_MAX)}`;
     if (terminal.nowMs() >= untilMs)
       throw new CommandFailure(
         `timeout after ${timeoutMs / 1_000}s: ${reason}`,
@@ -104,9 +101,7 @@ export async function waitForDelivery(
 }
 
 function refused(hosts: readonly HostStatus[], version: number): CommandFailure {
-  const reasons = hosts.map(
-    (host) => `  ${host.name}: ${clean(host.nack?.reasons.join("; ") ?? "")}`,
-  );
+  const reasons = hosts.map((host) => `  ${host.name}: ${host.nack?.reasons.join("; ") ?? ""}`);
   return new CommandFailure(
     [`refused version ${version} and still run the one before:`, ...reasons],
     "correct the resources and apply again, or upgrade those agents",
@@ -118,7 +113,7 @@ const hasWriteFailed = ({ unstoredFrom, storageProblem }: HostStatus): boolean =
   unstoredFrom === 0 && storageProblem !== undefined;
 
 function notStored(hosts: readonly HostStatus[], version: number): CommandFailure {
-  const reasons = hosts.map((host) => `  ${host.name}: ${clean(host.storageProblem ?? "")}`);
+  const reasons = hosts.map((host) => `  ${host.name}: ${host.storageProblem ?? ""}`);
   return new CommandFailure(
     [`version ${version} is enforced, but not stored on these hosts:`, ...reasons],
     "repair their disks; the agents retry by themselves. Until then, an agent that restarts without a server runs an older version",

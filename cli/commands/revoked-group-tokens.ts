@@ -1,10 +1,9 @@
 // The warning of every command that revokes group tokens as a side effect. Without it, the first sign is a failed scale-out.
 import type { RevokedGroupTokens } from "#agent/api/operator/operator-api.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
-import { clean } from "#cli/output/output.ts";
 
 export function warnOfRevokedGroupTokens(terminal: Terminal, response: RevokedGroupTokens): void {
-  for (const group of (response.groupsThatLostTokens ?? []).map(clean))
+  for (const group of response.groupsThatLostTokens ?? [])
     terminal.err(
       `warning: this revoked a token of group ${group}, so new hosts with that token cannot join. Run \`meshctl host token create --group ${group}\` and update the launch template`,
     );

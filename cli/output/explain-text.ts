@@ -17,7 +17,7 @@ import {
 } from "#agent/api/operator/explain-parts.ts";
 import type { PolicyChange } from "#agent/api/session/explain.ts";
 import { type Lines, linesOf, paragraphs } from "#cli/base/safe-text.ts";
-import { type Colours, clean, shortDuration, yamlText } from "./output.ts";
+import { type Colours, shortDuration, yamlText } from "./output.ts";
 
 export async function explainResponseLines(
   { results, notes }: ExplainResponse,
@@ -47,20 +47,20 @@ export async function decisionLines(
   const ago = (ms: number): string => `${shortDuration(nowMs - ms)} ago`;
   const often =
     times === 1 ? ago(firstAtMs) : `${times} times, first ${ago(firstAtMs)}, last ${ago(lastAtMs)}`;
-  const head = `decision ${clean(id)} of host ${clean(host)}, ${often}, by version ${epoch}.${version}`;
+  const head = `decision ${id} of host ${host}, ${often}, by version ${epoch}.${version}`;
   const parts: Lines[] = [
     explanation === undefined
-      ? [`${bold(red("DENIED"))}  ${clean(recordText(record))}`, reason]
+      ? [`${bold(red("DENIED"))}  ${recordText(record)}`, reason]
       : // Omit the suggested change if the policies have changed since.
         await explanationLines(
           now === undefined ? explanation : withoutSuggestions(explanation),
           [],
           colours,
         ),
-    ...(hint === undefined ? [] : [clean(hint)]),
+    ...(hint === undefined ? [] : [hint]),
   ];
   if (now?.verdict === "allowed")
-    parts.push(`${bold(green("ALLOWED"))} by the current policies: ${clean(now.reason)}`);
+    parts.push(`${bold(green("ALLOWED"))} by the current policies: ${now.reason}`);
   else if (now !== undefined)
     parts.push(["by the current policies:", ...(await explanationLines(now, [], colours))]);
   return paragraphs([head, ...parts]);
@@ -88,23 +88,23 @@ export async function explanationLines(
   const { bold } = colours;
   const word = colours[COLOURS[VERDICT_HEALTH[verdict]]](verdict.toUpperCase());
   const lines = [
-    `${bold(word)}  ${clean(callText(query, [query.to.workload, ...also], "->"))}`,
-    clean(reason),
+    `${bold(word)}  ${callText(query, [query.to.workload, ...also], "->")}`,
+    reason,
     "",
   ];
   for (const step of steps) lines.push(...stepLines(step, colours));
   if (admit.length > 0) lines.push("", bold("to admit it:"));
   for (const change of admit) lines.push(...(await changeLines(change, colours)));
-  for (const note of notes) lines.push(`note: ${clean(note)}`);
+  for (const note of notes) lines.push(`note: ${note}`);
   return lines;
 }
 
 const COLOURS = { ok: "green", failing: "red", degraded: "yellow", idle: "dim" } as const;
 
 function stepLines(step: ExplainStep, colours: Colours): string[] {
-  const title = clean(`${step.kind} ${step.name ?? "(none: the default)"} ${step.setting}`);
+  const title = `${step.kind} ${step.name ?? "(none: the default)"} ${step.setting}`;
   const [text, health] = OUTCOME_LABELS[step.outcome];
-  const rules = ruleLines(step).map((line) => `    ${clean(line)}`);
+  const rules = ruleLines(step).map((line) => `    ${line}`);
   return [`  ${title}: ${colours[COLOURS[health]](text)}`, ...rules];
 }
 
@@ -112,7 +112,7 @@ async function changeLines(change: PolicyChange, colours: Colours): Promise<stri
   const { kind, name, edit, path, value, widens } = change;
   const { green, yellow } = colours;
   const yaml = linesOf(await yamlText(edit === "add" ? [value] : value));
-  const title = clean(`${kind} ${name}`);
+  const title = `${kind} ${name}`;
   const head = {
     add: `  in ${title}, at ${path}, add`,
     set: `  in ${title}, at ${path}, write`,
@@ -120,7 +120,7 @@ async function changeLines(change: PolicyChange, colours: Colours): Promise<stri
   }[edit];
   return [
     head,
-    ...yaml.map((line) => green(`    ${clean(line)}`)),
-    ...(widens === undefined ? [] : [yellow(`    this admits ${clean(widens)}`)]),
+    ...yaml.map((line) => green(`    ${line}`)),
+    ...(widens === undefined ? [] : [yellow(`    this admits ${widens}`)]),
   ];
 }

@@ -20,7 +20,6 @@ import { CommandFailure } from "#cli/base/failure.ts";
 import { readSecret } from "#cli/base/secret.ts";
 import { AdminClient } from "#cli/client/admin-client.ts";
 import type { CommandContext } from "#cli/client/command-context.ts";
-import { clean } from "#cli/output/output.ts";
 import { startService } from "./install.ts";
 import { readMembership } from "./membership.ts";
 import { run, runOrFail } from "./system.ts";
@@ -70,7 +69,7 @@ async function joinIfNeeded(cli: CommandContext, boot: FirstBoot): Promise<boole
   const backoff = new Backoff(RETRY, new SeededRandom(randomInt(2 ** 31)));
   let [lastReason, isPrepared] = ["", false];
   const pause = (reason: string, ms: number): Promise<void> => {
-    if (reason !== lastReason) terminal.err(clean(reason));
+    if (reason !== lastReason) terminal.err(reason);
     lastReason = reason;
     return terminal.sleep(ms);
   };
@@ -119,11 +118,11 @@ async function needOf({ stateDir, prepare }: FirstBoot): Promise<Need | undefine
     case "removed": {
       if (prepare !== undefined && isAgentKeptStopped()) return undefined; // A join would start it.
       const { host, reason } = membership;
-      return { reason: clean(`the server refused ${host} (${reason})`), host, pollMs: RETRY.maxMs };
+      return { reason: `the server refused ${host} (${reason})`, host, pollMs: RETRY.maxMs };
     }
     case "removed_by_operator":
       throw new CommandFailure(
-        `an operator removed ${clean(membership.host)}, so it does not join again by itself`,
+        `an operator removed ${membership.host}, so it does not join again by itself`,
         "`meshctl join --token-file FILE` joins it again; `meshctl host leave` ends these checks",
       );
   }

@@ -17,7 +17,6 @@ import { ServerClient } from "#cli/client/server-client.ts";
 import { confirmForClusters } from "#cli/commands/cluster/rotation-risk.ts";
 import { examples } from "#cli/help/help.ts";
 import { backupAdvice } from "#cli/output/backup-advice.ts";
-import { clean } from "#cli/output/output.ts";
 import type { ServerOptions } from "#registry/main.ts";
 import { caCommand, readCaOptions } from "./ca-command.ts";
 
@@ -180,7 +179,7 @@ async function startRequest(
     : options.cacerts === undefined
       ? commands.createNewCa(options.rootKeyOut, options.builtIn === true)
       : commands.readNewCa(options.cacerts));
-  for (const warning of warnings) terminal.err(`warning: ${clean(warning)}`);
+  for (const warning of warnings) terminal.err(`warning: ${warning}`);
   if (options.pause) terminal.out(linesOf(ca.root.certificatePem));
   return {
     action: "start",
@@ -227,7 +226,7 @@ async function watch(
 }
 
 const rootText = ({ caSha256 }: RotationStatus): string =>
-  `the mesh's CA has the SHA-256 ${clean(caSha256)}`;
+  `the mesh's CA has the SHA-256 ${caSha256}`;
 
 function progressText(
   { phase, isPaused, notBeforeMs, hostCount, lagging, laggingServers }: RotationStatus,
@@ -244,16 +243,14 @@ function progressText(
   const title =
     phase === undefined ? "no rotation is running" : `${phase}: ${ROTATION_PHASES[phase]}`;
   const count = `${hostCount - lagging.length} of ${hostCount} hosts confirmed`;
-  return clean(
-    [
-      title,
-      count,
-      ...(names.length > 0 ? [`lagging: ${names.join(", ")}`] : []),
-      ...(isPaused ? ["paused until --resume"] : []),
-      ...(notBeforeMs
-        ? [`clients of the SPIFFE bundle have until ${new Date(notBeforeMs).toISOString()}`]
-        : []),
-      ...laggingServers,
-    ].join("; "),
-  );
+  return [
+    title,
+    count,
+    ...(names.length > 0 ? [`lagging: ${names.join(", ")}`] : []),
+    ...(isPaused ? ["paused until --resume"] : []),
+    ...(notBeforeMs
+      ? [`clients of the SPIFFE bundle have until ${new Date(notBeforeMs).toISOString()}`]
+      : []),
+    ...laggingServers,
+  ].join("; ");
 }

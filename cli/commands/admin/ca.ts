@@ -6,7 +6,6 @@ import type { Terminal } from "#cli/base/terminal.ts";
 import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
 import { backupAdvice } from "#cli/output/backup-advice.ts";
-import { clean } from "#cli/output/output.ts";
 import type { CaCommands } from "#registry/ca/ca-commands.ts";
 import { type CaCommand, caCommand, readCaOptions } from "./ca-command.ts";
 import { addRevoke } from "./ca-revoke.ts";
@@ -90,8 +89,8 @@ const open = async (cli: CommandContext, own: CaCommand) =>
 function report(terminal: Terminal, installed: Awaited<ReturnType<CaCommands["import"]>>): void {
   const { isChanged, subject, trustDomain, notAfterMs, warnings } = installed;
   terminal.out(
-    `${isChanged ? "installed" : "unchanged"}: "${clean(subject)}" signs for ${trustDomain} until ${new Date(notAfterMs).toISOString()}`,
+    `${isChanged ? "installed" : "unchanged"}: "${subject}" signs for ${trustDomain} until ${new Date(notAfterMs).toISOString()}`,
   );
-  for (const warning of warnings) terminal.err(`warning: ${clean(warning)}`);
+  for (const warning of warnings) terminal.err(`warning: ${warning}`);
   if (isChanged) terminal.err(backupAdvice("lack this intermediate"));
 }

@@ -20,7 +20,7 @@ import { Refusal } from "#cli/client/server-client.ts";
 import { waitForDelivery } from "#cli/client/wait-for-agents.ts";
 import { parseSeconds } from "#cli/commands/host-settings.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean, print } from "#cli/output/output.ts";
+import { print } from "#cli/output/output.ts";
 
 /** Polls slow down to a tenth of the time so far, because they count against a writer's rate limit. */
 const POLL_MS = 500;
@@ -128,7 +128,7 @@ async function requireOtherEndpoints(
   if (clusters.length === 0) return;
   if (isChanged) await host.undrain.$post({ param, json: { ...json, isForced: true } });
   throw new CommandFailure(
-    `${isChanged ? "the drain was rolled back" : "the earlier drain stays"}: ${subject} now has the last healthy endpoint of ${clean(formatList(clusters, NAMES_MAX))}`,
+    `${isChanged ? "the drain was rolled back" : "the earlier drain stays"}: ${subject} now has the last healthy endpoint of ${formatList(clusters, NAMES_MAX)}`,
     "repair or undrain an endpoint (see `meshctl status`), or accept the outage with --skip-check",
   );
 }
@@ -138,7 +138,7 @@ function warnOfUnchecked({ terminal, warnedClients }: Operation, clients: readon
   for (const client of added) warnedClients.add(client);
   if (added.length > 0)
     terminal.err(
-      `warning: cannot check that these clients reach another endpoint: ${clean(formatList(added, NAMES_MAX))}; see \`meshctl status\``,
+      `warning: cannot check that these clients reach another endpoint: ${formatList(added, NAMES_MAX)}; see \`meshctl status\``,
     );
 }
 
@@ -152,9 +152,7 @@ async function undrain(operation: Operation): Promise<void> {
   const text = stored.isChanged ? `ended the drain of ${subject}` : `${subject} was not drained`;
   await print(terminal, options.output, stored, text);
   if (stored.drained.length > 0)
-    terminal.err(
-      `warning: still drained on ${request.param.name}: ${clean(drainedText(stored.drained))}`,
-    );
+    terminal.err(`warning: still drained on ${request.param.name}: ${drainedText(stored.drained)}`);
 }
 
 /** A running agent without a session, as after a server's restart, still uses the old endpoints. */
@@ -186,7 +184,7 @@ async function poll<T>(
     });
     if (result.ok) return result.value;
     const { error } = result;
-    const reason = clean(error instanceof Refusal ? error.message : error);
+    const reason = error instanceof Refusal ? error.message : error;
     if (terminal.nowMs() >= untilMs)
       throw new CommandFailure(
         `timeout after ${options.timeout}: ${reason}`,

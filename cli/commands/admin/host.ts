@@ -28,7 +28,7 @@ import { reportConfirmations } from "#cli/client/confirmations.ts";
 import { adminOf, adminOption } from "#cli/client/local-agent.ts";
 import { addLabel, parseSeconds, removalText } from "#cli/commands/host-settings.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean, print, shortDuration, type Table } from "#cli/output/output.ts";
+import { print, shortDuration, type Table } from "#cli/output/output.ts";
 import { whyNotServing } from "#cli/service/membership.ts";
 import { addHostDescribe } from "./host-describe.ts";
 import { addHostDrain } from "./host-drain.ts";
@@ -140,7 +140,7 @@ const addForgetAddress: AddCommand = (host, cli) => {
     .addOption(contextOption())
     .action(async (address, options) => {
       await clientOf(cli, options).v1["host-addresses"][":address"].$delete({ param: { address } });
-      cli.terminal.err(`forgot address ${clean(address)}`);
+      cli.terminal.err(`forgot address ${address}`);
     });
   examples(command, "meshctl host forget-address 10.0.0.100");
 };
@@ -197,7 +197,7 @@ async function setHost(cli: CommandContext, name: string, options: SetOptions): 
   const plan = await send(true);
   for (const one of plan.lost)
     terminal.err(
-      `warning: ${name} would lose Workload ${clean(one)}. If its app keeps running, no policy guards its ports`,
+      `warning: ${name} would lose Workload ${one}. If its app keeps running, no policy guards its ports`,
     );
   if (!dryRun && plan.lost.length > 0) await confirmRisks(terminal, ["weaker-security"], options);
   const response = dryRun
@@ -205,7 +205,7 @@ async function setHost(cli: CommandContext, name: string, options: SetOptions): 
     : await sendConfirmed(terminal, options, (query) => send(false, query));
   await print(terminal, options.output, response, () => tableOf([response.host]));
   for (const one of response.gained)
-    terminal.err(`${name} ${dryRun ? "would gain" : "gains"} Workload ${clean(one)}`);
+    terminal.err(`${name} ${dryRun ? "would gain" : "gains"} Workload ${one}`);
 }
 
 export async function removeHost(

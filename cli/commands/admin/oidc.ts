@@ -26,7 +26,7 @@ import {
 import { parseSeconds } from "#cli/commands/host-settings.ts";
 import { warnOfRevokedGroupTokens } from "#cli/commands/revoked-group-tokens.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean, print, shortDuration } from "#cli/output/output.ts";
+import { print, shortDuration } from "#cli/output/output.ts";
 import { addRole } from "./operator.ts";
 
 type CommonOptions = ServerOptions & OutputOptions;
@@ -212,14 +212,10 @@ const addSessions: AddCommand = (oidc, cli) => {
         param: { operator: name },
       });
       const { ended, made } = response;
-      terminal.out(
-        `ended ${ended} sessions of ${clean(name)}; its binding still allows a new login`,
-      );
+      terminal.out(`ended ${ended} sessions of ${name}; its binding still allows a new login`);
       warnOfRevokedGroupTokens(terminal, response);
       if (made.length > 0)
-        terminal.err(
-          `${clean(name)} made these operators, whose tokens stay valid: ${made.join(", ")}`,
-        );
+        terminal.err(`${name} made these operators, whose tokens stay valid: ${made.join(", ")}`);
     });
   examples(revoke, "meshctl auth oidc revoke oidc:ann@example.com");
 };

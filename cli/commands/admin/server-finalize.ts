@@ -10,7 +10,7 @@ import {
   outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean, print } from "#cli/output/output.ts";
+import { print } from "#cli/output/output.ts";
 
 const HOSTS_LISTED_MAX = 10;
 
@@ -29,7 +29,7 @@ export const addServerFinalize: AddCommand = (server, cli) => {
       const { v1 } = clientOf(cli, options);
       const { rollback } = await v1.status.$get();
       if (rollback?.isFinalized === false && options.yes !== true) {
-        const statement = `ends the config servers' way back to ${clean(rollback.release)}`;
+        const statement = `ends the config servers' way back to ${rollback.release}`;
         await requireConfirmation(terminal, statement, "--yes");
       }
       const result = await v1.upgrades.finalize.$post();
@@ -37,12 +37,10 @@ export const addServerFinalize: AddCommand = (server, cli) => {
       const text = isChanged
         ? `the upgrade to ${release} is finalized`
         : `nothing to finalize: the mesh already needs ${release}`;
-      await print(terminal, options.output, result, clean(text));
+      await print(terminal, options.output, result, text);
       if (disconnected.length === 0) return;
       const hosts = formatList(disconnected, HOSTS_LISTED_MAX);
-      terminal.err(
-        clean(`warning: these hosts are not connected, and may need an upgrade: ${hosts}`),
-      );
+      terminal.err(`warning: these hosts are not connected, and may need an upgrade: ${hosts}`);
     });
   examples(command, "meshctl server finalize", "meshctl server finalize --yes");
 };

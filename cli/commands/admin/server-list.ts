@@ -8,7 +8,7 @@ import {
   outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean, print, shortDuration } from "#cli/output/output.ts";
+import { print, shortDuration } from "#cli/output/output.ts";
 
 export const addServerList: AddCommand = (server, cli) => {
   const command = server
@@ -28,7 +28,7 @@ export const addServerList: AddCommand = (server, cli) => {
       const failures = servers.flatMap(({ urls, status }) =>
         status?.storeFailure === undefined ? [] : `${urls[0]}: ${status.storeFailure}`,
       );
-      for (const text of [...failures, ...missing]) cli.terminal.err(`warning: ${clean(text)}`);
+      for (const text of [...failures, ...missing]) cli.terminal.err(`warning: ${text}`);
       if (failures.length + missing.length > 0) cli.setExitCode(EXIT_FAILED);
     });
   examples(command, "meshctl server list", "meshctl server list -o json");

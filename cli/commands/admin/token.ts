@@ -13,7 +13,7 @@ import { reportConfirmations } from "#cli/client/confirmations.ts";
 import { flag } from "#cli/client/typed-routes.ts";
 import { removalText } from "#cli/commands/host-settings.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean, print, shortDuration } from "#cli/output/output.ts";
+import { print, shortDuration } from "#cli/output/output.ts";
 import { addTokenCreate } from "./token-create.ts";
 
 export const addToken: AddCommand = (program, cli) => {
@@ -76,7 +76,7 @@ const addRevoke: AddCommand = (token, cli) => {
       });
       const { terminal } = cli;
       terminal.out("the join token has ended: no host can join by it");
-      for (const host of removed) terminal.out(`removed ${clean(host)}`);
+      for (const host of removed) terminal.out(`removed ${host}`);
       if (removed.length > 0) await reportConfirmations(client, terminal);
       if (remaining.length > 0)
         terminal.err(

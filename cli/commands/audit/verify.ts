@@ -23,7 +23,6 @@ import {
   type OptionsOf,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean } from "#cli/output/output.ts";
 import { auditSource } from "./source.ts";
 
 const defineVerify = (audit: Command) =>
@@ -83,7 +82,7 @@ async function verify(
   const client = auditSource(clientOf(cli, options));
   const current = (await client.auditCheckpoints()).map(openCheckpoint);
   const failed: string[] = [];
-  const report = (log: string, text: string) => cli.terminal.out(clean(`${log}: ${text}`));
+  const report = (log: string, text: string) => cli.terminal.out(`${log}: ${text}`);
   for (const [log, evidence] of all) {
     const own = current.find((one) => one?.log === log);
     const downloaded = await downloadLog(client, log);

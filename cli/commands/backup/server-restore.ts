@@ -22,7 +22,6 @@ import {
   SERVER_ROWS,
   typedOptions,
 } from "#cli/options/server-options.ts";
-import { clean } from "#cli/output/output.ts";
 import { installServer, prepareServer, replaceServerConfig } from "#cli/service/install-server.ts";
 import { SERVER_CONFIG } from "#cli/service/unit-files.ts";
 import { printReview } from "./server-review.ts";
@@ -73,7 +72,7 @@ async function restore(
   const isService = stateDir === SERVER_STATE_DIR;
   const local = isService && existsSync(SERVER_CONFIG) ? readFileSync(SERVER_CONFIG, "utf8") : "";
   const lines = mergeLines(saved, local.match(/^[ \t]*[a-z].*/gm) ?? [], optionLines(typed));
-  for (const line of lines) terminal.out(`option ${clean(line)}`);
+  for (const line of lines) terminal.out(`option ${line}`);
   if (dryRun) return;
   const ownLines = [...lines, `state-dir ${stateDir}`];
   const options = await readServerOptions(cli, splitLines(SERVER_ROWS, ownLines, "options"));

@@ -17,7 +17,6 @@ import {
 } from "#cli/client/command-context.ts";
 import type { ServerClient } from "#cli/client/server-client.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean } from "#cli/output/output.ts";
 import { readCredentials } from "./credentials.ts";
 import { rbacText } from "./rbac.ts";
 import { clusterReport } from "./report.ts";
@@ -209,7 +208,7 @@ async function awaitSource(terminal: Terminal, client: ServerClient, name: strin
     const { sources = [] } = await client.v1.status.$get();
     const source = sources.find((listed) => listed.name === name);
     if (source?.state === "synced") {
-      for (const note of source.notes) terminal.err(`warning: ${clean(note)}`);
+      for (const note of source.notes) terminal.err(`warning: ${note}`);
       return terminal.err(
         `cluster ${name} is connected; services: ${source.services}, endpoints: ${source.endpoints}`,
       );

@@ -4,7 +4,6 @@ import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { requireConfirmation } from "#cli/change/risks.ts";
 import type { ServerClient } from "#cli/client/server-client.ts";
-import { clean } from "#cli/output/output.ts";
 
 const GUIDE = "see /usr/share/doc/ironmesh/docs/tasks/istio.md#rotate-the-root";
 
@@ -28,11 +27,11 @@ export async function confirmForClusters(
   for (const { name } of affected) {
     if (step === "start")
       throw new CommandFailure(
-        clean(`nothing was changed: cluster ${name} must move to the new root during a pause`),
+        `nothing was changed: cluster ${name} must move to the new root during a pause`,
         `add --pause, and --cacerts or --root-key-out: ${GUIDE}`,
       );
     if (step === "resume" && !options.skipCheck) await requirePassedCheck(client, name);
-    terminal.err(clean(`warning: cluster ${name} ${RISKS[step]}`));
+    terminal.err(`warning: cluster ${name} ${RISKS[step]}`);
   }
   terminal.err(GUIDE);
   if (step !== "compromised" && !options.yes)
@@ -44,7 +43,7 @@ async function requirePassedCheck(client: ServerClient, name: string): Promise<v
   const failed = findings.find(({ level, check }) => level === "error" && check !== "route");
   if (failed !== undefined)
     throw new CommandFailure(
-      clean(`nothing was changed: cluster ${name}: ${failed.message}`),
-      clean(`${failed.hint}; or accept its outage with --skip-check`),
+      `nothing was changed: cluster ${name}: ${failed.message}`,
+      `${failed.hint}; or accept its outage with --skip-check`,
     );
 }

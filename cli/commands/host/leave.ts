@@ -15,7 +15,6 @@ import { AdminClient, StaleAdminSocket } from "#cli/client/admin-client.ts";
 import type { AddCommand, CommandContext } from "#cli/client/command-context.ts";
 import { examples, withRawOptions } from "#cli/help/help.ts";
 import { agentOptionHelp, parseAgentOptions } from "#cli/options/agent-options.ts";
-import { clean } from "#cli/output/output.ts";
 import { checkLeave, deregisterHost } from "#cli/service/deregister.ts";
 import { removeFiles, stopAgent } from "#cli/service/remove.ts";
 import { isSystemdHost } from "#cli/service/system.ts";
@@ -94,7 +93,7 @@ async function confirmLeave(
   const effects = await checkLeave(stateDir);
   if (effects.ok)
     return effects.value.length > 0 ? confirmEffects(terminal, effects.value) : undefined;
-  terminal.err(clean(`not checked: the effect on traffic, because ${effects.error}`));
+  terminal.err(`not checked: the effect on traffic, because ${effects.error}`);
   await confirmRisks(terminal, ["unpredicted"], confirmed);
 }
 

@@ -9,7 +9,7 @@ import { formatList } from "#agent/base/format/list-format.ts";
 import { EXIT_FAILED } from "#cli/base/failure.ts";
 import type { CommandContext } from "#cli/client/command-context.ts";
 import { statusText } from "#cli/output/gateway-api-status.ts";
-import { clean, type Format, print, tableLines } from "#cli/output/output.ts";
+import { type Format, print, tableLines } from "#cli/output/output.ts";
 
 export async function printGateways(
   cli: CommandContext,
@@ -19,7 +19,7 @@ export async function printGateways(
   const { terminal } = cli;
   const listeners = listenerRows(view.gateways);
   if (listeners.some(({ state }) => state !== "ok")) cli.setExitCode(EXIT_FAILED);
-  for (const text of view.missing) terminal.err(`warning: ${clean(text)}`);
+  for (const text of view.missing) terminal.err(`warning: ${text}`);
   await print(terminal, format, view, () => ({
     columns: [
       "gateway",

@@ -7,7 +7,7 @@ import {
   outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean, print, shortDuration } from "#cli/output/output.ts";
+import { print, shortDuration } from "#cli/output/output.ts";
 
 export const addQuota: AddCommand = (program, cli) => {
   const command = program
@@ -40,7 +40,7 @@ export const addQuota: AddCommand = (program, cli) => {
             ? "No RateLimit has `scope: MESH`."
             : "No limit or consumer matches.",
       }));
-      if (options.output === "table") for (const note of usage.notes) cli.terminal.err(clean(note));
+      if (options.output === "table") for (const note of usage.notes) cli.terminal.err(note);
     });
   examples(
     command,
@@ -51,9 +51,9 @@ export const addQuota: AddCommand = (program, cli) => {
 };
 
 const cellsOf = (row: QuotaRow): string[] => [
-  clean(row.limit),
-  clean(row.isDryRun ? `${row.rate} (dry run)` : row.rate),
-  clean(row.consumer),
+  row.limit,
+  row.isDryRun ? `${row.rate} (dry run)` : row.rate,
+  row.consumer,
   ...[row.used, row.remaining, row.tokensPerSecond, row.denied].map(String),
   row.used === 0 ? "-" : shortDuration(row.fullInMs),
 ];

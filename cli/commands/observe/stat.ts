@@ -12,7 +12,7 @@ import {
   outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean, colours, print, tableLines } from "#cli/output/output.ts";
+import { colours, print, tableLines } from "#cli/output/output.ts";
 import {
   breakdownTable,
   notesOf,
@@ -68,7 +68,7 @@ async function stat(
   const paint = await colours(terminal.isColour);
   const value = { atMs, windowSeconds, nodes, breakdown, slowEdges, notes };
   await print(terminal, options.output, value, () => statTable(graph, paint));
-  for (const line of missing) if (!notes.missing?.includes(line)) terminal.err(clean(line));
+  for (const line of missing) if (!notes.missing?.includes(line)) terminal.err(line);
   if (options.output !== "table") return;
   for (const by of DIMENSIONS) {
     const own = breakdown.filter((row) => row.by === by);
@@ -83,7 +83,7 @@ async function stat(
       ]);
   }
   for (const line of [...slowLines(all, slowEdges), ...whyRefused(graph), ...notesOf(graph)])
-    terminal.err(clean(line));
+    terminal.err(line);
 }
 
 /** Resolves NAME, NAME.NAMESPACE or a host to a canonical host. */

@@ -26,7 +26,7 @@ import {
   configVersionText,
   hostWarnings,
 } from "#cli/output/host-text.ts";
-import { clean, print, shortDuration, type Table, tableLines } from "#cli/output/output.ts";
+import { print, shortDuration, type Table, tableLines } from "#cli/output/output.ts";
 import { printGateways } from "./gateway-status.ts";
 import { addSilence } from "./silence.ts";
 
@@ -99,13 +99,13 @@ async function meshStatus(cli: CommandContext, options: StatusOptions): Promise<
   }));
   if (options.output !== "table") return;
   for (const host of status.hosts)
-    for (const text of configProblems(host)) cli.terminal.out(clean(`${host.name}: ${text}`));
+    for (const text of configProblems(host)) cli.terminal.out(`${host.name}: ${text}`);
   if (status.withoutServer !== undefined) {
     const { untilMs, place } = status.withoutServer;
     const lasts = `without a config server, the mesh lasts ${timeLeftText(untilMs, nowMs)}; then a certificate of ${place} expires`;
-    cli.terminal.out(clean(untilMs > nowMs ? lasts : `a certificate of ${place} has EXPIRED`));
+    cli.terminal.out(untilMs > nowMs ? lasts : `a certificate of ${place} has EXPIRED`);
   }
-  if (status.rollback !== undefined) cli.terminal.out(clean(rollbackText(status.rollback)));
+  if (status.rollback !== undefined) cli.terminal.out(rollbackText(status.rollback));
   await printSources(cli, status, nowMs);
   printNotices(cli, status);
 }
@@ -124,12 +124,12 @@ function printProblems(cli: CommandContext, { problems }: MeshStatus, nowMs: num
     if (silence !== undefined) {
       const { createdBy, endsAtMs, comment } = silence;
       const by = `by ${createdBy} for another ${shortDuration(endsAtMs - nowMs)}: ${comment}`;
-      cli.terminal.err(clean(`silenced: ${text}; ${by}`));
+      cli.terminal.err(`silenced: ${text}; ${by}`);
       continue;
     }
     if (severity === "error") cli.setExitCode(EXIT_FAILED);
-    cli.terminal.err(clean(`${severity}: ${text}; next: ${hint}`));
-    for (const line of affectedLines(problem)) cli.terminal.err(`  ${clean(line)}`);
+    cli.terminal.err(`${severity}: ${text}; next: ${hint}`);
+    for (const line of affectedLines(problem)) cli.terminal.err(`  ${line}`);
   }
 }
 
@@ -153,7 +153,7 @@ const NOTICES_PER_CODE_MAX = 10;
 function printNotices({ terminal }: CommandContext, { notices = [] }: MeshStatus): void {
   for (const similar of Map.groupBy(notices, ({ code }) => code).values()) {
     for (const { place, message, hint } of similar.slice(0, NOTICES_PER_CODE_MAX))
-      terminal.out(clean(`notice: ${place}: ${message}; next: ${hint}`));
+      terminal.out(`notice: ${place}: ${message}; next: ${hint}`);
     const omitted = similar.length - NOTICES_PER_CODE_MAX;
     if (omitted > 0)
       terminal.out(`notice: ${omitted} more of these are in \`meshctl status -o yaml\``);
@@ -179,10 +179,10 @@ async function printSources(
   for (const { name, problem, hint, notes } of sources) {
     const problemLines =
       problem === undefined ? [] : [[problem, hint ?? []].flat().join("; next: ")];
-    for (const line of [...problemLines, ...notes]) terminal.out(clean(`source ${name}: ${line}`));
+    for (const line of [...problemLines, ...notes]) terminal.out(`source ${name}: ${line}`);
   }
   for (const { document, reason, severity } of taskProblems)
-    if (severity === "warning") terminal.out(clean(`${document}: ${reason}`));
+    if (severity === "warning") terminal.out(`${document}: ${reason}`);
 }
 
 function buildRows({ builds }: AgentStatus): [string, string][] {

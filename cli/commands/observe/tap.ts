@@ -19,7 +19,7 @@ import {
 } from "#cli/client/command-context.ts";
 import { TapRounds } from "#cli/client/tap-rounds.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean, jsonText } from "#cli/output/output.ts";
+import { jsonText } from "#cli/output/output.ts";
 
 type TapOptions = OptionsOf<typeof withFilters> & {
   readonly follow?: true;
@@ -147,9 +147,9 @@ async function tap(
     () => terminal.nowMs(),
   );
   const started = await rounds.start(clientOf(cli, options));
-  for (const warning of started.warnings ?? []) terminal.err(clean(`warning: ${warning}`));
+  for (const warning of started.warnings ?? []) terminal.err(`warning: ${warning}`);
   const calls = { inbound: "calls to", outbound: "calls from", callers: "callers' calls to" };
-  terminal.err(clean(`${calls[started.side]} ${started.target}; each appears when it ends`));
+  terminal.err(`${calls[started.side]} ${started.target}; each appears when it ends`);
   await print(cli, rounds, options);
 }
 
@@ -159,7 +159,7 @@ async function print(cli: CommandContext, rounds: TapRounds, options: TapOptions
   const untilMs = terminal.nowMs() + (options.for ?? Number.POSITIVE_INFINITY);
   for (let left = options.count ?? Number.POSITIVE_INFINITY; ; await terminal.sleep(POLL_MS)) {
     const round = await rounds.next();
-    for (const note of round.notes) terminal.err(clean(note));
+    for (const note of round.notes) terminal.err(note);
     const batch = round.calls.slice(0, left);
     for (const call of batch) terminal.out(lineOf(call));
     left -= batch.length;
@@ -176,7 +176,7 @@ async function print(cli: CommandContext, rounds: TapRounds, options: TapOptions
 function textOf(call: AccessRecord): string {
   const word = (...names: readonly string[]): string => {
     const value = names.map((name) => call[name]).find((one) => one !== undefined && one !== "");
-    return clean(`${value ?? "-"}`).replaceAll(/\s/g, "_");
+    return `${value ?? "-"}`.replaceAll(/\s/g, "_");
   };
   const identity = (...names: readonly string[]): string =>
     word(...names).replace(/^spiffe:\/\/[^/]+\/ns\/([^/]+)\/sa\//, "$1/");

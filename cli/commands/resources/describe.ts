@@ -22,7 +22,7 @@ import {
 import { isServiceWord, parseKind, splitTarget } from "#cli/commands/kinds.ts";
 import { examples } from "#cli/help/help.ts";
 import { conditionTable, statusIn } from "#cli/output/gateway-api-status.ts";
-import { clean, print, tableLines, yamlText } from "#cli/output/output.ts";
+import { print, tableLines, yamlText } from "#cli/output/output.ts";
 import { describeService } from "./services.ts";
 
 /** The server matches the audit log by substring, so its response also has similar names. */

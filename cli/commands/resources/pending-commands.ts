@@ -17,7 +17,7 @@ import {
 } from "#cli/client/command-context.ts";
 import { waitForDelivery } from "#cli/client/wait-for-agents.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean, print, type Table } from "#cli/output/output.ts";
+import { print, type Table } from "#cli/output/output.ts";
 
 export function addPendingCommands<View extends PendingView>(
   parent: CommandUnknownOpts,
@@ -37,7 +37,7 @@ export function addPendingCommands<View extends PendingView>(
     if (running.length > 1)
       throw new CommandFailure(
         `${running.length} ${noun}s are running`,
-        `name one: ${clean(running.map((view) => `${view.id} (by ${view.by})`).join(", "))}`,
+        `name one: ${running.map((view) => `${view.id} (by ${view.by})`).join(", ")}`,
       );
     const found = running[0] ?? named[0];
     if (found !== undefined) return found;

@@ -18,7 +18,7 @@ import {
 } from "#cli/client/command-context.ts";
 import { type FromFiles, printProblems, readFiles } from "#cli/commands/resource-files.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean, colours, print } from "#cli/output/output.ts";
+import { colours, print } from "#cli/output/output.ts";
 
 const defineTest = (program: Command) =>
   program
@@ -98,13 +98,13 @@ async function printResults(
 ): Promise<void> {
   const { bold, red, green } = await colours(terminal.isColour);
   const change = (label: string) => (line: string) =>
-    `  ${label} ${(line.startsWith("+") ? green : red)(clean(line))}`;
+    `  ${label} ${(line.startsWith("+") ? green : red)(line)}`;
   for (const { request, status, repliedBy = "the app", ...result } of results) {
     const lines = [
       ...result.requestChanges.map(change("request ")),
       ...result.responseChanges.map(change("response")),
-      ...result.events.map((line) => `  ${clean(line)}`),
-      ...result.failures.map((line) => red(`  FAILED: ${clean(line)}`)),
+      ...result.events.map((line) => `  ${line}`),
+      ...result.failures.map((line) => red(`  FAILED: ${line}`)),
     ];
     terminal.out([
       bold(`${request}: ${status} from ${repliedBy}`),

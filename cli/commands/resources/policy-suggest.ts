@@ -9,7 +9,7 @@ import {
   outputOption,
 } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { clean, print, yamlText } from "#cli/output/output.ts";
+import { print, yamlText } from "#cli/output/output.ts";
 import { period } from "#cli/output/prediction-text.ts";
 
 export const addPolicySuggest: AddCommand = (policy, cli) => {
@@ -28,9 +28,9 @@ export const addPolicySuggest: AddCommand = (policy, cli) => {
       const suggestion = await clientOf(cli, options).v1.policy.suggestion.$get({
         query: { namespace: options.namespace, workload },
       });
-      for (const warning of suggestion.warnings) terminal.err(`warning: ${clean(warning)}`);
+      for (const warning of suggestion.warnings) terminal.err(`warning: ${warning}`);
       if (options.output === "json") return print(terminal, "json", suggestion);
-      for (const line of commentsOf(suggestion)) terminal.out(`# ${clean(line)}`);
+      for (const line of commentsOf(suggestion)) terminal.out(`# ${line}`);
       for (const policy of suggestion.policies)
         terminal.out(["---", ...linesOf(await yamlText(policy))]);
     });
