@@ -40,6 +40,8 @@ interface Written {
   readonly tokens: readonly RequestSet[] | undefined;
 }
 
+const byRank = (a: Intention, b: Intention): number => a.rank - b.rank;
+const pairKey = (source: string, destination: string) => JSON.stringify([source, destination]);
 const always = (verdict: Verdict): Permission => ({ verdict, requests: [] });
 export const isAllow = ({ verdict }: Permission): boolean => verdict === "allow";
 /** Ranks that are added for a source of a sameness group, a source of all namespaces, and a destination of all namespaces. */
@@ -49,6 +51,8 @@ const ANY_SOURCE = 4;
 export class Intentions {
   /** Keyed by destination. */
   readonly #all = new Map<string, Intention[]>();
+  /** The same, keyed by destination and source, with the lowest rank first. */
+  readonly #pairs = new Map<string, Intention[]>();
   /** Destinations whose entry has an unknown field, which could restrict calls. */
   readonly unknown = new Map<string, Fields>();
   readonly #draft: Draft;
@@ -64,9 +68,8 @@ export class Intentions {
     for (const intention of entries.legacy) this.#readLegacy(intention);
     for (const [name, entry] of entries.of("service-intentions")) {
       if (name === ANY_SERVICE || !entry.has("JWT")) continue;
-      const own = this.#all.get(name) ?? [];
       const others = [...this.sourcesOf(ANY_SERVICE), ANY_SERVICE].filter(
-        (source) => !own.some((one) => [source, ANY_SERVICE].includes(one.source)),
+        (source) => this.#first(source, name) === undefined,
       );
       if (others.some((source) => this.allowsAll(source, name))) entry.report("JWT", NO_TOKEN);
     }
@@ -80,12 +83,14 @@ export class Intentions {
    * The sources named by the intentions for this destination, and by those for all destinations.
    */
   sourcesOf(destination: string): string[] {
-    return this.#candidates(destination).map(({ source }) => source);
+    return [...new Set([destination, ANY_SERVICE])]
+      .flatMap((name) => (this.#all.get(name) ?? []).toSorted(byRank))
+      .map(({ source }) => source);
   }
 
   /** The intention that decides the pair. Undefined if the default verdict applies. */
   deciding(source: string, destination: string): Intention | undefined {
-    return this.#candidates(destination).find((one) => [source, ANY_SERVICE].includes(one.source));
+    return this.#first(source, destination) ?? this.#first(source, ANY_SERVICE);
   }
 
   permissionsOf(source: string, destination: string): readonly Permission[] {
@@ -108,8 +113,9 @@ export class Intentions {
     return this.permissionsOf(source, destination).every(isAllow);
   }
 
-  #candidates(destination: string): readonly Intention[] {
-    return [...new Set([destination, ANY_SERVICE])].flatMap((name) => this.#all.get(name) ?? []);
+  #first(source: string, destination: string): Intention | undefined {
+    const pairs = [source, ANY_SERVICE].map((name) => this.#pairs.get(pairKey(name, destination)));
+    return pairs.flatMap((pair) => pair ?? []).sort(byRank)[0];
   }
 
   #readEntry(entry: Fields, destination: string, rank: number): void {
@@ -186,11 +192,15 @@ export class Intentions {
       fields.report("", UNKNOWN_SOURCE);
       permissions = [always("deny")];
     }
-    const twin = known.find((one) => one.source === source && one.rank === rank);
+    const pair = this.#pairs.getOrInsert(pairKey(source, destination), []);
+    const twin = pair.find((one) => one.rank === rank);
     if (twin !== undefined && JSON.stringify(twin.permissions) !== JSON.stringify(permissions))
       fields.fail("", `contradicts ${twin.fields.origin.entry}`, "keep the one that Consul holds");
-    known.push({ source, rank, permissions, fields });
-    known.sort((a, b) => a.rank - b.rank);
+    const intention = { source, rank, permissions, fields };
+    known.push(intention);
+    if (twin !== undefined) return;
+    pair.push(intention);
+    pair.sort(byRank);
   }
 
   #permissionsIn({ fields, destination, tokens }: Written): readonly Permission[] {
