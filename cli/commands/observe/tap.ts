@@ -8,6 +8,7 @@ import { TAIL_MAX, TAP_RATE_MAX, type TapKind } from "#agent/api/session/taps.ts
 import type { AccessRecord } from "#agent/base/format/logged-call.ts";
 import { PHASES, phaseField } from "#agent/base/format/phases.ts";
 import { EXIT_FAILED, usage } from "#cli/base/failure.ts";
+import { safeText } from "#cli/base/safe-text.ts";
 import {
   type AddCommand,
   type CommandContext,
@@ -176,7 +177,7 @@ async function print(cli: CommandContext, rounds: TapRounds, options: TapOptions
 function textOf(call: AccessRecord): string {
   const word = (...names: readonly string[]): string => {
     const value = names.map((name) => call[name]).find((one) => one !== undefined && one !== "");
-    return `${value ?? "-"}`.replaceAll(/\s/g, "_");
+    return safeText(`${value ?? "-"}`).replaceAll(/\s/g, "_");
   };
   const identity = (...names: readonly string[]): string =>
     word(...names).replace(/^spiffe:\/\/[^/]+\/ns\/([^/]+)\/sa\//, "$1/");
