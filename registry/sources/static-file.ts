@@ -13,6 +13,7 @@ import {
   list,
   nonEmptyList,
   port,
+  repeats,
 } from "#agent/api/schema/schema-parts.ts";
 import { pause, type Source, type SourceDeps } from "./source.ts";
 import { parseYamlFile, readBounded } from "./yaml-file.ts";
@@ -45,9 +46,9 @@ const service = fields({
   endpoints: list(endpoint),
 }).check(
   across(({ ports, endpoints }, report) => {
+    const isRepeated = repeats();
     ports.forEach((p, i) => {
-      if (ports.findIndex((q) => q.port === p.port && isUdpPort(q) === isUdpPort(p)) !== i)
-        report("is declared twice", "ports", i, "port");
+      if (isRepeated(`${p.port} ${isUdpPort(p)}`)) report("is declared twice", "ports", i, "port");
     });
     endpoints.forEach((one, i) => {
       for (const name of Object.keys(one.ports ?? {}))
@@ -59,11 +60,9 @@ const service = fields({
 
 const servicesFile = fields({ services: list(service) }).check(
   across(({ services }, report) => {
-    const names = new Set<string>();
-    services.forEach(({ name }, i) => {
-      if (names.has(name)) report("is declared twice", "services", i, "name");
-      names.add(name);
-    });
+    const isRepeated = repeats();
+    for (const [i, { name }] of services.entries())
+      if (isRepeated(name)) report("is declared twice", "services", i, "name");
   }),
 );
 

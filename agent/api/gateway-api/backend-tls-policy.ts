@@ -93,7 +93,7 @@ function checkTargets(refs: TargetRef[], report: Report): void {
 export const backendTlsPolicySpec = fields(
   {
     targetRefs: nonEmptyList(targetRef)
-      .max(16)
+      .max(16, { abort: true })
       .check(across(checkTargets))
       .describe(
         "Services to connect to with TLS. If several policies have the same target, the oldest applies.",

@@ -13,6 +13,7 @@ import {
   nonEmpty,
   nonEmptyList,
   type Report,
+  repeats,
 } from "#agent/api/schema/schema-parts.ts";
 import { backendTls, gatewayTls, listenerTls } from "./listener-tls.ts";
 
@@ -90,13 +91,12 @@ const listener = fields({
 });
 
 function checkListeners(all: ListenerSpec[], report: Report): void {
-  const keyOf = ({ port: at, protocol, hostname: host }: ListenerSpec): string =>
-    `${at} ${protocol} ${host}`;
+  const isRepeated = repeats();
+  const firstWith = new Map<string, number>();
   all.forEach((one, i) => {
-    const before = all.slice(0, i);
-    if (before.some(({ name }) => name === one.name)) report("is listed twice", i, "name");
-    const other = before.findIndex((it) => keyOf(it) === keyOf(one));
-    if (other >= 0)
+    if (isRepeated(one.name)) report("is listed twice", i, "name");
+    const other = firstWith.getOrInsert(`${one.port} ${one.protocol} ${one.hostname}`, i);
+    if (other < i)
       report(`has the same port, protocol and hostname as listener ${other}: change one`, i);
     if ((one.protocol === "TCP" || one.protocol === "UDP") && one.hostname !== undefined)
       report(`is not allowed for ${one.protocol}: its clients send no host name`, i, "hostname");

@@ -2,7 +2,7 @@
 // the app's port.
 import * as z from "zod";
 import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
-import { across, dnsLabel, fields, list, port } from "#agent/api/schema/schema-parts.ts";
+import { across, dnsLabel, fields, list, port, repeats } from "#agent/api/schema/schema-parts.ts";
 
 interface ServicePort {
   readonly port: number;
@@ -29,8 +29,9 @@ export function servicesWith<Port extends ServicePort, More extends z.ZodRawShap
   const ports = list(servicePort).check(
     across((all, report) => {
       if (all.length === 0) report("must not be empty");
+      const isRepeated = repeats();
       all.forEach((p, i) => {
-        if (all.findIndex((q) => q.port === p.port && isUdpPort(q) === isUdpPort(p)) !== i)
+        if (isRepeated(`${p.port} ${isUdpPort(p)}`))
           report(`is declared twice: ${p.port}`, i, "port");
       });
     }),
@@ -52,10 +53,9 @@ export function servicesWith<Port extends ServicePort, More extends z.ZodRawShap
   });
   return list(service).check(
     across((all, report) => {
-      const services = all as readonly Service[];
-      services.forEach((s, i) => {
-        if (services.findIndex((t) => t.name === s.name) !== i)
-          report(`is declared twice: \`${s.name}\``, i, "name");
+      const isRepeated = repeats();
+      (all as readonly Service[]).forEach((s, i) => {
+        if (isRepeated(s.name)) report(`is declared twice: \`${s.name}\``, i, "name");
         if (s.export === true && s.ports.every(isUdpPort))
           report("needs a TCP port, because Istio carries no UDP", i, "export");
       });

@@ -16,6 +16,7 @@ import {
   list,
   nonEmpty,
   port,
+  repeats,
 } from "#agent/api/schema/schema-parts.ts";
 import { CGROUPS_MAX, isCgroupPath } from "#agent/base/net/cgroup-path.ts";
 import { isInRanges } from "#agent/base/net/port-ranges.ts";
@@ -146,9 +147,8 @@ export const workloadApi = z
 export const hostList = list(nonEmpty).check(
   across((hosts, report) => {
     if (hosts.length === 0) report("must not be empty: name the hosts it runs on");
-    hosts.forEach((host, i) => {
-      if (hosts.indexOf(host) !== i) report("is named twice", i);
-    });
+    const isRepeated = repeats();
+    for (const [i, host] of hosts.entries()) if (isRepeated(host)) report("is named twice", i);
   }),
 );
 

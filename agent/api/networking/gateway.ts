@@ -14,6 +14,7 @@ import {
   nonEmpty,
   nonEmptyList,
   type Report,
+  repeats,
 } from "#agent/api/schema/schema-parts.ts";
 import { gatewayTls } from "./gateway-tls.ts";
 
@@ -86,9 +87,9 @@ const server = fields({
 });
 
 function checkServers(servers: ServerSpec[], report: Report): void {
-  const names = servers.map((server) => server.port.name);
-  for (const [i, name] of names.entries())
-    if (names.indexOf(name) !== i) report(`is named twice: \`${name}\``, i, "port", "name");
+  const isRepeated = repeats();
+  for (const [i, { port }] of servers.entries())
+    if (isRepeated(port.name)) report(`is named twice: \`${port.name}\``, i, "port", "name");
   servers.forEach(({ port: { protocol: portProtocol }, tls: settings }, i) => {
     const reportTls = (reason: string, ...path: string[]): void =>
       report(reason, i, "tls", ...path);

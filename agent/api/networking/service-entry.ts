@@ -27,6 +27,7 @@ import {
   port,
   portName,
   type Report,
+  repeats,
   wildcardHost,
 } from "#agent/api/schema/schema-parts.ts";
 
@@ -121,11 +122,11 @@ export const serviceEntrySpec = fields({
   ports: list(servicePort)
     .check(
       across((ports, report) => {
+        const [hasNumber, hasName] = [repeats(), repeats()];
         ports.forEach((p, i) => {
-          if (ports.findIndex((q) => q.number === p.number && isUdpPort(q) === isUdpPort(p)) !== i)
+          if (hasNumber(`${p.number} ${isUdpPort(p)}`))
             report(`is declared twice: ${p.number}`, i, "number");
-          if (ports.findIndex((q) => q.name === p.name) !== i)
-            report(`is declared twice: \`${p.name}\``, i, "name");
+          if (hasName(p.name)) report(`is declared twice: \`${p.name}\``, i, "name");
         });
       }),
     )

@@ -15,6 +15,7 @@ import {
   nonEmpty,
   port,
   type Report,
+  repeats,
   ruleExportedTo,
   servedHost,
   subsetName,
@@ -219,10 +220,14 @@ const tlsRoute = fields({
 function checkHosts(hosts: string[], report: Report): void {
   if (hosts.length === 0)
     report("must not be empty: leave it out if other VirtualServices delegate here");
-  const all = new Set(hosts);
+  const wildcards = new Set(hosts.filter((host) => host.startsWith("*")));
+  const isRepeated = repeats();
   hosts.forEach((host, i) => {
-    const wider = wildcardsOver(host).find((wildcard) => wildcard !== host && all.has(wildcard));
-    if (hosts.indexOf(host) !== i) report("is named twice", i);
+    const wider =
+      wildcards.size > 0
+        ? wildcardsOver(host).find((one) => one !== host && wildcards.has(one))
+        : undefined;
+    if (isRepeated(host)) report("is named twice", i);
     else if (wider !== undefined) report(`is part of ${wider}: remove one of them`, i);
   });
 }

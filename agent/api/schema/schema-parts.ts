@@ -82,12 +82,17 @@ export const across =
       context.issues.push({ code: "custom", message, path, input: context.value, continue: true });
     });
 
+/** Returns a function that is true if it has received the same key before. */
+export function repeats(): (key: unknown) => boolean {
+  const seen = new Set<unknown>();
+  return (key) => seen.size === seen.add(key).size;
+}
+
 /** Checks that no two items of a list have the same `name`. */
 export const uniqueNames = across((items: readonly { name: string }[], report) => {
-  const names = items.map(({ name }) => name);
-  names.forEach((name, i) => {
-    if (names.indexOf(name) !== i) report(`is named twice: \`${name}\``, i, "name");
-  });
+  const isRepeated = repeats();
+  for (const [i, { name }] of items.entries())
+    if (isRepeated(name)) report(`is named twice: \`${name}\``, i, "name");
 });
 
 /** Checks that an object has a field besides `ignored`. */
@@ -233,7 +238,9 @@ export const labels = z.record(z.string(), z.string()).check(
   }),
 );
 
-export const list = <T extends z.ZodType>(item: T) => z.array(item).max(LIST_LENGTH_MAX);
+/** The checks of a longer list do not run, because some compare all pairs of items. */
+export const list = <T extends z.ZodType>(item: T) =>
+  z.array(item).max(LIST_LENGTH_MAX, { abort: true });
 /** A list that must not be empty, because an empty one would invert its author's intent. */
 export const nonEmptyList = <T extends z.ZodType>(item: T) =>
   list(item).check(
