@@ -277,3 +277,7 @@ test("lines are right after markers, directives, byte order marks and any line e
 test("a missing colon is reported on its own line", () => {
   expect(textsOf("---\na: 1\nb 2\nc: 3\n")).toEqual([expect.stringMatching(/^f:3: .* not YAML/)]);
 });
+
+test("a syntax error names a no-break space", () => {
+  expect(textsOf("a: 1\nb:\u00a02\nc: 3\n")[0]).toContain("f:2 has a no-break space");
+});

@@ -204,7 +204,10 @@ function parseDocument(
       return invalid(at(offset), `is nested more than ${NESTING_MAX} levels deep`);
     if (!isStrict) return again();
     const { pos, message } = firstSyntaxError(text) ?? { pos: [offset], message: error.reason };
-    return invalid(at(pos[0]), `is not YAML: ${message}`);
+    // Text from a web page has these, and they look like spaces.
+    const space = text.indexOf("\u00a0");
+    const hint = space < 0 ? "" : `; ${at(space)} has a no-break space: write a plain one`;
+    return invalid(at(pos[0]), `is not YAML: ${message}${hint}`);
   }
 }
 
