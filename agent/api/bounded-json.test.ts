@@ -31,11 +31,13 @@ test("a text that is parsed in steps gives the result of JSON.parse, also after 
 
 test("each limit is named, and strings do not count", async () => {
   const list = (item: string, length: number) => `[${Array(length).fill(item).join(",")}]`;
+  const names = (_: unknown, i: number) => Array.from({ length: 45_000 }, (_, j) => `${i}-${j}`);
   for (const [text, error] of [
     [`{"documents":${list("{}", 50_001)}}`, "has a list of more than 50000 items"],
     [`{"documents":[${list("1", 100_001)}]}`, "has an item with more than 100000 values"],
     [`{"a":{"b":${list("1", 100_001)}}}`, "has an item with more than 100000 values"],
     [list(LARGE, 200), "has more than 4000000 values"],
+    [JSON.stringify(Array(20).fill(0).map(names)), "has more than 750000 different strings"],
     ["[".repeat(101), "is nested more than 100 levels deep"],
   ] as const)
     expect(await parse(text)).toEqual({ ok: false, error });

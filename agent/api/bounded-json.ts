@@ -6,6 +6,9 @@ import { DOCUMENTS_MAX, NESTING_MAX, STEP_VALUES_MAX } from "./input-limits.ts";
 const SCAN_STEP_CHARS = 1_048_576;
 /** A step parses whole items, and ends with the first item beyond this many values. */
 const PARSE_STEP_VALUES = 20_000;
+/** The runtime interns strings, and growing its table beyond two million took 900 ms in one step. */
+const DIFFERENT_STRINGS_MAX = 750_000;
+const HASHES_MAX = 2 ** 23;
 const [QUOTE, COMMA, OPEN_LIST, BACKSLASH, CLOSE_LIST, OPEN, CLOSE] = [
   34, 44, 91, 92, 93, 123, 125,
 ];
@@ -73,6 +76,10 @@ class Outline {
   readonly #valuesMax: number;
   #at = 0;
   #isInString = false;
+  #hash = 0;
+  /** Marks the hash of each string. Collisions make the count of different strings slightly low. */
+  readonly #hashes: Uint8Array;
+  #strings = 0;
   #valuesOutsideLists = 0;
   /** The open outer list. `itemFrom` and `stepFrom` are earlier counts of `values`. */
   #list:
@@ -82,18 +89,31 @@ class Outline {
   constructor(text: string, valuesMax: number) {
     this.#text = text;
     this.#valuesMax = valuesMax;
+    this.#hashes = new Uint8Array(Math.min(HASHES_MAX, text.length));
   }
 
   scanTo(end: number): string | undefined {
     let reason: string | undefined;
     for (; this.#at < end && reason === undefined; this.#at++) {
       const code = this.#text.charCodeAt(this.#at);
-      if (code === QUOTE) this.#isInString = !this.#isInString;
-      else if (this.#isInString) this.#at += code === BACKSLASH ? 1 : 0;
+      if (this.#isInString) this.#readString(code);
+      else if (code === QUOTE) this.#isInString = true;
       else if (code === CLOSE || code === CLOSE_LIST) this.#close();
       else if (code === COMMA || code === OPEN || code === OPEN_LIST) reason = this.#count(code);
     }
-    return reason;
+    const hasTooMany = this.#strings > DIFFERENT_STRINGS_MAX;
+    return hasTooMany ? `has more than ${DIFFERENT_STRINGS_MAX} different strings` : reason;
+  }
+
+  #readString(code: number): void {
+    if (code === BACKSLASH) this.#hash ^= this.#text.charCodeAt(++this.#at);
+    this.#hash = Math.imul(this.#hash ^ code, 0x01000193); // FNV-1a
+    if (code !== QUOTE) return;
+    const slot = (this.#hash >>> 1) % this.#hashes.length;
+    if (this.#hashes[slot] === 0) this.#strings++;
+    this.#hashes[slot] = 1;
+    this.#hash = 0;
+    this.#isInString = false;
   }
 
   #close(): void {
