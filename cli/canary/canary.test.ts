@@ -177,7 +177,7 @@ async function upgrade(
   const failure = await runCanary(plan, {
     terminal: {
       out(line) {
-        lastLine = line;
+        lastLine = String(line);
       },
       nowMs: () => nowMs,
       sleep: async (ms) => {

@@ -56,7 +56,8 @@ test.each(["json", "yaml"] as const)(
     await print(terminal, format, value, () => ({ columns: [], rows: [], empty: "" }));
     // biome-ignore lint/suspicious/noControlCharactersInRegex: they are what is looked for
     expect(printed.join("")).not.toMatch(/[\x00-\x09\x0b-\x1f\x7f-\x9f\u202e]/);
-    expect((format === "json" ? JSON.parse : parse)(safeText(printed))).toEqual(value);
+    const text = safeText(printed);
+    expect(format === "json" ? JSON.parse(text) : parse(text)).toEqual(value);
   },
 );
 

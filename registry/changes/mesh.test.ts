@@ -725,8 +725,8 @@ describe("a request with a work limit", () => {
     ]);
     const wide = istio("VirtualService", { hosts: many(70_000, () => 1) });
     expect(await reasons(wide)).toEqual(["is too large: more than 65536 values"]);
-    expect((await reasons(...many(5_000, () => 0))).slice(1_000)).toEqual([
-      expect.stringMatching(/documents not checked: 4000$/),
-    ]);
+    expect(await reasons(...many(5_000, () => 0))).toHaveLength(1_000);
+    const problems = await mesh.validate(many(5_000, () => 0));
+    expect(problems.at(-1)?.reason).toEndWith("documents not checked: 4000");
   });
 });
