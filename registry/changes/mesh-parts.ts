@@ -41,12 +41,18 @@ const parentsKey = (delegate: string): string => `/parents ${delegate}`;
  * The part for calls to the services with these labels. `local` holds the host's other resources, such
  * as its Workloads and policies.
  */
-export function partOf(
+export const partOf = (
   { state, catalog }: Version,
   local: readonly ResourceDocument[],
   labels: Iterable<string>,
+): Part => partIn(documentsOf(state.resources), catalog, local, labels);
+
+export function partIn(
+  documents: readonly ResourceDocument[],
+  catalog: Pick<CatalogView, "services" | "endpoints">,
+  local: readonly ResourceDocument[],
+  labels: Iterable<string>,
 ): Part {
-  const documents = documentsOf(state.resources);
   const routing = routingOf(documents);
   const hasGateway = local.some((one) => one.kind === "Workload" && isGateway(one));
   // A gateway with AUTO_PASSTHROUGH serves services that no resource names.
@@ -89,7 +95,7 @@ const byLabel = indexer(({ host }: CatalogService) => [labelOf(host)]);
 
 /** In the catalog's order. */
 export const servicesLabelled = (
-  { services }: CatalogView,
+  { services }: Pick<CatalogView, "services">,
   labels: Iterable<string>,
 ): CatalogService[] =>
   [...labels].flatMap(byLabel(services)).sort((a, b) => (a.host < b.host ? -1 : 1));

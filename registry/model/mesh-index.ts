@@ -36,6 +36,7 @@ export class MeshIndex {
   readonly services: ReadonlyMap<string, CatalogService>;
   /** By the service's host. Includes the unready ones. */
   readonly endpoints: ReadonlyMap<string, readonly CatalogEndpoint[]>;
+  readonly catalog: Pick<CatalogView, "services" | "endpoints">;
   readonly pods: PodIndex;
   readonly #readyEndpoints = new Map<string, readonly CatalogEndpoint[]>();
   readonly #names: ReturnType<typeof namesOf>;
@@ -48,6 +49,7 @@ export class MeshIndex {
     this.resources = documentsOf(resources);
     this.services = servicesByHost(catalog.services);
     this.endpoints = catalog.endpoints;
+    this.catalog = catalog;
     this.pods = new PodIndex(
       ofKind(this.resources, "KubernetesCluster"),
       this.endpoints,
