@@ -1,16 +1,22 @@
 // The mesh-wide directory for operators' `explain` queries. It resolves identities from resources
 // and grants, and compiles a workload's policies as its host's agent would.
 
+import { qualifiedNameOf } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import { compileWorkloadsOf } from "#agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
 import type { Directory } from "#agent/policy/explain/directory.ts";
 import { SLOTS_MAX } from "#registry/changes/compile-hosts.ts";
+import { selects } from "#registry/changes/dry-compile-slice.ts";
+import { type Part, partIn } from "#registry/changes/mesh-parts.ts";
+import { isGateway } from "#registry/changes/rule-references.ts";
+import { isPolicy } from "#registry/model/document-index.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import type { Publication } from "#registry/model/units.ts";
 
-/** The directory for one config version. Each host is compiled on first use and then cached. */
+/** The directory for one config version. Each workload is compiled on first use and then cached. */
 export function meshDirectory(publication: Publication, mesh: MeshSettings): Directory {
   const { facts, hosts, position } = publication;
   const { trustDomain } = mesh;
@@ -19,7 +25,7 @@ export function meshDirectory(publication: Publication, mesh: MeshSettings): Dir
     ...position,
     trustDomain,
     workloads: [...facts.workloads].map((one) => ({ ...one, hosts: one.declaredOn })),
-    services: [...facts.services.values()],
+    services: facts.catalog.services,
     hosts: hosts.map(({ name, addresses }) => ({
       name,
       identity: hostIdentity(trustDomain, name),
@@ -30,7 +36,9 @@ export function meshDirectory(publication: Publication, mesh: MeshSettings): Dir
     backing: (service) => backing(facts, service),
     gatewaysBetween: (from, to) => publication.networks.gatewaysBetween(from, to),
     compiled: (host, { namespace, name }) => {
-      const known = compiled.getOrInsertComputed(host, () => compileFor(publication, mesh, host));
+      const known = compiled.getOrInsertComputed(`${host} ${namespace}/${name}`, () =>
+        compileFor(publication, mesh, host, partFor(publication, host, `${namespace}/${name}`)),
+      );
       const workload = known.workloads.find(
         (one) => one.namespace === namespace && one.name === name,
       );
@@ -48,7 +56,29 @@ function backing(facts: MeshIndex, service: string): Set<string> {
   return names;
 }
 
-const compileFor = (publication: Publication, mesh: MeshSettings, name: string) =>
+/** The part of the host's configuration that decides the access to one of its workloads. */
+function partFor(publication: Publication, host: string, workload: string): Part {
+  const { catalog } = publication.facts;
+  // Only the whole configuration has the fail-closed forms that an older agent runs.
+  if (publication.failClosedAt(host).length > 0)
+    return { resources: publication.resourcesFor(host), services: catalog.services };
+  const all = publication.workloadsOn(host);
+  const own = all.filter((one) => qualifiedNameOf(one) === workload);
+  // The gateways of one host compete for its ports.
+  const kept = own.some(isGateway) ? all.filter(isGateway) : own;
+  const isNeeded = (one: ResourceDocument): boolean =>
+    one.kind === "Workload"
+      ? kept.includes(one)
+      : !isPolicy(one) || kept.some(({ metadata }) => selects(one, metadata.labels ?? {}));
+  return partIn(
+    publication.resources,
+    catalog,
+    publication.withoutRoutingFor(host).filter(isNeeded),
+    [],
+  );
+}
+
+const compileFor = (publication: Publication, mesh: MeshSettings, name: string, part: Part) =>
   compileWorkloadsOf({
     ...publication.position,
     mesh,
@@ -56,8 +86,7 @@ const compileFor = (publication: Publication, mesh: MeshSettings, name: string) 
       name,
       addresses: publication.hosts.find((host) => host.name === name)?.addresses ?? [],
     },
-    resources: publication.resourcesFor(name),
-    services: [...publication.facts.services.values()],
+    ...part,
     endpoints: publication.facts.endpoints,
     slots: new SlotAllocator(0, SLOTS_MAX).draft(),
     ports: new PortAllocator().draft(),
