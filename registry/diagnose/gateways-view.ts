@@ -21,7 +21,7 @@ import { type HostQueryDeps, type HostReplies, queryHosts } from "#registry/push
 import type { Hub } from "#registry/push/hub.ts";
 import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
 import type { Store } from "#registry/store/store.ts";
-import { statusesOf } from "./gateway-api/statuses.ts";
+import { hasStatus, statusesOf } from "./gateway-api/statuses.ts";
 
 export interface GatewaysViewDeps extends HostQueryDeps {
   readonly hub: Hub;
@@ -42,7 +42,9 @@ export async function gatewaysView(deps: GatewaysViewDeps): Promise<GatewaysResp
     gateways,
     conditions: [
       ...istioConditions(resources, gatewayWorkloads(facts)),
-      ...resources.flatMap((one) => flattenStatus(titleOf(one), statuses[refOf(one)] ?? {})),
+      ...resources
+        .filter(hasStatus)
+        .flatMap((one) => flattenStatus(titleOf(one), statuses[refOf(one)] ?? {})),
     ],
     missing,
   };

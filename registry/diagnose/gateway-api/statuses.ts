@@ -17,6 +17,9 @@ import { type Sources, sortSources } from "#agent/policy/compile/inputs/sources.
 import { isOwnController, servedGateways, serves } from "#agent/policy/compile/routes/listeners.ts";
 import { collectServices } from "#agent/policy/compile/services/services.ts";
 import { HostResolver } from "#agent/policy/match/hosts.ts";
+import { partIn } from "#registry/changes/mesh-parts.ts";
+import { isGateway } from "#registry/changes/rule-references.ts";
+import { isPolicy, isRouting } from "#registry/model/document-index.ts";
 import { credentialOf } from "#registry/model/gateway-secrets.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import type { MeshState } from "#registry/store/store.ts";
@@ -88,9 +91,16 @@ function classStatus(document: ResourceDocument): GatewayApiStatus {
   return { conditions: [isOwn ? conditionOf("Accepted") : unclaimed("Accepted", controllerName)] };
 }
 
+/** partIn() adds the services that these name, and the rules for them. */
+function affectsStatus(document: ResourceDocument): boolean {
+  if (document.kind === "Workload") return isGateway(document);
+  return hasStatus(document) || !(isPolicy(document) || isRouting(document));
+}
+
 function attachmentsOf(facts: MeshIndex): Attachments {
   const rejections = new Rejections();
-  const all = sortSources(facts.resources, rejections);
+  const part = partIn(facts.resources, facts.catalog, facts.resources.filter(affectsStatus), []);
+  const all = sortSources(part.resources, rejections);
   const sources = { ...all, KubernetesGateway: servedGateways(all, rejections) };
   const served = new Set(sources.KubernetesGateway.map(({ title }) => title));
   const foreign = new Map<string, string>();
@@ -99,7 +109,7 @@ function attachmentsOf(facts: MeshIndex): Attachments {
       all.GatewayClass.find(({ name }) => name === spec.gatewayClassName)?.spec ?? {};
     for (const one of [{ title }, ...(spec.sets ?? [])]) foreign.set(one.title, controllerName);
   }
-  const catalog = { services: [...facts.services.values()], endpoints: new Map() };
+  const catalog = { services: part.services, endpoints: new Map() };
   const services = collectServices(catalog, sources, rejections);
   const grants = new ReferenceGrants(sources.ReferenceGrant);
   const hosts = new HostResolver(services);
