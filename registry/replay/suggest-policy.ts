@@ -5,6 +5,7 @@
 import type { PolicySuggestion, UnusedRule } from "#agent/api/operator/policy-suggestion.ts";
 import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { mapInSlices } from "#agent/io/slices.ts";
 import type { Authorization } from "#agent/policy/authorization-rules.ts";
 import {
   decideCase,
@@ -16,6 +17,7 @@ import {
 import type { Truth } from "#agent/policy/authz/truth.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
+import { indexer, type Lookup } from "#registry/model/incremental.ts";
 import type { WorkloadFacts } from "#registry/model/mesh-index.ts";
 import { isCallerGone } from "./gone-callers.ts";
 import { allowedByRuleFor, LeastRules } from "./least-rules.ts";
@@ -82,12 +84,13 @@ export async function suggestPolicies(
       }
     },
   );
-  const policies = chosen.flatMap((workload) => {
+  const withLabel = byLabel(all);
+  const policies = await mapInSlices(chosen, (workload) => {
     const rules = least.get(titleOf(workload))?.rules ?? [];
     const problem =
-      rules.length === 0 ? "no allowed call was recorded" : selectorProblem(workload, all);
+      rules.length === 0 ? "no allowed call was recorded" : selectorProblem(workload, withLabel);
     if (problem === undefined) {
-      const app = appSelector(workload, all);
+      const app = appSelector(workload, withLabel);
       for (const service of app === undefined ? workload.services : [])
         warnings.add(
           `the policies for ${service} do not protect a later workload with other labels, such as a new version: add an ALLOW policy without rules that selects all its workloads`,
@@ -101,7 +104,7 @@ export async function suggestPolicies(
   if (run.isRedacted)
     warnings.add("paths and addresses require the tap role, so the rules do not restrict them");
   return {
-    policies,
+    policies: policies.flat(),
     unusedRules: usage.unused,
     overMs: run.overMs,
     warnings: [...run.gaps, ...warnings],
@@ -141,21 +144,28 @@ function allows({ allow }: Authorization, input: ReplayInput): Truth {
  * Only the app's label, which also selects later versions. Undefined if there is none, or if it
  * selects another workload, which would gain this one's clients.
  */
-function appSelector(workload: WorkloadFacts, all: readonly WorkloadFacts[]) {
+function appSelector(workload: WorkloadFacts, withLabel: Lookup<WorkloadFacts>) {
   return Object.entries(workload.labels)
     .filter(([name]) => APP_LABELS.includes(name))
     .map(([name, value]) => ({ [name]: value }))
-    .find((labels) => selectorProblem(workload, all, labels) === undefined);
+    .find((labels) => selectorProblem(workload, withLabel, labels) === undefined);
 }
+
+const pairsOf = (labels: WorkloadFacts["labels"]) =>
+  Object.entries(labels).map((pair) => pair.join("="));
+const byLabel = indexer(({ labels }: WorkloadFacts) => pairsOf(labels));
 
 function selectorProblem(
   workload: WorkloadFacts,
-  all: readonly WorkloadFacts[],
+  withLabel: Lookup<WorkloadFacts>,
   labels = workload.labels,
 ): string | undefined {
   const { namespace } = workload;
-  if (Object.keys(labels).length === 0) return "it has no labels to select: add one";
-  const other = all.find(
+  const [rarest] = pairsOf(labels)
+    .map(withLabel)
+    .sort((a, b) => a.length - b.length);
+  if (rarest === undefined) return "it has no labels to select: add one";
+  const other = rarest.find(
     (one) =>
       one !== workload &&
       (one.namespace === namespace || namespace === ROOT_NAMESPACE) &&
