@@ -49,7 +49,7 @@ export class Observations {
     const { view } = this.#cached;
     const used = new SharedAccounts(
       grants,
-      resources.map(({ document }) => document),
+      view.workloads.length === 0 ? [] : resources.map(({ document }) => document),
     );
     const warnings = view.workloads.flatMap(({ hosts: names, account }) =>
       names.flatMap((host) => used.warning(host, `${DEFAULT_NAMESPACE}/${account}`) ?? []),

@@ -6,6 +6,7 @@ import { qualifiedNameOf, readVirtualService } from "#agent/api/resource.ts";
 import type { MemberReport } from "#agent/api/session/gossip.ts";
 import type { CatalogService } from "#agent/api/session/session.ts";
 import { sleep, type Timers } from "#agent/base/clock.ts";
+import { pauseAfter } from "#agent/io/slices.ts";
 import type { Destination } from "#agent/policy/routing.ts";
 import { Drains, type EndpointOwner } from "#registry/catalog/drained.ts";
 import { type Candidate, dryCompileHost } from "#registry/changes/compile-hosts.ts";
@@ -75,6 +76,7 @@ export async function findAffectedClusters(
   const services = relevantServices(current, drains);
   const untilMs = core.clock.nowMs() + COMPILE_MAX_MS;
   for (const client of services.length === 0 ? [] : representativeClients(current)) {
+    await pauseAfter(current.publication.resources.length);
     if (core.clock.nowMs() > untilMs) return undefined;
     affected.push(...serviceClusters(current, client, services).filter(isAffected));
     await new Promise((resolve) => setImmediate(resolve));

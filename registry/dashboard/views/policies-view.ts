@@ -1,7 +1,7 @@
 // Builds the dashboard's data on policies and routes: their YAML, their author, and the parts of
 // the mesh that they apply to.
 
-import { isKind, typeOf } from "#agent/api/kinds.ts";
+import { isKind, kindOf, typeOf } from "#agent/api/kinds.ts";
 import type {
   Author,
   PoliciesPage,
@@ -13,6 +13,7 @@ import type {
 import { titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Clock } from "#agent/base/clock.ts";
+import { mapInSlices } from "#agent/io/slices.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import { EMPTY_MESH_INDEX, type MeshIndex } from "#registry/model/mesh-index.ts";
 import { isSecretPath, withoutUrlSecrets } from "#registry/model/redact.ts";
@@ -53,13 +54,13 @@ export async function policiesPage(deps: PoliciesDeps): Promise<PoliciesPage> {
     await deps.store.state(),
   ];
   const [{ reach, rows }, authorOf] = [matchedOf(deps.hub.latest?.facts), authors(changes)];
-  const policies = resources.flatMap((stored) => {
+  const policies = await mapInSlices(resources, (stored) => {
     const { document } = stored;
     const row = rows.has(document) ? rows.get(document) : rowOf(document, reach.of(document));
     rows.set(document, row ?? null);
     return row ? { ...row, author: authorOf(stored) } : [];
   });
-  return { nowMs: deps.clock.wallMs(), policies, problem };
+  return { nowMs: deps.clock.wallMs(), policies: policies.flat(), problem };
 }
 
 function rowOf(document: ResourceDocument, reach: Reach | undefined): PolicyRow | undefined {
@@ -102,7 +103,8 @@ export async function resourcePage(
       ),
     );
   const found = resources.find(
-    ({ document }) => titleOf(document) === title && resourceNameOf(document).kind === kind,
+    ({ document: one }) =>
+      one.metadata.name === name && one.metadata.namespace === namespace && kindOf(one) === kind,
   );
   const history = { nowMs: deps.clock.wallMs(), changes, problem };
   if (found === undefined) return changes.length === 0 ? undefined : history;
