@@ -24,6 +24,11 @@ export const REVIEWS: readonly Review[] = [
     changelog: "prove each other's further addresses",
   },
   {
+    paths: ["api(POST /v1/apply)(body).delete?"],
+    reason: "A server of 0.1.0 refuses a longer list with its usual error, and stores nothing.",
+    changelog: "An apply holds up to 50,000 documents",
+  },
+  {
     paths: ["host-request(restore evidence).bodies?", "host-request(restore evidence).units?"],
     reason: "A version has more than 25,000 units only once no server of 0.1.0 is connected.",
     changelog: "100,000 units of configuration",

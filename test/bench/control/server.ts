@@ -46,7 +46,7 @@ export class Server {
 
   /** Resolves when its port is open. */
   async start(): Promise<this> {
-    const log = openSync(`${this.stateDir}/log`, "a");
+    const log = openSync(`${this.stateDir}/server.log`, "a");
     const child = spawn("ip", this.#command, { stdio: ["ignore", log, log] });
     closeSync(log);
     this.#child = child;
@@ -55,7 +55,7 @@ export class Server {
       !(existsSync(`${this.stateDir}/${LOCAL_ACCESS_FILE}`) && (await isOpen(this.machine.address)))
     ) {
       if (child.exitCode !== null || performance.now() > untilMs)
-        throw new Error(`the server did not start:\n${this.#read("log").slice(-2_000)}`);
+        throw new Error(`the server did not start:\n${this.#read("server.log").slice(-2_000)}`);
       await setTimeout(20);
     }
     return this;
@@ -71,7 +71,7 @@ export class Server {
   }
 
   get log(): string {
-    return this.#read("log");
+    return this.#read("server.log");
   }
 
   signal(signal: NodeJS.Signals): void {
