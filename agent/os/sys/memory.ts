@@ -49,6 +49,8 @@ export function releaseChunk(chunk: Uint8Array): void {
 
 const GROWTH_CHECK_MS = 2_000;
 const GROWTH_BYTES_MAX = 48 << 20;
+/** Collecting a larger heap at once would stop the thread for too long. The runtime does it concurrently. */
+const HEAP_BYTES_MAX = 192 << 20;
 
 /** Collects whenever the process has grown by 48 MiB, or by a quarter if that is more. A burst leaves garbage that an idle runtime would keep. */
 export function collectOnGrowth(deps: TaskDeps): PeriodicTask {
@@ -56,7 +58,7 @@ export function collectOnGrowth(deps: TaskDeps): PeriodicTask {
   const check = (): void => {
     const bytes = process.memoryUsage.rss();
     const hasGrown = bytes - lowBytes > Math.max(GROWTH_BYTES_MAX, lowBytes / 4);
-    if (hasGrown) collectGarbage();
+    if (hasGrown && process.memoryUsage().heapUsed < HEAP_BYTES_MAX) collectGarbage();
     // The allocator returns freed pages later, so the following checks find the new low.
     lowBytes = hasGrown ? bytes : Math.min(lowBytes, bytes);
   };
