@@ -28,6 +28,17 @@ export function readResourceFiles(files: readonly InputFile[]): ReadResources {
   const problems = new ProblemList();
   const locations = new Map<string, (path: FieldPath) => string>();
   const refs = new Set<string>();
+  const add = (resource: ResourceDocument, at: (path: FieldPath) => string): void => {
+    const [ref, title] = [refOf(resource), titleOf(resource)];
+    // The second would silently overwrite the first.
+    if (refs.has(ref)) {
+      const reason = `${title} stands twice`;
+      problems.add([{ location: at([]), path: "metadata.name", reason, severity: "error" }]);
+    }
+    refs.add(ref);
+    resources.push(resource);
+    locations.set(title, at);
+  };
   for (const { number, following, items, findings, locate } of readYaml(files)) {
     const report = (found: readonly Problem[], unlisted = 0): void => {
       const numbered = found.map((one) => withDocumentNumber(one, number));
@@ -39,16 +50,7 @@ export function readResourceFiles(files: readonly InputFile[]): ReadResources {
       const at = (inner: FieldPath) => locate([...path, ...inner]);
       const { resource, problems: found, unlisted } = checkResource(item, at);
       report(found, unlisted);
-      if (resource === undefined) continue;
-      const [ref, title] = [refOf(resource), titleOf(resource)];
-      // The second would silently overwrite the first.
-      if (refs.has(ref)) {
-        const reason = `${title} stands twice`;
-        problems.add([{ location: at([]), path: "metadata.name", reason, severity: "error" }]);
-      }
-      refs.add(ref);
-      resources.push(resource);
-      locations.set(title, at);
+      if (resource !== undefined) add(resource, at);
     }
     if (problems.skips(following)) break;
   }

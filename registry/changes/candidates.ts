@@ -1,7 +1,6 @@
 // Builds a candidate configuration from a stored state: derived Workloads, the catalog and the
 // config units. Each step caches its results for unchanged documents and hosts by object identity.
 
-import { fewChangedRows } from "#registry/model/incremental.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import type { Clock } from "#agent/base/clock.ts";
@@ -14,7 +13,7 @@ import { encryptedHostsOf } from "#registry/catalog/encrypted-ports.ts";
 import { withDerivedResources } from "#registry/model/derived-resources.ts";
 import { baseOf, documentsOf, ofKind, routingOf } from "#registry/model/document-index.ts";
 import type { HostCapabilities } from "#registry/model/host-capabilities.ts";
-import { indexer } from "#registry/model/incremental.ts";
+import { fewChangedRows, indexer } from "#registry/model/incremental.ts";
 import type { CgroupRoots } from "#registry/model/task-hosts.ts";
 import { NO_TASKS, type TaskReport } from "#registry/model/task-report.ts";
 import { type Publication, UnitBuilder } from "#registry/model/units.ts";

@@ -202,13 +202,16 @@ function parseDocument(
     const offset = Math.min(error.mark?.position ?? 0, text.trimEnd().length);
     if (error.reason.includes("maxDepth"))
       return invalid(at(offset), `is nested more than ${NESTING_MAX} levels deep`);
-    if (!isStrict) return again();
-    const { pos, message } = firstSyntaxError(text) ?? { pos: [offset], message: error.reason };
-    // Text from a web page has these, and they look like spaces.
-    const space = text.indexOf("\u00a0");
-    const hint = space < 0 ? "" : `; ${at(space)} has a no-break space: write a plain one`;
-    return invalid(at(pos[0]), `is not YAML: ${message}${hint}`);
+    return isStrict ? syntaxError(text, offset, error.reason, at) : again();
   }
+}
+
+function syntaxError(text: string, offset: number, reason: string, at: (offset: number) => string) {
+  const { pos, message } = firstSyntaxError(text) ?? { pos: [offset], message: reason };
+  // Text from a web page has these, and they look like spaces.
+  const space = text.indexOf("\u00a0");
+  const hint = space < 0 ? "" : `; ${at(space)} has a no-break space: write a plain one`;
+  return invalid(at(pos[0]), `is not YAML: ${message}${hint}`);
 }
 
 /** Returns a function from an offset to `FILE:LINE`. */

@@ -1,9 +1,10 @@
 // Tests that the list of enforced fields matches the schemas and the announced capabilities.
-import { LARGE_MESHES } from "#agent/api/session/deltas.ts";
+
 import { expect, test } from "bun:test";
 import * as z from "zod";
 import { KIND_SCHEMAS } from "#agent/api/kind-schemas.ts";
 import { isKind, kindsWith, typeOf } from "#agent/api/kinds.ts";
+import { LARGE_MESHES } from "#agent/api/session/deltas.ts";
 import { failClosedForm } from "./closed-form.ts";
 import { deriveFields } from "./derive-fields.ts";
 import { Capabilities } from "./document-reader.ts";

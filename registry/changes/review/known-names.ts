@@ -104,7 +104,8 @@ export class KnownNames {
     for (const [i, target] of document.kind === "BackendTLSPolicy" ? [] : targetRefs.entries())
       if (target.kind !== "Service" || backing(workloads, namespace, target.name).length === 0)
         yield [`spec.targetRefs[${i}].name`, this.#target(target, namespace)];
-    for (const one of references.getOrInsertComputed(document, referencesIn)) yield [one.path, this.#lookup(one, document)];
+    for (const one of references.getOrInsertComputed(document, referencesIn))
+      yield [one.path, this.#lookup(one, document)];
   }
 
   #selector(wanted: Labels, { kind, metadata: { namespace } }: ResourceDocument): Lookup {
