@@ -43,7 +43,7 @@ async function serverFor(cluster: ClusterObjects) {
   ).start();
   const sync = async () => {
     sink?.changed(() => cluster.services.read());
-    await server.settle();
+    await server.settle(50); // a large change yields many times
   };
   await sync();
   return { server, agent, sync };

@@ -56,8 +56,8 @@ export class PushedMesh {
   }
 
   /** Advances time until all debounce delays have ended and all agents have replied. */
-  async settle(): Promise<void> {
-    for (let round = 0; round < 2; round++) {
+  async settle(rounds = 2): Promise<void> {
+    for (let round = 0; round < rounds; round++) {
       this.clock.pass(GATHER_MAX_MS);
       await new Promise((resolve) => setImmediate(resolve));
     }

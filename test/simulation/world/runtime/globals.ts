@@ -54,6 +54,7 @@ const MODULES: Readonly<Record<string, object>> = {
   ...{ crypto, fs, http, https, net, tls },
   "fs/promises": fsPromises,
   sqlite: { DatabaseSync },
+  "bun:jsc": { edenGC: () => {} },
   child_process: { spawn },
   zlib: { ...realZlib, gzip: zlibCall(realZlib.gzipSync), gunzip: zlibCall(realZlib.gunzipSync) },
   "timers/promises": {
