@@ -44,6 +44,8 @@ function transform(source: string, path: string, isEntryPoint: boolean): string 
   const standIn = STAND_INS[path];
   if (standIn !== undefined) return `export * from "${import.meta.dir}/agent/${standIn}.ts";`;
   if (path === DASHBOARD_PAGE) return source.replace(/^import .*|(?<== ).*/gm, '"";');
+  // It loads only once, so it would draw a number from the first scenario alone.
+  if (path === "cli/base/safe-text.ts") return source.replace("Math.random()", "0.5");
   // An entry point runs once in each process or thread.
   if (isEntryPoint)
     return `${source.replace(/^[\s\S]* from ".*";/, "$& export async function run() {")}}`;
