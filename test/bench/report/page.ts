@@ -68,7 +68,7 @@ The cost of a request depends on its features and on the request rate. [Sizing](
 Unless a row says otherwise, figures are for the client's and the server's proxy together, with mTLS, at full load.
 A ratio is Ironmesh's figure divided by the peer's. The machine's speed drifts, so compare only within a row.
 
-An agent's RSS includes the code that it [locks in memory](operations/sizing.md#the-agent).
+An agent's RSS includes the code that it [locks in memory](operations/sizing.md#the-agent). Only the production loads and the hosts with several services are measured with today's lock. In the other rows, each agent locks 57 MB more.
 
 ## With production features
 ![${titleFor("Envoy")}](images/benchmarks-production.svg)${losses(results, "Envoy")}
