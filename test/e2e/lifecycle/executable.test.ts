@@ -39,7 +39,7 @@ test.skipIf(!isBuilt)("output larger than the pipe buffer reaches a slow reader 
   const script = `"${EXECUTABLE}" resource validate -f wrong.yaml -o json | (sleep 1; cat)`;
   const { stdout } = spawnSync("sh", ["-c", script], { cwd, encoding: "utf8", maxBuffer: 1 << 26 });
   expect(stdout.length).toBeGreaterThan(200_000);
-  expect((JSON.parse(stdout) as { problems: unknown[] }).problems.length).toBeGreaterThan(1_000);
+  expect((JSON.parse(stdout) as { problems: unknown[] }).problems).toHaveLength(1_001);
   const { status } = spawnSync("sh", ["-c", script.replace("(sleep 1; cat)", "head -c 10")], {
     cwd,
   });
