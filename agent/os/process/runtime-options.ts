@@ -30,13 +30,12 @@ export const RUNTIME_OPTIONS: Readonly<Record<string, string>> = {
   BUN_JSC_minEdenToOldGenerationRatio: "0.18",
   // A helper thread would allocate the heap's blocks ahead of their use, which keeps more resident.
   BUN_JSC_useWarmUpMarkedBlocks: "0",
-  // By default the allocator scans for memory to release ten times a second, even when idle. A scan
-  // takes 3 ms. One must fit between the two releases after a load (agent/os/sys/heap-trimmer.ts).
-  MIMALLOC_PURGE_DELAY: "1000",
-  MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "25000",
   // Each thread releases its free pages before it sleeps. The scavenger thread would do so only
   // during a sleep of 100 ms in the runtime, which a data thread cannot afford.
   MIMALLOC_SCAVENGER: "0",
+  MIMALLOC_PURGE_DELAY: "1000",
+  // That scan skips unchanged pages, except at every 64th sleep by default. A full scan takes 5 ms.
+  MIMALLOC_PURGE_HOLES_FULL_EVERY: "1024",
   // The pool has one thread for each core by default, and checks signatures besides accessing files.
   // A paused disk blocks one for each data thread, and fewer than ten for the main thread.
   UV_THREADPOOL_SIZE: `${navigator.hardwareConcurrency + 10}`,

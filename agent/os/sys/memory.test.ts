@@ -119,7 +119,7 @@ loop.wheel.after(100, () => sleep(3));
 
 // Bun does not document this, so a new version may change it.
 test("free pages between live allocations return to the kernel", () => {
-  const env = { ...RUNTIME_OPTIONS, MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "50" };
+  const env = RUNTIME_OPTIONS;
   const { stdout } = Bun.spawnSync([process.execPath, "-e", FRAGMENTING_SCRIPT], { env });
   expect(Number(stdout.toString())).toBeGreaterThan(20);
 });
