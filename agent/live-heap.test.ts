@@ -3,7 +3,7 @@
 import { expect, test } from "bun:test";
 
 test.each([
-  ["the main thread's code", 9_000_000],
+  ["the main thread's code", 5_800_000],
   ["a data thread's code", 4_900_000],
   ["a service of a small mesh", 5_500],
   ["a service of a large mesh", 750],

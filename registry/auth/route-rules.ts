@@ -4,12 +4,9 @@
 
 import { isKindWith } from "#agent/api/kinds.ts";
 import type { SpecOfKind } from "#agent/api/resource.ts";
+import { GATEWAY_API_GROUP } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import {
-  type BackendRefSpec,
-  GATEWAY_API_GROUP,
-  type ParentRefSpec,
-} from "#agent/api/schema/route-refs.ts";
+import type { BackendRefSpec, ParentRefSpec } from "#agent/api/schema/route-refs.ts";
 import { qualifiedGateway } from "#agent/policy/compile/routes/routes.ts";
 import { coversHost, wildcardMatches } from "#agent/policy/match/hosts.ts";
 import type { NamespaceView, ServerHost } from "./namespace-view.ts";

@@ -2,16 +2,11 @@
 
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
 import { kindOf } from "#agent/api/kinds.ts";
-import {
-  type GatewayServerSpec,
-  type GatewaySpec,
-  isHttpProtocol,
-  isHttps,
-  isTlsProtocol,
-} from "#agent/api/networking/gateway.ts";
+import type { GatewayServerSpec, GatewaySpec } from "#agent/api/networking/gateway.ts";
 import type { VirtualServiceSpec } from "#agent/api/networking/virtual-service.ts";
 import { qualifiedNameOf, readKubernetesGateway, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { isHttpProtocol, isHttps, isTlsProtocol } from "#agent/api/schema/port-protocol.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { readServerHost } from "#agent/policy/compile/gateways/gateway-servers.ts";
 import { serves, withServers } from "#agent/policy/compile/routes/listeners.ts";

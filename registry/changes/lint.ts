@@ -1,6 +1,6 @@
 // Lints valid resources for probable mistakes, such as a name that does not exist.
 
-import { timeoutOf } from "#agent/api/ironmesh/rate-limit.ts";
+import { timeoutOf } from "#agent/api/ironmesh/rate-limit-defaults.ts";
 import { readWorkload, specOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";

@@ -4,7 +4,7 @@
 import { randomBytes } from "node:crypto";
 import { type Context, Hono } from "hono";
 import * as z from "zod";
-import { isHttpProtocol } from "#agent/api/networking/gateway.ts";
+import { isHttpProtocol } from "#agent/api/schema/port-protocol.ts";
 import {
   CREDENTIAL_NAME,
   CREDENTIAL_PART_CHARS_MAX,

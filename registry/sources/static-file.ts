@@ -3,7 +3,7 @@
 // empty or invalid file changes nothing; `services: []` removes all services.
 import * as z from "zod";
 import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
-import { isUdpPort, portProtocolName } from "#agent/api/schema/port-protocol.ts";
+import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import {
   across,
   dnsLabel,
@@ -13,6 +13,7 @@ import {
   list,
   nonEmptyList,
   port,
+  portProtocolName,
   repeats,
 } from "#agent/api/schema/schema-parts.ts";
 import { pause, type Source, type SourceDeps } from "./source.ts";

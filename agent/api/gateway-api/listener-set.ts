@@ -1,7 +1,9 @@
 // Schema of gateway.networking.k8s.io ListenerSet, which lets other teams add listeners to a
 // Gateway. https://gateway-api.sigs.k8s.io/geps/gep-1713/
+
 import * as z from "zod";
-import { GATEWAY_API_GROUP, resourceName } from "#agent/api/schema/route-refs.ts";
+import { GATEWAY_API_GROUP } from "#agent/api/schema/constants.ts";
+import { resourceName } from "#agent/api/schema/route-refs.ts";
 import { fields } from "#agent/api/schema/schema-parts.ts";
 import { listeners } from "./gateway-api.ts";
 

@@ -19,7 +19,8 @@ import {
 } from "#agent/api/schema/schema-parts.ts";
 import { isStageDuration, STAGE_RANGE } from "#agent/api/staging/staged-change.ts";
 import { auditSettings } from "#agent/api/telemetry/audit-sinks.ts";
-import { logProviders, meshFormat, meshLogFields } from "#agent/api/telemetry/log-providers.ts";
+import { logProviders, meshLogFields } from "#agent/api/telemetry/log-providers.ts";
+import { meshFormat } from "#agent/api/telemetry/log-settings.ts";
 import { openTelemetryProvider } from "#agent/api/telemetry/otlp-provider.ts";
 import { HIDDEN_REASON, HIDDEN_VALUE } from "#agent/api/telemetry/provider-headers.ts";
 import { providerService } from "#agent/api/telemetry/provider-service.ts";

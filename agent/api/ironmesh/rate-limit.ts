@@ -18,6 +18,7 @@ import {
 } from "#agent/api/schema/schema-parts.ts";
 import { operation, selector } from "#agent/api/security/security.ts";
 import { claimName, externalRateLimit, limitConditions } from "./external-rate-limit.ts";
+import { timeoutOf } from "./rate-limit-defaults.ts";
 
 /** Maximum bucket size in tokens, because buckets use 32-bit arithmetic. */
 export const BURST_MAX = 1_000_000;
@@ -168,14 +169,6 @@ const limitFields = fields({
 });
 
 export type LimitSpec = z.infer<typeof limitFields>;
-
-/** True if a mesh-wide limit admits requests while no config server responds. */
-export const failsOpen = ({ failureMode, dryRun }: LimitSpec): boolean =>
-  failureMode === "ALLOW" || dryRun === true;
-
-/** The duration for which a request waits for a config server. */
-export const timeoutOf = (limit: LimitSpec): string =>
-  limit.timeout ?? (failsOpen(limit) ? "1s" : "10s");
 
 const limit = limitFields.check(
   across((given, report) => {

@@ -3,7 +3,6 @@
 // docs/tasks/schedulers.md.
 
 import type * as z from "zod";
-import { portProtocolName } from "#agent/api/schema/port-protocol.ts";
 import {
   across,
   dnsLabel,
@@ -11,6 +10,7 @@ import {
   labels,
   list,
   nonEmpty,
+  portProtocolName,
 } from "#agent/api/schema/schema-parts.ts";
 import { workloadApi } from "./workload.ts";
 import { servicePortNumber, servicesWith } from "./workload-services.ts";

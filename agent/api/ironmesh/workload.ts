@@ -3,7 +3,7 @@
 
 import * as z from "zod";
 import { SERVICE_PROBES_MAX } from "#agent/api/schema/constants.ts";
-import { isOpaquePort, isUdpPort, portProtocolName } from "#agent/api/schema/port-protocol.ts";
+import { isOpaquePort, isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import { readinessProbe } from "#agent/api/schema/probe.ts";
 import {
   across,
@@ -16,6 +16,7 @@ import {
   list,
   nonEmpty,
   port,
+  portProtocolName,
   repeats,
 } from "#agent/api/schema/schema-parts.ts";
 import { CGROUPS_MAX, isCgroupPath } from "#agent/base/net/cgroup-path.ts";

@@ -1,8 +1,10 @@
 // Schema of networking.istio.io Gateway, which defines the ports on which gateway hosts accept
 // external clients.
 // https://istio.io/latest/docs/reference/config/networking/gateway/
+
 import * as z from "zod";
 import { gatewayPort } from "#agent/api/schema/gateway-port.ts";
+import { isHttpProtocol, isTlsProtocol, PORT_PROTOCOLS } from "#agent/api/schema/port-protocol.ts";
 import {
   across,
   cidr,
@@ -19,18 +21,9 @@ import {
 import { gatewayTls } from "./gateway-tls.ts";
 
 /** Client protocols. Istio compares them case-insensitively. */
-const HTTP = ["HTTP", "HTTP2", "GRPC", "GRPC-WEB"];
-const OPAQUE = ["TCP", "MONGO", "MYSQL", "REDIS"];
-const TLS = ["HTTPS", "TLS"];
-export const isHttpProtocol = (protocol: string): boolean => HTTP.includes(protocol.toUpperCase());
-export const isTlsProtocol = (protocol: string): boolean => TLS.includes(protocol.toUpperCase());
-export const isGrpcWebProtocol = (protocol: string): boolean =>
-  protocol.toUpperCase() === "GRPC-WEB";
-export const isHttps = (protocol: string): boolean => protocol.toUpperCase() === "HTTPS";
-
 const protocol = z.string().check(
   across((name, report) => {
-    const known = [...HTTP, ...TLS, ...OPAQUE];
+    const known = PORT_PROTOCOLS.filter((one) => one !== "UDP");
     if (name.toUpperCase() === "UDP")
       report(
         "must not be UDP, which Istio's Gateway does not support: write a Gateway of gateway.networking.k8s.io and a UDPRoute",

@@ -3,12 +3,7 @@
 // https://istio.io/latest/docs/reference/config/networking/service-entry/
 import * as z from "zod";
 import { isUnixSocket } from "#agent/api/schema/policy-values.ts";
-import {
-  isHttpPort,
-  isTlsPort,
-  isUdpPort,
-  portProtocolName,
-} from "#agent/api/schema/port-protocol.ts";
+import { isHttpPort, isTlsPort, isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import {
   across,
   atLeast,
@@ -26,6 +21,7 @@ import {
   nonEmptyList,
   port,
   portName,
+  portProtocolName,
   type Report,
   repeats,
   wildcardHost,

@@ -3,7 +3,6 @@
 // https://istio.io/latest/docs/reference/config/networking/sidecar/
 import * as z from "zod";
 import { isUnixSocket } from "#agent/api/schema/policy-values.ts";
-import { portProtocolName } from "#agent/api/schema/port-protocol.ts";
 import {
   across,
   fields,
@@ -15,6 +14,7 @@ import {
   nonEmptyList,
   port,
   portName,
+  portProtocolName,
   type Report,
 } from "#agent/api/schema/schema-parts.ts";
 import { connectionPool } from "./destination-rule.ts";

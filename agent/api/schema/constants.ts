@@ -19,6 +19,8 @@ export const SELF_TEST_PORT = OUTBOUND_PORT_LAST + 1;
 /** Those ports, and a last one that stays closed: refused connections are redirected to it. */
 export const LISTENER_RANGE = [OUTBOUND_PORT_FIRST, SELF_TEST_PORT + 1] as const;
 
+export const GATEWAY_API_GROUP = "gateway.networking.k8s.io";
+
 export const DEFAULT_NAMESPACE = "default";
 
 /** Policies in this namespace apply to every namespace. */

@@ -1,10 +1,10 @@
 // Istio's protocol names for service ports, grouped by how the proxy handles them.
-import * as z from "zod";
 
 /** Routed per request. All but HTTP are sent upstream as cleartext HTTP/2 with prior knowledge. */
 const ROUTED = new Set(["HTTP", "HTTP2", "GRPC", "GRPC-WEB"]);
 /** Forwarded as opaque bytes. */
 const OPAQUE = new Set(["TCP", "TLS", "HTTPS", "MONGO", "MYSQL", "REDIS"]);
+export const PORT_PROTOCOLS: readonly string[] = [...ROUTED, ...OPAQUE, "UDP"];
 
 /**
  * True if the port carries TLS that is not terminated here. Uses the protocol, or else the port
@@ -48,14 +48,8 @@ export function isSameProtocol(one: string, other: string): boolean {
   return a === b || SAME.some((names) => names.includes(a) && names.includes(b));
 }
 
-/** Istio compares protocols case-insensitively. */
-export const portProtocolName = z.string().check((context) => {
-  const name = context.value.toUpperCase();
-  if (ROUTED.has(name) || OPAQUE.has(name) || name === "UDP") return;
-  context.issues.push({
-    code: "custom",
-    message: `must be ${[...ROUTED, ...OPAQUE, "UDP"].join(", ")}, not ${JSON.stringify(context.value)}`,
-    input: context.value,
-    continue: true,
-  });
-});
+export const isHttpProtocol = (protocol: string): boolean => ROUTED.has(protocol.toUpperCase());
+export const isTlsProtocol = (protocol: string): boolean => isSameProtocol(protocol, "TLS");
+export const isGrpcWebProtocol = (protocol: string): boolean =>
+  isSameProtocol(protocol, "GRPC-WEB");
+export const isHttps = (protocol: string): boolean => protocol.toUpperCase() === "HTTPS";

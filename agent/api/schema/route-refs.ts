@@ -1,9 +1,9 @@
 // Schemas of the parent and backend references that all Gateway API routes share.
 // https://gateway-api.sigs.k8s.io/reference/spec/
-import * as z from "zod";
-import { atLeast, fields, isDomain, list, port } from "./schema-parts.ts";
 
-export const GATEWAY_API_GROUP = "gateway.networking.k8s.io";
+import * as z from "zod";
+import { GATEWAY_API_GROUP } from "./constants.ts";
+import { atLeast, fields, isDomain, list, port } from "./schema-parts.ts";
 
 export const resourceName = z
   .string()

@@ -5,6 +5,7 @@
 import * as z from "zod";
 import { isAscii } from "#agent/base/bytes.ts";
 import { isRounded, parseDuration, parsePeriod } from "./duration.ts";
+import { PORT_PROTOCOLS } from "./port-protocol.ts";
 import { regexReason } from "./regex.ts";
 import { suggest } from "./suggest.ts";
 
@@ -289,4 +290,12 @@ export const localityPattern = text((v) =>
       .every((part) => LOCALITY_PART.test(part)))
     ? undefined
     : "must be a locality such as `us-west/zone1` or `us-west/*`",
+);
+
+/** Istio compares protocols case-insensitively. */
+export const portProtocolName = z.string().check(
+  across((name, report) => {
+    if (!PORT_PROTOCOLS.includes(name.toUpperCase()))
+      report(`must be ${PORT_PROTOCOLS.join(", ")}, not ${JSON.stringify(name)}`);
+  }),
 );

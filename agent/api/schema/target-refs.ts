@@ -3,7 +3,7 @@
 
 import * as z from "zod";
 import { isKindWith } from "#agent/api/kinds.ts";
-import { GATEWAY_API_GROUP } from "./route-refs.ts";
+import { GATEWAY_API_GROUP } from "./constants.ts";
 import { across, fields, nonEmpty, nonEmptyList, type Report } from "./schema-parts.ts";
 
 const GROUPS = {

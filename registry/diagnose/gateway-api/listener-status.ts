@@ -1,7 +1,8 @@
 // Computes the status of one listener of a Gateway or a ListenerSet.
+
 import type { Condition, ListenerStatus } from "#agent/api/gateway-api/status.ts";
 import { isServable, type ListenerRow } from "#agent/api/operator/gateway-view.ts";
-import { GATEWAY_API_GROUP } from "#agent/api/schema/route-refs.ts";
+import { GATEWAY_API_GROUP } from "#agent/api/schema/constants.ts";
 import { caCredentialOf } from "#agent/base/net/tls-settings.ts";
 import type { ReferenceGrants } from "#agent/policy/compile/inputs/reference-grants.ts";
 import { serverOf } from "#agent/policy/compile/routes/listener-tls.ts";

@@ -1,6 +1,6 @@
 // The product's quota servers and hosts on the simulated mesh's machines and network. The store
 // is the real SQLite one, with Consul's latency, and shared if there are several servers.
-import { timeoutOf } from "#agent/api/ironmesh/rate-limit.ts";
+import { timeoutOf } from "#agent/api/ironmesh/rate-limit-defaults.ts";
 import { durationMs } from "#agent/api/schema/duration.ts";
 import type { Random, Timers } from "#agent/base/clock.ts";
 import { HostTokens } from "#agent/quota/host-tokens.ts";
@@ -45,7 +45,7 @@ export class SimulatedQuotas {
   /** Sees each message of a host. */
   onSent: (text: string) => void = () => {};
   /** Of the hosts that are added later. */
-  timeoutMs = durationMs(timeoutOf({ name: "all", requests: 1 }));
+  timeoutMs = durationMs(timeoutOf({}));
   readonly urls: readonly string[];
   #hasPromises = false;
 

@@ -1,13 +1,9 @@
 // Compiles the servers of a gateway port: virtual hosts, TCP routes and TLS termination.
 
 import { enabledSuites } from "#agent/api/networking/cipher-suites.ts";
-import {
-  type GatewayServerSpec,
-  type GatewaySpec,
-  isGrpcWebProtocol,
-  isHttps,
-} from "#agent/api/networking/gateway.ts";
+import type { GatewayServerSpec, GatewaySpec } from "#agent/api/networking/gateway.ts";
 import type { GatewayTlsSpec } from "#agent/api/networking/gateway-tls.ts";
+import { isGrpcWebProtocol, isHttps } from "#agent/api/schema/port-protocol.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import type { Credential, TlsSettings, TlsVersion } from "#agent/base/net/tls-settings.ts";
 import type { WholeVirtualService } from "#agent/policy/compile/inputs/delegates.ts";

@@ -1,10 +1,8 @@
 // Compiles the gateway ports that this host's agent serves, from the Gateways that select its
 // Workloads and the VirtualServices bound to them.
-import {
-  type GatewayServerSpec,
-  isHttpProtocol,
-  isTlsProtocol,
-} from "#agent/api/networking/gateway.ts";
+
+import type { GatewayServerSpec } from "#agent/api/networking/gateway.ts";
+import { isHttpProtocol, isTlsProtocol } from "#agent/api/schema/port-protocol.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import type { ProblemList, Rejection } from "#agent/policy/compile/inputs/rule.ts";
 import { serverOf } from "#agent/policy/compile/routes/listener-tls.ts";

@@ -1,7 +1,8 @@
 // Checks cross-namespace references against ReferenceGrants.
+
 import type { ReferenceGrantSpec } from "#agent/api/gateway-api/gateway-api.ts";
 import type { KindWith } from "#agent/api/kinds.ts";
-import { GATEWAY_API_GROUP } from "#agent/api/schema/route-refs.ts";
+import { GATEWAY_API_GROUP } from "#agent/api/schema/constants.ts";
 import type { Rule } from "./rule.ts";
 
 export type RouteKind = KindWith<"appliesTo", "parentRefs">;

@@ -1,7 +1,9 @@
 // Attaches Gateway API routes to listeners and Services, and determines their hosts. Warns about
 // references that attach to nothing.
+
 import type { RejectionReason } from "#agent/api/gateway-api/status.ts";
-import { GATEWAY_API_GROUP, type ParentRefSpec } from "#agent/api/schema/route-refs.ts";
+import { GATEWAY_API_GROUP } from "#agent/api/schema/constants.ts";
+import type { ParentRefSpec } from "#agent/api/schema/route-refs.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import {
   type NamespaceLabels,

@@ -1,8 +1,9 @@
 // Resolves the listeners of Gateway API Gateways: which hosts serve them, and which routes they
 // accept.
+
 import type { ListenersSpec } from "#agent/api/gateway-api/gateway-api.ts";
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
-import { GATEWAY_API_GROUP } from "#agent/api/schema/route-refs.ts";
+import { GATEWAY_API_GROUP } from "#agent/api/schema/constants.ts";
 import type { WholeGateway } from "#agent/policy/compile/inputs/listener-sets.ts";
 import {
   type NamespaceLabels,

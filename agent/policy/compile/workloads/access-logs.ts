@@ -7,13 +7,13 @@ import {
   type LogFormat,
 } from "#agent/api/telemetry/access-format.ts";
 import { facilityNumber, rotationOf } from "#agent/api/telemetry/log-defaults.ts";
+import type { LogFormatSpec } from "#agent/api/telemetry/log-providers.ts";
 import {
   isSyslogAddress,
-  type LogFormatSpec,
   logFileName,
   meshFormat,
   STDOUT_PATH,
-} from "#agent/api/telemetry/log-providers.ts";
+} from "#agent/api/telemetry/log-settings.ts";
 import type { TelemetrySpec } from "#agent/api/telemetry/telemetry.ts";
 import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { AccessRule, LogDestination, Side, Telemetry } from "#agent/policy/telemetry.ts";

@@ -2,7 +2,7 @@
 // name. All of them apply and none overrides another, because each author relies on their limit.
 
 import type { LimitSpec, RateLimitSpec } from "#agent/api/ironmesh/rate-limit.ts";
-import { failsOpen, timeoutOf } from "#agent/api/ironmesh/rate-limit.ts";
+import { failsOpen, timeoutOf } from "#agent/api/ironmesh/rate-limit-defaults.ts";
 import { durationMs, parsePeriod } from "#agent/api/schema/duration.ts";
 import { matchesOperations } from "#agent/policy/authz/authorize.ts";
 import type { Rule } from "#agent/policy/compile/inputs/rule.ts";

@@ -2,8 +2,9 @@
 // a gateway's listeners. Pure.
 
 import { dynamicRangesOf } from "#agent/api/ironmesh/dynamic-ports.ts";
-import { type GatewayServerSpec, isHttpProtocol, isHttps } from "#agent/api/networking/gateway.ts";
+import type { GatewayServerSpec } from "#agent/api/networking/gateway.ts";
 import type { SidecarSpec } from "#agent/api/networking/sidecar.ts";
+import { isHttpProtocol, isHttps } from "#agent/api/schema/port-protocol.ts";
 import { taskWorkloadOf } from "#agent/base/task-mark.ts";
 import { readServerHost, type Server } from "#agent/policy/compile/gateways/gateway-servers.ts";
 import { portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
