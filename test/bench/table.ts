@@ -35,10 +35,10 @@ export function figureTable(rows: readonly Row[]): string {
   ].join("\n");
 }
 
-function ratioCell(ratios: readonly number[]): string {
+export function ratioCell(ratios: readonly number[]): string {
   const range = ` (${Math.min(...ratios).toFixed(2)}–${Math.max(...ratios).toFixed(2)})`;
   return median(ratios).toFixed(2) + (ratios.length > 1 ? range : "");
 }
 
-const shown = (value: number): string =>
+export const shown = (value: number): string =>
   `${value < 100 ? Number(value.toPrecision(3)) : Math.round(value)}`;
