@@ -1,4 +1,4 @@
-// The cases of `npm run bench`, by the names that `--only` takes. Each group is a table of the page.
+// The cases of `npm run bench`, by the names that `--only` takes.
 import { postgresCase, redisCase } from "./cases/database-cases.ts";
 import { denoCase } from "./cases/deno-case.ts";
 import { idleCase, idleConnectionsCase } from "./cases/idle-cases.ts";
@@ -35,7 +35,7 @@ export const FEATURE_CASES: Cases = {
   grpc: featureCase("Messages on gRPC streams", grpcStreams),
 };
 
-export const BARE_CASES: Cases = {
+const BARE_CASES: Cases = {
   http: (lab, pace) => httpCase(lab, pace, 64),
   rates: ratesCase,
   redis50: (lab, pace) => redisCase(lab, pace, { connections: 50 }),
@@ -52,9 +52,9 @@ export const BARE_CASES: Cases = {
   idle: idleCase,
 };
 
-export const UNDECLARED_CASES: Cases = { undeclared: undeclaredCase };
+const UNDECLARED_CASES: Cases = { undeclared: undeclaredCase };
 
-export const NEIGHBOUR_CASES: Cases = {
+const NEIGHBOUR_CASES: Cases = {
   neighbours: neighboursCase(LOADS),
   "neighbours-further": neighboursCase(FURTHER_LOADS),
   "no-neighbours": withoutNeighboursCase(LOADS),

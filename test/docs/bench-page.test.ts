@@ -8,7 +8,7 @@ import { readResults, recordCase } from "#test/bench/report/results.ts";
 
 const PAGE = "docs/benchmarks.md";
 const upload = (ours: number) => ({
-  run: "a later run",
+  run: "2030-01-02; 8 cores (a later machine); load average 0.1; 7 rounds",
   rows: [
     {
       name: "Upload",
@@ -19,7 +19,7 @@ const upload = (ours: number) => ({
   ],
 });
 
-test("the benchmark page and its charts match the recorded results (npm run bench -- --render)", () => {
+test("the benchmark page and its chart match the recorded results (npm run bench -- --render)", () => {
   for (const [path, text] of Object.entries(render(readResults())))
     expect(readFileSync(path, "utf8")).toBe(text);
 });
@@ -38,12 +38,65 @@ test("a partial benchmark run replaces only its cases, and the page names that r
   writeFileSync(file, JSON.stringify(readResults()));
   const results = recordCase("iperf", upload(2), file);
   expect(results).toEqual({ ...readResults(), iperf: upload(2) });
-  expect(render(results)[PAGE]).toContain("- **iperf:** a later run.");
+  expect(render(results)[PAGE]).toContain("- 8 cores (a later machine), 2030-01-02: `iperf`.");
 });
 
 test("the benchmark page reports a loss exactly if the results have one", () => {
-  expect(render({ iperf: upload(2) })[PAGE]).toContain("- Upload: CPU, 2.00 times");
-  expect(render({ iperf: upload(0.5) })[PAGE]).not.toContain("costs more");
+  expect(render({ iperf: upload(2) })[PAGE]).toContain(
+    "- **CPU, against HAProxy:** Upload (2.00).",
+  );
+  expect(render({ iperf: upload(0.5) })[PAGE]).not.toContain("against HAProxy:**");
+});
+
+test("the benchmark page reports losses of cases and measures that its tables omit", () => {
+  const row = (name: string, measure: string, ratio: number) => ({
+    name,
+    measure,
+    ours: ratio,
+    peer: { name: "Envoys", value: 1, ratios: [ratio] },
+  });
+  const rows = [
+    row("Old", "p99 ms", 1.5),
+    row("Older", "p90 ms added", 3),
+    row("Old", "memory MB", 2),
+    row("Old", "Mbit/s", 0.5),
+    row("Older", "Mbit/s", 2),
+    row("Old, 20 requests/s", "requests/s", 0.99),
+  ];
+  expect(render({ aged: { run: "", rows } })[PAGE]).toContain(
+    [
+      "- **Memory, against Envoy:** Old (2.00).",
+      "- **Latency, against Envoy:** Older (p90, 3.00); Old (p99, 1.50).",
+      "- **Throughput, against Envoy:** Old (0.50).\n\n",
+    ].join("\n"),
+  );
+});
+
+test("the table of commands has a column for each mesh size, with the costlier shape or a failure", () => {
+  const mesh = (title: string, cli: number, server: number, wait: number) => [
+    { name: `get all: ${title}`, measure: "CLI CPU ms", ours: cli },
+    { name: `get all: ${title}`, measure: "server CPU ms", ours: server },
+    { name: `any command: ${title}`, measure: "longest wait of /healthz, CPU ms", ours: wait },
+  ];
+  const rows = [
+    ...mesh("10000 Workloads, flat", 900, 2_000, 400),
+    ...mesh("200 Workloads, flat", 100, 30, 5),
+    ...mesh("10000 Workloads, teams", 950, Number.NaN, 300),
+    ...mesh("200 Workloads, teams", 90, 40, 6),
+  ];
+  const recorded = JSON.parse(JSON.stringify({ commands: { run: "", rows } }));
+  expect(render(recorded)[PAGE]).toContain(
+    [
+      "| Workloads | 200 | 10,000 |",
+      "| --- | --- | --- |",
+      "| get all: CLI / server | 100 / 40 | 950 / failed |",
+      "| any command: longest wait of /healthz | 6 | 400 |\n\n",
+    ].join("\n"),
+  );
+});
+
+test("each sentence of the benchmark page finds its rows in the recorded results", () => {
+  expect(render(readResults())[PAGE]).not.toMatch(/\(not measured\)|NaN|undefined/);
 });
 
 test("the benchmark page names a case without results", () => {

@@ -3,7 +3,7 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { cpus, loadavg, release } from "node:os";
 import type { Row } from "#test/bench/table.ts";
 
-const RESULTS_FILE = "docs/development/benchmark-results.json";
+export const RESULTS_FILE = "docs/development/benchmark-results.json";
 
 export interface RecordedCase {
   /** The date, machine and settings of the measurement. */
