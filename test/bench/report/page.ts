@@ -130,7 +130,7 @@ ${part(results, NEIGHBOUR_CASES, neighbours)}
 ${part(results, ["deno"], deno)}
 
 ## The config server
-${part(results, SERVER_CASES, (rows) => server(rows, results.change?.run.split("; ")[3]))}
+${part(results, SERVER_CASES, (rows) => server(rows, results["change"]?.run.split("; ")[3]))}
 
 ${part(results, ["traffic"], traffic)}
 

@@ -36,7 +36,10 @@ export const find = (rows: readonly Row[], name: RegExp, measure: RegExp): Row[]
 export const ratioOf = ({ peer }: Row): number => median(peer?.ratios ?? []);
 
 /** The lowest and the highest value, or one value if both look the same. */
-export function span(values: readonly number[], format = figure): string {
+export function span(
+  values: readonly number[],
+  format: (value: number) => string = figure,
+): string {
   if (values.length === 0) return "(not measured)";
   return [...new Set([Math.min(...values), Math.max(...values)].map(format))].join(" to ");
 }
