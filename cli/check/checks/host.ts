@@ -6,7 +6,7 @@ import { AS_ROOT, type Finding, findingsFor } from "#cli/host/finding.ts";
 
 const { ok, warning, error } = findingsFor("host");
 
-/** An agent with one thread per core uses 150 to 250 MB under load (docs/operations/sizing.md). */
+/** Covers the peaks that docs/operations/sizing.md lists. */
 export const MEMORY_MIN_BYTES = 402_653_184;
 /** Space for the stored sources, the compiled snapshot, and temporary copies of both. */
 export const DISK_MIN_BYTES = 67_108_864;
