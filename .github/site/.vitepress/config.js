@@ -88,6 +88,7 @@ export default {
   },
   transformPageData({ relativePath, frontmatter }) {
     if (relativePath.startsWith("reference/resources/")) frontmatter.pageClass = "fields";
+    if (relativePath.startsWith("explanations/")) frontmatter.pageClass = "pictures";
   },
   buildEnd({ outDir, site }) {
     for (const folder of ["examples", "monitoring"])

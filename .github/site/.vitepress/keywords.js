@@ -2,10 +2,14 @@
 // test/docs/links.test.ts checks that each section exists.
 export const KEYWORDS = {
   "docs/explanations/checked-changes.md#options-that-override-a-check": "yes, confirm, force, now, no-prediction, skip checks, emergency",
+  "docs/explanations/checked-changes.md#stages-try-the-change-on-live-calls": "harm, evidence",
   "docs/explanations/failures.md#an-agent-is-killed": "crash, OOM, kill -9, do connections survive, fail open or closed",
+  "docs/explanations/failures.md#an-app-fails": "steady",
   "docs/explanations/failures.md#the-config-server-is-down": "control plane outage, single point of failure",
+  "docs/explanations/host-networking.md#hosts-with-several-addresses": "first address",
   "docs/explanations/host-networking.md#the-guard": "plaintext to a declared port, client outside the mesh without agent",
   "docs/explanations/host-networking.md#the-redirect": "how traffic capture or interception works, transparent proxy",
+  "docs/explanations/identity.md#a-host-joins-and-receives-grants": "member",
   "docs/explanations/identity.md#the-kernel-selects-the-process": "workload attestation",
   "docs/explanations/upgrades.md#an-agent-is-replaced-in-place": "hot restart, reload or restart",
   "docs/guide/concepts.md#components": "architecture overview, sidecar",
