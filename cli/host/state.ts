@@ -1,4 +1,4 @@
-// Reads and validates a member's state files for the CLI (docs/reference/limits.md, "Files"): its name,
+// Reads and validates a member's state files for the CLI (docs/reference/files.md): its name,
 // trusted roots and keys. Keys are never printed.
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { readdirSync, statSync } from "node:fs";

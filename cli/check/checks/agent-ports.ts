@@ -1,4 +1,4 @@
-// Lists the ports on which an agent with these options listens. See docs/reference/limits.md, "Ports".
+// Lists the ports on which an agent with these options listens. See docs/operations/ports.md.
 
 import { GOSSIP_PORT, MESH_PORT } from "#agent/api/schema/constants.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
