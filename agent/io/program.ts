@@ -4,7 +4,7 @@ import type {
   ChildProcessWithoutNullStreams,
   SpawnOptions,
 } from "node:child_process";
-import { closeSync, constants, openSync, readSync } from "node:fs";
+import { closeSync, constants, existsSync, openSync, readSync } from "node:fs";
 
 export interface ExecResult {
   /** As in a shell: 124 after a timeout or a signal, 126 if it cannot start, 127 if it is missing. */
@@ -107,8 +107,16 @@ export function spawnProgram(
   const directories = (options.env ?? process.env)["PATH"]?.split(":") ?? [];
   (file.includes("/") ? [file] : directories.map((one) => `${one}/${file}`)).some(readFirstPage);
   // Loaded lazily, to keep it out of startup.
-  return process.getBuiltinModule("node:child_process").spawn(file, args, options);
+  return process
+    .getBuiltinModule("node:child_process")
+    .spawn(file, args, { cwd: childDirectory(), ...options });
 }
+
+/**
+ * Deno makes a child enter the working directory again, and so starts no program after `sudo -u` in
+ * another user's home. No relative path works there anyway.
+ */
+export const childDirectory = (): string | undefined => (existsSync(".") ? undefined : "/");
 
 function readFirstPage(path: string): boolean {
   let fd: number | undefined;

@@ -1,7 +1,9 @@
 // Creates a temporary, empty network namespace. Rules can be tested there with the real programs
 // and kernel, without touching the host's own rules.
+
 import { spawn } from "node:child_process";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { childDirectory } from "#agent/io/program.ts";
 import { hostRunner, type Runner } from "#agent/os/process/exec.ts";
 
 export interface EmptyNetwork {
@@ -17,6 +19,7 @@ export function openEmptyNetwork(): Promise<Result<EmptyNetwork, string>> {
   return new Promise((resolve) => {
     const child = spawn("unshare", ["--net", "--", "sh", "-c", "echo up; exec cat"], {
       stdio: ["pipe", "pipe", "pipe"],
+      cwd: childDirectory(),
       env: { ...process.env, PATH: `${process.env["PATH"] ?? ""}:/usr/bin:/bin` },
     });
     let stderr = "";

@@ -5,7 +5,7 @@
 import { type ChildProcess, spawn } from "node:child_process";
 import { type Observation, OPENINGS, type Opening } from "#agent/api/operator/observation.ts";
 import { type ListedTable, parseListing } from "#agent/base/format/nft-listing.ts";
-import { runProgram } from "#agent/io/program.ts";
+import { childDirectory, runProgram } from "#agent/io/program.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import { publishedText, tableText } from "./counter-rules.ts";
 
@@ -66,7 +66,7 @@ export class TrafficCounters {
     // its input closes, after the last listing.
     const command = ["-c", "trap '' INT TERM; exec nft -i"];
     const counters = new TrafficCounters(
-      spawn("sh", command, { stdio: ["pipe", "ignore", "pipe"], env }),
+      spawn("sh", command, { stdio: ["pipe", "ignore", "pipe"], env, cwd: childDirectory() }),
     );
     counters.#send(tableText(TABLE));
     for (let waited = 0; (await counters.#list()) === undefined; waited += 50) {

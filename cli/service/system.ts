@@ -2,7 +2,7 @@
 import { spawnSync } from "node:child_process";
 import { existsSync } from "node:fs";
 import { readText } from "#agent/io/host-files.ts";
-import { systemEnvironment } from "#agent/io/program.ts";
+import { childDirectory, systemEnvironment } from "#agent/io/program.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 
 /** systemd is this host's init (sd_booted(3)). */
@@ -22,7 +22,12 @@ const RUN_MAX_MS = 60_000;
 export function run(...command: readonly string[]): RunResult {
   const [file = "", ...args] = command;
   const env = systemEnvironment();
-  const done = spawnSync(file, args, { encoding: "utf8", timeout: RUN_MAX_MS, env });
+  const done = spawnSync(file, args, {
+    encoding: "utf8",
+    timeout: RUN_MAX_MS,
+    env,
+    cwd: childDirectory(),
+  });
   const missing = done.error === undefined ? "" : done.error.message;
   return {
     code: done.status ?? 127,

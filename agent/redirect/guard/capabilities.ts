@@ -127,6 +127,8 @@ export async function findGaps(
   { runner, hasOnlyCgroupV1 }: { readonly runner: Runner; readonly hasOnlyCgroupV1: boolean },
 ): Promise<readonly Gap[]> {
   const [owners, bound] = await Promise.all([probeOwners(runner), probeBoundSockets(runner)]);
+  if (owners.code === 126)
+    throw new Error(`cannot start nft to probe the kernel: ${owners.stderr}`);
   // Old versions of nft reject the flag in several wordings, so every other failure counts.
   const lacksOwners = ![0, 127].includes(owners.code) && !/not permitted/i.test(owners.stderr);
   const gaps: readonly (readonly [applies: boolean, gap: Gap])[] = [
