@@ -83,7 +83,8 @@ async function get(
 /** The last column appears only if some resource has a status. */
 function tableOf(resources: readonly ResourceDocument[], listed: ListResponse) {
   const statuses = resources.map((doc) => statusIn(listed, doc));
-  const last = (text: string): string[] => (statuses.some(Boolean) ? [text] : []);
+  const hasStatuses = statuses.some(Boolean);
+  const last = (text: string): string[] => (hasStatuses ? [text] : []);
   return {
     columns: ["kind", "namespace", "name", "summary", ...last("status")],
     rows: resources.map((doc, i) => [
