@@ -32,6 +32,24 @@ export async function runInSlices<T>(steps: Steps<T>): Promise<T> {
   }
 }
 
+/** Slices that concurrent tasks share, because many short steps in one iteration add up to a long one. */
+export class SharedSlices {
+  #items = 0;
+  #next: Promise<void> | undefined;
+
+  /** Runs `step` at once, unless the slice is full. A step of less than one item does not count. */
+  async run<T>(step: () => T, weightOf: (result: T) => number): Promise<T> {
+    while (this.#items >= ITEMS_PER_SLICE) await this.#next;
+    const result = step();
+    this.#items += Math.floor(weightOf(result));
+    if (this.#items >= ITEMS_PER_SLICE)
+      this.#next = nextIteration().then(() => {
+        this.#items = 0;
+      });
+    return result;
+  }
+}
+
 /** `weightOf` returns the number of usual items that one counts for. */
 export function* mapSteps<T, U>(
   items: Iterable<T>,

@@ -383,7 +383,7 @@ export class Mesh {
       const pauseMs = Math.min(YIELD_MAX_MS, (clock.nowMs() - startMs) * YIELD_PER_WORK);
       this.#yieldUntilMs = clock.nowMs() + pauseMs;
       adopt();
-      await this.#publish(candidate);
+      await this.#publish(candidate, change.actions.length);
       return done;
     }
     return err({ code: "conflict", problems: [] });
@@ -413,9 +413,10 @@ export class Mesh {
     }
   }
 
-  async #publish(candidate: Candidate): Promise<void> {
+  async #publish(candidate: Candidate, changedRows = 0): Promise<void> {
     const { publication } = candidate;
     this.#candidates.markStored(candidate);
+    await pauseAfter(changedRows);
     this.#deps.hub.isRestorePending =
       (await this.#deps.store.secret(PENDING_RESTORE)) !== undefined;
     this.#deps.hub.publish(publication, await removedForAbsence(publication, this.#deps));

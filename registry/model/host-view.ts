@@ -125,19 +125,28 @@ export class HostView {
     return this.#shared.hash().update(own.join("")).digest("hex");
   }
 
+  /** Unlike editFrom(), it costs one step per segment even after a large change. */
+  equals(base: HostView): boolean {
+    return (
+      base.#segments.length === this.#segments.length &&
+      this.#segments.every((segment) => {
+        const [before] = base.#find(segment.key);
+        return before !== NO_SEGMENT && segment.editFrom(before).isEmpty;
+      })
+    );
+  }
+
   editFrom(base: HostView): Edit {
     const pieces: Piece[] = [];
     const added: Run[] = [];
-    let isEmpty = base.#segments.length === this.#segments.length;
     for (const segment of this.#segments) {
       const [before, offset] = base.#find(segment.key);
       const edit = segment.editFrom(before);
-      isEmpty &&= edit.isEmpty && before !== NO_SEGMENT;
       for (const piece of edit.pieces)
         append(pieces, typeof piece === "number" ? piece : [offset + piece[0], piece[1]]);
       added.push(...edit.added);
     }
-    return { pieces, added, isEmpty };
+    return { pieces, added, isEmpty: this.equals(base) };
   }
 
   /**

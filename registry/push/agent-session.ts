@@ -42,7 +42,7 @@ import { PendingQueries, type QueryFailure, type Reply } from "#agent/base/pendi
 import { VERSION } from "#agent/base/release.ts";
 import { err, ok } from "#agent/base/result.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
-import type { Edit, HostView } from "#registry/model/host-view.ts";
+import type { HostView } from "#registry/model/host-view.ts";
 import { withoutUrlSecrets } from "#registry/model/redact.ts";
 import type { Publication } from "#registry/model/units.ts";
 import { RevocationFeed, type RevocationFeeds } from "#registry/revocation/revocation-feeds.ts";
@@ -67,6 +67,8 @@ export const ACK_TIMEOUT_MS = 30_000;
  * its state is assumed to be restored from a backup.
  */
 export const CATCH_UP_MS = 15_000;
+/** The characters of a message that take as long as one item of a slice. */
+const CHARS_PER_ITEM = 8_192;
 
 /** Application WebSocket close codes (RFC 6455 7.4.2 reserves 4000-4999 for applications). */
 export const CLOSE = {
@@ -315,8 +317,7 @@ export class AgentSession {
     const { position } = publication;
     if (position === this.#offered?.position || (this.#isCatchingUp && this.#isAhead)) return false;
     const view = publication.viewFor(this.host);
-    const edit = feed.editTo(view);
-    const isNeeded = this.#isNeeded(publication) || !edit.isEmpty;
+    const isNeeded = this.#isNeeded(publication) || !feed.has(view);
     this.#offered = { position, view };
     if (!isNeeded) {
       feed.settle(view);
@@ -330,7 +331,7 @@ export class AgentSession {
     this.#deadline = this.#deps.timers.after(ACK_TIMEOUT_MS, () =>
       this.close(CLOSE.tooSlow, "timed out waiting for the agent to acknowledge a version"),
     );
-    void this.#send(feed, position, view, edit);
+    void this.#send(feed, position, view);
     return true;
   }
 
@@ -396,7 +397,7 @@ export class AgentSession {
   }
 
   #post(message: ServerMessage): void {
-    this.#write(message).catch((cause: unknown) =>
+    this.#write(JSON.stringify(message)).catch((cause: unknown) =>
       this.close(1011, `sending failed: ${messageOf(cause)}`),
     );
   }
@@ -528,11 +529,11 @@ export class AgentSession {
     );
   }
 
-  async #send(feed: VersionFeed, position: Position, view: HostView, edit: Edit): Promise<void> {
+  async #send(feed: VersionFeed, position: Position, view: HostView): Promise<void> {
     const { clock, meter } = this.#deps;
     const startMs = clock.nowMs();
     try {
-      const { ahead, last } = await feed.transfer(position, view, edit);
+      const { ahead, last } = await feed.transfer(position, view);
       this.#deps.log.debug("sending a version", {
         host: this.host,
         version: position.version,
@@ -540,10 +541,10 @@ export class AgentSession {
       });
       this.offerGossip(); // in the same event loop iteration, so that both messages share one write
       let chars = 0;
-      for (const message of ahead) chars += await this.#write(message);
+      for (const message of ahead) chars += await this.#writeInTurn(message);
       // The reply can arrive before send() resolves.
       if (this.#state === "sending") this.#state = "awaiting";
-      chars += await this.#write(last);
+      chars += await this.#writeInTurn(last);
       if (this.#state !== "closed") meter?.pushed(chars, clock.nowMs() - startMs);
     } catch (cause) {
       if (this.#state !== "closed") meter?.pushFailed();
@@ -551,10 +552,15 @@ export class AgentSession {
     }
   }
 
+  /** A socket can accept megabytes without a pause, so the writes of all sessions share slices. */
+  async #writeInTurn(message: ServerMessage): Promise<number> {
+    const encode = () => (this.#state === "closed" ? "" : JSON.stringify(message));
+    return this.#write(await this.#deps.slices.run(encode, (text) => text.length / CHARS_PER_ITEM));
+  }
+
   /** Resolves to the length of the text that was sent. */
-  #write(message: ServerMessage): Promise<number> {
+  #write(text: string): Promise<number> {
     if (this.#state === "closed") return Promise.resolve(0);
-    const text = JSON.stringify(message);
     const { length } = text;
     return this.#deps.socket.send(text).then(() => length);
   }

@@ -11,6 +11,7 @@ import { cloneReason } from "#agent/api/session/session.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
+import { SharedSlices } from "#agent/io/slices.ts";
 import { HostCapabilities } from "#registry/model/host-capabilities.ts";
 import type { Publication } from "#registry/model/units.ts";
 import { RevocationFeeds } from "#registry/revocation/revocation-feeds.ts";
@@ -93,6 +94,7 @@ export class Hub {
   #servers: ServerList | undefined;
   readonly #handedOver = new Set<string>();
   readonly #batchSigner: BatchSigner;
+  readonly #slices = new SharedSlices();
   readonly #pushes: Debouncer;
 
   constructor(deps: HubDeps) {
@@ -139,6 +141,7 @@ export class Hub {
       gossip: this.gossip,
       revocations: this.revocations,
       batchSigner: this.#batchSigner,
+      slices: this.#slices,
       latest: () => this.#latest,
       publishedAtMs: () => this.#publishedAtMs,
       mayLag: () => this.hasPeers,

@@ -2,7 +2,7 @@
 // agent last acknowledged, or else the chunks in its hello. A rejected version is never a base.
 
 import type { ServerMessage } from "#agent/api/session/session.ts";
-import { mapInSlices } from "#agent/io/slices.ts";
+import { mapInSlices, type SharedSlices } from "#agent/io/slices.ts";
 import { versionLeaf } from "#agent/pki/version-digest.ts";
 import { type Edit, HostView } from "#registry/model/host-view.ts";
 import { batches } from "#registry/model/unit-packs.ts";
@@ -11,9 +11,13 @@ import type { BatchSigner } from "./batch-signer.ts";
 
 /** Limit on the packs in one message. A slow agent pins one message in the server's memory. */
 const PACKS_CHARS_MAX = 65_536;
+/** The pieces of a delta that take as long as one item of a slice. */
+const PIECES_PER_ITEM = 256;
 
 export interface FeedDeps {
   readonly batchSigner: BatchSigner;
+  /** Shared by all sessions, which build and send a large version at the same time. */
+  readonly slices: SharedSlices;
   /** See Receipts. */
   readonly receiptFor?: (position: Position, digest: string, host: string) => string | undefined;
 }
@@ -38,7 +42,13 @@ export class VersionFeed {
     this.#base = hello.chunks;
   }
 
-  editTo(view: HostView): Edit {
+  /** True if the agent has exactly these units. */
+  has(view: HostView): boolean {
+    const base = this.#base;
+    return base instanceof HostView ? view.equals(base) : view.editFromChunks(base).isEmpty;
+  }
+
+  #editTo(view: HostView): Edit {
     const base = this.#base;
     return base instanceof HostView ? view.editFrom(base) : view.editFromChunks(base);
   }
@@ -48,10 +58,12 @@ export class VersionFeed {
     this.#base = view;
   }
 
-  /**
-   * Builds and signs the messages. `edit` is the result of editTo(view). Rejects if signing fails.
-   */
-  async transfer(position: Position, view: HostView, { pieces, added }: Edit): Promise<Transfer> {
+  /** Builds and signs the messages. Rejects if signing fails. */
+  async transfer(position: Position, view: HostView): Promise<Transfer> {
+    const { pieces, added } = await this.#deps.slices.run(
+      () => this.#editTo(view),
+      (edit) => edit.pieces.length / PIECES_PER_ITEM,
+    );
     const { digest } = view;
     const receipt = this.#deps.receiptFor?.(position, digest, this.#host);
     const leaf = versionLeaf(this.#host, position, digest);

@@ -8,7 +8,7 @@ import type {
 } from "#agent/api/messages/call-record.ts";
 import type { Prediction } from "#agent/api/operator/prediction.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
-import { pauseAfter } from "#agent/io/slices.ts";
+import { mapInSlices, pauseAfter } from "#agent/io/slices.ts";
 import type { Candidate } from "#registry/changes/compile-hosts.ts";
 import type { Part } from "#registry/changes/mesh-parts.ts";
 import type { PlannedChange } from "#registry/changes/plan/change.ts";
@@ -116,7 +116,7 @@ export async function predict(
       ]);
     });
   };
-  const hosts = affectedHosts(change, clients.changesIdentity);
+  const hosts = await affectedHosts(change, clients.changesIdentity);
   const isUnaffected = unaffectedCalls(change, clients);
   await run.eachHost(hosts, async (host, groups) => {
     if (groups.length === 0) return;
@@ -175,18 +175,17 @@ function unaffectedCalls({ before, after, edits }: PlannedChange, clients: Chang
  * The hosts whose configuration changes, or all if a client gets another identity. Those of the
  * changed namespaces come first, before the time limit.
  */
-function affectedHosts(
+async function affectedHosts(
   { before: { publication: before }, after: { publication: after } }: Versions<Candidate>,
   changesIdentity: boolean,
-): string[] {
+): Promise<string[]> {
   const namespaces = new Set(
     after.differenceTo(before).map(({ resource }) => resource?.metadata.namespace),
   );
-  const hosts = before.hosts
-    .map(({ name }) => name)
-    .filter(
-      (host) => changesIdentity || !after.viewFor(host).editFrom(before.viewFor(host)).isEmpty,
-    );
+  const affected = await mapInSlices(before.hosts, ({ name }) =>
+    changesIdentity || !after.viewFor(name).equals(before.viewFor(name)) ? name : [],
+  );
+  const hosts = affected.flat();
   const first = hosts.filter((host) =>
     before.workloadsOn(host).some(({ metadata }) => namespaces.has(metadata.namespace)),
   );

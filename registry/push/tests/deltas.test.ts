@@ -1,6 +1,7 @@
 // Tests how many bytes a change sends to agents, and when a host counts as current.
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import { reportReadiness, setServiceAccounts } from "#registry/changes/host-changes.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
 import { keyOf } from "#registry/store/store.ts";
@@ -63,6 +64,36 @@ test("a first version is compressed, and a small change is a small delta under o
   expect(delta.length).toBeLessThan(1_000);
   expect(world.signatures).toBe(1);
   expect(acked()).toEqual(allCurrent());
+});
+
+test("a large change reaches many hosts over several iterations of the event loop", async () => {
+  const many = Array.from({ length: 40 }, (_, i) => new PushedAgent(`many-${i}`));
+  for (const [i, agent] of many.entries()) {
+    await world.join(agent.host, [], `10.0.1.${i + 1}`);
+    agent.connect(world.hub);
+  }
+  await world.settle();
+  const takeChars = () => many.flatMap((agent) => agent.take()).join("").length;
+  takeChars();
+  // Random values do not compress.
+  const large = Array.from({ length: 400 }, (_, i) =>
+    documentOf("networking.istio.io/v1/DestinationRule", `shop/rule-${i}`, {
+      host: `host-${i}.example.test`,
+      subsets: Array.from({ length: 20 }, (_, n) => ({
+        name: `s${n}`,
+        labels: { id: sha256Hex(`${i} ${n}`).slice(1) },
+      })),
+    }),
+  );
+  expect(await world.apply(large)).toMatchObject({ ok: true });
+  const sent: number[] = [];
+  while (sent.length < 30) {
+    await world.settle(1);
+    sent.push(takeChars());
+  }
+  expect(sent.reduce((sum, chars) => sum + chars)).toBeGreaterThan(12e6);
+  expect(Math.max(...sent)).toBeLessThan(6e6);
+  expect(new Set(acked())).toEqual(new Set([world.hub.latest?.position.version]));
 });
 
 test("hosts that a change does not concern get nothing and are current; a host that enters a namespace gets its policies", async () => {
