@@ -5,6 +5,7 @@
 // The resources saved for undo have another prefix, so that reading a log does not load them.
 import { AUDIT_LOGS, type AuditLogName } from "#agent/api/operator/audit.ts";
 import { forEachConcurrently } from "#agent/base/for-each-concurrently.ts";
+import { runInSlices } from "#agent/io/slices.ts";
 import type { ConsulClient, KvOperation } from "#registry/consul/client.ts";
 import { segmentsAt } from "./audit/reader.ts";
 import {
@@ -66,7 +67,9 @@ export class ConsulAudit implements AuditSegments {
     if (drafts.length === 0) return [];
     const key = this.#key(log, "head");
     const { value: entry } = await this.#deps.consul.getKey(key);
-    const { head, closed } = appendTo(this.#openHead(log, entry?.value), append, position);
+    const { head, closed } = await runInSlices(
+      appendTo(this.#openHead(log, entry?.value), append, position),
+    );
     const index = entry?.modifyIndex ?? 0;
     const swap = { ...this.#set(key, JSON.stringify(head)), verb: "cas", index } as const;
     if (closed === undefined) return [swap];

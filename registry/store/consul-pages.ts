@@ -16,6 +16,7 @@ import * as z from "zod";
 import { tryParseJson } from "#agent/base/format/json.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
+import type { Steps } from "#agent/io/slices.ts";
 import type { RowChange, Table } from "./store.ts";
 
 export const BUCKETS = 128;
@@ -101,10 +102,10 @@ export function* partsOf(text: string): Generator<string> {
  * Applies row changes, where an `undefined` value removes the row. Returns only the changed
  * buckets.
  */
-export function changedBuckets(
+export function* changedBuckets(
   buckets: ReadonlyMap<number, Bucket>,
   changes: readonly RowChange[],
-): Map<number, Bucket> {
+): Steps<Map<number, Bucket>> {
   const changed = new Map<number, Map<string, RowChange>>();
   for (const change of changes) {
     const [table, key, value] = change;
@@ -112,8 +113,25 @@ export function changedBuckets(
     const bucket = changed.getOrInsertComputed(number, () => new Map(buckets.get(number)));
     if (value === undefined) bucket.delete(rowId(table, key));
     else bucket.set(rowId(table, key), change);
+    yield;
   }
   return changed;
+}
+
+/** The row changes from one state to another. Unchanged buckets and rows must be the same objects. */
+export function rowsBetween(
+  before: ReadonlyMap<number, Bucket>,
+  after: ReadonlyMap<number, Bucket>,
+): RowChange[] {
+  const changes: RowChange[] = [];
+  for (const number of new Set([...before.keys(), ...after.keys()])) {
+    const [old, now] = [before.get(number), after.get(number)];
+    if (old === now) continue;
+    for (const [id, [table, key]] of old ?? [])
+      if (!now?.has(id)) changes.push([table, key, undefined]);
+    for (const [id, row] of now ?? []) if (old?.get(id) !== row) changes.push(row);
+  }
+  return changes;
 }
 
 /** Zero-padded, so that keys are listed in numeric order. */

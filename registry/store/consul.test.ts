@@ -17,7 +17,7 @@ import { padded } from "./consul-pages.ts";
 import { openConsulClient } from "./open-consul.ts";
 import { Sealer } from "./seal.ts";
 import { SqliteStore } from "./sqlite.ts";
-import { type Commit, StoreUnavailable, TABLES, UNDO_CHANGES_MAX } from "./store.ts";
+import { type Commit, keyOf, StoreUnavailable, TABLES, UNDO_CHANGES_MAX } from "./store.ts";
 
 const { afterAll, beforeAll, test } = skipFileIf(lacksConsul());
 const SEAL_KEY = new Uint8Array(32).fill(7);
@@ -76,6 +76,31 @@ test("a row stays the same object when another server rewrites its page", async 
   await first.confirmedPosition();
   expect(new Set([...resources, ...(await first.state()).resources]).size).toBe(60);
   await Promise.all([first.close(), second.close()]);
+});
+
+test("a server that follows random writes equals a new one, and keeps its unchanged tables", async () => {
+  const prefix = newPrefix();
+  const [writer, follower] = [await open(prefix), await open(prefix)];
+  const random = new SeededRandom(2);
+  const some = (countMax: number) => [
+    ...new Set(
+      Array.from({ length: random.unit() * countMax }, () => `n${Math.floor(random.unit() * 300)}`),
+    ),
+  ];
+  await writer.commit({ ...put(0), putAllocations: [{ service: "a.default.mesh", index: 1 }] });
+  await follower.confirmedPosition();
+  const { allocations } = await follower.state();
+  for (let version = 1; version <= 8; version++) {
+    const countMax = version % 2 === 0 ? 4 : 200;
+    const remove = some(countMax).map(document).map(keyOf);
+    expect((await writer.commit({ ...put(version, ...some(countMax)), remove })).ok).toBe(true);
+    await follower.confirmedPosition();
+    const fresh = await open(prefix);
+    expect(await follower.state()).toEqual(await fresh.state());
+    await fresh.close();
+  }
+  expect((await follower.state()).allocations).toBe(allocations);
+  await Promise.all([writer.close(), follower.close()]);
 });
 
 test("a write of one server is notified to another, and survives a restart of both", async () => {

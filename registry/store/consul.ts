@@ -12,6 +12,7 @@ import { VERSION } from "#agent/base/release.ts";
 import { ok, type Result } from "#agent/base/result.ts";
 import { Serial } from "#agent/base/serial.ts";
 import { ConsulFailure } from "#agent/io/consul/failure.ts";
+import { pauseAfter, runInSlices } from "#agent/io/slices.ts";
 import type { ConsulClient, Entry } from "#registry/consul/client.ts";
 import { type WatchDeps, watch } from "#registry/consul/watch.ts";
 import {
@@ -28,6 +29,7 @@ import {
   type Head,
   padded,
   parseHead,
+  rowsBetween,
   writeBucket,
 } from "./consul-pages.ts";
 import { ConsulParts, PARTS_AT_ONCE, withStoreErrors } from "./consul-parts.ts";
@@ -300,7 +302,7 @@ export class ConsulStore extends RowStore implements Store {
       const rows = changedRows(changes);
       const before = this.replica.head;
       const version = before.version + (audit === undefined ? 0 : 1);
-      const append = audit && appendOfChange(audit);
+      const append = audit && (await runInSlices(appendOfChange(audit)));
       if (await this.#commitHead({ ...before, version }, rows, append, audit?.sealedEdits))
         return ok(value);
       await this.#refresh();
@@ -321,10 +323,11 @@ export class ConsulStore extends RowStore implements Store {
     const { head: before, modifyIndex, buckets, tables } = this.replica;
     const attempt = randomBytes(12).toString("hex");
     const sequence = before.sequence + 1;
-    const changed = changedBuckets(buckets, rows);
+    const changed = await runInSlices(changedBuckets(buckets, rows));
     const pages = { ...before.pages };
     await forEachConcurrently(PARTS_AT_ONCE, [...changed], async ([number, bucket]) => {
       const name = `${padded(sequence)}-${attempt}-${number}`;
+      await pauseAfter(rows.length);
       pages[number] = await this.#parts.write("page", name, writeBucket(bucket));
     });
     const { epoch, version } = position;
@@ -459,13 +462,14 @@ export class ConsulStore extends RowStore implements Store {
     let entry = first;
     for (let attempt = 0; attempt < LOAD_ATTEMPTS_MAX; attempt++) {
       const head = this.#openHead(entry);
-      const buckets = await this.#parts.buckets(head, this.replica.head, this.replica.buckets);
+      const known = this.replica;
+      const buckets = await this.#parts.buckets(head, known.head, known.buckets);
       if (buckets !== undefined)
         return {
           head,
           modifyIndex: entry.modifyIndex,
           buckets,
-          tables: buildTables([...buckets.values()].flatMap((bucket) => [...bucket.values()])),
+          tables: buildTables(rowsBetween(known.buckets, buckets), known.tables),
         };
       const again = await this.#readHead();
       if (again === undefined) throw this.#lost("no mesh", head);

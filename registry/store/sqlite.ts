@@ -7,14 +7,7 @@ import type { AuditLogName } from "#agent/api/operator/audit.ts";
 import { assert } from "#agent/base/assert.ts";
 import { VERSION } from "#agent/base/release.ts";
 import { ok, type Result } from "#agent/base/result.ts";
-import {
-  batchesOf,
-  mapSteps,
-  nextIteration,
-  runAtOnce,
-  runInSlices,
-  type Steps,
-} from "#agent/io/slices.ts";
+import { mapSteps, nextIteration, runAtOnce, runInSlices, type Steps } from "#agent/io/slices.ts";
 import {
   type AuditAppend,
   type AuditSegments,
@@ -159,7 +152,7 @@ export class SqliteStore extends RowStore implements Store {
     if (audit !== undefined) {
       const version = head.version + 1;
       yield rows.length;
-      yield* this.#append(appendOfChange(audit), { epoch: head.epoch, version });
+      yield* this.#append(yield* appendOfChange(audit), { epoch: head.epoch, version });
       if (audit.sealedEdits !== undefined) this.#saveEdits(audit.sealedEdits, version);
       this.#run("update position set version = ?", [version]);
     }
@@ -201,13 +194,7 @@ export class SqliteStore extends RowStore implements Store {
 
   *#append({ log, drafts }: AuditAppend, position: Position): Steps<void> {
     if (drafts.length === 0) return;
-    let result: ReturnType<typeof appendTo> = { head: this.#head(log) };
-    // One version's records share a segment, so each batch continues the segment of the last.
-    for (const batch of batchesOf(drafts)) {
-      result = appendTo(result.closed ?? result.head, { log, drafts: batch }, position);
-      yield batch.length;
-    }
-    const { head, closed } = result;
+    const { head, closed } = yield* appendTo(this.#head(log), { log, drafts }, position);
     for (const start of closed ? droppedBy(closed, this.#starts(log)) : [])
       this.#run("delete from audit where log = ? and start = ?", [log, start]);
     if (closed) this.#writeSegment(log, closed);

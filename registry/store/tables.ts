@@ -20,11 +20,11 @@ const keyFunction = (table: Table) => TABLES[table] as (row: unknown) => string;
 
 /**
  * Rows are not validated, because one of the mesh's servers wrote them. Throws StoreUnavailable if
- * they need a later release.
+ * they need a later release. With `before`, the rows are changes to it.
  */
-export function buildTables(rows: readonly RowChange[]): Tables {
+export function buildTables(rows: readonly RowChange[], before?: Tables): Tables {
   const empty = Object.fromEntries(tableNames().map((table) => [table, []]));
-  const tables: Tables = applyRows(empty as Record<Table, never[]>, rows);
+  const tables: Tables = applyRows(before ?? (empty as Record<Table, never[]>), rows);
   const [unknown] = rows.find(([table]) => !Object.hasOwn(TABLES, table)) ?? [];
   const reason =
     whyTooNew(tables.requirements) ??

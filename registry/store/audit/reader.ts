@@ -9,9 +9,8 @@ import {
   type LoggedRecord,
   parseAuditJson,
 } from "#agent/api/operator/audit.ts";
-import { withLines } from "#agent/audit/tree.ts";
-import { batchesOf, pauseAfter } from "#agent/io/slices.ts";
-import { type AuditSegments, charsOf, EMPTY_HEAD, type Segment } from "./segments.ts";
+import { runInSlices } from "#agent/io/slices.ts";
+import { type AuditSegments, charsOf, EMPTY_HEAD, type Segment, treeWith } from "./segments.ts";
 
 const SEGMENTS_PER_READ = 32;
 /** A page ends with the segment that passes this size. */
@@ -127,11 +126,5 @@ function recordOf(line: string, { hasChanges }: AuditDetail): LoggedRecord | und
 }
 
 /** A large apply fills one segment, which takes seconds to hash. */
-export async function withLinesInSlices(before: Segment["before"], lines: readonly string[]) {
-  let tree = before;
-  for (const batch of batchesOf(lines)) {
-    tree = withLines(tree, batch);
-    await pauseAfter(batch.length);
-  }
-  return tree;
-}
+export const withLinesInSlices = (before: Segment["before"], lines: readonly string[]) =>
+  runInSlices(treeWith(before, lines));

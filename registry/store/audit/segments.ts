@@ -9,6 +9,7 @@ import {
   type TreeState,
 } from "#agent/api/operator/audit.ts";
 import { EMPTY_TREE, withLines } from "#agent/audit/tree.ts";
+import { batchesOf, mapSteps, type Steps } from "#agent/io/slices.ts";
 import { AUDIT_PREFIX, auditClassOf } from "#registry/store/audit-classes.ts";
 import { readAuditLine } from "#registry/store/audit-line.ts";
 
@@ -50,11 +51,11 @@ export interface AuditEntry {
 }
 
 /** All records of a version go to one log. */
-export function appendOfChange(entry: AuditEntry): AuditAppend {
+export function* appendOfChange(entry: AuditEntry): Steps<AuditAppend> {
   const log = entry.isByWriter ? "writers" : (auditClassOf(entry) ?? "status");
   const [time, { user }] = [new Date(entry.atMs).toISOString(), entry];
   const usual = log === "access" ? "access" : "change";
-  const drafts = entry.actions.map((line): AuditDraft => {
+  const drafts = yield* mapSteps(entry.actions, (line): AuditDraft => {
     const event = line.startsWith(AUDIT_PREFIX.joinHost) ? "join" : usual;
     return { time, event, user, ...readAuditLine(line) };
   });
@@ -71,22 +72,31 @@ export function appendOfRestore(restored: Position, atMs: number): AuditAppend {
 }
 
 /** Returns the new head, and the segment that this append closed. */
-export function appendTo(
+export function* appendTo(
   head: Segment,
   { log, drafts }: AuditAppend,
   { epoch, version }: Position,
-): { readonly head: Segment; readonly closed?: Segment } {
-  const added = drafts.map((draft, i) => {
+): Steps<{ readonly head: Segment; readonly closed?: Segment }> {
+  const added = yield* mapSteps(drafts.entries(), ([i, draft]) => {
     const index = head.after.size + i;
     // The time keeps the id unique when a restored store reuses an index.
     const id = `${log}/${index}/${Date.parse(draft.time)}`;
     const record: LoggedRecord = { id, source: "server", ...draft, log, index, epoch, version };
     return auditJson(record);
   });
-  const after = withLines(head.after, added);
+  const after = yield* treeWith(head.after, added);
   const grown = { before: head.before, after, lines: [...head.lines, ...added] };
   if (charsOf(grown.lines) <= HEAD_CHARS_MAX) return { head: grown };
   return { head: { before: after, after, lines: [] }, closed: grown };
+}
+
+export function* treeWith(before: TreeState, lines: readonly string[]): Steps<TreeState> {
+  let tree = before;
+  for (const batch of batchesOf(lines)) {
+    tree = withLines(tree, batch);
+    yield batch.length;
+  }
+  return tree;
 }
 
 export const charsOf = (lines: readonly string[]): number =>
