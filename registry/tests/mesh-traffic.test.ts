@@ -6,6 +6,7 @@ import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
 import { hostIdentity, serverIdentity } from "#agent/api/schema/spiffe.ts";
 import { EDGES_FORMAT } from "#agent/api/session/edges.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
+import { runAtOnce } from "#agent/io/slices.ts";
 import type { Peer } from "#registry/http/peer.ts";
 import { minuteQuery, topic } from "#registry/http/peers.ts";
 import { MeshIndex } from "#registry/model/mesh-index.ts";
@@ -102,11 +103,13 @@ function start(name: string, ...connectedHosts: string[]) {
     },
     async graph() {
       const nowMs = clock.wallMs();
-      return graphOf(await traffic.lastMinute(), facts, {
-        nowMs,
-        windowSeconds: 60,
-        by: "service",
-      });
+      return runAtOnce(
+        graphOf(await traffic.lastMinute(), facts, {
+          nowMs,
+          windowSeconds: 60,
+          by: "service",
+        }),
+      );
     },
     series: (range: "hour" | "day" = "hour") => series.view(range, "shop.default.mesh"),
   };

@@ -20,6 +20,7 @@ import {
 import { remainder } from "#agent/base/statistics/call-outcome.ts";
 import { DENIED_RATIO } from "#agent/base/statistics/health.ts";
 import { taskWorkloadOf } from "#agent/base/task-mark.ts";
+import { mapSteps, type Steps } from "#agent/io/slices.ts";
 import { PLAINTEXT } from "#agent/policy/explain/directory.ts";
 import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";
 import {
@@ -73,15 +74,18 @@ export interface Edge {
   readonly weights: { mutual_tls: number; none: number; unknown: number };
 }
 
-export function graphOf(
+export function* graphOf(
   history: History & GraphNotes,
   facts: MeshIndex,
   query: GraphQuery,
-): GraphView {
+): Steps<GraphView> {
   const { nowMs, windowSeconds, by } = query;
   const { omitted, evicted, refused, missing = [] } = history;
   const naming = new Naming(facts, by);
-  const edges = merged(preferSourceReports(windowSumsOf(history, query)), naming);
+  const sums = preferSourceReports(windowSumsOf(history, query));
+  yield sums.length;
+  const edges = merged(sums, naming);
+  yield sums.length;
   const declared =
     by === "service" ? [...facts.services.keys()].map((host) => naming.service(host)) : [];
   const ends = edges.flatMap(({ source, destination }) => [source, destination]);
@@ -91,15 +95,17 @@ export function graphOf(
   const idle = nodeFigures([], windowSeconds);
   const figuresAt = (id: string) =>
     inbound.has(id) ? nodeFigures(inbound.get(id) ?? [], windowSeconds) : idle;
-  const views = edges.map((edge) =>
+  const views = yield* mapSteps(edges, (edge) =>
     withStalledServer(edgeView(edge, windowSeconds), windowSeconds),
   );
   const slowNodes = new Set(views.filter(({ slow }) => slow).map(({ destination }) => destination));
+  const nodeViews = yield* mapSteps(nodes.values(), (node) =>
+    nodeView(node, figuresAt(node.id), facts),
+  );
   return {
     atMs: nowMs,
     windowSeconds,
-    nodes: [...nodes.values()]
-      .map((node) => nodeView(node, figuresAt(node.id), facts))
+    nodes: nodeViews
       .map(
         (node): NodeView =>
           node.health === "ok" && slowNodes.has(node.id) ? { ...node, health: "degraded" } : node,

@@ -13,6 +13,7 @@ import {
 } from "#agent/api/session/edges.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
+import { runAtOnce } from "#agent/io/slices.ts";
 import { MeshIndex } from "#registry/model/mesh-index.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { bucketOf, rowSample, sample } from "#test/support/server/reporting-mesh.ts";
@@ -98,7 +99,7 @@ const report = (host: string, edges: readonly EdgeSample[], overMs = 5_000, omit
   history.onReport(host, { type: "edges", format: EDGES_FORMAT, overMs, edges, omitted }, facts);
 };
 const graph = (windowSeconds = 60, by: "service" | "workload" = "service"): GraphView =>
-  graphOf(history, facts, { nowMs: clock.wallMs(), windowSeconds, by });
+  runAtOnce(graphOf(history, facts, { nowMs: clock.wallMs(), windowSeconds, by }));
 
 describe("a host's traffic report", () => {
   test("has ingress traffic only for its own gateways", () => {

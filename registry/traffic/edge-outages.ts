@@ -5,6 +5,7 @@
 import { isUserPrincipal } from "#agent/api/security/user-principals.ts";
 import type { GraphView, NodeView } from "#agent/api/session/edges.ts";
 import { addTo } from "#agent/base/add-to.ts";
+import { mapSteps, type Steps } from "#agent/io/slices.ts";
 import {
   describeOutage,
   describePath,
@@ -91,7 +92,9 @@ export class EdgeOutages {
     return this.#edges.size >= TRACKED_EDGES_MAX;
   }
 
-  add(slot: TrafficSlot): void {
+  /** `incidents` changes only in the last step. */
+  *add(slot: TrafficSlot): Steps<void> {
+    yield slot.edges.length;
     this.#track(slot.edges.filter(({ sum }) => hasAttempts(sum)));
     const succeeding = [...this.#edges.values()].filter(({ successSlots }) => successSlots > 0);
     const sources = new Set(succeeding.map(({ edge }) => edge.source.id));
@@ -104,14 +107,14 @@ export class EdgeOutages {
     const listed = new Map(
       this.incidents.flatMap((one) => one.findings).map((one) => [one.edge.id, one]),
     );
-    const findings = [...this.#edges.values()].flatMap((tracked): DatedFinding | [] => {
+    const findings = yield* mapSteps(this.#edges.values(), (tracked): DatedFinding | [] => {
       const finding = this.#evaluate(tracked, slot, destinations, started);
       tracked.recoveredSlots = finding === undefined ? tracked.recoveredSlots + 1 : 0;
       if (finding !== undefined) return this.#date(tracked, finding, slot.startMs);
       const ended = tracked.recoveredSlots <= RECOVERY_SLOTS && listed.get(tracked.edge.id);
       return ended ? { ...ended, severity: undefined, slots: 0 } : [];
     });
-    this.incidents = findIncidents(findings, { sources, destinations });
+    this.incidents = findIncidents(findings.flat(), { sources, destinations });
     // The last slow responses arrive when the incident ends.
     const minute = Math.floor((slot.startMs + 2 * SLOT_MS) / MINUTE_MS);
     for (const { edge, cause, severity } of this.incidents.flatMap((one) => one.findings))

@@ -5,6 +5,7 @@ import { isDeepStrictEqual } from "node:util";
 import { usersOfSecret } from "#agent/api/references.ts";
 import { refOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { Steps } from "#agent/io/slices.ts";
 import { diffRows } from "#registry/catalog/diff-rows.ts";
 import { credentialOf } from "#registry/model/gateway-secrets.ts";
 import { fewChangedRows } from "#registry/model/incremental.ts";
@@ -28,7 +29,7 @@ export class RecentChanges {
   #periods: { atMs: number; changes: ReadonlyMap<string, string> }[] = [];
 
   /** Records the differences from the previous call. */
-  record(facts: MeshIndex, sealed: readonly SealedSecret[], atMs: number): void {
+  *record(facts: MeshIndex, sealed: readonly SealedSecret[], atMs: number): Steps<void> {
     const after = this.#version?.facts === facts ? this.#version : new Version(facts);
     const before = this.#version ?? after;
     const secrets = new Map(
@@ -37,7 +38,7 @@ export class RecentChanges {
         return credential === undefined ? [] : [[credential, sealed] as const];
       }),
     );
-    const changedSecrets = differences(this.#secrets ?? secrets, secrets).slice(-SECRETS_MAX);
+    const changedSecrets = differences(this.#secrets ?? secrets, secrets, SECRETS_MAX);
     this.#version = after;
     this.#secrets = secrets;
     const changes = new Map<string, string>();
@@ -51,7 +52,8 @@ export class RecentChanges {
     const [old, now] = [before.facts.resources, facts.resources];
     const { gone, added } = fewChangedRows(old, now) ?? diffRows(old, now);
     const [had, has] = [byKey(gone), byKey(added)];
-    for (const [ref, verb] of differences(had, has).slice(-RESOURCES_MAX))
+    yield had.size + has.size;
+    for (const [ref, verb] of differences(had, has, RESOURCES_MAX))
       for (const [version, document] of [
         [before, had.get(ref)],
         [after, has.get(ref)],
@@ -59,6 +61,7 @@ export class RecentChanges {
         if (document === undefined) continue;
         const { namespace, name } = document.metadata;
         note(version, document, `${document.kind} ${namespace}/${name} was ${verb}`);
+        yield;
       }
     this.#periods = this.#periods.filter((period) => period.atMs > atMs - MINUTE_MS);
     if (changes.size > 0) this.#periods.unshift({ atMs, changes });
@@ -90,13 +93,20 @@ export const changedResourceOf = (change: string): string => change.replace(/ wa
 export const canStopTraffic = (change: string | undefined): boolean =>
   change !== undefined && !change.startsWith("Rollout ");
 
+/** The last `countMax` of them. */
 function differences<Value>(
   before: ReadonlyMap<string, Value>,
   after: ReadonlyMap<string, Value>,
+  countMax = Infinity,
 ): [key: string, verb: string][] {
   if (before === after) return [];
   return [...new Set([...before.keys(), ...after.keys()])]
+    .reverse()
+    .values()
     .filter((key) => !isDeepStrictEqual(before.get(key), after.get(key)))
+    .take(countMax)
+    .toArray()
+    .reverse()
     .map((key) => {
       if (!before.has(key)) return [key, "created"];
       return [key, after.has(key) ? "changed" : "deleted"];

@@ -10,7 +10,7 @@ import {
   WINDOW_SECONDS_MAX,
   WINDOW_SECONDS_MIN,
 } from "#agent/api/session/edges.ts";
-import { pauseAfter } from "#agent/io/slices.ts";
+import { runInSlices } from "#agent/io/slices.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { refuse } from "#registry/http/errors.ts";
 import type { Bindings } from "#registry/http/peer.ts";
@@ -38,8 +38,9 @@ export async function graphNow(
   const whole = await traffic.read(
     windowBefore(nowMs, windowSeconds * 1_000, EDGE_REPORT_INTERVAL_MS),
   );
-  const graph = graphOf(whole, hub.latest?.facts ?? EMPTY_MESH_INDEX, { nowMs, windowSeconds, by });
-  await pauseAfter(graph.nodes.length + graph.edges.length);
+  const graph = await runInSlices(
+    graphOf(whole, hub.latest?.facts ?? EMPTY_MESH_INDEX, { nowMs, windowSeconds, by }),
+  );
   return { graph: monitor.outages.mark(graph), connected: whole.connected.size };
 }
 

@@ -5,6 +5,7 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { EDGES_FORMAT, INGRESS_CLIENTS, UNKNOWN } from "#agent/api/session/edges.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
+import { runAtOnce } from "#agent/io/slices.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { topic } from "#registry/http/peers.ts";
 import { secretOf } from "#registry/model/gateway-secrets.ts";
@@ -128,11 +129,13 @@ async function startMesh({ isAlone = false } = {}) {
     },
     graph: async () =>
       monitor.outages.mark(
-        graphOf(await traffic.lastMinute(), index, {
-          nowMs: clock.wallMs(),
-          windowSeconds: 60,
-          by: "service",
-        }),
+        runAtOnce(
+          graphOf(await traffic.lastMinute(), index, {
+            nowMs: clock.wallMs(),
+            windowSeconds: 60,
+            by: "service",
+          }),
+        ),
       ),
     /** Returns the codes of all problems that appeared meanwhile. */
     async run(seconds: number, next: Traffic | ((second: number) => Traffic)): Promise<string[]> {

@@ -6,6 +6,7 @@ import { isDrainedBy } from "#agent/api/session/drain.ts";
 import { EDGE_REPORT_INTERVAL_MS, UNKNOWN } from "#agent/api/session/edges.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
+import { runInSlices } from "#agent/io/slices.ts";
 import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";
 import type { HostRecord, SealedSecret } from "#registry/store/store.ts";
 import { type Edge, edgesIn, INGRESS } from "./edge-graph.ts";
@@ -113,7 +114,7 @@ export class TrafficMonitor {
     // After this server was stalled or its clock was set, the slots lack reports.
     const isContinuous = window.firstSlot === this.#slot + 1;
     this.#slot = window.firstSlot;
-    this.#changes.record(facts(), secrets(), clock.wallMs() - SLOT_MS);
+    await runInSlices(this.#changes.record(facts(), secrets(), clock.wallMs() - SLOT_MS));
     const whole = await traffic.read(window, READ_DEADLINE_MS);
     for (const { host } of whole.records)
       if (!this.#hosts.has(host)) this.#hosts.set(host, { connected: 0, absent: 0 });
@@ -126,7 +127,7 @@ export class TrafficMonitor {
     }
     const edges = edgesIn(whole, facts(), window);
     this.#noteGateways(edges);
-    this.outages.add({
+    const steps = this.outages.add({
       startMs: window.firstSlot * SLOT_MS,
       edges,
       baselines: whole.baselines,
@@ -136,6 +137,7 @@ export class TrafficMonitor {
           .values()
           .every((name) => !name.endsWith(`/${UNKNOWN}`) && !facts().workloadNamed(name)),
     });
+    await runInSlices(steps);
     this.#noteOmissions(whole);
   }
 
