@@ -110,16 +110,15 @@ function subjectsOf(route: ResourceDocument, withGateways: boolean): string[] {
 }
 
 const bySubject = indexer((rule: ResourceDocument) => {
+  const subjects = subjectsOf(rule, true);
   const hasSubjects = isRoute(rule) || hostsIn(rule).length > 0;
-  const keys = new Set(
-    hasSubjects ? [nameOf(rule), ...subjectsOf(rule, true)] : referencedNames(rule),
-  );
+  const keys = new Set(hasSubjects ? [nameOf(rule), ...subjects] : referencedNames(rule));
   if (isWide(rule)) keys.add(WIDE);
   if (isParent(rule)) for (const name of referencedNames(rule)) keys.add(parentsKey(name));
+  if (!isRoute(rule)) return keys;
   const isBound =
-    referencedNames(rule).has(GATEWAYS) ||
-    subjectsOf(rule, false).length < subjectsOf(rule, true).length;
-  return isRoute(rule) && isBound ? keys.add(AT_GATEWAYS) : keys;
+    referencedNames(rule).has(GATEWAYS) || subjectsOf(rule, false).length < subjects.length;
+  return isBound ? keys.add(AT_GATEWAYS) : keys;
 });
 
 const selectingIn = filterer(isWide);

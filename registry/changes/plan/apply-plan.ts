@@ -45,6 +45,7 @@ export async function planApply(
   const deleted = [...undo.value.deleted, ...deletions.value.deleted];
   await pauseAfter(documents.length);
   const before = storedAs(state.resources, documents.map(keyOf));
+  await pauseAfter(documents.length);
   // A restored resource retains its creation time, which decides between conflicting rules.
   const aged = withCreationTimes(members, new Map([...earlier, ...before]), nowMs);
   await pauseAfter(documents.length);
@@ -63,6 +64,7 @@ export async function planApply(
   const skewProblems = await versionSkewProblems(put, agents, request.isForced === true);
   const refusal = refusalOf(request, refused, skewProblems);
   if (refusal !== undefined) return err(refusal);
+  await pauseAfter(edits.length);
   const actions = [...lines, ...editLines(edits)];
   const titles = documents.map(titleOf);
   const change = { put, remove, putHosts: [], actions };
