@@ -15,6 +15,8 @@ import {
   type SnapshotStore,
   type Sources,
 } from "#agent/control/config/snapshot-store.ts";
+import { readStoredSnapshot } from "#agent/control/config/stored-snapshot.ts";
+import { writeHostState } from "#agent/control/state/host-state.ts";
 import { startCompilerThread } from "#agent/os/sys/thread.ts";
 import { compile } from "#agent/policy/compile/compile.ts";
 import { changedParts, wholeSnapshot } from "#agent/policy/lookup/snapshot-parts.ts";
@@ -352,6 +354,25 @@ test("after a crash the agent serves the last appended version, never the older 
   expect(existsSync(log)).toBe(false);
 });
 
+test("a reader that applies the appended changes to the stored snapshot equals a full compile", async () => {
+  const stateDir = mkdtempSync(`${root}/state-`);
+  await writeHostState(stateDir, { host: HOST, trustDomain: "", servers: [], joinedAtMs: 0 });
+  const [mesh, host] = [new ChangingMesh(4), new Host(0, diskAt(stateDir))];
+  const read = async (build: string) => {
+    const deps = { files: stateFilesIn(stateDir), log: SILENT_LOG };
+    const found = await readStoredSnapshot({ build, addresses: ADDRESSES.slice(0, 1) }, deps);
+    return contentOf({ ...(found as Snapshot), version: 0 });
+  };
+  let appended = 0;
+  for (let version = 1; version <= 12; version++, mesh.change()) {
+    if (!(await host.accept(version, mesh.units)).ok) mesh.undo();
+    await host.plane.persist();
+    if (existsSync(`${stateDir}/snapshot/changes.log`)) appended++;
+    expect(await read("now")).toEqual(await read("other"));
+  }
+  expect(appended).toBeGreaterThan(3);
+});
+
 test("a host that loses its snapshot still knows the endpoints of the last version", async () => {
   const pairsOf = (snapshot: Snapshot) => endpointPairsOf(snapshot).map(String).sort();
   const closedAt = async (stateDir: string) =>
@@ -377,6 +398,10 @@ test.each([
     const crashed = `${stateDir}-${at}`;
     cpSync(stateDir, crashed, { recursive: true });
     damage(`${crashed}/snapshot/changes.log`);
+    await writeHostState(crashed, { host: HOST, trustDomain: "", servers: [], joinedAtMs: 0 });
+    const deps = { files: stateFilesIn(crashed), log: SILENT_LOG };
+    const closed = await readClosedSnapshot(deps.files);
+    expect(await readStoredSnapshot({ build: "now", addresses: [] }, deps)).toEqual(closed);
     const next = await new Host(0, diskAt(crashed)).boot();
     expect(next.plane.snapshot).toBeUndefined();
     await next.store(4 + at, unitsAt(3, ...more));

@@ -96,6 +96,7 @@ export class DiskSnapshotStore implements SnapshotStore {
   readonly #files: StateFiles;
   readonly #build: string;
   readonly #isReadOnly: boolean;
+  readonly #ignoresChanges: boolean;
   readonly #log: Log;
   /**
    * #fileState when this process last read or wrote the files. A failed successor may have written
@@ -103,14 +104,18 @@ export class DiskSnapshotStore implements SnapshotStore {
    */
   #knownState: string | undefined;
 
-  /** For `build`, see AGENT_BUILD. Processes other than the agent must set `isReadOnly`. */
+  /**
+   * For `build`, see AGENT_BUILD. Processes other than the agent must set `isReadOnly`. With
+   * `ignoresChanges` it loads the last save(), which may be outdated, and must never be enforced.
+   */
   constructor(
-    config: { build: string; isReadOnly?: boolean },
+    config: { build: string; isReadOnly?: boolean; ignoresChanges?: boolean },
     deps: { files: StateFiles; log: Log },
   ) {
     this.#files = deps.files;
     this.#build = config.build;
     this.#isReadOnly = config.isReadOnly ?? false;
+    this.#ignoresChanges = config.ignoresChanges ?? false;
     this.#log = deps.log;
   }
 
@@ -165,6 +170,7 @@ export class DiskSnapshotStore implements SnapshotStore {
   }
 
   get #hasChanges(): boolean {
+    if (this.#ignoresChanges) return false;
     return this.#files.has(pathOf(CHANGES)) || this.#files.has(REQUIRED);
   }
 

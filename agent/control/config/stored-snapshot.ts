@@ -3,7 +3,7 @@
 // and rebooted host would have no rules, and open ports, until its agent serves. Never writes,
 // because the files belong to the agent.
 
-import type { Log } from "#agent/base/log.ts";
+import { type Log, SILENT_LOG } from "#agent/base/log.ts";
 import { err, ok } from "#agent/base/result.ts";
 import { readHostState } from "#agent/control/state/host-state.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
@@ -47,22 +47,31 @@ async function readLastVersion(config: Config, deps: Deps): Promise<Snapshot | u
   if (compiled !== undefined) return wholeSnapshot(compiled.snapshot);
   const host = await readHostState(deps.files.directory);
   if (host === undefined) return undefined;
-  const applier = new ConfigApplier(
-    {
-      host: host.host,
-      slotFirst: 0,
-      slotCapacity: Number.MAX_SAFE_INTEGER,
-      packsFromServices: Infinity,
-    },
-    {
-      ...deps,
-      store,
-      compile: loadCompiler,
-      hostAddresses: () => config.addresses,
-      clearSlots() {},
-      onSnapshot() {},
-    },
+  const applierOf = (from: DiskSnapshotStore, packsFromServices?: number) =>
+    new ConfigApplier(
+      { host: host.host, slotFirst: 0, slotCapacity: Number.MAX_SAFE_INTEGER, packsFromServices },
+      {
+        ...deps,
+        store: from,
+        compile: loadCompiler,
+        hostAddresses: () => config.addresses,
+        clearSlots() {},
+        onSnapshot() {},
+      },
+    );
+  // After appended changes, only their parts need a compile. `store` has logged any damage.
+  const quiet = { ...deps, log: SILENT_LOG };
+  const saved = applierOf(
+    new DiskSnapshotStore({ ...config, isReadOnly: true, ignoresChanges: true }, quiet),
   );
+  if (await saved.bootCompiled()) {
+    const sources = await store.loadSources();
+    if (sources === undefined) return undefined;
+    await saved.bootSources();
+    if ((await saved.applyFromSuccessor(sources)).ok)
+      return saved.snapshot && wholeSnapshot(saved.snapshot);
+  }
+  const applier = applierOf(store, Infinity);
   await applier.bootCompiled();
   await applier.bootSources();
   return applier.snapshot && wholeSnapshot(applier.snapshot);
