@@ -49,7 +49,7 @@ export function releaseChunk(chunk: Uint8Array): void {
 
 const GROWTH_CHECK_MS = 2_000;
 const GROWTH_BYTES_MAX = 48 << 20;
-/** Collecting a larger heap at once would stop the thread for too long. The runtime does it concurrently. */
+/** A forced collection stops the thread for about 1 ms per MiB. The runtime collects a larger heap concurrently. */
 const HEAP_BYTES_MAX = 192 << 20;
 
 /** Collects whenever the process has grown by 48 MiB, or by a quarter if that is more. A burst leaves garbage that an idle runtime would keep. */
