@@ -19,6 +19,8 @@ import { dialServer, parseServerUrl } from "./server-connection.ts";
 import { typedRoutes } from "./typed-routes.ts";
 
 const RESPONSE_TIMEOUT_MS = 60_000;
+/** A large change gets more time: 10 s for each megabyte. */
+const BODY_CHARS_PER_MS = 100;
 const FALLBACK_TIMEOUT_MS = 3_000;
 const BACKUP_TIMEOUT_MS = 600_000;
 
@@ -163,16 +165,15 @@ export class ServerClient {
       headers: { authorization: `Bearer ${this.#context.token}` },
       ...(body === undefined ? {} : { body }),
     };
-    return exchange(socket, request, this.#timeoutMs ?? RESPONSE_TIMEOUT_MS).catch(
-      (error: unknown) => {
-        if (mayRetry) return this.#exchange(method, path, body, false);
-        const why = messageOf(error);
-        throw new CommandFailure(
-          `${method} ${path} at ${this.#url.host}: ${why}`,
-          "try again; if it was a change, `meshctl auth audit` shows whether it was stored",
-        );
-      },
-    );
+    const usualMs = RESPONSE_TIMEOUT_MS + Math.floor((body?.length ?? 0) / BODY_CHARS_PER_MS);
+    return exchange(socket, request, this.#timeoutMs ?? usualMs).catch((error: unknown) => {
+      if (mayRetry) return this.#exchange(method, path, body, false);
+      const why = messageOf(error);
+      throw new CommandFailure(
+        `${method} ${path} at ${this.#url.host}: ${why}`,
+        "try again; if it was a change, `meshctl auth audit` shows whether it was stored",
+      );
+    });
   }
 }
 

@@ -38,7 +38,7 @@ export interface Requester {
 /** The time for waiting. It grows with each host, so that it ends a slow run and not a large one. */
 const RUN_MAX_MS = 8_000;
 const RUN_PER_HOST_MS = 40;
-/** Includes the computing time. The CLI waits for a minute. */
+/** Includes the computing time. The CLI waits for at least a minute. */
 const LARGE_RUN_MAX_MS = 45_000;
 /** The computing time that costs a reader or writer its whole work limit. */
 const LIMITED_BUSY_MAX_MS = 3_000;
