@@ -265,6 +265,8 @@ export class LiveMesh {
       SERVICE: serviceOf(subject),
       CLIENT: `${client.namespace}/${client.name}`,
       HOST: hostName(0),
+      // The log of a large mesh has dropped its first records.
+      RECORD: `${this.#plan.documents.length}`,
       STATE: this.#host.stateDir,
       SOCKET: `${this.#host.stateDir}/admin.sock`,
       SERVER_STATE: this.#fleet.server.stateDir,

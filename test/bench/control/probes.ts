@@ -78,7 +78,7 @@ const COMMANDS = [
   "auth audit --changes",
   "auth audit export",
   "auth audit checkpoint",
-  "auth audit prove operators --index 0",
+  "auth audit prove operators --index $RECORD",
   "host list",
   "host describe $HOST",
   "host set $HOST --label zone=b --dry-run",
