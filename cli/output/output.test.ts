@@ -1,7 +1,8 @@
 // Tests the CLI's output: tables, diffs, durations, and the removal of control characters.
 
 import { expect, test } from "bun:test";
-import { parse } from "yaml";
+import fc from "fast-check";
+import { parse, stringify } from "yaml";
 import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
 import { lineDiff } from "#agent/base/format/line-diff.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
@@ -10,6 +11,7 @@ import { processTerminal } from "#cli/base/terminal.ts";
 import { waitForAgents } from "#cli/client/wait-for-agents.ts";
 import { reportFailure } from "#cli/run.ts";
 import { print, shortDuration, tableText } from "./output.ts";
+import { toYaml } from "./yaml-package.ts";
 
 test("a table lines its columns up, without borders or trailing spaces", async () => {
   const text = await tableText(
@@ -60,6 +62,18 @@ test.each(["json", "yaml"] as const)(
     expect(format === "json" ? JSON.parse(text) : parse(text)).toEqual(value);
   },
 );
+
+test("YAML output quotes the same words as the library alone", () => {
+  const parts = "y N yes No ON off true False null NULL e E inf nan 0 1 x b _ . - / : + ~".split(
+    " ",
+  );
+  const word = fc.string({ unit: fc.constantFrom(...parts, " ", "\n"), maxLength: 3 });
+  const isSame = (text: string) => {
+    const value = { [text]: [text] };
+    expect(toYaml(value)).toBe(stringify(value, { compat: "yaml-1.1", lineWidth: 0 }));
+  };
+  fc.assert(fc.property(word, isSame), { numRuns: 3_000, examples: [["e1"], ["E-1"]] });
+});
 
 test("control characters are removed from an error message, and its line breaks stay", async () => {
   const errorLines: string[] = [];

@@ -13,10 +13,19 @@ const ESCAPED_TEXT: ScalarTag = {
   stringify: ({ value }) => escapeJsonForTerminal(JSON.stringify(value)),
 };
 
+/** No schema reads such a word as another type. The library would test it against the patterns of all types. */
+const PLAIN_WORD: ScalarTag = {
+  ...ESCAPED_TEXT,
+  identify: (value) =>
+    typeof value === "string" &&
+    /^(?!(y|n|yes|no|on|off|true|false|null|e[-\d]+)$)[a-z][\w./-]*$/i.test(value),
+  stringify: ({ value }) => value as string,
+};
+
 export const toYaml = (value: unknown): string =>
   stringify(value, {
     compat: "yaml-1.1",
     lineWidth: 0,
     aliasDuplicateObjects: false,
-    customTags: (tags) => [ESCAPED_TEXT, ...tags],
+    customTags: (tags) => [ESCAPED_TEXT, PLAIN_WORD, ...tags],
   });
