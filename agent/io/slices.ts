@@ -37,12 +37,16 @@ export class SharedSlices {
   #items = 0;
   #next: Promise<void> | undefined;
 
+  get isFull(): boolean {
+    return this.#items >= ITEMS_PER_SLICE;
+  }
+
   /** Runs `step` at once, unless the slice is full. A step of less than one item does not count. */
   async run<T>(step: () => T, weightOf: (result: T) => number): Promise<T> {
-    while (this.#items >= ITEMS_PER_SLICE) await this.#next;
+    while (this.isFull) await this.#next;
     const result = step();
     this.#items += Math.floor(weightOf(result));
-    if (this.#items >= ITEMS_PER_SLICE)
+    if (this.isFull)
       this.#next = nextIteration().then(() => {
         this.#items = 0;
       });

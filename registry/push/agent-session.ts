@@ -59,7 +59,7 @@ import { type FeedDeps, VersionFeed } from "./version-feed.ts";
 export const HELLO_TIMEOUT_MS = 10_000;
 /**
  * Timeout for receiving and acknowledging a version. A slower agent is disconnected and starts
- * over.
+ * over. It starts again after a message has waited for those of other sessions.
  */
 export const ACK_TIMEOUT_MS = 30_000;
 /**
@@ -328,11 +328,15 @@ export class AgentSession {
     this.#state = "sending";
     this.#offerPublishedAtMs = this.#deps.publishedAtMs();
     this.#throttle.sent(this.#deps.clock.nowMs());
+    this.#startAckTimeout();
+    void this.#send(feed, position, view);
+    return true;
+  }
+
+  #startAckTimeout(): void {
     this.#deadline = this.#deps.timers.after(ACK_TIMEOUT_MS, () =>
       this.close(CLOSE.tooSlow, "timed out waiting for the agent to acknowledge a version"),
     );
-    void this.#send(feed, position, view);
-    return true;
   }
 
   /**
@@ -541,10 +545,11 @@ export class AgentSession {
       });
       this.offerGossip(); // in the same event loop iteration, so that both messages share one write
       let chars = 0;
-      for (const message of ahead) chars += await this.#writeInTurn(message);
+      for (const message of ahead) chars += await this.#write(await this.#encodeInTurn(message));
+      const text = await this.#encodeInTurn(last);
       // The reply can arrive before send() resolves.
       if (this.#state === "sending") this.#state = "awaiting";
-      chars += await this.#writeInTurn(last);
+      chars += await this.#write(text);
       if (this.#state !== "closed") meter?.pushed(chars, clock.nowMs() - startMs);
     } catch (cause) {
       if (this.#state !== "closed") meter?.pushFailed();
@@ -552,10 +557,15 @@ export class AgentSession {
     }
   }
 
-  /** A socket can accept megabytes without a pause, so the writes of all sessions share slices. */
-  async #writeInTurn(message: ServerMessage): Promise<number> {
+  /** A socket can accept megabytes without a pause, so the messages of all sessions share slices. */
+  async #encodeInTurn(message: ServerMessage): Promise<string> {
+    const { slices } = this.#deps;
+    const isQueued = slices.isFull;
+    if (isQueued) this.#deadline.cancel();
     const encode = () => (this.#state === "closed" ? "" : JSON.stringify(message));
-    return this.#write(await this.#deps.slices.run(encode, (text) => text.length / CHARS_PER_ITEM));
+    const text = await slices.run(encode, ({ length }) => length / CHARS_PER_ITEM);
+    if (isQueued && this.#state === "sending") this.#startAckTimeout();
+    return text;
   }
 
   /** Resolves to the length of the text that was sent. */

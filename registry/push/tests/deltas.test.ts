@@ -3,6 +3,7 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import { reportReadiness, setServiceAccounts } from "#registry/changes/host-changes.ts";
+import { ACK_TIMEOUT_MS } from "#registry/push/agent-session.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
 import { keyOf } from "#registry/store/store.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
@@ -88,11 +89,14 @@ test("a large change reaches many hosts over several iterations of the event loo
   expect(await world.apply(large)).toMatchObject({ ok: true });
   const sent: number[] = [];
   while (sent.length < 30) {
+    // Together the iterations outlast the time for an acknowledgement.
+    if (sent.length > 0) world.clock.pass(ACK_TIMEOUT_MS * 0.4);
     await world.settle(1);
     sent.push(takeChars());
   }
   expect(sent.reduce((sum, chars) => sum + chars)).toBeGreaterThan(12e6);
   expect(Math.max(...sent)).toBeLessThan(6e6);
+  expect(many.flatMap(({ faults }) => faults)).toEqual([]);
   expect(new Set(acked())).toEqual(new Set([world.hub.latest?.position.version]));
 });
 
