@@ -5,6 +5,7 @@ import { SeededRandom } from "#agent/base/clock.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { ConsulAccess } from "#agent/io/consul/access.ts";
 import type { ConsulCatalogLink } from "#registry/catalog/consul.ts";
+import { memo } from "#registry/model/incremental.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import { storedPart } from "#registry/sources/part-change.ts";
@@ -22,6 +23,8 @@ export async function startCatalogSync(
   const { PREFIX_DEFAULT } = await import("#registry/store/consul.ts");
   const consul = openConsulClient(access);
   const facts = () => hub.latest?.facts ?? EMPTY_MESH_INDEX;
+  // A changed policy or route keeps the catalog, and then needs no comparison with Consul.
+  const versionOf = memo((_catalog: object) => crypto.randomUUID());
   const link = publishToConsul(PREFIX_DEFAULT, {
     consul,
     clock,
@@ -30,7 +33,7 @@ export async function startCatalogSync(
     log,
     services: () => facts().services.values(),
     endpointsOf: (host) => facts().endpointsOf(host),
-    version: () => JSON.stringify(hub.latest?.position),
+    version: () => versionOf(facts().catalog),
     connectedHosts: () => hub.connectedHosts,
     known: async () => storedPart(REGISTRY_SOURCE, await store.state()).services,
   });
