@@ -65,6 +65,7 @@ export async function reviewChange(
     return err({ code: "tests_failed", problems: errors.slice(0, LISTED_FAILURES_MAX) });
   const warnings = [...found.values()].slice(0, LISTED_FAILURES_MAX);
   const { edits, workLimit } = request;
+  await pauseAfter(edits.length);
   const unitsMax = workLimit === undefined ? Number.POSITIVE_INFINITY : WORK_MAX;
   const work = new WorkMeter(unitsMax, unitsMax);
   const versionsOf = (base: MeshState): Versions => {
