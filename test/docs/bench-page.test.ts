@@ -76,7 +76,7 @@ test("the table of commands has a column for each mesh size, with the costlier s
   const mesh = (title: string, cli: number, server: number, wait: number) => [
     { name: `get all: ${title}`, measure: "CLI CPU ms", ours: cli },
     { name: `get all: ${title}`, measure: "server CPU ms", ours: server },
-    { name: `any command: ${title}`, measure: "longest wait of /healthz, CPU ms", ours: wait },
+    { name: `these commands: ${title}`, measure: "longest wait of /healthz, CPU ms", ours: wait },
   ];
   const rows = [
     ...mesh("10000 Workloads, flat", 900, 2_000, 400),
@@ -90,7 +90,7 @@ test("the table of commands has a column for each mesh size, with the costlier s
       "| Workloads | 200 | 10,000 |",
       "| --- | --- | --- |",
       "| get all: CLI / server | 100 / 40 | 950 / failed |",
-      "| any command: longest wait of /healthz | 6 | 400 |\n\n",
+      "| these commands: longest wait of /healthz | 6 | 400 |\n\n",
     ].join("\n"),
   );
 });

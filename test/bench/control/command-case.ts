@@ -75,7 +75,7 @@ function mainFigures(title: string, all: ReadonlyMap<Probe, Results<ProbeCost>>)
       })),
     ),
     {
-      name: `any command: ${title}`,
+      name: `these commands: ${title}`,
       measure: "longest wait of /healthz, CPU ms",
       before: longest("before"),
       now: longest("now"),
