@@ -13,7 +13,7 @@ export interface ExecResult {
   readonly stderr: string;
   /** Set if the program did not start. */
   readonly error?: Error;
-  /** SIGKILL ended it, at the timeout or for lack of memory. Its failure says nothing about its input. */
+  /** It timed out, or the host lacked the resources to start or finish it. Its failure says nothing about its input. */
   readonly isKilled?: true;
 }
 
@@ -27,6 +27,7 @@ interface ProgramOptions {
 }
 
 export const TIMED_OUT = 124;
+const EXHAUSTED = ["EAGAIN", "ENOMEM", "EMFILE", "ENFILE"];
 const STDOUT_CHARS_MAX = 64 << 20;
 
 /** Never rejects because of the program. Output beyond the limits is dropped. */
@@ -55,6 +56,7 @@ export function runProgram(
         stdout: "",
         stderr: error.message,
         error,
+        ...(EXHAUSTED.includes(error.code ?? "") && { isKilled: true }),
       }),
     );
     child.on("close", (code, signal) => {
