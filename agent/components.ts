@@ -193,6 +193,7 @@ function addTraffic(core: Core, agent: Later) {
     accessLines: core.logs.accessLines,
     writeAudit: (owner, lines) => core.audit.write(owner, lines),
     onLoadEnded: () => core.memoryTrimmer.soon(), // frees the thread's leftovers on this heap
+    onPeerSilent: (address) => agent().pool.unreachable.suspect(address),
     readinessOverrides: () => agent().pool.readiness.all,
     failingEndpoints: () => agent().healthChecks.value?.failing,
     onHostLost: (lost) => agent().pool.markUnreachable(lost),
@@ -295,6 +296,7 @@ function addHost(options: AgentOptions, core: Traffic, agent: Later) {
     {
       ...core,
       revocations,
+      dial: async (target) => (await import("./control/admin/route-probe.ts")).dial(target),
       sendHeartbeats: (plan) => threads.sendHeartbeats(plan),
       onChange: () => threads.hostsChanged(),
       onMembers: () => host.redirect.onMembersChanged(),

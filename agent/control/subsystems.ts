@@ -61,6 +61,7 @@ export function listSubsystems(
       },
     },
     agent.pool,
+    agent.pool.unreachable,
     upgrade,
     agent.systemd,
     {

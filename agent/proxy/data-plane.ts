@@ -6,6 +6,7 @@ import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import type { MeshPeer, OriginalDestination, Stream } from "#agent/base/net/net.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
+import { faultOfDenial } from "#agent/base/statistics/call-fault.ts";
 import { CallRecorder } from "#agent/observe/calls/call-recorder.ts";
 import { PolicyLog } from "#agent/observe/logs/policy-log.ts";
 import type { Counter } from "#agent/observe/metrics/series.ts";
@@ -55,6 +56,7 @@ import { HttpContext } from "./http/http-context.ts";
 import type { HeadView } from "./http/request/head-view.ts";
 import { serveInbound } from "./inbound/inbound.ts";
 import { detectSidecar, mayBeSidecar } from "./inbound/sidecar.ts";
+import { inboundFamily } from "./inbound/tcp.ts";
 import { relayToDynamicPort } from "./outbound/dynamic-ports.ts";
 import { serveOutbound } from "./outbound/outbound.ts";
 import { ALPN_CONNECT_CHECK } from "./upstream/mesh-alpn.ts";
@@ -443,10 +445,9 @@ export class DataPlane implements ProxyContext {
         this.#acceptInbound(inspected, found, true),
       );
     else if (violatesStrictMtls(callerOf(arrival, stream), inbound.at.port)) {
-      this.refuse(stream, "plaintext_to_strict", {
-        ...deniedAt(inbound),
-        ...byPeerAuthentication(inbound),
-      });
+      const why = byPeerAuthentication(inbound);
+      inboundFamily(this, inbound, callerOf(arrival, stream)).denied(faultOfDenial(why));
+      this.refuse(stream, "plaintext_to_strict", { ...deniedAt(inbound), ...why });
     } else serveInbound(this, inbound, arrival, stream);
   }
 

@@ -4,6 +4,7 @@ import { GOSSIP_PORT } from "#agent/api/schema/constants.ts";
 import { MESH_ALPN_STREAMS, MESH_ALPNS } from "#agent/api/session/mesh-wire.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { stackOf } from "#agent/base/errors.ts";
+import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import {
   HTTP2_BUDGET_LIMITS,
   SharedWindowBudget,
@@ -184,6 +185,7 @@ function makeTransports(
   const soon = (task: () => void): void => loop.again({ onReady: task });
   const calls = threadCalls(loop);
   const handover = new RelayHandover(config, { loop, calls, metrics, log, send });
+  const silentPeers = new KeyedRateLimiter({ burst: 1, refillMs: 2_000 }, loop);
   const streams: MuxPool = new MuxPool(
     { alpns: STREAM_ALPNS, sessionAlpn: MESH_ALPN_STREAMS, meshPort: config.meshPort },
     {
@@ -199,6 +201,10 @@ function makeTransports(
       refuse: (stream) => later().plane.refuse(stream, "connection_limit", {}),
       onStream: (stream) => later().plane.acceptMesh(stream),
       onRetiring: () => later().plane.closeRetiring(),
+      onUnresponsive: ({ address, crossNetwork }) => {
+        if (crossNetwork === undefined && silentPeers.take(address) === 0)
+          send({ type: "peer_silent", address });
+      },
       onTruncated: () => metrics.counter("ironmesh_mesh_tcp_truncated_total").add(),
       onResumeRequest: (request, resume) => later().mover.accept(request, resume),
       onResumed: () => metrics.counter("ironmesh_connections_resumed_total").add(),

@@ -12,6 +12,7 @@ const spellingsOf = (kind: Kind): string[] => {
 };
 
 const SERVICE_WORDS = ["services", "service", "svc"];
+export const ENDPOINT_WORDS = ["endpoints", "endpoint", "ep"];
 
 /** Services are not stored resources, but `get` and `describe` accept them as kubectl does. */
 export const isServiceWord = (word: string): boolean => SERVICE_WORDS.includes(word.toLowerCase());
@@ -24,7 +25,7 @@ const ELSEWHERE: readonly (readonly [words: readonly string[], hint: string])[] 
     ["pods", "pod", "po", "deployments", "deployment", "deploy"],
     "`meshctl get workloads` lists the programs in the mesh",
   ],
-  [["endpoints", "ep"], "`meshctl config endpoints` on a host lists the endpoints"],
+  [ENDPOINT_WORDS, "`meshctl get endpoints` lists the endpoints"],
   [
     ["serviceaccounts", "serviceaccount", "sa"],
     "`meshctl host grant list` lists the service accounts",
@@ -41,7 +42,11 @@ export function parseKind(word: string): Kind {
   const instead = ELSEWHERE.find(([words]) => words.includes(wanted))?.[1];
   if (instead !== undefined)
     throw usage(`${JSON.stringify(word)} is not a kind of resource`, instead);
-  const near = suggest(wanted, [...KIND_NAMES.flatMap(spellingsOf), ...SERVICE_WORDS]);
+  const near = suggest(wanted, [
+    ...KIND_NAMES.flatMap(spellingsOf),
+    ...SERVICE_WORDS,
+    ...ENDPOINT_WORDS,
+  ]);
   throw usage(
     `${JSON.stringify(word)} is not a kind of resource${near === undefined ? "" : `; did you mean ${near}?`}`,
     `the kinds are ${KIND_NAMES.map((name) => KINDS[name].plural).join(", ")}`,
@@ -52,6 +57,7 @@ export function parseKind(word: string): Kind {
 export const KIND_WORDS: readonly string[] = [
   "all",
   "services",
+  "endpoints",
   ...KIND_NAMES.map((name) => KINDS[name].plural),
 ];
 

@@ -9,10 +9,13 @@ import { WHOLE_HOST } from "#agent/api/session/drain.ts";
 import type { MemberReport } from "#agent/api/session/gossip.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import { interleave } from "#agent/base/interleave.ts";
+import type { MeshIndex } from "#registry/model/mesh-index.ts";
+import { type BlockedPath, blockedHosts, blockedPaths } from "#registry/push/blocked-hosts.ts";
 import type { HostRefusal } from "#registry/push/host-refusals.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 import { affectedBy, type Incident } from "#registry/traffic/incidents.ts";
 import type { TrafficMonitor } from "#registry/traffic/traffic-monitor.ts";
+import { unreadyService } from "./endpoint-states.ts";
 import { silencer } from "./silences.ts";
 
 /** It also bounds the series of the metric. */
@@ -33,6 +36,7 @@ export interface ProblemInputs {
   readonly gaps?: readonly MeshProblem[];
   readonly refusals?: readonly HostRefusal[];
   readonly incidents: readonly Incident[];
+  readonly facts?: MeshIndex | undefined;
   readonly silences: readonly Silence[];
   readonly monitor: Pick<
     TrafficMonitor,
@@ -47,7 +51,9 @@ export function listProblems(status: Facts, inputs: ProblemInputs): MeshProblem[
   const connected = status.hosts.filter(({ isConnected }) => isConnected);
   const ofHosts = [...refusedHosts(connected, inputs), ...absentHosts(status, inputs)];
   const ofAgents = agentProblems(connected, inputs.nowMs);
-  const byCause = groupByCause(ofHosts, ofAgents, inputs);
+  const blocked = blockedHosts(blockedPaths(connected));
+  const unready = unreadyServices(inputs);
+  const byCause = groupByCause({ ofHosts, ofAgents, blocked, unready }, inputs);
   const joined = (problem: MeshProblem) => withIncidents(problem, byCause.get(problem));
   const groups = [
     [
@@ -55,10 +61,13 @@ export function listProblems(status: Facts, inputs: ProblemInputs): MeshProblem[
       ...serverProblems(status, inputs.nowMs),
       ...(inputs.clusters ?? []),
     ],
-    ofHosts.map(joined),
+    [...ofHosts, ...blocked.keys()].map(joined),
     connected.flatMap(sessionProblems),
     ofAgents.map(({ problem }) => joined(problem)),
-    (byCause.get(undefined) ?? []).map(({ problem }) => problem),
+    [
+      ...[...unready.values()].map(joined),
+      ...(byCause.get(undefined) ?? []).map(({ problem }) => problem),
+    ],
     inputs.gaps ?? [],
   ];
   const withSilence = silencer(inputs.silences);
@@ -78,10 +87,44 @@ function rankOf({ severity, silence, edge }: MeshProblem): number {
 }
 const byRank = (a: MeshProblem, b: MeshProblem): number => rankOf(a) - rankOf(b);
 
-/** Groups the incidents by the lost host or the agent's error that explains them. Undefined: none does. */
+/**
+ * By node id, the services without a ready endpoint whose calls have a problem. So are those that select a
+ * role, because no agent warns about their probes.
+ */
+function unreadyServices({
+  facts,
+  incidents,
+}: ProblemInputs): Map<string | undefined, MeshProblem> {
+  const called = new Set(
+    incidents
+      .filter(({ causes }) =>
+        causes.some(({ cause, isUnreachable }) =>
+          cause === "failing" ? isUnreachable : cause === "stopped",
+        ),
+      )
+      .map(({ node }) => node),
+  );
+  const found = new Map<string | undefined, MeshProblem>();
+  for (const service of facts?.services.values() ?? []) {
+    const node = `service/${service.host}`;
+    const [first] = facts?.endpoints.get(service.host) ?? [];
+    const isWatched = called.has(node) || (first?.probedService !== undefined && !first.isDrained);
+    const problem = isWatched && facts && unreadyService(service, facts);
+    if (problem) found.set(node, problem);
+  }
+  return found;
+}
+
+interface KnownCauses {
+  readonly ofHosts: readonly MeshProblem[];
+  readonly ofAgents: readonly AgentProblem[];
+  readonly blocked: ReadonlyMap<MeshProblem, readonly BlockedPath[]>;
+  readonly unready: ReadonlyMap<string | undefined, MeshProblem>;
+}
+
+/** Groups the incidents by the known cause that explains them. Undefined: none does. */
 function groupByCause(
-  ofHosts: readonly MeshProblem[],
-  ofAgents: readonly AgentProblem[],
+  { ofHosts, ofAgents, blocked, unready }: KnownCauses,
   { incidents, monitor }: ProblemInputs,
 ): Map<MeshProblem | undefined, Incident[]> {
   const lost = new Map(ofHosts.filter(isLost).map((problem) => [problem.place, problem]));
@@ -101,8 +144,18 @@ function groupByCause(
       causes.every(({ edge: { source, destination } }) =>
         [source, destination].some(({ id }) => !hostsOf(id).isDisjointFrom(hosts)),
       );
+    // A response or a denial shows that those calls have crossed the network.
+    const isBehind = ({ from, to }: BlockedPath): boolean =>
+      causes.some(
+        ({ edge, cause, isUnreachable }) =>
+          (cause === "failing" ? isUnreachable : cause !== "denied" && cause !== "rejected") &&
+          edge.hosts.has(from) &&
+          hostsOf(edge.destination.id).has(to),
+      );
     return (
       loss ??
+      unready.get(node) ??
+      blocked.entries().find(([, paths]) => paths.some(isBehind))?.[0] ??
       errors.find(({ problem, hosts }) => isSimultaneous(problem) && isAtAnEnd(hosts))?.problem
     );
   });
@@ -115,6 +168,7 @@ function withIncidents(problem: MeshProblem, caused: readonly Incident[] | undef
   return {
     ...problem,
     severity: hasError ? "error" : "warning",
+    sinceMs: problem.sinceMs ?? Math.min(...caused.map((one) => one.problem.sinceMs)),
     change: caused.find((one) => one.problem.change)?.problem.change,
     ...affectedBy(interleave(caused.map((one) => one.findings))),
   };
@@ -307,7 +361,7 @@ interface AgentProblem {
 function agentProblems(connected: readonly HostStatus[], nowMs: number): AgentProblem[] {
   const reports = connected.map(({ name: host, drained, warnings = [] }) =>
     warnings
-      .filter((reported) => !isNotice(reported))
+      .filter((reported) => !isNotice(reported) && reported.peers === undefined)
       .map(({ unavailable, sinceMs = nowMs, ...reported }) => ({
         ...reported,
         host,

@@ -19,6 +19,7 @@ import { serverRollback } from "#registry/store/requirements.ts";
 import { type MeshState, StoreUnavailable } from "#registry/store/store.ts";
 import type { EdgeHistory } from "#registry/traffic/edge-history.ts";
 import type { TrafficMonitor } from "#registry/traffic/traffic-monitor.ts";
+import { endpointRoutes } from "./endpoint-routes.ts";
 import { gatewaysView } from "./gateways-view.ts";
 import { listGaps } from "./mesh-notices.ts";
 import { listProblems } from "./mesh-problems.ts";
@@ -45,7 +46,9 @@ export function statusFeature(deps: StatusDeps) {
   deps.events.on("edgeReport", (_host, report) => recordings.onReport(report));
   return {
     recordings,
-    routes: statusRoutes({ ...deps, recordings }).route("/", silenceRoutes(deps)),
+    routes: statusRoutes({ ...deps, recordings })
+      .route("/", silenceRoutes(deps))
+      .route("/", endpointRoutes(deps)),
     problems: async (): Promise<readonly MeshProblem[]> => (await statusOf(deps)).problems,
   };
 }
@@ -150,6 +153,7 @@ async function statusOf(deps: StatusDeps): Promise<MeshStatus> {
     clusters: deps.clusterProblems(),
     silences: activeSilences(state, deps.clock.wallMs()),
     incidents: deps.monitor.outages.incidents,
+    facts: deps.hub.latest?.facts,
     monitor: deps.monitor,
     members: deps.members(),
     recordOf: (host) => deps.hub.recordOf(host),

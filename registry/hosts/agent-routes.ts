@@ -35,6 +35,7 @@ import { refuse, tooSoon } from "#registry/http/errors.ts";
 import { hostOf, NOT_A_MEMBER } from "#registry/http/host-of.ts";
 import type { Bindings, Peer } from "#registry/http/peer.ts";
 import { BODY_BYTES_MAX, bounded, readBody } from "#registry/http/validation.ts";
+import { blockedPaths, describeInbound } from "#registry/push/blocked-hosts.ts";
 import { REVOCATIONS_MAX } from "#registry/revocation/revocation-feeds.ts";
 import { joinKeyOf, underFormerRoot } from "#registry/rotation/former-root.ts";
 import type { RootRotation } from "#registry/rotation/root-rotation.ts";
@@ -68,8 +69,11 @@ export function agentRoutes(deps: AgentRoutesDeps) {
       const { version: serverVersion } = deps;
       // `meshctl check` reads the root from the host's own files.
       const intermediates = issuer.expiries.filter(({ kind }) => kind === "intermediate");
+      const { hosts } = await deps.meshSessions.statuses(await store.state());
+      const blocked = blockedPaths(hosts).filter(({ to }) => to === name);
       const wallMs = clock.wallMs();
       return c.json({
+        unreachable: blocked.length > 0 ? describeInbound(blocked) : undefined,
         host: name,
         serviceAccounts,
         serverVersion,

@@ -31,6 +31,7 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/gateways": "read",
   "GET /v1/members": "read",
   "GET /v1/graph": "read",
+  "GET /v1/endpoints": "read",
   "GET /v1/policy/suggestion": "read",
   "GET /v1/breakdown": "read",
   "GET /v1/agent-shares": "read",

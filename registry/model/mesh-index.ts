@@ -2,14 +2,15 @@
 // resolve names in the graph. It is built only from resources and grants, never from what a host
 // reports.
 
-import { readServiceEntry, readWorkload } from "#agent/api/resource.ts";
+import { readServiceEntry, readTaskWorkload, readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { EXPECTED_STATUSES, parseStatuses } from "#agent/api/schema/expected-statuses.ts";
 import { hostIdentity, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
 import { dynamicServiceOf } from "#agent/policy/lookup/dynamic-names.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { CatalogView } from "#registry/catalog/catalog.ts";
-import { canonicalHost } from "#registry/catalog/draft.ts";
+import { canonicalHost, serviceHostOf } from "#registry/catalog/draft.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import { documentsOf, ofKind } from "./document-index.ts";
 import { memo } from "./incremental.ts";
@@ -32,6 +33,7 @@ export interface WorkloadFacts {
 
 export class MeshIndex {
   #entries: ReturnType<typeof selectingEntriesIn> | undefined;
+  #expectedStatuses: ReturnType<typeof expectedStatusesIn> | undefined;
   readonly resources: readonly ResourceDocument[];
   readonly services: ReadonlyMap<string, CatalogService>;
   /** By the service's host. Includes the unready ones. */
@@ -80,6 +82,11 @@ export class MeshIndex {
       endpoint.dynamicService ?? [],
       selecting.flatMap(({ hosts }) => hosts),
     );
+  }
+  /** The statuses that any declaration of the service lists as expected. */
+  expectedStatusesOf(service: string): ReadonlySet<number> | undefined {
+    this.#expectedStatuses ??= expectedStatusesIn(this.resources);
+    return this.#expectedStatuses.get(service);
   }
   /** Several workloads may share a service account. */
   workloadsOf(identity: string): readonly WorkloadFacts[] {
@@ -149,6 +156,26 @@ function workloadFacts(
     services: services.map((service) => `${service.name}.${namespace}.mesh`).sort(),
     ...(dynamicPorts && { dynamicService: dynamicServiceOf(name, namespace).host }),
   };
+}
+
+/** By the service's host. */
+function expectedStatusesIn(resources: readonly ResourceDocument[]): Map<string, Set<number>> {
+  const found = new Map<string, Set<number>>();
+  for (const document of resources) {
+    const { annotations, namespace } = document.metadata;
+    const text = annotations?.[EXPECTED_STATUSES];
+    const statuses = text === undefined ? undefined : parseStatuses(text);
+    if (statuses === undefined) continue;
+    const hosts =
+      document.kind === "ServiceEntry"
+        ? readServiceEntry(document).hosts.map(canonicalHost)
+        : (
+            (document.kind === "Workload" ? readWorkload : readTaskWorkload)(document).services ??
+            []
+          ).map(({ name }) => serviceHostOf(name, namespace));
+    for (const host of hosts) found.set(host, new Set([...(found.get(host) ?? []), ...statuses]));
+  }
+  return found;
 }
 
 /** By namespace. */

@@ -8,12 +8,13 @@ import {
   type Health,
   LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
-import { classifyCall, isDenied, remainder } from "#agent/base/statistics/call-outcome.ts";
+import { classifyCall, remainder } from "#agent/base/statistics/call-outcome.ts";
 import { DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
 import { DEGRADED_RATIO, healthOf } from "#agent/base/statistics/health.ts";
 import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
 import { hasSuccess } from "./edge-outcomes.ts";
-import { countDenials, FIELD } from "./edge-record.ts";
+import { countDenials, FIELD, type ReportedFault } from "./edge-record.ts";
+import { describeFault, isInGroup, mainFault, type OutcomeGroup } from "./fault-texts.ts";
 
 const at = (sum: Float64Array, field: number): number => sum[field] ?? 0;
 /** Attempted connections. One that never opened is counted only when it ends. */
@@ -65,6 +66,10 @@ function connectionFigures(
   };
 }
 
+/** A request that its client has given up is a failure too. */
+export const failuresOf = (sum: Float64Array): number =>
+  at(sum, FIELD.failed) + at(sum, FIELD.unanswered) + at(sum, FIELD.broken);
+
 export const callsOf = (sum: Float64Array): number => at(sum, FIELD.requests) + connectionsOf(sum);
 
 /**
@@ -72,7 +77,7 @@ export const callsOf = (sum: Float64Array): number => at(sum, FIELD.requests) + 
  * counts once.
  */
 function successesOf(sum: Float64Array): number {
-  const others = at(sum, FIELD.failed) + at(sum, FIELD.broken) + countDenials(sum);
+  const others = failuresOf(sum) + countDenials(sum);
   const calls = remainder(callsOf(sum), others);
   const requests = remainder(at(sum, FIELD.requests), others - at(sum, FIELD.broken));
   return Math.max(calls, requests + at(sum, FIELD.responses));
@@ -91,14 +96,14 @@ function successRatioOf(sum: Float64Array): number | undefined {
   )
     return undefined;
   const succeeded = successesOf(sum);
-  const failed = at(sum, FIELD.failed) + at(sum, FIELD.broken);
+  const failed = failuresOf(sum);
   if (succeeded + failed < EPSILON || hasOnlyStreams(sum)) return undefined;
   return failed === 0 && !hasSuccess(sum) ? undefined : succeeded / (succeeded + failed);
 }
 
 function refusedRatioOf(sum: Float64Array): number | undefined {
   const denied = countDenials(sum);
-  const all = successesOf(sum) + at(sum, FIELD.failed) + at(sum, FIELD.broken) + denied;
+  const all = successesOf(sum) + failuresOf(sum) + denied;
   return all < EPSILON || hasOnlyStreams(sum) ? undefined : denied / all;
 }
 
@@ -113,7 +118,7 @@ export const quantileOf = (sum: Float64Array, q: number): number | undefined =>
 /** Replies on open connections outweigh a brief incident, but not new connections that keep failing. */
 export function rateHealth(sum: Float64Array): Health {
   if (isIdle(sum)) return "idle";
-  const failed = at(sum, FIELD.failed) + at(sum, FIELD.broken);
+  const failed = failuresOf(sum);
   const denied = countDenials(sum);
   const isBrief = Math.round(failed + denied) < DEFAULT_CRITERIA.badMin;
   if (isBrief && at(sum, FIELD.requests) < EPSILON && hasOnlyStreams(sum)) return "ok";
@@ -126,50 +131,68 @@ export function rateHealth(sum: Float64Array): Health {
 export function problemOf(
   sum: Float64Array,
   responses: readonly FailedResponse[],
+  faults: readonly ReportedFault[] = [],
 ): string | undefined {
   const health = rateHealth(sum);
   if (health === "ok" || health === "idle") return undefined;
   const broken = at(sum, FIELD.broken);
   const isTcp = at(sum, FIELD.requests) < EPSILON;
+  // Only the latest faults are retained, so a long window has fewer of them than failures.
+  const because = (group: OutcomeGroup): string | undefined => {
+    const fault = mainFault(
+      faults,
+      group,
+      Math.min(countBad(sum, group), countResponses(responses, group)),
+    );
+    return fault && `, because ${describeFault(fault, "").text}`;
+  };
   if (isTcp && countDenials(sum) >= broken)
-    return `${percent(deniedCallsRatioOf(sum))} of new connections refused by policy`;
+    return `${percent(deniedCallsRatioOf(sum))} of new connections refused${because("denied") ?? " by policy"}`;
   if (isTcp) {
     const failed = at(sum, FIELD.failedDials);
     return failed >= broken / 2
-      ? `${percent(failed / connectionsOf(sum))} of new connections failed`
+      ? `${percent(failed / connectionsOf(sum))} of new connections failed${because("failed") ?? ""}`
       : `${Math.round(broken - failed)} connections timed out or were reset`;
   }
   const failed = 1 - (successRatioOf(sum) ?? 1);
   const isFailing = failed >= DEGRADED_RATIO;
   const share = isFailing ? failed : (refusedRatioOf(sum) ?? 0);
-  const because = describeMostFrequent(responses, isFailing ? "failed" : "denied");
-  return `${percent(share)} ${isFailing ? "failed" : "refused"}${because}`;
+  if (isFailing && at(sum, FIELD.unanswered) > at(sum, FIELD.failed))
+    return `${percent(share)} failed, most without a response before the client gave up`;
+  const group = isFailing ? "failed" : "denied";
+  const cause = because(group) ?? describeMostFrequent(responses, group);
+  return `${percent(share)} ${isFailing ? "failed" : "refused"}${cause}`;
 }
+
+/** The calls of a group, which faults may explain. */
+export function countBad(sum: Float64Array, group: OutcomeGroup): number {
+  if (group === "denied") return countDenials(sum);
+  return group === "failed"
+    ? at(sum, FIELD.failed) + at(sum, FIELD.failedDials)
+    : at(sum, FIELD.rejected);
+}
+
+const responsesIn = (responses: readonly FailedResponse[], group: OutcomeGroup): FailedResponse[] =>
+  byFrequency(responses).filter(({ status, flags }) =>
+    isInGroup(classifyCall(status, flags), group),
+  );
+
+const countResponses = (responses: readonly FailedResponse[], group: OutcomeGroup): number =>
+  responsesIn(responses, group).reduce((sum, { count }) => sum + count, 0);
 
 /** A clause that names the most frequent response of a group. It may be empty. */
 export function describeMostFrequent(
   responses: readonly FailedResponse[],
-  group: "failed" | "denied" | "rejected",
+  group: OutcomeGroup,
 ): string {
-  const most = byFrequency(responses).find(({ status, flags }) => {
-    const outcome = classifyCall(status, flags);
-    return group === "denied" ? isDenied(outcome) : outcome === group;
-  });
+  const [most] = responsesIn(responses, group);
   return most === undefined ? "" : `, most by ${describeResponse(most)}`;
 }
 
 const percent = (ratio: number): string => `${Math.round(ratio * 1_000) / 10} %`;
 
-/** True if most failed requests reached no app. */
-export function isMostlyUnreachable(responses: readonly FailedResponse[]): boolean {
-  const most = byFrequency(responses).find(
-    (one) => classifyCall(one.status, one.flags) === "failed",
-  );
-  return /^(?:UF|UH|NC|FI)\b/.test(most?.flags ?? "");
-}
-
 /** Sums equal responses. The most frequent comes first. */
-export function byFrequency(responses: readonly FailedResponse[]): FailedResponse[] {
+function byFrequency(responses: readonly FailedResponse[]): FailedResponse[] {
   const counts = new Map<string, FailedResponse>();
   for (const { status, flags, count } of responses) {
     const key = `${status} ${flags}`;

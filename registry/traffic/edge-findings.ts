@@ -5,15 +5,18 @@
 
 import { latencyText } from "#agent/api/operator/latency-text.ts";
 import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
-import { describeMostFrequent, isMostlyUnreachable } from "./edge-figures.ts";
+import { countBad, describeMostFrequent } from "./edge-figures.ts";
 import { type Edge, explainNameOf } from "./edge-graph.ts";
-import { FIELD, MINUTE_MS, SLOT_MS } from "./edge-record.ts";
+import { FIELD, MINUTE_MS, type ReportedFault, SLOT_MS } from "./edge-record.ts";
+import { countFaults, describeFault, mainFault } from "./fault-texts.ts";
 import type { Outage } from "./outage-rules.ts";
 import type { PathFailures } from "./path-failures.ts";
+import type { Refusal } from "./refusals.ts";
 import type { LongWaits, Slowdown } from "./slowdown.ts";
 
 /** The operator may intend that traffic ends or is denied, so the error then becomes a warning. */
-const ERROR_SLOTS = (15 * MINUTE_MS) / SLOT_MS;
+export const INTENDED_AFTER_MS = 15 * MINUTE_MS;
+const ERROR_SLOTS = INTENDED_AFTER_MS / SLOT_MS;
 export const MAY_BE_INTENDED: readonly Finding["cause"][] = [
   "denied",
   "rejected",
@@ -21,14 +24,15 @@ export const MAY_BE_INTENDED: readonly Finding["cause"][] = [
   "stopped",
 ];
 
-export interface Finding extends Pick<MeshProblem, "code" | "message" | "hint" | "change"> {
+export interface Finding
+  extends Pick<MeshProblem, "code" | "reason" | "message" | "hint" | "change"> {
   readonly edge: Edge;
   readonly cause: Outage["cause"] | "slow" | "waiting";
   /** Undefined: it is no problem by itself, but may explain that of a caller. */
   readonly severity: MeshProblem["severity"] | undefined;
   /** Its duration so far. 0: it has just ended. */
   readonly slots: number;
-  /** The calls did not reach the app, so its dependencies explain nothing. */
+  /** The mesh has failed the calls, or they did not reach the app, so its dependencies explain nothing. */
   readonly isUnreachable?: boolean;
   /** The bad calls in a slot. For `slow`, their added milliseconds. For `waiting`, the clients. */
   readonly size: number;
@@ -57,10 +61,7 @@ export function describeOutage(edge: Edge, outage: Outage, isOfConnections: bool
       protocol === "http" ? `${part} got no reply` : "the clients get no reply",
       checkApp(edge),
     ],
-    denied: [
-      `${part} were denied${most}, although they succeeded before`,
-      `run \`meshctl explain --from ${explainNameOf(source)} --to ${explainNameOf(destination)}\``,
-    ],
+    denied: [`${part} were denied${most}, although they succeeded before`, explain(edge)],
     rejected:
       (edge.sum[FIELD.failedHandshakes] ?? 0) > (edge.sum[FIELD.rejected] ?? 0)
         ? [
@@ -81,13 +82,58 @@ export function describeOutage(edge: Edge, outage: Outage, isOfConnections: bool
     ],
   };
   const [message, hint] = texts[cause];
+  const group = responseGroup(cause);
+  const verb = { failing: "failed", denied: "were denied", rejected: "were rejected" }[
+    cause as string
+  ];
+  const fault = verb ? mainFault(edge.faults, group, countBad(edge.sum, group)) : undefined;
   return {
     ...{ edge, cause, slots, change, message, hint },
     severity: MAY_BE_INTENDED.includes(cause) && slots > ERROR_SLOTS ? "warning" : "error",
     code: `traffic_${cause === "churning" ? "rejected" : cause}`,
-    isUnreachable: cause === "failing" && (isOfConnections || isMostlyUnreachable(responses)),
+    isUnreachable: cause === "failing" && isOfConnections,
     size: outage.bad / slots,
+    ...(fault && byFault(edge, `${part} ${verb}`, fault)),
   };
+}
+
+const explain = ({ source, destination }: Edge): string =>
+  `run \`meshctl explain --from ${explainNameOf(source)} --to ${explainNameOf(destination)}\``;
+
+/** The parts of a finding that an agent's own reason determines. */
+function byFault(edge: Edge, effect: string, fault: ReportedFault) {
+  const { reason, text, hint, mayBeApp } = describeFault(fault, explainNameOf(edge.destination));
+  const isOfHost = edge.source.kind === "host" && reason === "authorization";
+  const caller = isOfHost
+    ? "; the client has its host's identity, as no Workload selects its process"
+    : "";
+  return {
+    reason,
+    message: `${effect}, because ${text}${caller}`,
+    hint: isOfHost
+      ? `check that the client runs as the user or in the unit that its Workload names, or ${explain(edge)}`
+      : (hint ?? explain(edge)),
+    isUnreachable: !mayBeApp,
+  };
+}
+
+export function describeRefusal(edge: Edge, refusal: Refusal): Finding | undefined {
+  const { faults, calls, slots, severity } = refusal;
+  const fault = mainFault(
+    faults.map((one) => ({ ...one, outcome: "denied" })),
+    "denied",
+    0,
+  );
+  const unit = { http: "requests", tcp: "new connections", udp: "flows" }[edge.protocol];
+  const refused = countFaults(faults);
+  return (
+    fault && {
+      ...{ edge, slots, severity, size: refused / slots },
+      ...byFault(edge, `${partText(refused, calls, unit)} were denied`, fault),
+      cause: "denied",
+      code: "traffic_denied",
+    }
+  );
 }
 
 /** `failing` is the edge's finding if the path has enough of its requests to cause one. */

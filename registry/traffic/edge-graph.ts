@@ -24,10 +24,9 @@ import { mapSteps, type Steps } from "#agent/io/slices.ts";
 import { PLAINTEXT } from "#agent/policy/explain/directory.ts";
 import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";
 import {
-  byFrequency,
   deniedCallsRatioOf,
+  failuresOf,
   figuresOf,
-  hasCause,
   isIdle,
   problemOf,
   rateHealth,
@@ -38,6 +37,7 @@ import {
   countFrom,
   FIELD,
   FIELDS,
+  type ReportedFault,
   type SummedEdge,
   type Window,
   windowBefore,
@@ -48,12 +48,15 @@ export interface GraphQuery {
   readonly nowMs: number;
   readonly windowSeconds: number;
   readonly by: "service" | "workload";
+  /** Their endpoints do not count. */
+  readonly downHosts?: ReadonlySet<string>;
 }
 
 interface WindowSum {
   readonly record: SummedEdge;
   readonly sum: Float64Array;
   readonly responses: readonly FailedResponse[];
+  readonly faults: readonly ReportedFault[];
 }
 
 type Node = Pick<NodeView, "id" | "name" | "namespace" | "kind">;
@@ -71,6 +74,8 @@ export interface Edge {
   readonly protocol: EdgeView["protocol"];
   readonly sum: Float64Array;
   readonly responses: FailedResponse[];
+  /** Those of both ends. */
+  readonly faults: ReportedFault[];
   readonly weights: { mutual_tls: number; none: number; unknown: number };
 }
 
@@ -100,7 +105,7 @@ export function* graphOf(
   );
   const slowNodes = new Set(views.filter(({ slow }) => slow).map(({ destination }) => destination));
   const nodeViews = yield* mapSteps(nodes.values(), (node) =>
-    nodeView(node, figuresAt(node.id), facts),
+    nodeView(node, figuresAt(node.id), facts, query),
   );
   return {
     atMs: nowMs,
@@ -139,8 +144,7 @@ export function redEdges(history: History, facts: MeshIndex, nowMs: number): Red
     windowSeconds: WINDOW_SECONDS_MIN,
     by: "service",
   }).filter(({ record }) => !isIngress(record.facts));
-  const bad = ({ sum }: Pick<WindowSum, "sum">): number =>
-    (sum[FIELD.failed] ?? 0) + (sum[FIELD.broken] ?? 0) + countDenials(sum);
+  const bad = ({ sum }: Pick<WindowSum, "sum">): number => failuresOf(sum) + countDenials(sum);
   const witnesses = Map.groupBy(
     sums.filter((one) => bad(one) > 0).sort((a, b) => bad(b) - bad(a)),
     ({ record: { facts: one } }) =>
@@ -169,13 +173,19 @@ interface History {
   readonly records: Iterable<SummedEdge>;
 }
 
-function windowSumsOf(history: History, { nowMs, windowSeconds }: GraphQuery): WindowSum[] {
-  const window = windowBefore(nowMs, windowSeconds * 1000, EDGE_REPORT_INTERVAL_MS);
-  const sinceMs = window.firstSlot * window.slotMs;
+const windowSumsOf = (history: History, { nowMs, windowSeconds }: GraphQuery): WindowSum[] =>
+  sumsIn(history, windowBefore(nowMs, windowSeconds * 1000, EDGE_REPORT_INTERVAL_MS));
+
+function sumsIn(history: History, window: Window): WindowSum[] {
   return [...history.records].map((record) => {
     const sum = new Float64Array(FIELDS);
     record.sum(sum, window);
-    return { record, sum, responses: record.failedResponsesSince(sinceMs) };
+    const { host, facts } = record;
+    const isToApp = facts.reporter === "destination";
+    const isToAgent = !isToApp && facts.security === "mutual_tls";
+    const faults = record.faultsIn(window).map((fault) => ({ ...fault, host, isToAgent, isToApp }));
+    const responses = record.failedResponsesSince(window.firstSlot * window.slotMs);
+    return { record, sum, responses, faults };
   });
 }
 
@@ -209,18 +219,8 @@ export function sumsByEdge(
 export const edgesIn = (history: History, facts: MeshIndex, window: Window): Edge[] =>
   merged(countedOnce(history, window), new Naming(facts, "service"));
 
-function countedOnce(history: History, window: Window): WindowSum[] {
-  const recordSums = [...history.records].map((record) => {
-    const sum = new Float64Array(FIELDS);
-    record.sum(sum, window);
-    return {
-      record,
-      sum,
-      responses: record.failedResponsesSince(window.firstSlot * window.slotMs),
-    };
-  });
-  return preferSourceReports(recordSums);
-}
+const countedOnce = (history: History, window: Window): WindowSum[] =>
+  preferSourceReports(sumsIn(history, window));
 
 /** Where both ends reported the same traffic, picks one end's records. */
 function preferSourceReports(sums: readonly WindowSum[]): WindowSum[] {
@@ -241,7 +241,7 @@ function preferSourceReports(sums: readonly WindowSum[]): WindowSum[] {
     const isSourceSilent = bySource.every(({ sum }) => isIdle(sum));
     const isDestinationSilent = byDestination.every(({ sum }) => isIdle(sum));
     if (bySource.length > 0 && (!isSourceSilent || isDestinationSilent))
-      return [withStalls, withDenials, withReasons]
+      return [withStalls, withDenials, withFaults]
         .reduce((all, complete) => complete(all, byDestination), bySource as readonly WindowSum[])
         .map(withoutRetries);
     // No call of the client has ended at this workload, so these attempts were repeated elsewhere.
@@ -321,33 +321,25 @@ function withDenials(
 }
 
 /**
- * To the client's agent, a reply of the destination's agent looks like the app's, and has no flags.
- * The destination also recognizes a failing path first, because it sees the requests of all hosts.
+ * Adds the faults of the destination's agent. It also recognizes a failing path first, because it sees
+ * the requests of all hosts.
  */
-function withReasons(
+function withFaults(
   bySource: readonly WindowSum[],
   byDestination: readonly WindowSum[],
 ): readonly WindowSum[] {
   const busy = bySource.find(({ sum }) => !isIdle(sum));
-  if (busy?.record.facts.protocol !== "http") return bySource;
-  const reasons = Map.groupBy(
-    byFrequency(byDestination.flatMap(({ responses }) => responses)),
-    ({ status }) => status,
-  );
-  const explained = (response: FailedResponse): FailedResponse => {
-    const reason = hasCause(response.flags) ? undefined : reasons.get(response.status)?.[0];
-    return reason === undefined ? response : { ...response, flags: reason.flags };
-  };
   const [atSource = 0, atDestination = 0] = [bySource, byDestination].map((sums) =>
     sums.reduce((all, { sum }) => all + (sum[FIELD.pathFailures] ?? 0), 0),
   );
+  const faults = byDestination.flatMap((reported) => reported.faults);
   return bySource.map((reported) => ({
     ...reported,
     sum: reported.sum.with(
       FIELD.pathFailures,
       reported === busy ? Math.max(atSource, atDestination) : 0,
     ),
-    responses: reported.responses.map(explained),
+    faults: reported === busy ? [...reported.faults, ...faults] : reported.faults,
   }));
 }
 
@@ -358,13 +350,17 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
       isIngress(facts) ? naming.caller(facts.destination).id : [],
     ),
   );
-  for (const { record, sum, responses } of sums) {
+  const ownFaults = new Map<string, ReportedFault[]>();
+  for (const { record, sum, responses, faults } of sums) {
     const { source, destination, service, protocol, security } = record.facts;
     const isFromOutside = isIngress(record.facts);
     const from = isFromOutside ? INGRESS : naming.client(record.facts);
     const to = isFromOutside ? naming.caller(destination) : naming.called(service, destination);
     // A gateway's own responses went nowhere, and its ingress edge has them.
-    if (to === ELSEWHERE && security === UNKNOWN && gateways.has(from.id)) continue;
+    if (to === ELSEWHERE && security === UNKNOWN && gateways.has(from.id)) {
+      ownFaults.getOrInsert(edgeId(INGRESS, from, protocol), []).push(...faults);
+      continue;
+    }
     const id = edgeId(from, to, protocol);
     let edge = edges.get(id);
     if (edge === undefined) {
@@ -380,6 +376,7 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
         protocol,
         sum: new Float64Array(FIELDS),
         responses: [],
+        faults: [],
         weights,
       };
       edges.set(id, edge);
@@ -390,10 +387,12 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
     edge.clients.add(`${source.namespace}/${source.workload}`);
     edge.servers.add(`${destination.namespace}/${destination.workload}`);
     edge.responses.push(...responses);
+    edge.faults.push(...faults);
     // Weighted by requests and connections. An open connection that only moves bytes gets a tiny
     // weight, so that its mTLS state still shows.
     edge.weights[security] += (sum[FIELD.requests] ?? 0) + (sum[FIELD.opened] ?? 0) + 1e-6;
   }
+  for (const [id, faults] of ownFaults) edges.get(id)?.faults.push(...faults);
   return [...edges.values()];
 }
 
@@ -520,9 +519,12 @@ function nodeView(
   node: Node,
   { health, figures }: Pick<NodeView, "health" | "figures">,
   facts: MeshIndex,
+  { downHosts }: GraphQuery,
 ): NodeView {
   const endpoints = node.id.startsWith("service/")
-    ? facts.endpointsOf(node.id.slice("service/".length))
+    ? facts
+        .endpointsOf(node.id.slice("service/".length))
+        .filter(({ host }) => !downHosts?.has(host))
     : [];
   const versions = new Set(endpoints.flatMap(({ labels }) => labels["version"] ?? []));
   return {
@@ -535,7 +537,7 @@ function nodeView(
 }
 
 function edgeView(
-  { source, destination, isToPods, protocol, sum, responses, weights }: Edge,
+  { source, destination, isToPods, protocol, sum, responses, faults, weights }: Edge,
   windowSeconds: number,
 ): EdgeView {
   return {
@@ -546,7 +548,7 @@ function edgeView(
     mtls: mtlsOf(weights),
     health: rateHealth(sum),
     figures: figuresOf(sum, windowSeconds),
-    problem: problemOf(sum, responses),
+    problem: problemOf(sum, responses, faults),
     ...(deniedCallsRatioOf(sum) > 0 && destination !== ELSEWHERE
       ? {
           explain: { from: explainNameOf(source), to: explainNameOf(destination) },

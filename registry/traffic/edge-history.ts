@@ -2,7 +2,7 @@
 // own workloads; other samples are rejected and counted by reason. The history is empty after a
 // restart. Agents report increments, so nothing is counted twice.
 
-import type { EdgeReport, EdgeSample } from "#agent/api/messages/edge-report.ts";
+import type { EdgeReport, EdgeSample, TrafficCounts } from "#agent/api/messages/edge-report.ts";
 import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
@@ -10,6 +10,7 @@ import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { BreakdownHistory } from "./breakdown-history.ts";
 import { type EdgeRefusal, normalized, refusalOf } from "./edge-admission.ts";
 import { EdgeRecord, MINUTE_MS, MINUTES } from "./edge-record.ts";
+import { withoutExpected } from "./expected-statuses.ts";
 
 /**
  * Limit for the whole mesh, at about 13 KB per edge, and 49 KB if it uses every latency bucket. The
@@ -83,7 +84,9 @@ export class EdgeHistory {
     this.#omitted += report.omitted;
     this.#forgetOld(nowMs);
     const services = new Set<string>();
-    for (const sample of report.edges) {
+    const counted = <Sample extends TrafficCounts & { service: string }>(sample: Sample): Sample =>
+      withoutExpected(sample, facts.expectedStatusesOf(sample.service));
+    for (const sample of report.edges.map(counted)) {
       const refusal =
         refusalOf(sample, host, facts) ??
         this.#add(host, state, normalized(sample, facts), report.overMs, nowMs);
@@ -92,7 +95,7 @@ export class EdgeHistory {
     }
     for (const sample of report.breakdown ?? [])
       if (services.has(sample.service) && facts.services.has(sample.service))
-        this.breakdown.add(host, sample, facts, nowMs - report.overMs, nowMs);
+        this.breakdown.add(host, counted(sample), facts, nowMs - report.overMs, nowMs);
   }
 
   #add(

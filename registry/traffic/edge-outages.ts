@@ -9,9 +9,11 @@ import { mapSteps, type Steps } from "#agent/io/slices.ts";
 import {
   describeOutage,
   describePath,
+  describeRefusal,
   describeSlowdown,
   describeWaits,
   type Finding,
+  INTENDED_AFTER_MS,
   MAY_BE_INTENDED,
 } from "./edge-findings.ts";
 import { byHealthThenRate, type Edge, hasAttempts, INGRESS, isAnonymous } from "./edge-graph.ts";
@@ -23,6 +25,7 @@ import { DECLINE_SLOTS_MAX, OutageDetector } from "./outage-detector.ts";
 import { PathFailures } from "./path-failures.ts";
 import { PoolChurn } from "./pool-churn.ts";
 import type { RecentChanges } from "./recent-changes.ts";
+import { Refusals } from "./refusals.ts";
 import { LongWaits, SLOWDOWNS, Slowdown } from "./slowdown.ts";
 
 /** At up to 8 KB each. */
@@ -65,6 +68,7 @@ interface TrackedEdge {
   readonly waits: LongWaits;
   readonly path: PathFailures;
   readonly pool: PoolChurn;
+  readonly refusals: Refusals;
   readonly replies: OutageDetector;
   readonly connections: OutageDetector;
 }
@@ -83,6 +87,8 @@ export class EdgeOutages {
   incidents: readonly Incident[] = [];
   readonly #changes: RecentChanges;
   readonly #edges = new Map<string, TrackedEdge>();
+  #gateways: ReadonlySet<string> = new Set();
+  #firstSlotMs = Number.POSITIVE_INFINITY;
 
   constructor(changes: RecentChanges) {
     this.#changes = changes;
@@ -96,7 +102,11 @@ export class EdgeOutages {
   *add(slot: TrafficSlot): Steps<void> {
     yield slot.edges.length;
     this.#track(slot.edges.filter(({ sum }) => hasAttempts(sum)));
-    const succeeding = [...this.#edges.values()].filter(({ successSlots }) => successSlots > 0);
+    this.#firstSlotMs = Math.min(this.#firstSlotMs, slot.startMs);
+    const all = [...this.#edges.values()];
+    const ingress = all.filter(({ edge }) => edge.source === INGRESS);
+    this.#gateways = new Set(ingress.map(({ edge }) => edge.destination.id));
+    const succeeding = all.filter(({ successSlots }) => successSlots > 0);
     const sources = new Set(succeeding.map(({ edge }) => edge.source.id));
     const destinations = new Set(succeeding.map(({ edge }) => edge.destination.id));
     const started = new Set(
@@ -143,11 +153,36 @@ export class EdgeOutages {
       detector.forget();
       return [];
     });
-    const finding = chooseFinding(tracked, [...outages, ...describeStalls(tracked)]);
+    const chosen = chooseFinding(tracked, [...outages, ...describeStalls(tracked)]);
+    const hasReason = chosen?.severity === "error" && (chosen.reason ?? chosen.isUnreachable);
+    const finding = hasReason ? chosen : (this.#findRefusal(tracked, startMs, chosen) ?? chosen);
     // Every `meshctl port-forward` ends, so the end of a user's traffic is no outage.
     if (finding?.cause === "stopped" && isUserPrincipal(edge.source.name)) return undefined;
     const isIntended = finding?.cause === "stopped" && isRetired(edge);
     return isIntended ? { ...finding, severity: "warning" } : finding;
+  }
+
+  /** It replaces the finding `inferred`, unless that is an error with another cause. */
+  #findRefusal(tracked: TrackedEdge, slotMs: number, inferred?: Finding): Finding | undefined {
+    const { edge, refusals, onsets } = tracked;
+    const refusal = refusals.current;
+    // Anyone can call a gateway, and a user sees the denial of a port-forward.
+    const isOfStrangers =
+      edge.source === INGRESS ||
+      this.#gateways.has(edge.source.id) ||
+      isUserPrincipal(edge.source.name);
+    if (refusal === undefined || isOfStrangers) return undefined;
+    if (isAnonymous(edge.source) && !refusal.isSustained) return undefined; // a port scan
+    const isError = inferred?.severity === "error";
+    if (isError && (inferred.cause === "failing" || refusal.severity !== "error")) return undefined;
+    const finding = describeRefusal(edge, refusal);
+    const { sinceMs, lastMs = 0 } = onsets.get("denied") ?? {};
+    const onsetMs = (slotMs - lastMs <= ONSET_GAP_MS_MAX && sinceMs) || slotMs;
+    // The server has not seen the start of the refusals that it found at its own.
+    const mayBeIntended =
+      slotMs - onsetMs > INTENDED_AFTER_MS || onsetMs - this.#firstSlotMs < ONSET_GAP_MS_MAX;
+    const isWarning = !isError && (mayBeIntended || isAnonymous(edge.source));
+    return finding && isWarning ? { ...finding, severity: "warning" } : finding;
   }
 
   /** Adds the start and the change before it. Both stay the same while the finding lasts. */
@@ -212,6 +247,7 @@ function countSlot(tracked: TrackedEdge): void {
   const hasSuccess = idleSlots === 0 && replyOutcomes(edge.sum, edge.protocol).succeeded > 0;
   const hasStalls = idleSlots === 0 && edge.sum[FIELD.stalls] !== 0;
   tracked.hasReplied ||= hasSuccess;
+  tracked.refusals.add(idleSlots === 0 ? edge.faults : [], idleSlots === 0 ? edge.sum : NO_TRAFFIC);
   tracked.successSlots = hasSuccess ? tracked.successSlots + 1 : 0;
   tracked.stalledSlots = [...tracked.stalledSlots, hasSuccess && hasStalls].slice(
     -STALL_HISTORY_SLOTS,
@@ -271,6 +307,7 @@ function startTracking(edge: Edge): TrackedEdge {
     waits: new LongWaits(),
     path: new PathFailures(),
     pool: new PoolChurn(),
+    refusals: new Refusals(),
     replies: new OutageDetector({ hasManyRoutes, mayPause: isAnonymous(edge.destination) }),
     connections: new OutageDetector({ hasManyRoutes, mayPause: true }),
   };
@@ -297,7 +334,7 @@ function chooseFinding(
   outages: readonly Finding[],
 ): Finding | undefined {
   const outage = outages.find(({ cause }) => cause !== "stopped");
-  if (path.isProven && (outage?.cause ?? "failing") === "failing")
+  if (path.isProven && (outage?.cause ?? "failing") === "failing" && outage?.reason === undefined)
     return describePath(edge, path, outage);
   if (outage !== undefined) return outage;
   const [stopped, waiting] = [outages.at(-1), describeWaits(edge, waits)];

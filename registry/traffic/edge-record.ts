@@ -2,7 +2,12 @@
 // and of one minute for the hour. A report for [from, to) is spread over the slots that it
 // overlaps, so a steady rate appears steady however reports and slots align.
 
-import type { EdgeSample, FailedResponse, TrafficCounts } from "#agent/api/messages/edge-report.ts";
+import type {
+  CountedFault,
+  EdgeSample,
+  FailedResponse,
+  TrafficCounts,
+} from "#agent/api/messages/edge-report.ts";
 import { LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import {
   COUNTED_OUTCOMES,
@@ -17,7 +22,7 @@ export const FINE_WINDOW_MS_MAX = 300_000;
 export const MINUTE_MS = 60_000;
 /** An hour, plus the two minutes by which an hour's window may reach further back. */
 export const MINUTES = 62;
-/** How many of the latest failed response kinds (status and flags) are retained. */
+/** How many of the latest failed response kinds (status and flags), and faults, are retained. */
 export const FAILED_RESPONSES_MAX = 48;
 
 /** The numbers of a slot, as TrafficCounts defines them. The latency buckets follow. */
@@ -71,6 +76,14 @@ export const countDenials = (sum: Float64Array): number =>
 
 interface TimedResponse extends FailedResponse {
   readonly atMs: number;
+}
+
+/** A fault with the facts of its edge that describe it. */
+export interface ReportedFault extends CountedFault {
+  readonly host: string;
+  /** The agent has dialled another agent, or its own app. */
+  readonly isToAgent: boolean;
+  readonly isToApp: boolean;
 }
 
 /**
@@ -171,6 +184,7 @@ export class EdgeRecord extends TrafficRecord {
   readonly host: string;
   readonly facts: EdgeFacts;
   #failedResponses: TimedResponse[] = [];
+  #faults: (CountedFault & { readonly fromMs: number; readonly toMs: number })[] = [];
 
   constructor(host: string, sample: EdgeSample) {
     super();
@@ -181,6 +195,10 @@ export class EdgeRecord extends TrafficRecord {
 
   override add(sample: TrafficCounts, fromMs: number, toMs: number): void {
     super.add(sample, fromMs, toMs);
+    if (sample.faults !== undefined) {
+      const faults = sample.faults.map((fault) => ({ ...fault, fromMs, toMs }));
+      this.#faults = [...this.#faults, ...faults].slice(-FAILED_RESPONSES_MAX);
+    }
     if (sample.failedResponses.length === 0) return;
     const timed = sample.failedResponses.map((response) => ({ ...response, atMs: toMs }));
     this.#failedResponses = [...this.#failedResponses, ...timed].slice(-FAILED_RESPONSES_MAX);
@@ -190,10 +208,21 @@ export class EdgeRecord extends TrafficRecord {
   failedResponsesSince(fromMs: number): readonly FailedResponse[] {
     return this.#failedResponses.filter(({ atMs }) => atMs >= fromMs);
   }
+
+  /** The retained faults, each with its share of the window. */
+  faultsIn({ slotMs, firstSlot, endSlot }: Window): readonly CountedFault[] {
+    return this.#faults.flatMap(({ fromMs, toMs, ...fault }) => {
+      const overlapMs = Math.min(toMs, endSlot * slotMs) - Math.max(fromMs, firstSlot * slotMs);
+      return overlapMs > 0 ? { ...fault, count: (fault.count * overlapMs) / (toMs - fromMs) } : [];
+    });
+  }
 }
 
 /** A record of this server, or another server's sums of one. */
-export type SummedEdge = Pick<EdgeRecord, "host" | "facts" | "sum" | "failedResponsesSince">;
+export type SummedEdge = Pick<
+  EdgeRecord,
+  "host" | "facts" | "sum" | "failedResponsesSince" | "faultsIn"
+>;
 
 function amountsOf(sample: TrafficCounts): Float64Array {
   const amounts = new Float64Array(FIELDS);

@@ -186,6 +186,7 @@ function findSubjects(causes: ReadonlySet<DatedFinding>, succeeding: Succeeding)
   const byClient = Map.groupBy([...causes].filter(mayBeClient), ({ edge }) => edge.source.id);
   const nodeOf = (finding: Finding): Edge["source"] => {
     const { source, destination } = finding.edge;
+    if (finding.reason === "registry_only" && !isAnonymous(source)) return source;
     return mayBeClient(finding) && byClient.get(source.id)?.length !== 1 ? source : destination;
   };
   const changedNodes = new Map<string | undefined, Set<string>>();
@@ -207,12 +208,12 @@ function incidentAt(
   severity: MeshProblem["severity"],
   findings: readonly DatedFinding[],
 ): Omit<Incident, "causes"> {
-  const [{ edge, code, message, hint, sinceMs, change }, ...others] = findings as Path;
+  const [{ edge, code, reason, message, hint, sinceMs, change }, ...others] = findings as Path;
   const { source, destination } = edge;
   const from = source.id === node?.id && source !== destination ? "" : ` from ${titleOf(source)}`;
   const to = destination.id === node?.id ? "" : ` to ${titleOf(destination)}`;
   const problem = {
-    ...{ severity, code, place, sinceMs, change },
+    ...{ severity, code, reason, place, sinceMs, change },
     message: `calls${from}${to}: ${message}`,
     hint: change ? `revert that change, which \`meshctl auth audit\` lists; or ${hint}` : hint,
     edge: idsOf(edge),

@@ -4,6 +4,7 @@
 
 import { isDrainedBy } from "#agent/api/session/drain.ts";
 import { EDGE_REPORT_INTERVAL_MS, UNKNOWN } from "#agent/api/session/edges.ts";
+import type { MemberReport } from "#agent/api/session/gossip.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
 import { runInSlices } from "#agent/io/slices.ts";
@@ -105,6 +106,15 @@ export class TrafficMonitor {
   /** True if the host has carried traffic, and has had no session at any server for some seconds. */
   isAbsent(host: string): boolean {
     return (this.#hosts.get(host)?.absent ?? 0) >= ABSENT_POLLS_MIN;
+  }
+
+  /** The hosts without a session that gossip has lost, or that have been absent and it does not reach. */
+  downHosts(connected: ReadonlySet<string>, members: readonly MemberReport[]): Set<string> {
+    const statuses = new Map(members.map(({ name, status }) => [name, status]));
+    const isDown = (host: string, status = statuses.get(host)): boolean =>
+      status === "dead" || status === "left" || (status !== "alive" && this.isAbsent(host));
+    const known = [...statuses.keys(), ...this.#hosts.keys()];
+    return new Set(known.filter((host) => !connected.has(host) && isDown(host)));
   }
 
   async #poll(): Promise<void> {

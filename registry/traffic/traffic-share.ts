@@ -3,7 +3,7 @@
 // dropped.
 
 import * as z from "zod";
-import { edgeSample } from "#agent/api/messages/edge-report.ts";
+import { countedFault, edgeSample } from "#agent/api/messages/edge-report.ts";
 import { interleave } from "#agent/base/interleave.ts";
 import { fitting } from "#registry/peers/other-servers.ts";
 import { EDGES_MAX, type EdgeHistory } from "./edge-history.ts";
@@ -64,6 +64,7 @@ export const trafficShare = z.object({
         failedResponses: z
           .array(edgeSample.shape.failedResponses.element)
           .max(FAILED_RESPONSES_MAX),
+        faults: z.array(countedFault).max(FAILED_RESPONSES_MAX).readonly().optional(),
       }),
     )
     .max(EDGES_MAX),
@@ -115,7 +116,15 @@ export function trafficShareOf(
     const answers = record
       .failedResponsesSince(window.firstSlot * window.slotMs)
       .map(({ status, flags, count }) => ({ status, flags, count }));
-    return { host: record.host, facts: record.facts, sum: sparse(sum), failedResponses: answers };
+    const { host, facts } = record;
+    const faults = record.faultsIn(window);
+    return {
+      host,
+      facts,
+      sum: sparse(sum),
+      failedResponses: answers,
+      ...(faults.length > 0 && { faults }),
+    };
   });
   const busy = all.filter(({ sum }) => sum.length > 0);
   const interleaved = interleave([...Map.groupBy(busy, ({ host }) => host).values()]);
@@ -127,9 +136,10 @@ export function trafficShareOf(
 
 /** These records cover only the window that was queried. */
 export const summedEdgesOf = ({ edges }: TrafficShare): SummedEdge[] =>
-  edges.map(({ host, facts, sum, failedResponses: answers }) => ({
+  edges.map(({ host, facts, sum, failedResponses: answers, faults = [] }) => ({
     host,
     facts,
     sum: (into) => void dense(sum, into as Float64Array<ArrayBuffer>),
     failedResponsesSince: () => answers,
+    faultsIn: () => faults,
   }));

@@ -11,6 +11,11 @@ import {
   FAILURES_PER_EDGE_MAX,
   LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
+import {
+  FAULT_SUBJECT,
+  FAULT_WORD,
+  FAULTS_PER_EDGE_MAX,
+} from "#agent/base/statistics/call-fault.ts";
 import { COUNTED_OUTCOMES, type CountedOutcome } from "#agent/base/statistics/call-outcome.ts";
 import type { Parsed } from "./parsed.ts";
 
@@ -35,6 +40,16 @@ const end = z.object({
 /** One end of an edge. Any field may be UNKNOWN. */
 export type EdgeEnd = Parsed<typeof end>;
 
+export const countedFault = z.object({
+  outcome: z.enum(COUNTED_OUTCOMES),
+  reason: z.string().regex(FAULT_WORD),
+  subject: z.string().regex(FAULT_SUBJECT).optional(),
+  error: z.string().regex(FAULT_WORD).optional(),
+  count,
+});
+/** The calls with one outcome and one CallFault. */
+export type CountedFault = Parsed<typeof countedFault>;
+
 const trafficCounts = z.object({
   requests: count,
   /** The requests by outcome (call-outcome.ts). `denied` also counts connections. Absent: none. */
@@ -53,6 +68,8 @@ const trafficCounts = z.object({
       }),
     )
     .max(FAILURES_PER_EDGE_MAX),
+  /** Why this agent has failed or refused calls, the most frequent first. Absent: it has not. */
+  faults: z.array(countedFault).max(FAULTS_PER_EDGE_MAX).optional(),
   /** The part of `failed` on paths that always fail while others succeed. Absent: none. */
   pathFailures: count.optional(),
   /** Seconds that clients waited for responses that took over 1 s, counted while they wait. Absent: none. */

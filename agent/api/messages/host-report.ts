@@ -7,8 +7,10 @@ import {
   REPORT_CERTIFICATES_MAX,
   REPORT_PROBLEMS_MAX,
   REPORT_TEXT_CHARS_MAX,
+  UNREACHABLE_PEERS_MAX,
   WARNINGS_MAX,
 } from "#agent/api/session/host-report.ts";
+import { FAULT_WORD } from "#agent/base/statistics/call-fault.ts";
 import type { Parsed } from "./parsed.ts";
 
 /** The bound also keeps a time within the range of a Date. */
@@ -65,6 +67,11 @@ export const warningsReport = z.object({
         sinceMs: z.int().min(0).optional(),
         message: text,
         hint: text,
+        peers: z
+          .array(z.object({ host: z.string().max(253), error: z.string().regex(FAULT_WORD) }))
+          .max(UNREACHABLE_PEERS_MAX)
+          .readonly()
+          .optional(),
       }),
     )
     .max(WARNINGS_MAX),

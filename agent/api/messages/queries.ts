@@ -13,6 +13,7 @@ import { appsReport, drainReport } from "./drain-reports.ts";
 import { gatewayReport } from "./gateway-report.ts";
 import { hostReport } from "./host-report.ts";
 import type { Parsed } from "./parsed.ts";
+import { probesReport } from "./probes-report.ts";
 import { tapResult } from "./tap-result.ts";
 import { upgradeReport } from "./upgrade-report.ts";
 
@@ -28,6 +29,7 @@ export interface QueryBodies {
   readonly gateways: undefined;
   readonly drain: undefined;
   readonly apps: undefined;
+  readonly probes: undefined;
   /** At most 8 IP addresses, to which the agent opens a TCP connection without data. */
   readonly route: readonly { readonly address: string; readonly port: number }[];
   /** The agent sends `secret` by UDP from its `address` to `peer`. Both ends use `port`. */
@@ -61,6 +63,7 @@ export const AGENT_QUERIES = {
   gateways: { ...DEFAULTS, result: z.array(gatewayReport).max(256), isRefunded: true },
   drain: { ...DEFAULTS, result: drainReport, isRefunded: true },
   apps: { ...DEFAULTS, result: appsReport, errorCharsMax: REPORT_TEXT_CHARS_MAX, isRefunded: true },
+  probes: { ...DEFAULTS, result: probesReport, isRefunded: true },
   /** `connected` if any address accepted, or else the first error's code. */
   route: { ...DEFAULTS, result: z.string().regex(/^\w{1,32}$/), timeoutMs: 5_000 },
   /** The peer's secret. A host may prove all its addresses at once, each with three peers. */

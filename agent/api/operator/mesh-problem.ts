@@ -5,6 +5,8 @@ export interface MeshProblem {
   readonly severity: "error" | "warning";
   /** A stable id of the cause, for programs. */
   readonly code: string;
+  /** For a problem of traffic: why an agent has failed or refused the calls. Absent: none has. */
+  readonly reason?: string | undefined;
   /** Names the service, workload, resource, host or server at fault. It stays the same while the cause lasts. */
   readonly place: string;
   readonly message: string;

@@ -11,6 +11,7 @@ import { CLOSED_ANNOTATION, LOCATIONS_ANNOTATION } from "#agent/base/task-mark.t
 import { DEFAULT_NAMESPACE, MESH_CONFIG_NAME, ROOT_NAMESPACE } from "./constants.ts";
 import type { ResourceDocument } from "./document.ts";
 import { isMapping, type Mapping } from "./document.ts";
+import { DECLARING_KINDS, EXPECTED_STATUSES, parseStatuses } from "./expected-statuses.ts";
 import { DRY_RUN, isDryRunText } from "./policy-values.ts";
 import { suggest } from "./suggest.ts";
 import { TRACE_URL, traceUrlProblem } from "./trace-url.ts";
@@ -88,6 +89,7 @@ export function readMetadata(
   checkAnnotationNames(annotations, refuse);
   if (annotations?.[DRY_RUN] !== undefined) checkDryRun(kind, annotations[DRY_RUN], findings);
   if (annotations?.[EXPIRES] !== undefined) checkExpiry(kind, annotations[EXPIRES], refuse);
+  checkStatuses(kind, annotations?.[EXPECTED_STATUSES], refuse);
   if (annotations?.[TRACE_URL] !== undefined) {
     const problem =
       kind === "MeshConfig" ? traceUrlProblem(annotations[TRACE_URL]) : "belongs in the MeshConfig";
@@ -102,7 +104,7 @@ export function readMetadata(
   };
 }
 
-const OWN_ANNOTATIONS = [EXPIRES, TRACE_URL];
+const OWN_ANNOTATIONS = [EXPECTED_STATUSES, EXPIRES, TRACE_URL];
 /** The server writes these, and they return in the output of `meshctl get` or of a restore. */
 const SERVER_ANNOTATIONS = [
   APPLY_SET,
@@ -121,6 +123,15 @@ function checkAnnotationNames(annotations: Mapping | undefined, refuse: Refuse):
     const advice = near ? `did you mean \`${near}\`?` : `known are ${OWN_ANNOTATIONS.join(", ")}`;
     refuse(["annotations", key], `is an unknown annotation; ${advice}`);
   }
+}
+
+function checkStatuses(kind: Kind, text: string | undefined, refuse: Refuse): void {
+  if (text === undefined) return;
+  const path = ["annotations", EXPECTED_STATUSES];
+  if (!DECLARING_KINDS.includes(kind))
+    refuse(path, "belongs in the Workload, TaskWorkload or ServiceEntry that declares the service");
+  else if (parseStatuses(text) === undefined)
+    refuse(path, 'must list statuses from 400 to 599, such as "404, 503"');
 }
 
 function checkExpiry(kind: Kind, text: string, refuse: Refuse): void {

@@ -120,6 +120,7 @@ export interface AgentWarning {
     | "metric_series_overflow"
     | "metrics_certificate_failed"
     | "path_mtu_black_hole"
+    | "peer_unreachable"
     | "plugin_unavailable"
     | "oidc_unavailable"
     | "quota_unavailable"
@@ -130,6 +131,8 @@ export interface AgentWarning {
   readonly message: string;
   /** The action that the operator should take. */
   readonly hint: string;
+  /** For `peer_unreachable`: the hosts, each with the errno of its last dial. */
+  readonly peers?: readonly { readonly host: string; readonly error: string }[] | undefined;
 }
 
 /** True for a warning that only the mesh's status lists, as a MeshNotice. The host is healthy. */
@@ -142,7 +145,7 @@ export const isNotice = ({ code }: { readonly code: string }): boolean =>
  */
 export const isSetupWarning = ({ code, unavailable }: AgentWarning): boolean =>
   (/^(gateway|health_check)_/.test(code) ||
-    ["undeclared_listeners", "memory_lock_failed"].includes(code)) &&
+    ["undeclared_listeners", "memory_lock_failed", "peer_unreachable"].includes(code)) &&
   unavailable === undefined;
 
 export interface AgentCertificate {

@@ -9,3 +9,5 @@ export const REPORT_CERTIFICATES_MAX = WORKLOADS_PER_HOST_MAX + 1;
 
 /** The warnings that an agent pushes to its server. */
 export const WARNINGS_MAX = 16;
+export const UNREACHABLE_PEERS_MAX = 32;
+export const REPORTED_PROBES_MAX = 1_024;

@@ -315,6 +315,8 @@ export interface SelfResponse {
   readonly wallMs: number;
   /** Absent: none. */
   readonly caWarnings?: readonly CaWarning[];
+  /** Set if other hosts cannot reach this host's mesh port. */
+  readonly unreachable?: { readonly message: string; readonly hint: string } | undefined;
 }
 
 /** A CA certificate of the responding server expires soon. `hint` is the next action. */

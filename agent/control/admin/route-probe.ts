@@ -1,4 +1,4 @@
-// Tests the route from this host to a cluster's pods. The agent's own connections bypass the redirect.
+// Tests the route from this host to a cluster's pods, or to another agent. The agent's own connections bypass the redirect.
 import { once } from "node:events";
 import { connect, isIP } from "node:net";
 import type { QueryBodies, QueryResult } from "#agent/api/messages/queries.ts";
@@ -14,8 +14,8 @@ type Target = QueryBodies["route"][number];
 export async function probeRoute(body: unknown): Promise<QueryResult<"route">> {
   if (!Array.isArray(body) || body.length > TARGETS_MAX || !body.every(isTarget))
     return err("the route query is malformed");
-  const results = await Promise.all(body.map(dial));
-  return ok(results.includes("connected") ? "connected" : (results[0] ?? "EINVAL"));
+  const errors = await Promise.all(body.map(dial));
+  return ok(errors.includes(undefined) ? "connected" : (errors[0] ?? "EINVAL"));
 }
 
 function isTarget(value: Partial<Target> | null): value is Target {
@@ -24,12 +24,13 @@ function isTarget(value: Partial<Target> | null): value is Target {
   return isPort && typeof address === "string" && isIP(address) !== 0;
 }
 
-async function dial({ address, port }: Target): Promise<string> {
+/** Resolves to an errno, or to undefined if the target accepts the connection. */
+export async function dial({ address, port }: Target): Promise<string | undefined> {
   const socket = connect({ host: address, port });
   const signal = AbortSignal.timeout(CONNECT_MS);
   try {
     await once(socket, "connect", { signal });
-    return "connected";
+    return undefined;
   } catch (cause) {
     return signal.aborted ? "ETIMEDOUT" : (codeOf(cause) ?? "EIO");
   } finally {

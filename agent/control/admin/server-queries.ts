@@ -1,7 +1,9 @@
 // The agent's handlers of the config server's queries (agent/api/messages/queries.ts). Each
 // validates its body. Their code is loaded on first use.
 
+import type { ProbesReport } from "#agent/api/messages/probes-report.ts";
 import type { QueryHandlers } from "#agent/api/messages/queries.ts";
+import { REPORT_TEXT_CHARS_MAX, REPORTED_PROBES_MAX } from "#agent/api/session/host-report.ts";
 import {
   CANARY_SECONDS_MAX,
   CANARY_SECONDS_MIN,
@@ -25,6 +27,7 @@ interface ServerQueriesDeps extends TapHandlerDeps, DrainReportDeps {
   readonly threads: DataThreads;
   readonly callStore: Pick<CallStore, "read">;
   readonly explainHandler: ExplainHandler;
+  readonly healthChecks: Lazy<Pick<ProbesReport, "checked">>;
   readonly builds: Pick<BuildSwitch, "order">;
   readonly source: Pick<AdminSource, "status" | "certificates" | "notReadyReason">;
 }
@@ -49,11 +52,23 @@ export function serverQueries(deps: ServerQueriesDeps): QueryHandlers {
     calls: () => deps.callStore.read(),
     drain: async () => (await import("./drain-reports.ts")).reportDrain(deps),
     apps: async () => (await import("./drain-reports.ts")).reportApps(deps),
+    probes: async () =>
+      ok({
+        failures: bounded(deps.host.probes.value?.failures),
+        checked: bounded(deps.healthChecks.value?.checked),
+      }),
     route: async (body) => (await import("./route-probe.ts")).probeRoute(body),
     exchange: async (body) =>
       (await import("./address-exchange.ts")).exchangeSecrets(body, deps.timers),
   };
 }
+
+const bounded = <Result extends { readonly reason?: string | undefined }>(
+  all: readonly Result[] = [],
+): Result[] =>
+  all
+    .slice(0, REPORTED_PROBES_MAX)
+    .map((one) => ({ ...one, reason: one.reason?.slice(0, REPORT_TEXT_CHARS_MAX) }));
 
 export function parseOrder(value: unknown): UpgradeOrder | undefined {
   const { action, build, canarySeconds } = (value ?? {}) as { readonly [name: string]: unknown };

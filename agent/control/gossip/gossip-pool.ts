@@ -21,6 +21,7 @@ import { PoolList } from "./member-list.ts";
 import { ReadinessOverrides } from "./readiness-overrides.ts";
 import type { ReadinessSyncDeps } from "./readiness-sync.ts";
 import type { SyncDeps } from "./revocation-sync.ts";
+import { UnreachablePeers, type UnreachablePeersDeps } from "./unreachable-peers.ts";
 
 export interface GossipPoolConfig {
   readonly hasIpv6: boolean;
@@ -32,6 +33,7 @@ export interface GossipPoolDeps
   extends Pick<GossipDeps, "onAnnouncement" | "onCheckMessage">,
     Pick<SyncDeps, "revocations" | "control">,
     Pick<ReadinessSyncDeps, "ownReadiness" | "onReadiness">,
+    Pick<UnreachablePeersDeps, "dial">,
     RuntimeDeps {
   readonly random: Random;
   readonly files: StateFiles;
@@ -53,6 +55,7 @@ export interface PoolHealth {
 export class GossipPool implements Subsystem {
   readonly list: PoolList;
   readonly readiness: ReadinessOverrides;
+  readonly unreachable: UnreachablePeers;
   readonly #config: GossipPoolConfig;
   readonly #deps: GossipPoolDeps;
   readonly #hosts: HostHealthTable;
@@ -79,6 +82,14 @@ export class GossipPool implements Subsystem {
     });
     this.readiness = new ReadinessOverrides(deps);
     this.#hosts = new HostHealthTable(deps);
+    this.unreachable = new UnreachablePeers({
+      ...deps,
+      liveHostAt: (address) =>
+        this.list.pool?.roster.entries.find(
+          (one) =>
+            one.address === address && one.name !== SERVER_MEMBER && !this.#hosts.isDown(one.name),
+        )?.name,
+    });
     this.#downFile = new DownHostsFile(deps, () =>
       this.#hosts.down.filter((host) => this.#hosts.hasEndpoints(host) && this.addressOf(host)),
     );

@@ -1,6 +1,7 @@
 // Decides which endpoints without an agent this host skips, from the results of each HealthCheck's
 // probers, and makes this host a prober when it is its turn (docs/design/gossip.md#health-checks).
 
+import type { ProbesReport } from "#agent/api/messages/probes-report.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import { SLACK_MS } from "#agent/base/clock.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
@@ -121,6 +122,17 @@ export class HealthChecks implements Subsystem {
   stop(): void {
     this.#task.stop();
     this.handOver();
+  }
+
+  get checked(): ProbesReport["checked"] {
+    return [...this.#states].flatMap(([name, { failing, probes }]) =>
+      [...failing.keys()].map((address) => ({
+        name,
+        address,
+        isFailing: true,
+        reason: probes?.failing.get(address),
+      })),
+    );
   }
 
   get warnings(): readonly AgentWarning[] {

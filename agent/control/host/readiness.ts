@@ -7,6 +7,7 @@ import {
   workloadOfProbe,
 } from "#agent/api/ironmesh/workload-probes.ts";
 import type { ReadinessRequest } from "#agent/api/messages/host-requests.ts";
+import type { ProbesReport } from "#agent/api/messages/probes-report.ts";
 import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { Timers } from "#agent/base/clock.ts";
@@ -70,6 +71,10 @@ export class Readiness implements Subsystem {
         message: `the app of ${name} is not ready: ${failureOf(name)}`,
         hint: "find out why its probe fails; clients skip this host until it passes",
       }));
+  }
+
+  get failures(): ProbesReport["failures"] {
+    return [...this.#probers].flatMap(([name, { reason }]) => (reason ? { name, reason } : []));
   }
 
   /** True if the probe is ready, and its latest run passed. */

@@ -50,5 +50,6 @@ const buildReport = (
       sinceMs: starts.get(keyOf(warning)),
       message: clip(warning.message),
       hint: clip(warning.hint),
+      peers: warning.peers,
     })),
 });

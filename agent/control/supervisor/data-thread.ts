@@ -36,6 +36,8 @@ export interface DataThreadsDeps {
   onHostLost(host: string): void;
   /** See agent/control/supervisor/call-store.ts. */
   onNewCall?(): void;
+  /** See UnreachablePeers.suspect(). */
+  onPeerSilent(address: string): void;
   readinessOverrides(): ReadinessByKey;
   failingEndpoints(): Snapshot["failing"];
   readonly clock: Pick<Clock, "nowMs">;

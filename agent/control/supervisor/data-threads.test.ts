@@ -172,6 +172,7 @@ function start(count: number, names = NO_NAMES, growth?: Autoscaling, log = SILE
     onHeartbeatEvent: () => {},
     onLoadEnded: () => fewer.push(clock.nowMs()),
     failingEndpoints: () => undefined,
+    onPeerSilent() {},
     readinessOverrides: () => ({}),
     onHostLost: () => {},
     onServing: (_epoch, version) => served.push(version),

@@ -313,6 +313,9 @@ export class DataThreads {
       case "black_hole":
         this.blackHoles.add(message.address);
         return;
+      case "peer_silent":
+        this.#deps.onPeerSilent(message.address);
+        return;
       case "udp_path":
         if (message.isBlocked) this.blockedUdp.add(message.peer);
         else this.blockedUdp.remove(message.peer);

@@ -315,6 +315,8 @@ export type FromThread =
   | { readonly type: "name_used"; readonly name: string }
   /** The path to this peer silently drops large packets. */
   | { readonly type: "black_hole"; readonly address: string }
+  /** A session to the agent at this address has not opened, or has fallen silent. */
+  | { readonly type: "peer_silent"; readonly address: string }
   /** Whether datagrams return from a peer's mesh port, which is given as `address:port`. */
   | { readonly type: "udp_path"; readonly peer: string; readonly isBlocked: boolean }
   /** No gateway can reach this host of another network. */

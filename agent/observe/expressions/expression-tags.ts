@@ -89,7 +89,8 @@ export class ExpressionTags implements CallTags {
     return {
       traffic,
       responses: standard.responses,
-      denied: () => standard.denied(),
+      denied: (fault) => standard.denied(fault),
+      failed: (fault) => standard.failed(fault),
       retried: () => standard.retried(),
       opened() {
         for (const family of all) family.opened();

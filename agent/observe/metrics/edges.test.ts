@@ -6,6 +6,8 @@ import {
   FAILURES_PER_EDGE_MAX,
   LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
+import { FAULTS_PER_EDGE_MAX } from "#agent/base/statistics/call-fault.ts";
+import { classifyCall } from "#agent/base/statistics/call-outcome.ts";
 import { bucketIndex } from "#agent/base/statistics/quantile.ts";
 import { EdgeSummary } from "./edges.ts";
 import { ConnectionFamily, type Party, RequestFamily, type Traffic } from "./request-metrics.ts";
@@ -139,11 +141,49 @@ describe("edges", () => {
   test("a connection that policy denied is reported as denied, not as broken", () => {
     const { table, view } = thread();
     const family = new ConnectionFamily(table, traffic({ reporter: "destination" }));
-    family.denied();
+    family.denied({ reason: "authorization", subject: "default/only" });
     family.closed("-");
     expect(new EdgeSummary().take([view]).edges).toMatchObject([
       { opened: 1, broken: 0, requests: 0, failedResponses: [{ status: 403, count: 1 }] },
     ]);
+  });
+
+  test("faults are reported with their edge, and a scan's addresses are summed", () => {
+    const { table, view } = thread();
+    const family = new ConnectionFamily(table, traffic());
+    for (let port = 1; port <= 600; port++)
+      family.denied({ reason: "registry_only", subject: `192.0.2.1:${port}` });
+    family.failed({ reason: "connect_failure", subject: "run `rm -rf`", error: "ECONNREFUSED" });
+    const { edges, breakdown } = new EdgeSummary().take([view]);
+    const faults = edges[0]?.faults ?? [];
+    expect(faults.length).toBeLessThanOrEqual(FAULTS_PER_EDGE_MAX);
+    expect(faults.reduce((sum, { count }) => sum + count, 0)).toBe(601);
+    expect(faults).toContainEqual({
+      outcome: "failed",
+      reason: "connect_failure",
+      error: "ECONNREFUSED",
+      count: 1,
+    });
+    expect(view.series.length).toBeLessThan(600);
+    expect(breakdown.map(({ requests }) => requests)).toEqual([0]);
+  });
+
+  test.each([
+    [200, "-"],
+    [504, "UT"],
+    [0, "DC"],
+  ])("an abandoned request counts once, as unanswered, if it ends with %d %s", (status, flags) => {
+    const { table, view } = thread();
+    const family = new RequestFamily(table, traffic());
+    const summary = new EdgeSummary();
+    family.abandoned();
+    expect(summary.take([view]).edges).toMatchObject([{ requests: 1, unanswered: 1 }]);
+    family.record(status, flags, 9_000, 10, 0);
+    family.endedLate(status, flags, classifyCall(status, flags));
+    family.record(200, "-", 1, 10, 20);
+    const [edge] = summary.take([view]).edges;
+    expect(edge).toMatchObject({ requests: 1, failedResponses: [] });
+    expect([edge?.failed, edge?.unanswered]).toEqual([undefined, undefined]);
   });
 
   test("only the busiest edges fit in a report, and the rest count as omitted", () => {

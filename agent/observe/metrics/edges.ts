@@ -11,9 +11,11 @@ import { addToIngress, ingressEdge } from "./ingress-edges.ts";
 import type { TableView } from "./prometheus.ts";
 import {
   cellsOf,
+  FAULT_SERIES,
   isBreakdown,
   isOverflow,
   isTagged,
+  LATE_SERIES,
   type SeriesAnnouncement,
   type SeriesLabels,
 } from "./series.ts";
@@ -107,9 +109,9 @@ export class EdgeSummary {
       };
     const add = isTagged(labels) ? undefined : adderOf(name, labels);
     if (add === undefined) return undefined;
-    const row = rowOf(labels);
+    const row = name === FAULT_SERIES ? undefined : rowOf(labels);
     const targets = row === undefined ? [] : [this.#breakdown.of(row)];
-    if (!isBreakdown(name)) {
+    if (!isBreakdown(name) || name === FAULT_SERIES || name === LATE_SERIES) {
       const edge = factsOf(labels);
       targets.push(edge === undefined ? this.#unattributed : this.#edges.of(edge));
     }
@@ -194,6 +196,16 @@ function breakdownAdder({ outcome }: SeriesLabels): Adder {
   };
 }
 
+function faultAdder(labels: SeriesLabels): Adder {
+  const { reason = "", name, error, request_protocol: protocol } = labels;
+  const outcome = COUNTED_OUTCOMES.find((known) => known === labels["outcome"]) ?? "failed";
+  const fault = { outcome, reason, subject: name || undefined, error: error || undefined };
+  return (edge, { total: count }) => {
+    edge.addFault({ ...fault, count });
+    if (protocol === "udp") edge.denied(count); // no metric counts denied flows
+  };
+}
+
 const endOf = (labels: SeriesLabels, side: "source" | "destination"): EdgeEnd => ({
   workload: labels[`${side}_workload`] ?? UNKNOWN,
   namespace: labels[`${side}_workload_namespace`] ?? UNKNOWN,
@@ -202,8 +214,14 @@ const endOf = (labels: SeriesLabels, side: "source" | "destination"): EdgeEnd =>
 
 /** Returns undefined for a metric that does not contribute to edges. */
 function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
-  if (isBreakdown(name)) return breakdownAdder(labels);
   switch (name) {
+    case FAULT_SERIES:
+      return faultAdder(labels);
+    case LATE_SERIES: {
+      // These requests have counted as abandoned.
+      const { response_code: status, response_flags: flags = "-" } = labels;
+      return (edge, { total: count }) => edge.addResponses(Number(status), flags, -count);
+    }
     case "istio_requests_total": {
       const { response_code: code = 0, response_flags: flags = "-" } = labels;
       const status = equivalentStatus(Number(code), flags, labels["grpc_response_status"]);
@@ -211,8 +229,6 @@ function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
     }
     case "ironmesh_requests_abandoned_total":
       return (edge, { total: count }) => edge.addResponses(0, "DC", count);
-    case "ironmesh_late_responses_total": // these requests have counted as abandoned
-      return (edge, { total: count }) => edge.addRequests("succeeded", -count);
     case "ironmesh_response_wait_seconds_total":
       return countAs("waitSeconds");
     case "ironmesh_path_failures_total":
@@ -248,6 +264,6 @@ function adderOf(name: string, labels: SeriesLabels): Adder | undefined {
     case "ironmesh_udp_received_bytes_total":
       return countAs("receivedBytes");
     default:
-      return undefined;
+      return isBreakdown(name) ? breakdownAdder(labels) : undefined;
   }
 }

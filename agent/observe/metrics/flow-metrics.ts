@@ -1,5 +1,8 @@
 // Metrics for UDP flows. Istio has none, so these use the labels of its TCP metrics with
 // request_protocol="udp".
+
+import type { CallFault } from "#agent/base/statistics/call-fault.ts";
+import { FaultCounters } from "./fault-counters.ts";
 import { type Traffic, trafficLabels } from "./request-metrics.ts";
 import type { Counter, SeriesLabels, SeriesTable } from "./series.ts";
 
@@ -13,6 +16,7 @@ export class FlowFamily {
   readonly #receivedBytes: Counter;
   readonly #sentBytes: Counter;
   readonly #closed = new Map<string, Counter>();
+  #faults: FaultCounters | undefined;
 
   constructor(table: SeriesTable, traffic: Traffic) {
     this.traffic = traffic;
@@ -28,6 +32,11 @@ export class FlowFamily {
 
   opened(): void {
     this.#opened.add();
+  }
+
+  denied(fault: CallFault): void {
+    this.#faults ??= new FaultCounters(this.#table, this.#labels);
+    this.#faults.add("denied", fault);
   }
 
   /**

@@ -5,10 +5,16 @@
 
 import { HISTOGRAM_BOUNDS as BUCKETS, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import type { LoggedCall } from "#agent/base/format/logged-call.ts";
-import { type Outcome, weightOf } from "#agent/base/statistics/call-outcome.ts";
+import type { CallFault } from "#agent/base/statistics/call-fault.ts";
+import {
+  type CountedOutcome,
+  type Outcome,
+  weightOf,
+} from "#agent/base/statistics/call-outcome.ts";
 import { type Breakdown, closeOutcomeOf } from "./breakdown.ts";
 import { FailingPaths } from "./failing-paths.ts";
-import type { SeriesLabels } from "./series.ts";
+import { FaultCounters } from "./fault-counters.ts";
+import { LATE_SERIES, type SeriesLabels } from "./series.ts";
 
 interface Counter {
   add(amount?: number): void;
@@ -24,7 +30,7 @@ export interface FamilyTable {
 
 export type ConnectionCounters = Pick<
   ConnectionFamily,
-  "traffic" | "responses" | "opened" | "denied" | "retried" | "addBytes" | "closed"
+  "traffic" | "responses" | "opened" | "denied" | "failed" | "retried" | "addBytes" | "closed"
 >;
 
 /** Counts calls again, under the tags whose values are expressions. See expression-tags.ts. */
@@ -149,6 +155,7 @@ export class RequestFamily {
   #stalls: Counter | undefined;
   #waits: Counter | undefined;
   #pathFailures: Counter | undefined;
+  #faults: FaultCounters | undefined;
   /** gRPC message counters, created on first use. */
   #requestMessages: Counter | undefined;
   #responseMessages: Counter | undefined;
@@ -218,9 +225,17 @@ export class RequestFamily {
     this.#table.counter("ironmesh_requests_abandoned_total", this.#labels).add();
   }
 
-  /** Counts an abandoned request that has ended as a success, which its client has probably not read. */
-  succeededLate(): void {
-    this.#table.counter("ironmesh_late_responses_total", this.#labels).add();
+  /** Counts the end of an abandoned request. Its client has probably not read the response. */
+  endedLate(status: number, flags: string, outcome: Outcome): void {
+    const labels = { ...this.#labels, response_code: String(status), response_flags: flags };
+    this.#table.counter(LATE_SERIES, labels).add();
+    if (weightOf(outcome, "status") === "success")
+      this.#table.counter("ironmesh_late_responses_total", this.#labels).add();
+  }
+
+  countFault(outcome: CountedOutcome, fault: CallFault): void {
+    this.#faults ??= new FaultCounters(this.#table, this.#labels);
+    this.#faults.add(outcome, fault);
   }
 
   #messageCounter(name: string): Counter {
@@ -312,6 +327,7 @@ export class ConnectionFamily {
   readonly #sent: Counter;
   readonly #received: Counter;
   readonly #closed = new Map<string, Counter>();
+  #faults: FaultCounters | undefined;
 
   constructor(table: FamilyTable, traffic: Traffic, breakdown?: Breakdown) {
     this.#breakdown = breakdown;
@@ -331,8 +347,19 @@ export class ConnectionFamily {
   }
 
   /** Counts a connection that policy denied before it was opened. */
-  denied(): void {
+  denied(fault: CallFault): void {
     this.#table.counter("ironmesh_tcp_connections_denied_total", this.#labels).add();
+    this.#countFault("denied", fault);
+  }
+
+  /** Counts why a connection reached no app. closed() counts the connection. */
+  failed(fault: CallFault): void {
+    this.#countFault("failed", fault);
+  }
+
+  #countFault(outcome: CountedOutcome, fault: CallFault): void {
+    this.#faults ??= new FaultCounters(this.#table, this.#labels);
+    this.#faults.add(outcome, fault);
   }
 
   /** Counts an opened connection whose app was unreachable, and which is dialled again. closed() follows. */

@@ -60,6 +60,7 @@ export class SeriesTable {
   /** The number of series with TAGS_LABEL, by namespace. The key "" has their sum. */
   readonly #tagged = new Map<string, number>();
   #breakdownSeries = 0;
+  #faultSeries = 0;
   #used = 0;
 
   constructor(config: SeriesTableConfig, announce: (series: SeriesAnnouncement) => void) {
@@ -115,7 +116,7 @@ export class SeriesTable {
       this.#byIndex.delete(index);
       this.#byKey.delete(allocation.key);
       this.#countTagged(allocation.series.labels, -1);
-      if (isBreakdown(allocation.series.name)) this.#breakdownSeries--;
+      this.#countPooled(allocation.series.name, -1);
       const freed = this.#freed.get(size) ?? [];
       this.#freed.set(size, freed);
       freed.push(index);
@@ -136,7 +137,7 @@ export class SeriesTable {
       const { [TAGS_LABEL]: _, ...withoutTags } = labels;
       return this.#register(name, type, withoutTags, buckets);
     }
-    if (isBreakdown(name) && "name" in labels && this.#breakdownSeries >= BREAKDOWN_SERIES_MAX) {
+    if (isBreakdown(name) && "name" in labels && this.#isPoolFull(name)) {
       const { name: _, ...withoutName } = labels;
       return this.#register(name, type, withoutName, buckets);
     }
@@ -151,9 +152,21 @@ export class SeriesTable {
     this.#byKey.set(key, allocation);
     this.#byIndex.set(index, allocation);
     this.#countTagged(labels, 1);
-    if (isBreakdown(name)) this.#breakdownSeries++;
+    this.#countPooled(name, 1);
     this.#announce(allocation.series);
     return allocation;
+  }
+
+  #isPoolFull(name: string): boolean {
+    const limit = name === FAULT_SERIES ? FAULT_SERIES_MAX : BREAKDOWN_SERIES_MAX;
+    return this.#countPooled(name, 0) >= limit;
+  }
+
+  /** Returns the new number. */
+  #countPooled(name: string, change: number): number {
+    if (name === FAULT_SERIES) this.#faultSeries += change;
+    else if (isBreakdown(name)) this.#breakdownSeries += change;
+    return name === FAULT_SERIES ? this.#faultSeries : this.#breakdownSeries;
   }
 
   #hasRoomForTags(labels: SeriesLabels): boolean {
@@ -204,10 +217,15 @@ export const TAGS_LABEL = "__tags";
 export const NAMESPACE_TAGGED_SERIES_MAX = 2_048;
 const TAGGED_SERIES_MAX = 6_144;
 
-/** The prefix of the series of breakdown.ts. */
+/** The prefix of the series that only edge reports have, such as those of breakdown.ts. */
 export const BREAKDOWN_SERIES = "breakdown";
 /** 17 % of a table. Further series lose their `name` label. */
 export const BREAKDOWN_SERIES_MAX = 1_024;
+/** The series of fault-counters.ts. Programs choose some of their names, so they have their own limit. */
+export const FAULT_SERIES = `${BREAKDOWN_SERIES}_faults`;
+const FAULT_SERIES_MAX = 512;
+/** The outcomes of requests that have already counted as abandoned. */
+export const LATE_SERIES = `${BREAKDOWN_SERIES}_late`;
 export const isBreakdown = (name: string): boolean => name.startsWith(BREAKDOWN_SERIES);
 
 export const isTagged = (labels: SeriesLabels): boolean => labels[PROVIDER_LABEL] !== undefined;

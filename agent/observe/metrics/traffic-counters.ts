@@ -1,11 +1,16 @@
 // Accumulates the growth of series between two edge reports.
 
-import type { FailedResponse, TrafficCounts } from "#agent/api/messages/edge-report.ts";
+import type {
+  CountedFault,
+  FailedResponse,
+  TrafficCounts,
+} from "#agent/api/messages/edge-report.ts";
 import {
   BUCKETS_PER_REPORT_MAX,
   EDGES_PER_REPORT_MAX,
   FAILURES_PER_EDGE_MAX,
 } from "#agent/api/session/edges.ts";
+import { FAULTS_PER_EDGE_MAX } from "#agent/base/statistics/call-fault.ts";
 import {
   type CountedOutcome,
   classifyCall,
@@ -71,15 +76,25 @@ export class CounterSet<Facts> {
 /** The counts besides requests and their outcomes. Most are of TCP and UDP traffic. */
 export type ConnectionCount = Exclude<
   keyof TrafficCounts,
-  "requests" | CountedOutcome | "failedResponses" | "latencies"
+  "requests" | CountedOutcome | "failedResponses" | "faults" | "latencies"
 >;
 const NO_CONNECTIONS = { opened: 0, broken: 0, sentBytes: 0, receivedBytes: 0 };
+
+const mostFrequent = <Counted extends { readonly count: number }>(
+  all: ReadonlyMap<string, Counted>,
+  countMax: number,
+): Counted[] =>
+  [...all.values()]
+    .filter(({ count }) => count > 0)
+    .sort((a, b) => b.count - a.count)
+    .slice(0, countMax);
 
 /** The growth since the last clear(). */
 export class TrafficCounters {
   /** The counts of the buckets that have samples. */
   readonly #latencies = new Map<number, number>();
   readonly #failedResponses = new Map<string, FailedResponse>();
+  readonly #faults = new Map<string, CountedFault>();
   #requests = 0;
   #outcomes: Partial<Record<CountedOutcome, number>> = {};
   #connections: { -readonly [name in keyof Pick<TrafficCounts, ConnectionCount>]: number } = {
@@ -119,6 +134,11 @@ export class TrafficCounters {
     this.#addFailedResponse(403, "-", count);
   }
 
+  addFault(fault: CountedFault): void {
+    const key = `${fault.outcome} ${fault.reason} ${fault.subject} ${fault.error}`;
+    this.#faults.set(key, { ...fault, count: fault.count + (this.#faults.get(key)?.count ?? 0) });
+  }
+
   #addOutcome(outcome: CountedOutcome, count: number): void {
     this.#outcomes[outcome] = (this.#outcomes[outcome] ?? 0) + count;
   }
@@ -136,12 +156,22 @@ export class TrafficCounters {
 
   counts(): TrafficCounts {
     const latencies = [...this.#latencies].sort((a, b) => a[0] - b[0]);
-    const failedResponses = [...this.#failedResponses.values()]
-      .sort((a, b) => b.count - a.count)
-      .slice(0, FAILURES_PER_EDGE_MAX);
+    const failedResponses = mostFrequent(this.#failedResponses, FAILURES_PER_EDGE_MAX);
+    const faults = this.#faults.size > 0 && { faults: this.#countedFaults() };
     // A report may read a late response before the request that it cancels out.
     const requests = Math.max(0, this.#requests);
-    return { requests, ...this.#outcomes, failedResponses, latencies, ...this.#connections };
+    const outcomes = Object.fromEntries(Object.entries(this.#outcomes).filter(([, n]) => n > 0));
+    return { requests, ...outcomes, failedResponses, ...faults, latencies, ...this.#connections };
+  }
+
+  /** Beyond the limit, the rarer faults lose their subjects, such as the addresses of a scan. */
+  #countedFaults(): CountedFault[] {
+    const all = mostFrequent(this.#faults, Number.POSITIVE_INFINITY);
+    if (all.length <= FAULTS_PER_EDGE_MAX) return all;
+    const rest = new TrafficCounters();
+    for (const fault of all.splice(FAULTS_PER_EDGE_MAX / 2))
+      rest.addFault({ ...fault, subject: undefined });
+    return [...all, ...mostFrequent(rest.#faults, FAULTS_PER_EDGE_MAX / 2)];
   }
 
   clear(): void {
@@ -149,6 +179,7 @@ export class TrafficCounters {
     this.#outcomes = {};
     this.#latencies.clear();
     this.#failedResponses.clear();
+    this.#faults.clear();
     this.#connections = { ...NO_CONNECTIONS };
   }
 }

@@ -54,6 +54,7 @@ export function reportFailedConnect(
     service,
     security: "unknown",
   });
+  family.failed({ reason: "no_listener", subject: `${to.port}`, error: result });
   family.closed(FLAGS);
   const record = {
     start_time: new Date(deps.clock.wallMs()).toISOString(),

@@ -195,7 +195,7 @@ export abstract class FilterManager<Request extends ChainRequest> implements Cha
   abstract recordDenial(why: DenialReason, view?: RequestView): string;
 
   deny(reply: LocalReply, why: DenialReason): LocalReply {
-    return withDecision(reply, this.recordDenial(why));
+    return withDecision(reply, this.recordDenial(why), why);
   }
 }
 

@@ -54,10 +54,11 @@ export function deny(
   const { workload, reached } = request.inbound;
   const labels = { workload: `${workload.namespace}/${workload.name}`, port: `${reached.port}` };
   metrics.counter("ironmesh_requests_denied_total", labels).add();
-  const decision = request.recordDenial({ cause: "authorization", by: policy }, view);
+  const why = { cause: "authorization", by: policy } as const;
+  const decision = request.recordDenial(why, view);
   const details = `rbac_access_denied_matched_policy[${policy}]`;
   const reply = isPublic(request) ? localReply(FAILURES.denied) : deniedBy(policy, reason);
-  return withDecision({ ...reply, details }, decision);
+  return withDecision({ ...reply, details }, decision, why);
 }
 
 const deniedBy = (policy: string, reason: string): LocalReply => ({

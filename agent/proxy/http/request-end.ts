@@ -2,11 +2,17 @@
 // traces, the access log and the flight recorder.
 
 import type { Stream } from "#agent/base/net/net.ts";
-import { classifyCall, weightOf } from "#agent/base/statistics/call-outcome.ts";
+import {
+  classifyCall,
+  equivalentStatus,
+  type Outcome,
+} from "#agent/base/statistics/call-outcome.ts";
+import type { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
 import type { Exchange } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";
 import type { HttpContext } from "./http-context.ts";
 import { EndedCall, isFailed } from "./request/access-record.ts";
+import { requestFault } from "./request/request-fault.ts";
 import type { StallEvent } from "./request/stall-timer.ts";
 
 export function endRequest(
@@ -33,11 +39,7 @@ export function endRequest(
     exchange.grpc.label,
   );
   handler.ingress?.countRequest(exchange.status, exchange.flags, exchange.grpc.label);
-  let outcome = classifyCall(exchange.status, exchange.flags, exchange.grpc.label);
-  if (exchange.isAbandoned && weightOf(outcome, "status") === "success") {
-    family.succeededLate();
-    outcome = "unanswered";
-  }
+  const outcome = countOutcome(family, exchange);
   family.countPath(exchange.pathHash, outcome);
   const { breakdown } = family;
   if (breakdown !== undefined) {
@@ -56,6 +58,19 @@ export function endRequest(
   const call = new EndedCall(exchange, downstream, handler, family.traffic, durationMs, clock);
   accessLog.tags?.request(family.traffic, call, exchange.requestBytes, exchange.responseBytes);
   accessLog.ended(call);
+}
+
+function countOutcome(family: RequestFamily, exchange: Exchange): Outcome {
+  const { status, flags, grpc } = exchange;
+  const outcome = classifyCall(status, flags, grpc.label);
+  if (exchange.isAbandoned) {
+    family.endedLate(equivalentStatus(status, flags, grpc.label), flags, outcome);
+    return "unanswered";
+  }
+  if (outcome === "succeeded" || outcome === "redirected") return outcome;
+  const fault = requestFault(exchange);
+  if (fault !== undefined) family.countFault(outcome, fault);
+  return outcome;
 }
 
 /** Counts a failed attempt for its endpoint, which the retry would otherwise hide. */

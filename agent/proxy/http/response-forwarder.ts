@@ -3,6 +3,7 @@
 
 import { hasMark } from "#agent/base/net/net.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
+import { PEER_FAULT } from "#agent/base/statistics/call-fault.ts";
 import { grpcStatusOfHttp } from "#agent/protocol/grpc.ts";
 import type { ResponseHead } from "#agent/protocol/http1/head.ts";
 import { FAILURES, type Failure } from "#agent/proxy/upstream/failure.ts";
@@ -129,6 +130,7 @@ export class ResponseForwarder implements ResponseReceiver {
   #replaceError(head: ResponseHead, fields: FieldPlan | undefined, isReusable: boolean): boolean {
     const exchange = this.#exchange;
     const isOfMesh = hasMark(exchange.attempts.stream, MARK.meshError);
+    if (isOfMesh) exchange.fault = PEER_FAULT;
     let reply: LocalReply | undefined;
     for (const watcher of exchange.filterState.watchers)
       reply ??= watcher.onErrorResponse?.(head, fields, isOfMesh);

@@ -242,15 +242,16 @@ class InboundHandler implements RequestHandler {
 
   #gone(request: RequestView): LocalReply {
     const isDeclared = inboundFor(this.#view, this.#arrival) !== undefined;
+    const by: RefusalReason = isDeclared ? "tls_changed" : "not_declared";
+    const why = { cause: "connection", by } as const;
     const decision = this.#proxy.deps.decisions.record({
-      cause: "connection",
-      by: (isDeclared ? "tls_changed" : "not_declared") satisfies RefusalReason,
+      ...why,
       ...deniedAt(this.#inbound),
       workload: undefined,
       caller: this.#caller,
       request,
     });
-    return withDecision(localReply(FAILURES.port_changed), decision);
+    return withDecision(localReply(FAILURES.port_changed), decision, why);
   }
 
   /** Switches to the current snapshot. */

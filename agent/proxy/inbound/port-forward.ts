@@ -1,9 +1,11 @@
 // Serves a user's `meshctl port-forward` (docs/design/port-forward.md). All tunnels of a connection go
 // to the port that its SNI names. They end when the user's access or certificate does, also with
 // requests in flight.
+
 import type { Timer } from "#agent/base/clock.ts";
 import type { MeshPeer, Stream } from "#agent/base/net/net.ts";
 import { USER_DENIED, USER_TUNNEL } from "#agent/base/net/user-tunnel.ts";
+import { faultOfDenial } from "#agent/base/statistics/call-fault.ts";
 import { type TunnelEvent, tunnelRecord } from "#agent/observe/logs/call-record.ts";
 import { authorizeUser, isNarrower } from "#agent/policy/authz/user-access.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
@@ -126,6 +128,7 @@ class UserSession {
     const details = `rbac_access_denied_matched_policy[${verdict.policy}]`;
     denyInboundTcp(this.#proxy, inbound, this.#arrival, this.#caller, tunnel, {
       by: verdict.policy,
+      fault: faultOfDenial(denial),
       details,
       decision,
     });

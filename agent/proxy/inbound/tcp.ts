@@ -4,6 +4,7 @@
 import { type LoggedCall, recordedCall } from "#agent/base/format/logged-call.ts";
 import { isPrivilegedPort, type Stream } from "#agent/base/net/net.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
+import { type CallFault, faultOfDenial } from "#agent/base/statistics/call-fault.ts";
 import type { Denial } from "#agent/observe/logs/denial-log.ts";
 import { auditPoliciesKey } from "#agent/observe/logs/policy-log.ts";
 import {
@@ -99,6 +100,7 @@ export interface Refusal {
   readonly by: string;
   readonly details: string;
   readonly decision: string;
+  readonly fault: CallFault;
 }
 
 /**
@@ -125,6 +127,7 @@ export function refusalOf(
   const about = { ...deniedAt(inbound), caller, serverName: nameIn(sni), request: undefined };
   return {
     by: denied.by,
+    fault: faultOfDenial(denied),
     details:
       denied.cause === "connection" ? denied.by : `rbac_access_denied_matched_policy[${denied.by}]`,
     decision: proxy.deps.decisions.record({ ...denied, ...about }),
@@ -245,6 +248,16 @@ function sourcePortOf(arrival: Arrival, { peerPort }: Stream): number | undefine
   return isPrivilegedPort(peerPort) ? undefined : portBeside(peerPort);
 }
 
+export const inboundFamily = (
+  { deps }: ProxyContext,
+  inbound: Inbound,
+  caller: Caller,
+): ConnectionFamily =>
+  inbound.view.connectionFamily(
+    trafficKey(inbound, caller),
+    () => new ConnectionFamily(deps.metrics, inboundTraffic(inbound, caller)),
+  );
+
 class InboundTcp implements RelayHooks {
   readonly #proxy: ProxyContext;
   /** Each snapshot replaces it, so that an open connection retains no old snapshot. */
@@ -270,10 +283,7 @@ class InboundTcp implements RelayHooks {
     this.#settings = findListenerSettings(workload, "INBOUND", reached, serverName);
     this.#arrived = arrived;
     this.#startMs = proxy.context.nowMs();
-    const family = inbound.view.connectionFamily(
-      trafficKey(inbound, arrived.caller),
-      () => new ConnectionFamily(proxy.deps.metrics, inboundTraffic(inbound, arrived.caller)),
-    );
+    const family = inboundFamily(proxy, inbound, arrived.caller);
     const { tags } = proxy.deps.accessLog;
     this.#family =
       tags?.connection(family, () => this.#call(family.traffic, JUST_OPENED)) ?? family;
@@ -285,7 +295,7 @@ class InboundTcp implements RelayHooks {
 
   deny(refusal: Refusal): void {
     this.#refusal = refusal;
-    this.#family.denied();
+    this.#family.denied(refusal.fault);
     this.#arrived.stream.agent?.mark(MARK.clientError);
     this.#arrived.stream.reset();
     this.ended({ flags: "-", receivedBytes: 0, sentBytes: 0 });
@@ -303,6 +313,9 @@ class InboundTcp implements RelayHooks {
     if (pool !== undefined) {
       const cluster = appCluster(this.#proxy, this.#inbound, arrival, caller);
       if (!cluster.claimConnection()) {
+        this.#family.opened();
+        this.#family.failed({ reason: "overflow", subject: cluster.view.name });
+        this.#family.closed("UO");
         this.#proxy.refuse(stream, "overflow", deniedAt(this.#inbound));
         return;
       }
@@ -371,6 +384,10 @@ class InboundTcp implements RelayHooks {
   connected(): void {
     this.#family.opened();
     this.#arrived.whenConnected?.();
+  }
+  connectFailed(error: string): undefined {
+    const { appAddress, appPort } = this.#at.port;
+    this.#family.failed({ reason: "connect_failure", subject: `${appAddress}:${appPort}`, error });
   }
   get responses(): ResponseCounters {
     return this.#family.responses;

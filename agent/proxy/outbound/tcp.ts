@@ -2,7 +2,13 @@
 // (tcp-dialler.ts), and records them.
 
 import { type LoggedCall, recordedCall } from "#agent/base/format/logged-call.ts";
-import type { DialTarget, OriginalDestination, Stream } from "#agent/base/net/net.ts";
+import {
+  type DialTarget,
+  type OriginalDestination,
+  type Stream,
+  UNPROCESSED,
+} from "#agent/base/net/net.ts";
+import { PEER_FAULT } from "#agent/base/statistics/call-fault.ts";
 import { Breakdown, closeOutcomeOf } from "#agent/observe/metrics/breakdown.ts";
 import { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
 import type { GatewayMetrics } from "#agent/observe/metrics/gateway-metrics.ts";
@@ -30,6 +36,7 @@ import {
   endpointParty,
   isNowBlocked,
   type ResolvedDestination,
+  serviceOf,
 } from "#agent/proxy/context/destination.ts";
 import type { GatewayFacts } from "#agent/proxy/context/gateway-listener.ts";
 import { ingressMetrics } from "#agent/proxy/context/ingress-metrics.ts";
@@ -39,6 +46,7 @@ import {
   endpointConnection,
   outboundConnection,
 } from "#agent/proxy/context/recorded-connection.ts";
+import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import { isDenial } from "#agent/proxy/upstream/istio-faults.ts";
 import { type DialledConnection, TcpDialler } from "./tcp-dialler.ts";
@@ -49,6 +57,9 @@ import {
   type TcpDestination,
   type TcpPlan,
 } from "./tcp-plan.ts";
+
+/** Istio's name for the destination of blocked connections. */
+const BLACK_HOLE_SERVICE = { host: "unknown", name: "BlackHoleCluster", namespace: "unknown" };
 
 /** Information gathered about a connection before it is relayed. */
 interface ConnectionHints {
@@ -134,7 +145,27 @@ export function relayOutboundTcp(
     },
     stream.peerAddress,
   );
+  if (tcpPlan === undefined) countUnrouted(proxy, client, destination, { ...original, ...hints });
   startRelay(proxy, client, tcpPlan, stream, original, hints);
+}
+
+/** Counts a connection that no route takes, or that the outbound policy blocks. */
+export function countUnrouted(
+  { deps }: ProxyContext,
+  client: ClientView,
+  destination: ResolvedDestination,
+  { address, port, serverName }: OriginalDestination & Pick<ConnectionHints, "serverName">,
+): void {
+  const family = new ConnectionFamily(deps.metrics, {
+    reporter: "source",
+    source: client.party,
+    destination: UNKNOWN_PARTY,
+    service: serviceOf(client.mesh, destination) ?? BLACK_HOLE_SERVICE,
+    security: "unknown",
+  });
+  const isBlocked = destination.is === "unknown" && client.outboundPolicy === "registry_only";
+  const subject = `${serverName ?? address}:${port}`;
+  family.denied({ reason: isBlocked ? "registry_only" : "route_not_found", subject });
 }
 
 /**
@@ -262,7 +293,23 @@ class OutboundTcp implements RelayHooks, DialledConnection {
   countRefused(flags: "UH" | "UO"): void {
     const family = this.#familyOf(undefined);
     family.opened();
+    this.#countFault(family, flags);
     family.closed(flags);
+  }
+
+  /** The destination's agent reports why it has not reached its app. */
+  #countFault(family: ConnectionCounters, flags: string): void {
+    const error = this.relay?.transportFailure;
+    if (flags !== "UF") {
+      const reason = flags === "UH" ? "no_healthy_upstream" : "overflow";
+      family.failed({ reason, subject: this.#tcpPlan.cluster.view.name });
+    } else if (error === UNPROCESSED) family.failed(PEER_FAULT);
+    else if (error !== undefined)
+      family.failed({
+        reason: "connect_failure",
+        subject: this.#dialler.target?.endpoint.id,
+        error,
+      });
   }
 
   restore(restored: RestoredRelay, watched: string | undefined): void {
@@ -419,10 +466,11 @@ class OutboundTcp implements RelayHooks, DialledConnection {
     const isDenied = this.#family === undefined && isDenial(this.relay?.transportFailure);
     if (this.#family === undefined) {
       this.#family = this.#familyOf(this.#dialler.target); // never connected, so no bytes were counted
-      if (isDenied) this.#family.denied();
+      if (isDenied) this.#family.denied({ reason: FAILURES.tunnel_denied.details });
       else if (hasFailed) this.#family.opened();
     }
     this.#family.closed(isDenied ? "-" : relay.flags);
+    if (hasFailed && !isDenied) this.#countFault(this.#family, relay.flags);
     if (hasFailed) this.#ingress?.countConnection("failed");
     const { accessLog } = this.#proxy.deps;
     if (accessLog.wantsEnd(relay.flags)) accessLog.ended(this.#call(this.#family.traffic, relay));

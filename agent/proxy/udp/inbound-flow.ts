@@ -88,7 +88,10 @@ export class InboundFlow implements Flow {
     // As for a connection, a denial ends the flow for metrics and the log.
     this.#refusal = refusalOf(udp.proxy, inbound, ends.caller, undefined, true);
     if (this.#refusal === undefined) this.#openApp();
-    else this.#finish();
+    else {
+      this.#family.denied(this.#refusal.fault);
+      this.#finish();
+    }
   }
 
   get arrival(): Arrival {

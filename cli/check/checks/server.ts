@@ -74,6 +74,9 @@ function checkOneServer(
         return [
           ok("reach", `${url} knows this host as ${self.host}`),
           ...skew(self.serverVersion, facts),
+          ...[self.unreachable ?? []]
+            .flat()
+            .map(({ message, hint }) => error("mesh-port", `${self.host}: ${message}`, hint)),
           ...(self.caWarnings ?? []).map(({ message, hint }) =>
             warning("ca", `${url}: ${message}`, hint),
           ),

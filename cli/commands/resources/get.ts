@@ -15,18 +15,24 @@ import {
   type OptionsOf,
   outputOption,
 } from "#cli/client/command-context.ts";
-import { isServiceWord, KINDS_TEXT, parseKind, splitTarget } from "#cli/commands/kinds.ts";
+import {
+  ENDPOINT_WORDS,
+  isServiceWord,
+  KINDS_TEXT,
+  parseKind,
+  splitTarget,
+} from "#cli/commands/kinds.ts";
 import { examples } from "#cli/help/help.ts";
 import { statusIn, statusText, withStatus } from "#cli/output/gateway-api-status.ts";
 import { print, yamlText } from "#cli/output/output.ts";
-import { getServices } from "./services.ts";
+import { getEndpoints, getServices } from "./services.ts";
 
 const defineGet = (program: Command) =>
   program
     .command("get")
     .summary("list resources")
     .description(
-      `Lists stored resources. KIND is \`all\`, or a kind's name, plural or short name. Gateway API resources also show their status conditions. With \`services\` (svc), it lists the services that those resources and the discovery sources declare. The kinds are: ${KINDS_TEXT}.`,
+      `Lists stored resources. KIND is \`all\`, or a kind's name, plural or short name. Gateway API resources also show their status conditions. With \`services\` (svc), it lists the services that those resources and the discovery sources declare. With \`endpoints\` (ep), it lists the endpoints of all services or of one, each with its state and the reason. The kinds are: ${KINDS_TEXT}.`,
     )
     .argument("<kind>", "kind of the resources, KIND/NAME or `all`")
     .argument("[name]", "show only the resource with this name")
@@ -41,6 +47,7 @@ export const addGet: AddCommand = (program, cli) => {
     command,
     "meshctl get all",
     "meshctl get svc",
+    "meshctl get endpoints reviews",
     "meshctl get vs",
     "meshctl get virtualservice reviews -o yaml > reviews.yaml",
   );
@@ -54,6 +61,7 @@ async function get(
 ): Promise<void> {
   const [word, name] = splitTarget(first, second);
   if (isServiceWord(word)) return getServices(cli, name, options);
+  if (ENDPOINT_WORDS.includes(word.toLowerCase())) return getEndpoints(cli, name, options);
   if (word === "all" && name !== undefined) throw usage("give a KIND with a name");
   const only = word === "all" ? undefined : parseKind(word);
   const listed = await clientOf(cli, options).v1.resources.$get({

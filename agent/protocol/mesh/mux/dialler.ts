@@ -36,6 +36,8 @@ export interface MuxDiallerDeps {
    * their owner.
    */
   onRetiring(): void;
+  /** A session has ended before it opened, is slow to open, or has fallen silent. */
+  onUnresponsive?(target: MeshTarget): void;
 }
 
 /** The sessions that accept new streams for one key. */
@@ -187,8 +189,10 @@ export class MuxDialler {
       sessions.splice(at, 1);
       if (sessions.length === 0) this.#groups.delete(key);
     };
+    let hasOpened = false;
     const events: MuxSessionEvents = {
       onOpen: (session) => {
+        hasOpened = true;
         settled();
         if (session.streamCount === 0) this.#onEmpty(session);
         else this.#expireAfter(session, undefined);
@@ -201,6 +205,7 @@ export class MuxDialler {
         this.#deps.soon(() => this.#deps.onRetiring());
       },
       onSilence: () => {
+        this.#deps.onUnresponsive?.(target);
         if (session.retirement === "none") this.#retireAllTo(target.address);
       },
       onRedial: (stream) => {
@@ -210,6 +215,7 @@ export class MuxDialler {
       },
       onEmpty: (session) => this.#onEmpty(session),
       onOver: (session) => {
+        if (!hasOpened) this.#deps.onUnresponsive?.(target);
         leave(session);
         this.#expireAfter(session, undefined);
         this.sessions.delete(session);
@@ -219,6 +225,7 @@ export class MuxDialler {
     const session: MuxSession = new MuxSession(this.#deps, events, target);
     sessions.push(session);
     const extend = (): void => {
+      this.#deps.onUnresponsive?.(target);
       this.#expireAfter(session, handshakeGraceMs(session.connection));
       session.failResumeRequests();
     };

@@ -72,9 +72,9 @@ class BodyLimitFilter implements HttpFilter {
 
   #deny(request: FilterRequest, view: RequestView, { name, bytesMax }: Limit): LocalReply {
     this.#proxy.deps.metrics.counter("ironmesh_body_limited_total", { limit: name }).add();
-    const by = `body_too_large ${name} ${bytesMax}`;
+    const why = { cause: "connection", by: `body_too_large ${name} ${bytesMax}` } as const;
     const reply = { ...localReply(FAILURES.body_too_large), grpcStatus: RESOURCE_EXHAUSTED };
-    return withDecision(reply, request.recordDenial({ cause: "connection", by }, view));
+    return withDecision(reply, request.recordDenial(why, view), why);
   }
 }
 

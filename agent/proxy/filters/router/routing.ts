@@ -428,15 +428,17 @@ export class Routing extends RouteSteps {
   }
 
   #notMesh(): LocalReply {
+    const why = { cause: "connection", by: "registry_only" } as const;
     const decision = this.proxy.deps.decisions.record({
-      cause: "connection",
-      by: "registry_only",
+      ...why,
       caller: { identity: this.client.identity, address: "" },
       workload: undefined,
       service: undefined,
       destination: this.#original,
       request: this.proxy.headView,
     });
-    return withDecision(localReply(FAILURES.not_mesh), decision);
+    const subject = `${this.proxy.headView.authority.replace(/:\d+$/, "")}:${this.#original.port}`;
+    const reply = withDecision(localReply(FAILURES.not_mesh), decision, why);
+    return { ...reply, fault: { reason: why.by, subject } };
   }
 }

@@ -1,4 +1,7 @@
 // Adds the decision id to a denial. The denying host stores the reason under that id.
+
+import { faultOfDenial } from "#agent/base/statistics/call-fault.ts";
+import type { Denial } from "#agent/observe/logs/denial-log.ts";
 import type { LocalReply } from "./traffic-plan.ts";
 
 export const DECISION_FIELD = "x-ironmesh-decision";
@@ -10,9 +13,14 @@ export const DECISION_FIELD = "x-ironmesh-decision";
 export const LIMITED_FIELD = "x-envoy-ratelimited";
 export const NO_RETRY_FIELD = [LIMITED_FIELD, "true"] as const;
 
-export const withDecision = (reply: LocalReply, decision: string): LocalReply => ({
+export const withDecision = (
+  reply: LocalReply,
+  decision: string,
+  why: Pick<Denial, "cause" | "by">,
+): LocalReply => ({
   ...reply,
   decision,
+  fault: faultOfDenial(why),
   fields: [...reply.fields, [DECISION_FIELD, decision]],
   body: `${reply.body === "" ? "" : `${reply.body.trimEnd()}; `}why: meshctl explain ${decision}\n`,
 });

@@ -1,4 +1,5 @@
 // The facts about one request that metrics, traces and logs report, like Envoy's StreamInfo.
+import type { CallFault } from "#agent/base/statistics/call-fault.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import { RequestEntry } from "./access-record.ts";
 import type { RequestLine } from "./request-line.ts";
@@ -18,6 +19,8 @@ export class StreamInfo {
   pathHash = 0;
   /** The decision id, if the request was denied. */
   decision: string | undefined;
+  /** See LocalReply. */
+  fault: CallFault | undefined;
   /** Data for the access log, if that is enabled. */
   entry: RequestEntry | undefined;
   /** Set when the request fails, for the flight recorder. */
@@ -28,10 +31,11 @@ export class StreamInfo {
   #spareEntry: RequestEntry | undefined;
 
   /** Records why the agent responds itself. */
-  setReason({ flag, details, decision }: LocalReply): void {
+  setReason({ flag, details, decision, fault }: LocalReply): void {
     this.flags = flag;
     this.details = details;
     this.decision = decision;
+    this.fault = fault;
   }
 
   protected resetInfo(nowMs: number): void {
@@ -44,6 +48,7 @@ export class StreamInfo {
     this.flags = "-";
     this.details = "via_upstream";
     this.decision = undefined;
+    this.fault = undefined;
     this.entry = undefined;
   }
 

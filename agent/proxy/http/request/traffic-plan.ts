@@ -1,8 +1,10 @@
 // The results of routing: a ForwardPlan or a LocalReply. A plan is computed once per route and
 // source identity. It holds the header edits in wire format, and cluster objects instead of
 // indices.
+
 import { bytesOf } from "#agent/base/bytes.ts";
 import type { Random } from "#agent/base/clock.ts";
+import type { CallFault } from "#agent/base/statistics/call-fault.ts";
 import type {
   Destination,
   Fault,
@@ -48,6 +50,8 @@ export interface LocalReply {
   readonly fields: readonly HeaderField[];
   /** The decision id of a denial (agent/observe/logs/denial-log.ts). Absent for other replies. */
   readonly decision?: string | undefined;
+  /** Absent: it follows from `details`. */
+  readonly fault?: CallFault | undefined;
 }
 
 export interface ForwardPlan {
