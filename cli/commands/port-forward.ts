@@ -18,6 +18,10 @@ export const addPortForward: AddCommand = (program, cli) => {
     )
     .option("-n, --namespace <name>", "namespace of the service", "default")
     .option(
+      "--endpoint <host>",
+      "use only the endpoint on this host, even if it is not ready; HOST/WORKLOAD if the host has several",
+    )
+    .option(
       "--gateway <host:port>",
       "address of the gateway or its load balancer (default: those that the config server names)",
       parseGateway,
@@ -26,6 +30,11 @@ export const addPortForward: AddCommand = (program, cli) => {
       "--allow-host <name>",
       "also forward HTTP requests for this host name, besides localhost; repeatable",
       (name, before: readonly string[] = []) => [...before, name.toLowerCase()],
+    )
+    .option(
+      "--allow-origin <origin>",
+      "also forward the requests of this site's pages, as for an OAuth login; any site can then link to the app; repeatable",
+      (text, before: readonly string[] = []) => [...before, parseOrigin(text)],
     )
     .addOption(contextOption())
     .action(async (service, ports, options) => {
@@ -37,7 +46,9 @@ export const addPortForward: AddCommand = (program, cli) => {
           namespace: options.namespace,
           ports,
           gateway: options.gateway,
+          endpoint: options.endpoint,
           allowedHosts: options.allowHost ?? [],
+          allowedOrigins: options.allowOrigin ?? [],
         },
         { client, terminal: cli.terminal },
       );
@@ -47,6 +58,8 @@ export const addPortForward: AddCommand = (program, cli) => {
     "meshctl port-forward db 5432",
     "meshctl port-forward -n shop db-replicas 15432:5432",
     "meshctl port-forward grafana :3000",
+    "meshctl port-forward grafana 3000 --allow-origin https://login.example.com",
+    "meshctl port-forward shop 8080 --endpoint vm2",
   );
 };
 
@@ -65,6 +78,15 @@ function parsePorts(text: string): PortPair {
   const [local, remote] = [Number(written ?? digits), Number(digits)];
   if (isPort(remote) && (local === 0 || isPort(local))) return { local, remote };
   throw usage(`${JSON.stringify(text)} is not a port`, "write PORT, LOCAL:PORT or :PORT");
+}
+
+function parseOrigin(text: string): string {
+  const url = /^https?:\/\/[\w.:[\]-]+\/?$/i.test(text) ? URL.parse(text) : null;
+  if (url !== null || text === "null") return url?.origin ?? text;
+  throw usage(
+    `--allow-origin: ${JSON.stringify(text)} is not an origin`,
+    "write a scheme and a host without a path, such as https://login.example.com",
+  );
 }
 
 function parseGateway(text: string): { address: string; port: number } {

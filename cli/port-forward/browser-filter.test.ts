@@ -2,8 +2,8 @@ import { describe, expect, test } from "bun:test";
 import { BrowserFilter } from "./browser-filter.ts";
 
 /** Returns the bytes that pass, and the error. */
-async function filter(chunks: readonly string[], isTls = false) {
-  const stream = new BrowserFilter({ allowedHosts: ["app.test"], isTls });
+async function filter(chunks: readonly string[], isTls = false, allowedOrigins: string[] = []) {
+  const stream = new BrowserFilter({ allowedHosts: ["app.test"], allowedOrigins, isTls });
   const result = { passed: "", error: "" };
   stream.on("data", (bytes: Buffer) => {
     result.passed += bytes.toString("latin1");
@@ -73,6 +73,29 @@ describe("the browser filter", () => {
       expect(error).toStartWith("blocked");
       expect(passed).not.toContain("/");
     }
+  });
+
+  const crossSite = (dest: string, fields = "") =>
+    request(`Sec-Fetch-Site: cross-site\r\nSec-Fetch-Dest: ${dest}\r\n${fields}`);
+  test.each([
+    ["its fetch", crossSite("empty", "Origin: https://id.test\r\n"), true],
+    ["its frame", crossSite("iframe", "Referer: https://id.test/a?b\r\n"), true],
+    ["a link without a source", crossSite("document"), true],
+    ["another port of its host", crossSite("empty", "Origin: https://id.test:444\r\n"), false],
+    ["a longer name", crossSite("document", "Referer: https://id.test.a.test/\r\n"), false],
+    ["a frame without a source", crossSite("iframe"), false],
+    ["a prerender without a source", crossSite("document", "Sec-Purpose: prefetch\r\n"), false],
+    ["a form without a source", crossSite("document", "Origin: null\r\n"), false],
+    ["a rebound name", request("Origin: https://id.test\r\n", "a.test"), false],
+  ])("with an allowed origin, decides on %s", async (_, text, passes) => {
+    expect((await filter([text], false, ["https://id.test"])).passed).toBe(passes ? text : "");
+  });
+
+  test("with the origin null, passes a form but no script's request", async () => {
+    const errorOf = async (dest: string) =>
+      (await filter([crossSite(dest, "Origin: null\r\n")], false, ["null"])).error;
+    expect(await errorOf("document")).toBe("");
+    expect(await errorOf("empty")).toStartWith("blocked");
   });
 
   test("checks each request of a connection that the user's own tab has opened", async () => {

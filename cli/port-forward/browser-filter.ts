@@ -8,11 +8,15 @@ import { Transform, type TransformCallback } from "node:stream";
 export interface BrowserFilterConfig {
   /** Further values of Host, in lower case and without a port. */
   readonly allowedHosts: readonly string[];
+  /** Further sites whose pages may send requests, as serialized origins (RFC 6454 6.2). */
+  readonly allowedOrigins: readonly string[];
   /** The port is declared as TLS, so the browser's check of the app's certificate protects it. */
   readonly isTls: boolean;
 }
 
 const LOOPBACK_HOSTS = ["localhost", "127.0.0.1", "[::1]"];
+/** A browser sends this in place of an origin that it conceals (RFC 6454 7.3). */
+const HIDDEN_ORIGIN = "null";
 const HEAD_BYTES_MAX = 1 << 20;
 /** After DNS rebinding, a page can use any token as its method (RFC 9110 5.6.2). */
 const METHOD = /^[!#$%&'*+.^_`|~\w-]+/;
@@ -98,22 +102,42 @@ export class BrowserFilter extends Transform {
         `a request for ${JSON.stringify(name.slice(0, 253))}`,
         ": if it is yours, add --allow-host",
       );
-    // Fetch Metadata marks a request that the user typed as `none`. Older browsers lack it.
-    // Chromium also marks a page's prefetch and prerender so, which must therefore name their source.
-    const isSpeculative = fields.has("sec-purpose");
-    const site = isSpeculative ? undefined : fields.get("sec-fetch-site");
-    const source =
-      fields.get("origin") ?? fields.get("referer") ?? (isSpeculative ? "" : undefined);
-    const isOwn =
-      site === undefined
-        ? source === undefined || URL.parse(source)?.host === URL.parse(`http://${host}`)?.host
-        : site === "none" || site === "same-origin";
-    if (!isOwn) throw blocked("a request from another site", ": type the URL into the address bar");
+    this.#checkSource(fields, host);
     this.#bodyBytesLeft = Number(fields.get("content-length") ?? 0);
     // Browsers send no chunked body over HTTP/1.1, and never reuse a WebSocket's connection.
     const isLast = fields.has("upgrade") || fields.has("transfer-encoding");
     if (isLast || !(this.#bodyBytesLeft >= 0)) this.#state = "opaque";
     else if (this.#bodyBytesLeft > 0) this.#state = "body";
+  }
+
+  #checkSource(fields: ReadonlyMap<string, string>, host: string): void {
+    // Fetch Metadata marks a request that the user typed as `none`. Older browsers lack it.
+    // Chromium also marks a page's prefetch and prerender so, which must therefore name their source.
+    const isSpeculative = fields.has("sec-purpose");
+    const site = isSpeculative ? undefined : fields.get("sec-fetch-site");
+    const source = fields.get("origin") ?? fields.get("referer");
+    const url = URL.parse(source ?? "");
+    const isFromApp = url !== null && url.host === URL.parse(`http://${host}`)?.host;
+    const isOwn =
+      site === undefined
+        ? isFromApp || (source === undefined && !isSpeculative)
+        : site === "none" || site === "same-origin";
+    if (!isOwn) this.#checkOtherSite(fields, url?.origin ?? HIDDEN_ORIGIN, isFromApp);
+  }
+
+  #checkOtherSite(fields: ReadonlyMap<string, string>, origin: string, isFromApp: boolean): void {
+    const { allowedOrigins } = this.#config;
+    const isHidden = origin === HIDDEN_ORIGIN;
+    const opensPage = fields.get("sec-fetch-dest") === "document" && !fields.has("sec-purpose");
+    if (isHidden && !opensPage) throw blocked("a request from another site", "");
+    // A login's redirects name the page on which they began, which may be the app's own. Chromium names
+    // none if that page has HTTPS. Only a GET or HEAD lacks the field Origin.
+    const mayBeLogin = isFromApp || (isHidden && !fields.has("origin"));
+    if (mayBeLogin ? allowedOrigins.length > 0 : allowedOrigins.includes(origin)) return;
+    const advice = mayBeLogin
+      ? "for a login, add --allow-origin with its provider's origin"
+      : `to admit ${isHidden ? "the forms of every site" : "that site"}, add --allow-origin ${origin.slice(0, 300)}`;
+    throw blocked("a request from another site", `: ${advice}`);
   }
 
   #readBody(chunk: Buffer): Buffer {

@@ -5,19 +5,21 @@ import type { GatewayAddress } from "#agent/base/net/net.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import type { ServerClient } from "#cli/client/server-client.ts";
-import { BrowserFilter } from "./browser-filter.ts";
+import { BrowserFilter, type BrowserFilterConfig } from "./browser-filter.ts";
 import { TunnelClient } from "./tunnel-client.ts";
 import { isLoggedOut, UserIdentity } from "./user-identity.ts";
 
-export interface PortForwardConfig {
+type Allowed = Pick<BrowserFilterConfig, "allowedHosts" | "allowedOrigins">;
+
+export interface PortForwardConfig extends Allowed {
   readonly service: string;
   readonly namespace: string;
   /** A local port of 0 stands for a free one. */
   readonly ports: readonly { readonly local: number; readonly remote: number }[];
   /** Replaces the gateways that the server names. */
   readonly gateway: GatewayAddress | undefined;
-  /** In lower case. */
-  readonly allowedHosts: readonly string[];
+  /** The only endpoint to use, as `HOST[/WORKLOAD[:PORT]]`. */
+  readonly endpoint: string | undefined;
 }
 
 interface PortForwardDeps {
@@ -47,7 +49,7 @@ export async function portForward(config: PortForwardConfig, deps: PortForwardDe
     const accept = (socket: Socket): void => {
       sockets.add(socket.once("close", () => sockets.delete(socket)));
       terminal.out(`Handling connection for ${socket.localPort}`);
-      relay(socket, tunnels, config.allowedHosts, report).catch((error: unknown) => {
+      relay(socket, tunnels, config, report).catch((error: unknown) => {
         report(error);
         reset(socket);
       });
@@ -97,7 +99,7 @@ function reset(socket: Socket): void {
 async function relay(
   socket: Socket,
   tunnels: TunnelClient,
-  allowedHosts: readonly string[],
+  allowed: Allowed,
   report: (error: unknown) => void,
 ): Promise<void> {
   socket.on("error", () => {}); // "close" follows
@@ -106,7 +108,7 @@ async function relay(
     tunnel.destroy();
     return;
   }
-  const filter = new BrowserFilter({ allowedHosts, isTls: tunnels.isTls });
+  const filter = new BrowserFilter({ ...allowed, isTls: tunnels.isTls });
   filter.on("error", (error) => {
     report(error);
     reset(socket);

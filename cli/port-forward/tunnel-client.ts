@@ -22,6 +22,7 @@ interface TunnelClientConfig {
   readonly service: string;
   readonly namespace: string;
   readonly port: number;
+  readonly endpoint: string | undefined;
   readonly gateway: GatewayAddress | undefined;
 }
 
@@ -170,8 +171,8 @@ export class TunnelClient implements Disposable {
   }
 
   async #fetch(): Promise<ForwardedService> {
-    const { service, namespace, port } = this.#config;
-    const query = { service, namespace, port };
+    const { service, namespace, port, endpoint } = this.#config;
+    const query = { service, namespace, port, ...(endpoint !== undefined && { endpoint }) };
     try {
       this.#service = await this.#deps.client.v1["port-forward"].endpoints.$get({ query });
     } catch (error) {
@@ -185,11 +186,15 @@ export class TunnelClient implements Disposable {
   #unreachable(failures: Failures): CommandFailure {
     const reasons = [...failures.values()].slice(0, FAILURES_LISTED_MAX).join("; ");
     const isGatewayAtFault = [...failures.values()].some((reason) => reason.includes("gateway "));
+    const otherwise =
+      this.#config.endpoint === undefined
+        ? "try again, or ask the service's owners to check its endpoints"
+        : "omit --endpoint. An unready endpoint is reachable only through a service without its own probe or closeConnectionsWhenUnready";
     return new CommandFailure(
       `cannot reach ${this.#name}: ${reasons}`,
       isGatewayAtFault
         ? "check your network and HTTPS_PROXY, or name the gateway's public address with --gateway"
-        : "try again, or ask the service's owners to check its endpoints",
+        : otherwise,
     );
   }
 

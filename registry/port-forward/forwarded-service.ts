@@ -4,6 +4,7 @@ import { networksOfHosts } from "#agent/api/networks.ts";
 import type { ForwardedEndpoint, ForwardedService } from "#agent/api/operator/port-forward.ts";
 import { isTlsPort, isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import { hostLabel, writeServerName } from "#agent/api/session/mesh-wire.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { HostResolver, wireName } from "#agent/policy/match/hosts.ts";
 import { isExposed } from "#agent/policy/networks.ts";
@@ -20,6 +21,8 @@ export interface ServiceQuery {
   readonly service: string;
   readonly namespace: string;
   readonly port: number;
+  /** Selects one endpoint, ready or not, as `HOST[/WORKLOAD[:PORT]]`. */
+  readonly endpoint?: string | undefined;
 }
 
 export interface ForwardError {
@@ -31,7 +34,7 @@ export interface ForwardError {
 /** The errors name no other service or port, because the user may have no right to read them. */
 export function findForwardedService(
   { facts, hosts }: Pick<Publication, "facts" | "hosts">,
-  { service: name, namespace, port }: ServiceQuery,
+  { service: name, namespace, port, endpoint: wanted }: ServiceQuery,
 ): Result<Omit<ForwardedService, "trustBundle">, ForwardError> {
   // As in a rule of that namespace, so that a writer of another one cannot take the name.
   const canonical = new HostResolver([...facts.services.values()]).resolve(name, namespace);
@@ -46,7 +49,7 @@ export function findForwardedService(
     return err({ code: "no_such_port", message: `${service.host} has no TCP port ${port}`, hint });
   }
   const records = new Map(hosts.map((host) => [host.name, host]));
-  const candidates = (facts.endpoints.get(service.host) ?? []).flatMap((endpoint) => {
+  const all = (facts.endpoints.get(service.host) ?? []).flatMap((endpoint) => {
     const { host, workload, namespace, serviceAccount, calledAs, hasAgent, ports } = endpoint;
     const [record, known] = [records.get(host), facts.workload(namespace, workload)];
     const to = ports.find((own) => own.port === port && own.isUdp !== true)?.targetPort;
@@ -60,11 +63,25 @@ export function findForwardedService(
       identity: known.identity,
       grantId: grantIdOf(record, `${namespace}/${serviceAccount}`),
       isUnready: endpoint.isUnready === true,
+      names: [host, `${host}/${workload}`, `${host}/${workload}:${to}`],
     };
   });
-  if (candidates.length === 0) {
+  if (all.length === 0) {
     const message = `${service.host} has no app on a host with an agent`;
     return err({ code: "no_endpoint", message, hint: "only an agent can authorize a user" });
+  }
+  const candidates = all.filter(({ names }) => wanted === undefined || names.includes(wanted));
+  // An endpoint with several addresses has one server name.
+  const count = new Set(candidates.map(({ serverName }) => serverName)).size;
+  if (wanted !== undefined && count !== 1) {
+    const choices = new Set(
+      (count === 0 ? all : candidates).flatMap(({ names }) => names.slice(-1)),
+    );
+    return err({
+      code: "no_endpoint",
+      message: `${service.host} has ${count || "no"} endpoints at ${JSON.stringify(wanted)}`,
+      hint: `give --endpoint one of ${formatList([...choices], ENDPOINTS_MAX)}`,
+    });
   }
   const resources = facts.resources.map((document) => ({ document }));
   const networks = networksOfHosts(facts.resources);
@@ -73,7 +90,7 @@ export function findForwardedService(
     .sort((a, b) => Number(a.isDrained ?? false) - Number(b.isDrained ?? false));
   const endpoints = candidates
     .sort((a, b) => Number(a.isUnready) - Number(b.isUnready))
-    .flatMap(({ isUnready: _, ...endpoint }): ForwardedEndpoint[] => {
+    .flatMap(({ isUnready: _, names: __, ...endpoint }): ForwardedEndpoint[] => {
       const own = gateways
         .filter(({ network }) => network === networks.get(endpoint.host))
         .map(({ address, port }) => ({ address, port }));

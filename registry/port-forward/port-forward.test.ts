@@ -122,8 +122,8 @@ test("a service's endpoints come with the gateways of their network that expose 
     metadata: { name: "access" },
     spec: { selector: { app: "gate" }, servers: [{ ...tls, hosts: ["db.default.mesh"] }] },
   });
-  const find = async (service: string, port = 443, namespace = "default") => {
-    const path = `/v1/port-forward/endpoints?service=${service}&namespace=${namespace}&port=${port}`;
+  const find = async (service: string, port = 443, namespace = "default", more = "") => {
+    const path = `/v1/port-forward/endpoints?service=${service}&namespace=${namespace}&port=${port}${more}`;
     return (await server.operate<ForwardedService>("GET", path)).body;
   };
   expect(await find("db.default", 443, "other")).toMatchObject({
@@ -138,6 +138,17 @@ test("a service's endpoints come with the gateways of their network that expose 
   expect((await find("db", 443, "other")).error.code).toBe("no_such_service");
   expect((await find("db", 53)).error.code).toBe("no_such_port");
   expect((await find("hidden")).error.code).toBe("no_gateway");
+  const second = [{ name: "db", ports: [{ port: 443, targetPort: 8444, protocol: "HTTPS" }] }];
+  await apply(workload("db-v2", "web-1", { process: { user: "db2" }, services: second }));
+  const choose = (endpoint: string) => find("db", 443, "default", `&endpoint=${endpoint}`);
+  expect((await choose("web-1/db-v2")).endpoints.map(({ serverName }) => serverName)).toEqual([
+    "8444.db.db-v2.default.web-1.ironmesh",
+  ]);
+  expect((await choose("web-1")).error).toMatchObject({
+    message: 'db.default.mesh has 2 endpoints at "web-1"',
+    hint: "give --endpoint one of web-1/db:8443, web-1/db-v2:8444",
+  });
+  expect((await choose("web-2")).error.message).toBe('db.default.mesh has no endpoints at "web-2"');
   // A writer of another namespace can declare a service of the same name.
   const ports2 = [{ port: 443, targetPort: 9443 }];
   const twin = workload("db", "web-1", {

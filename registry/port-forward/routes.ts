@@ -23,6 +23,7 @@ const serviceQuery = z.strictObject({
   service: z.string().min(1).max(320),
   namespace: z.string().min(1).max(63),
   port: queryNumber.min(1).max(65_535),
+  endpoint: z.string().min(1).max(600).optional().describe("`HOST[/WORKLOAD[:PORT]]`"),
 });
 
 export function portForwardRoutes(deps: ServerCore & { userCertificates: UserCertificates }) {

@@ -379,6 +379,61 @@ spec: { targetRefs: [{ kind: Service, name: primary }], rules: [${naming("user:a
     }
   });
 
+  fullTierTest("reaches the endpoint that it chooses, also an unready one", async () => {
+    const serve = (host: "a" | "b", port: number) => {
+      const app = `net.createServer((s) => s.on("error", () => {}).on("data", () => s.write("${host}")))`;
+      mesh.hosts.spawn(host, ["node", "-e", `${app}.listen(${port})`], { uid: 5_433, log: "shop" });
+    };
+    for (const host of ["a", "b"] as const) {
+      await mesh.meshctl("host", "grant", "add", host, "default/shop");
+      serve(host, 7_100);
+    }
+    serve("a", 7_101);
+    await mesh.apply(`
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: shop, labels: { app: shop } }
+spec:
+  hosts: [a, b]
+  serviceAccount: shop
+  process: { uid: 5433 }
+  probe: { tcpSocket: { port: 7101 }, periodSeconds: 1, failureThreshold: 1 }
+  services:
+    - { name: shop, ports: [{ port: 7100, protocol: TCP }] }
+    - name: leader
+      ports: [{ port: 7100, protocol: TCP }]
+      probe: { tcpSocket: { port: 7101 }, periodSeconds: 1, failureThreshold: 1 }
+---
+apiVersion: security.istio.io/v1
+kind: AuthorizationPolicy
+metadata: { name: shop }
+spec: { selector: { matchLabels: { app: shop } }, rules: [${naming("user:ann")}] }`);
+    const any = await ann.forward("shop", ":7100");
+    await eventually("a is ready", async () => (await talk(any.ports[0], "say", "x")) === "aend");
+    const chosen = await ann.forward("shop", ":7100", "--endpoint", "b");
+    for (let i = 0; i < 3; i++) expect(await talk(chosen.ports[0], "say", "x")).toBe("bend");
+    await eventually("the record", () =>
+      auditRecords().some(({ details }) => details["workload"] === "default/shop"),
+    );
+    const role = await ann.meshctl("port-forward", "leader", ":7100", "--endpoint", "b");
+    expect(role.stderr).toMatch(/host b: it is not ready.*without its own probe/s);
+    expect(
+      (await ann.meshctl("port-forward", "shop", ":7100", "--endpoint", "x")).stderr,
+    ).toContain("one of a/shop:7100, b/shop:7100");
+  });
+
+  meshTest("admits the site that it names", async () => {
+    const site = "https://login.example.com";
+    const { ports, child } = await ann.forward("web", ":80", "--allow-origin", `${site}:443/`);
+    const from = (origin: string) =>
+      curl("-H", `origin: ${origin}`, `http://localhost:${ports[0]}/`);
+    expect(await from(site)).toEndWith(" 200");
+    expect(await from("https://other.example.com")).toBe(" 000");
+    child.kill();
+    const wrong = await ann.meshctl("port-forward", "web", ":80", "--allow-origin", `${site}/auth`);
+    expect(wrong.stderr).toContain("is not an origin");
+  });
+
   fullTierTest("connects again after its path to the gateway has silently died", async () => {
     expect(await talk(raw.ports[0], "say", "x")).toBe("xend");
     const sockets = await ann.run(["ss", "-Htn", "dport = :443"]);
