@@ -220,6 +220,8 @@ export const whyRefused = ({ edges }: GraphView): string[] =>
 export function notesOf({ notes }: GraphView): string[] {
   const { omitted, evicted, refused } = notes;
   const lines = [...(notes.missing ?? [])];
+  if (notes.historySeconds !== undefined)
+    lines.push(`the figures cover only the ${notes.historySeconds} s since the server started`);
   if (omitted > 0)
     lines.push(`${omitted} requests and connections belong to edges that agents could not itemise`);
   if (evicted > 0) lines.push(`${evicted} edges were dropped: the server keeps 5,000`);

@@ -83,7 +83,7 @@ function start(name: string, ...connectedHosts: string[]) {
   });
   link.serve(name, {
     traffic: topic(windowShape, (window) => trafficShareOf(edges, connectedHosts, window)),
-    breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges.breakdown, query)),
+    breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges, query)),
     minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
   });
   return {

@@ -5,10 +5,18 @@ import { breakdownKey } from "#agent/api/messages/edge-report.ts";
 import type { BreakdownRow, BreakdownView } from "#agent/api/session/breakdown.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { fitting, type OtherServers } from "#registry/peers/other-servers.ts";
-import { type BreakdownHistory, endpointsByName, ROWS_MAX, rowId } from "./breakdown-history.ts";
+import { endpointsByName, ROWS_MAX, rowId } from "./breakdown-history.ts";
 import { callsOf, figuresOf, rateHealth } from "./edge-figures.ts";
-import { FIELD, FIELDS, type Window } from "./edge-record.ts";
-import { dense, sparse, sparseSum, windowShape } from "./traffic-share.ts";
+import type { EdgeHistory } from "./edge-history.ts";
+import { coveredSeconds, FIELD, FIELDS, type Window } from "./edge-record.ts";
+import {
+  dense,
+  earliestStart,
+  historyStart,
+  sparse,
+  sparseSum,
+  windowShape,
+} from "./traffic-share.ts";
 
 /** Without `service`, it selects the versions of all services. */
 export const breakdownQuery = z.strictObject({
@@ -18,6 +26,7 @@ export const breakdownQuery = z.strictObject({
 type Query = { readonly window: Window; readonly service?: string | undefined };
 
 const breakdownShare = z.object({
+  sinceMs: historyStart,
   rows: z.array(z.object({ key: breakdownKey, sum: sparseSum })).max(ROWS_MAX),
   isCut: z.boolean(),
 });
@@ -27,7 +36,10 @@ const CUT =
   "Some versions, endpoints or routes may be missing, because a config server has reached its limit of rows.";
 
 /** This server's rows with traffic in the window. */
-export function breakdownShareOf(history: BreakdownHistory, { window, service }: Query): Share {
+export function breakdownShareOf(
+  { breakdown: history, sinceMs }: EdgeHistory,
+  { window, service }: Query,
+): Share {
   const sum = new Float64Array(FIELDS);
   const all = [...history.rows]
     .filter(({ key }) => (service === undefined ? key.by === "version" : key.service === service))
@@ -38,6 +50,7 @@ export function breakdownShareOf(history: BreakdownHistory, { window, service }:
     .filter((row) => row.sum.length > 0);
   const rows = fitting(all);
   return {
+    sinceMs,
     rows,
     isCut: rows.length < all.length || history.droppedAtMs >= window.firstSlot * window.slotMs,
   };
@@ -45,7 +58,7 @@ export function breakdownShareOf(history: BreakdownHistory, { window, service }:
 
 /** Never rejects. `missing` names each server that did not respond. */
 export async function readBreakdown(
-  history: BreakdownHistory,
+  history: EdgeHistory,
   others: OtherServers,
   facts: MeshIndex,
   query: Query,
@@ -63,7 +76,8 @@ export async function readBreakdown(
     all.flatMap(({ rows }) => rows),
     ({ key }) => `${key.service} ${key.by}`,
   );
-  const rows = [...tables.values()].flatMap((table) => rowsOf(table, facts, windowSeconds));
+  const seconds = coveredSeconds(query.window, earliestStart(all)) || windowSeconds;
+  const rows = [...tables.values()].flatMap((table) => rowsOf(table, facts, seconds));
   rows.sort((a, b) => (rowId(a) < rowId(b) ? -1 : 1));
   return {
     windowSeconds,

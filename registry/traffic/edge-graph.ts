@@ -35,6 +35,7 @@ import { hasSuccess } from "./edge-outcomes.ts";
 import {
   countDenials,
   countFrom,
+  coveredSeconds,
   FIELD,
   FIELDS,
   type ReportedFault,
@@ -80,12 +81,14 @@ export interface Edge {
 }
 
 export function* graphOf(
-  history: History & GraphNotes,
+  history: History & GraphNotes & { readonly sinceMs: number },
   facts: MeshIndex,
   query: GraphQuery,
 ): Steps<GraphView> {
   const { nowMs, windowSeconds, by } = query;
   const { omitted, evicted, refused, missing = [] } = history;
+  const window = windowBefore(nowMs, windowSeconds * 1_000, EDGE_REPORT_INTERVAL_MS);
+  const seconds = coveredSeconds(window, history.sinceMs) || windowSeconds;
   const naming = new Naming(facts, by);
   const sums = preferSourceReports(windowSumsOf(history, query));
   yield sums.length;
@@ -97,11 +100,11 @@ export function* graphOf(
   const nodes = new Map<string, Node>();
   for (const node of [...declared, ...ends]) nodes.getOrInsert(node.id, node);
   const inbound = Map.groupBy(edges, ({ destination }) => destination.id);
-  const idle = nodeFigures([], windowSeconds);
+  const idle = nodeFigures([], seconds);
   const figuresAt = (id: string) =>
-    inbound.has(id) ? nodeFigures(inbound.get(id) ?? [], windowSeconds) : idle;
+    inbound.has(id) ? nodeFigures(inbound.get(id) ?? [], seconds) : idle;
   const views = yield* mapSteps(edges, (edge) =>
-    withStalledServer(edgeView(edge, windowSeconds), windowSeconds),
+    withStalledServer(edgeView(edge, seconds), seconds),
   );
   const slowNodes = new Set(views.filter(({ slow }) => slow).map(({ destination }) => destination));
   const nodeViews = yield* mapSteps(nodes.values(), (node) =>

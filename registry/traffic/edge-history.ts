@@ -50,9 +50,18 @@ export class EdgeHistory {
   #oldestMs = Number.NEGATIVE_INFINITY;
   #omitted = 0;
   #evicted = 0;
+  /** Monotonic. */
+  #startMs: number;
 
   constructor(deps: { readonly clock: Clock; readonly log: Log }) {
     this.#deps = deps;
+    this.#startMs = deps.clock.nowMs();
+  }
+
+  /** When the history begins, in Unix milliseconds. A first report can reach back before the server's start. */
+  get sinceMs(): number {
+    const { clock } = this.#deps;
+    return Math.max(0, clock.wallMs() - (clock.nowMs() - this.#startMs));
   }
 
   get records(): Iterable<EdgeRecord> {
@@ -81,6 +90,7 @@ export class EdgeHistory {
       return;
     }
     state.reportedAtMs = reportedAtMs;
+    this.#startMs = Math.min(this.#startMs, reportedAtMs - report.overMs);
     this.#omitted += report.omitted;
     this.#forgetOld(nowMs);
     const services = new Set<string>();

@@ -241,6 +241,10 @@ export interface Window {
   readonly endSlot: number;
 }
 
+/** The seconds of the window that a history since `sinceMs` covers. Rates are averages over these. */
+export const coveredSeconds = ({ slotMs, firstSlot, endSlot }: Window, sinceMs = 0): number =>
+  Math.max(0, endSlot * slotMs - Math.max(firstSlot * slotMs, sinceMs)) / 1_000;
+
 /**
  * The latest window of `windowMs` for which all reports have arrived. Agents report every `lagMs`.
  */

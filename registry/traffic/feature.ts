@@ -51,7 +51,7 @@ export function trafficFeature(core: ServerCore) {
     routes: graphRoutes({ ...core, traffic, monitor }, agentShares),
     topics: {
       traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
-      breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges.breakdown, query)),
+      breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges, query)),
       "agent-shares": topic(agentSharesQuery, (query) => agentShares.own(query)),
       minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
     },

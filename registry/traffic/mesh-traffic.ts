@@ -10,10 +10,23 @@ import { fitting, missingDataMessage, type OtherServers } from "#registry/peers/
 import { readBreakdown } from "./breakdown-view.ts";
 import { sumsByEdge, sumsByService } from "./edge-graph.ts";
 import type { EdgeHistory } from "./edge-history.ts";
-import { MINUTE_MS, type SummedEdge, type Window, windowBefore } from "./edge-record.ts";
+import {
+  FINE_WINDOW_MS_MAX,
+  MINUTE_MS,
+  type SummedEdge,
+  type Window,
+  windowBefore,
+} from "./edge-record.ts";
 import { BASELINES_MAX, LatencyBaselines } from "./latency-baselines.ts";
 import type { TrafficSeries } from "./traffic-series.ts";
-import { dense, minuteShare, sparse, summedEdgesOf, trafficShare } from "./traffic-share.ts";
+import {
+  dense,
+  earliestStart,
+  minuteShare,
+  sparse,
+  summedEdgesOf,
+  trafficShare,
+} from "./traffic-share.ts";
 
 /**
  * When to collect a minute after its end: once its reports have arrived, and again for late ones
@@ -27,6 +40,8 @@ const MINUTE_FRESH_MS = 20_000;
 
 export interface WholeTraffic extends GraphNotes {
   readonly records: readonly SummedEdge[];
+  /** When the history begins, in Unix milliseconds. */
+  readonly sinceMs: number;
   readonly baselines: LatencyBaselines;
   /** Hosts with a session on any server that responded. */
   readonly connected: ReadonlySet<string>;
@@ -56,6 +71,16 @@ export class MeshTraffic {
     this.#task = new PeriodicTask({ everyMs: () => this.#untilFeedMs() }, deps, () => this.#feed());
   }
 
+  /**
+   * The seconds to read for a requested window. A long window ends with the last whole minute, so it
+   * would miss most or all of a short history.
+   */
+  secondsToRead(windowSeconds: number): number {
+    const { edges, others, clock } = this.#deps;
+    const isShort = others.isAlone && clock.wallMs() - edges.sinceMs <= FINE_WINDOW_MS_MAX;
+    return isShort ? Math.min(windowSeconds, FINE_WINDOW_MS_MAX / 1_000) : windowSeconds;
+  }
+
   /** The returned records are valid only for this window. Never rejects. */
   async read(window: Window, deadlineMs?: number): Promise<WholeTraffic> {
     const { edges, others, hub } = this.#deps;
@@ -74,6 +99,7 @@ export class MeshTraffic {
     const cut = shares.filter(({ share }) => share.isCut);
     return {
       records: [...edges.records, ...theirs.flatMap(summedEdgesOf)],
+      sinceMs: earliestStart(all),
       baselines: this.#baselines,
       connected: new Set([...hub.connectedHosts, ...theirs.flatMap((one) => one.connected)]),
       omitted: all.reduce((sum, one) => sum + one.omitted, 0),
@@ -90,7 +116,7 @@ export class MeshTraffic {
   /** `service` is a canonical host. Undefined selects the versions of all services. Never rejects. */
   breakdown(window: Window, service: string | undefined): Promise<BreakdownView> {
     const { edges, others, facts } = this.#deps;
-    return readBreakdown(edges.breakdown, others, facts(), { window, service });
+    return readBreakdown(edges, others, facts(), { window, service });
   }
 
   /** A single server learns its baselines here, because it runs no timer. */

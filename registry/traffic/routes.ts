@@ -19,7 +19,7 @@ import { queryNumber, queryParams } from "#registry/http/validation.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
 import { type AgentShares, agentSharesQuery } from "./agent-shares.ts";
 import { graphOf } from "./edge-graph.ts";
-import { windowBefore } from "./edge-record.ts";
+import { coveredSeconds, windowBefore } from "./edge-record.ts";
 import type { MeshTraffic } from "./mesh-traffic.ts";
 import type { TrafficMonitor } from "./traffic-monitor.ts";
 
@@ -35,13 +35,19 @@ export async function graphNow(
   by: "service" | "workload",
 ): Promise<{ graph: GraphView; connected: number }> {
   const nowMs = clock.wallMs();
-  const whole = await traffic.read(
-    windowBefore(nowMs, windowSeconds * 1_000, EDGE_REPORT_INTERVAL_MS),
-  );
+  const seconds = traffic.secondsToRead(windowSeconds);
+  const window = windowBefore(nowMs, seconds * 1_000, EDGE_REPORT_INTERVAL_MS);
+  const whole = await traffic.read(window);
   const graph = await runInSlices(
-    graphOf(whole, hub.latest?.facts ?? EMPTY_MESH_INDEX, { nowMs, windowSeconds, by }),
+    graphOf(whole, hub.latest?.facts ?? EMPTY_MESH_INDEX, { nowMs, windowSeconds: seconds, by }),
   );
-  return { graph: monitor.outages.mark(graph), connected: whole.connected.size };
+  const isShort = whole.sinceMs > nowMs - windowSeconds * 1_000;
+  const historySeconds = Math.round(coveredSeconds(window, whole.sinceMs));
+  const notes = { ...graph.notes, ...(isShort && { historySeconds }) };
+  return {
+    graph: monitor.outages.mark({ ...graph, windowSeconds, notes }),
+    connected: whole.connected.size,
+  };
 }
 
 const WINDOW_RANGE = `must be whole seconds from ${WINDOW_SECONDS_MIN} to ${WINDOW_SECONDS_MAX}`;
@@ -64,8 +70,9 @@ export async function serveBreakdown(
   const service = query.service || undefined;
   if (service !== undefined && !hub.latest?.facts.services.has(service))
     return refuse(c, 404, "not_found", "there is no such service any more");
-  const window = windowBefore(clock.wallMs(), query.window * 1_000, EDGE_REPORT_INTERVAL_MS);
-  return reply(c, await traffic.breakdown(window, service));
+  const seconds = traffic.secondsToRead(query.window);
+  const window = windowBefore(clock.wallMs(), seconds * 1_000, EDGE_REPORT_INTERVAL_MS);
+  return reply(c, { ...(await traffic.breakdown(window, service)), windowSeconds: query.window });
 }
 
 export function graphRoutes(deps: MonitoredGraphDeps, agentShares: AgentShares) {

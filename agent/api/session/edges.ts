@@ -83,6 +83,8 @@ export interface GraphNotes {
   readonly refused: { readonly [reason: string]: number };
   /** One sentence for each other config server whose traffic is missing. Absent: none. */
   readonly missing?: readonly string[];
+  /** Set if the history is shorter than the window. Rates are averages over these seconds. */
+  readonly historySeconds?: number;
 }
 
 /** `idle`: the window has no evidence of success or failure. */

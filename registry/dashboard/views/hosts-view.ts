@@ -16,14 +16,8 @@ import { workloadsByHost } from "#registry/hosts/lost-workloads.ts";
 import { withoutUrlSecrets } from "#registry/model/redact.ts";
 import { hostStatuses, withSession } from "#registry/push/host-statuses.ts";
 import type { HostRecord, MeshState } from "#registry/store/store.ts";
-import {
-  FIELD,
-  FIELDS,
-  MINUTE_MS,
-  type SummedEdge,
-  type Window,
-} from "#registry/traffic/edge-record.ts";
-import type { MeshTraffic } from "#registry/traffic/mesh-traffic.ts";
+import { coveredSeconds, FIELD, FIELDS, type Window } from "#registry/traffic/edge-record.ts";
+import type { MeshTraffic, WholeTraffic } from "#registry/traffic/mesh-traffic.ts";
 import type { Reported } from "./agent-reports.ts";
 import { type CertificatesDeps, certificatesOfHost } from "./certificates-view.ts";
 import { type MeshReports, meshReports } from "./host-share.ts";
@@ -88,7 +82,7 @@ async function collect(deps: HostsDeps, only?: string): Promise<Collected> {
     deps.traffic.lastMinute(),
   ]);
   const missing = [...new Set([...reports.missing, ...traffic.missing])];
-  return { ...reports, missing, calls: callsByHost(traffic.records, traffic.window) };
+  return { ...reports, missing, calls: callsByHost(traffic) };
 }
 
 async function rowsOf(
@@ -205,14 +199,19 @@ function warningsOf(status: HostStatus, report: HostReport | undefined, version:
   ];
 }
 
-function callsByHost(records: readonly SummedEdge[], window: Window): Collected["calls"] {
+function callsByHost({
+  records,
+  window,
+  sinceMs,
+}: WholeTraffic & { window: Window }): Collected["calls"] {
+  const seconds = coveredSeconds(window, sinceMs) || 1;
   const calls = new Map<string, { inbound: number; outbound: number }>();
   const sum = new Float64Array(FIELDS);
   for (const record of records) {
     record.sum(sum.fill(0), window);
     const own = calls.get(record.host) ?? { inbound: 0, outbound: 0 };
     const count = (sum[FIELD.requests] ?? 0) + (sum[FIELD.opened] ?? 0);
-    own[record.facts.reporter === "source" ? "outbound" : "inbound"] += (count * 1_000) / MINUTE_MS;
+    own[record.facts.reporter === "source" ? "outbound" : "inbound"] += count / seconds;
     calls.set(record.host, own);
   }
   return calls;
