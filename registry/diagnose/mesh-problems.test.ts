@@ -168,3 +168,19 @@ test("the warnings of many hosts do not displace other problems", () => {
   expect(problems.length).toBeLessThanOrEqual(PROBLEMS_MAX);
   expect([problems[0], problems.at(-1)]).toEqual(["error host_down", "error list_truncated"]);
 });
+
+test("a blocked mesh port is placed at the host that the blocked paths share", () => {
+  const cannotReach = (name: string, ...hosts: string[]) =>
+    hostWith(name, {
+      ...{ code: "peer_unreachable", message: "m", hint: "h" },
+      peers: hosts.map((host) => ({ host, error: "ETIMEDOUT" })),
+    });
+  const messagesFor = (...hosts: HostStatus[]) =>
+    problemsFor("alive", {}, { hosts }).map(({ place, message }) => `${place}: ${message}`);
+  expect(messagesFor(cannotReach("a", "c"), cannotReach("b", "c", "gone"), hostWith("c"))).toEqual([
+    "host c: its agent runs, but its mesh port, TCP 15008, is unreachable from a (ETIMEDOUT), b (ETIMEDOUT)",
+  ]);
+  expect(messagesFor(cannotReach("a", "b", "c"), hostWith("b"), hostWith("c"))).toEqual([
+    "host a: it cannot reach the mesh port, TCP 15008, of b (ETIMEDOUT), c (ETIMEDOUT)",
+  ]);
+});

@@ -373,6 +373,7 @@ describe("bounds", () => {
   /** Facts in which every workload exists. */
   const permissiveFacts = Object.assign(Object.create(facts) as MeshIndex, {
     servicesOf: () => SERVICES,
+    expectedStatusesOf: () => undefined,
     workload: () => ({
       identity: shopV2.identity,
       hosts: { has: () => true },

@@ -30,7 +30,7 @@ export type MonitoredGraphDeps = GraphDeps & { readonly monitor: TrafficMonitor 
 
 /** The graph over all servers. `connected` counts the hosts with a session on any of them. */
 export async function graphNow(
-  { hub, traffic, monitor, clock }: MonitoredGraphDeps,
+  { hub, traffic, monitor, clock, members }: MonitoredGraphDeps,
   windowSeconds: number,
   by: "service" | "workload",
 ): Promise<{ graph: GraphView; connected: number }> {
@@ -38,8 +38,14 @@ export async function graphNow(
   const seconds = traffic.secondsToRead(windowSeconds);
   const window = windowBefore(nowMs, seconds * 1_000, EDGE_REPORT_INTERVAL_MS);
   const whole = await traffic.read(window);
+  const downHosts = monitor.downHosts(whole.connected, members());
   const graph = await runInSlices(
-    graphOf(whole, hub.latest?.facts ?? EMPTY_MESH_INDEX, { nowMs, windowSeconds: seconds, by }),
+    graphOf(whole, hub.latest?.facts ?? EMPTY_MESH_INDEX, {
+      nowMs,
+      windowSeconds: seconds,
+      by,
+      downHosts,
+    }),
   );
   const isShort = whole.sinceMs > nowMs - windowSeconds * 1_000;
   const historySeconds = Math.round(coveredSeconds(window, whole.sinceMs));

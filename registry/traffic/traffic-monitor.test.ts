@@ -1,11 +1,14 @@
 // Sends agents' reports to one server, and reads the problems at another, on a virtual clock.
+
 import { describe, expect, test } from "bun:test";
 import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { EDGES_FORMAT, INGRESS_CLIENTS, UNKNOWN } from "#agent/api/session/edges.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
+import { PEER_FAULT } from "#agent/base/statistics/call-fault.ts";
 import { runAtOnce } from "#agent/io/slices.ts";
+import { requestFault } from "#agent/proxy/http/request/request-fault.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { topic } from "#registry/http/peers.ts";
 import { secretOf } from "#registry/model/gateway-secrets.ts";
@@ -167,6 +170,12 @@ const tcp = (counts: Partial<EdgeSample>, source = "web"): Traffic => [
 ];
 const udp = (sentBytes: number) =>
   tcp({ protocol: "udp", opened: 1, receivedBytes: 500, sentBytes });
+const REFUSED = {
+  outcome: "failed",
+  reason: "connect_failure",
+  subject: "127.0.0.1:80",
+  error: "ECONNREFUSED",
+} as const;
 const POOL = { responses: 50_000, sentBytes: 1e6, receivedBytes: 1e6 };
 const FAILED_DIALS = { opened: 5, broken: 5, failedDials: 5 };
 const connecting = tcp({ ...POOL, opened: 5 });
@@ -341,13 +350,22 @@ test.each<[string, string, Traffic]>([
 });
 
 test("an edge without evidence of success is not healthy, and has no success rate", async () => {
-  for (const traffic of [http(0, 404, 50), http(0, 0, 50), udp(0)]) {
+  for (const traffic of [http(0, 404, 50), udp(0)]) {
     const mesh = await startMesh();
     await mesh.run(30, traffic);
     expect((await mesh.graph()).edges).toMatchObject([
       { health: "idle", figures: { successRatio: undefined } },
     ]);
   }
+});
+
+test("requests that their clients give up lower the success rate", async () => {
+  const mesh = await startMesh();
+  await mesh.run(30, http(10, 0, 40));
+  const { edges, nodes } = await mesh.graph();
+  const expected = { health: "failing", figures: { successRatio: expect.closeTo(0.2) } };
+  expect(edges).toMatchObject([expected]);
+  expect(nodes.find(({ name }) => name === "shop")).toMatchObject(expected);
 });
 
 test("failed dials end once a pool has reconnected, although it dials no more", async () => {
@@ -548,10 +566,14 @@ describe("an incident is one entry", () => {
     const mesh = await warmMesh();
     const startMs = mesh.clock.wallMs();
     mesh.create(ruleFor("shop"));
-    const atServer = call("web", "shop", { ...failing(50, 503, "UF"), reporter: "destination" });
+    const atServer = call("web", "shop", {
+      ...failing(50, 503, "UF"),
+      reporter: "destination",
+      faults: [{ ...REFUSED, count: 50 }],
+    });
     await mesh.run(200, [call("web", "shop", failing(50, 503)), atServer]);
     const message =
-      "300 of the last 300 requests failed, most by 503 UF (the endpoint could not be reached)";
+      "300 of the last 300 requests failed, because the app on host vm1 does not accept connections at 127.0.0.1:80 (ECONNREFUSED)";
     const [problem, ...others] = mesh.problems();
     expect([problem, others]).toMatchObject([
       {
@@ -561,7 +583,9 @@ describe("an incident is one entry", () => {
       [],
     ]);
     expect(Math.abs((problem?.sinceMs ?? 0) - startMs)).toBeLessThanOrEqual(10_000);
-    expect((await mesh.graph()).edges[0]?.problem).toStartWith("100 % failed, most by 503 UF");
+    expect((await mesh.graph()).edges[0]?.problem).toStartWith(
+      "100 % failed, because the app on host vm1",
+    );
   });
 
   test("the responses at the end of a lock do not become the usual latency", async () => {
@@ -702,21 +726,110 @@ describe("an error that the mesh makes is never called the app's own", () => {
   }
   const errors = Object.entries(FAILURES).filter(([, { status }]) => status >= 500);
 
-  test.each(errors)("%s", async (_name, { status, flag }) => {
-    const origin = flag === "-" ? UNKNOWN_ORIGIN : `${flag} (${describeFlags(flag)})`;
-    const atDestination = failing(status, flag, "destination");
-    for (const traffic of [
-      failing(status, flag),
-      ingress(failing(status, flag)),
-      [...failing(status, "-"), ...atDestination],
-      [...failing(status, "DI"), ...atDestination],
-    ])
-      expect(await textsFor(traffic)).toEqual([`${status} ${origin}`, `${status} ${origin}`]);
-  });
+  test.each(errors)(
+    "%s has its reason, at either end",
+    async (_name, { status, flag, details }) => {
+      const fault = requestFault({ details, flags: flag, attempts: {} } as never);
+      const withFault = (traffic: Traffic, known = fault) =>
+        traffic.map((one) => ({
+          ...one,
+          faults: [{ reason: "", ...known, outcome: "failed" as const, count: 50 }],
+        }));
+      for (const traffic of [
+        withFault(failing(status, flag)),
+        [
+          ...withFault(failing(status, "-"), PEER_FAULT),
+          ...withFault(failing(status, flag, "destination")),
+        ],
+      ]) {
+        const mesh = await startMesh();
+        await mesh.run(20, traffic);
+        expect(mesh.problems()).toMatchObject([{ reason: fault?.reason }]);
+        expect(mesh.problems()[0]?.hint).not.toContain("check the app");
+        expect((await mesh.graph()).edges[0]?.problem).toStartWith("100 % failed, because ");
+      }
+    },
+  );
+
+  test.each(errors)(
+    "%s has its flag, if the agent reports no reasons",
+    async (_name, { status, flag }) => {
+      const origin = flag === "-" ? UNKNOWN_ORIGIN : `${flag} (${describeFlags(flag)})`;
+      for (const traffic of [failing(status, flag), ingress(failing(status, flag))])
+        expect(await textsFor(traffic)).toEqual([`${status} ${origin}`, `${status} ${origin}`]);
+    },
+  );
 
   test("nor is one of a waypoint, or one that a gateway passes on", async () => {
     for (const traffic of [failing(503, "-"), ingress(failing(503, "-"))])
       expect(await textsFor(traffic)).toEqual([`503 ${UNKNOWN_ORIGIN}`, `503 ${UNKNOWN_ORIGIN}`]);
+  });
+});
+
+describe("calls that a policy refuses need no baseline", () => {
+  const refused = (count: number, good = 0, reason = "authorization", source = "web"): Traffic => [
+    sample(source, "shop", {
+      reporter: "destination",
+      requests: good + count,
+      failedResponses: [{ status: 403, flags: "-", count }],
+      faults: [{ outcome: "denied", reason, subject: "default/only", count }],
+    }),
+  ];
+  const severities = (mesh: { problems(): { severity: string }[] }) =>
+    mesh.problems().map(({ severity }) => severity);
+  async function startQuiet() {
+    const mesh = await startMesh();
+    await mesh.run(60, []);
+    return mesh;
+  }
+
+  test("they are an error, then a warning, until they succeed", async () => {
+    const mesh = await startQuiet();
+    await mesh.run(25, refused(2));
+    expect(mesh.problems()).toMatchObject([
+      { severity: "error", code: "traffic_denied", reason: "authorization", place: "default/shop" },
+    ]);
+    await mesh.run(900, refused(2));
+    expect(severities(mesh)).toEqual(["warning"]);
+    await mesh.run(20, http(5));
+    expect(severities(mesh)).toEqual([]);
+  });
+
+  test("a client that retries every 15 s stays listed, and ends once it stops", async () => {
+    const mesh = await startQuiet();
+    const retries = (second: number) => (second % 15 === 0 ? refused(1) : []);
+    await mesh.run(45, retries);
+    for (let round = 0; round < 6; round++) {
+      await mesh.run(5, retries(5 * round));
+      expect(severities(mesh)).toEqual(["error"]);
+    }
+    await mesh.run(30, []);
+    expect(severities(mesh)).toEqual([]);
+  });
+
+  test.each<[string, (second: number) => Traffic, string[]]>([
+    ["one burst", (second) => (second === 20 ? refused(22) : []), ["warning"]],
+    ["a tenth of the calls", () => refused(5, 45), ["warning"]],
+    ["a rate limit", () => refused(50, 0, "rate_limit"), ["warning"]],
+    ["plaintext clients", () => refused(5, 0, "peer_authentication", UNKNOWN), ["warning"]],
+    ["two tries of an operator", (second) => (second >= 20 && second < 30 ? refused(1) : []), []],
+    ["a few among many", () => refused(1, 99), []],
+    ["end users without a token", () => refused(50, 0, "authentication"), []],
+    [
+      "a port scan",
+      (second) => (second === 20 ? refused(50, 0, "peer_authentication", UNKNOWN) : []),
+      [],
+    ],
+  ])("%s", async (_name, traffic, expected) => {
+    const mesh = await startQuiet();
+    await mesh.run(35, traffic);
+    expect(severities(mesh)).toEqual(expected);
+  });
+
+  test("those that precede the server's start are only a warning", async () => {
+    const mesh = await startMesh();
+    await mesh.run(60, refused(5));
+    expect(severities(mesh)).toEqual(["warning"]);
   });
 });
 

@@ -62,6 +62,21 @@ test("get svc lists the services, and describe svc shows one", async () => {
   expect((await run("describe svc web")).out).toMatch(/^endpoints +1$/m);
 });
 
+test("get endpoints lists each endpoint's state and reason", async () => {
+  const entry = `{ apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: { name: old },
+    spec: { hosts: [old.test], resolution: STATIC, ports: [{ number: 80, name: http, protocol: HTTP }],
+      endpoints: [{ address: 192.0.2.10 }, { address: 192.0.2.9 }] } }`;
+  expect((await run("apply -f - --now --yes", entry)).exitCode).toBe(0);
+  expect((await run("get ep old.test")).out).toMatch(
+    /^old.test +192.0.2.9 +- +ready +no HealthCheck probes it\nold.test +192.0.2.10 /m,
+  );
+  expect(JSON.parse((await run("get endpoints/web -o json")).out)).toMatchObject([
+    { service: "web.default.mesh", host: "vm1", workload: "default/web", state: "unknown" },
+  ]);
+  expect((await run("get endpoints shop")).out).toStartWith("no endpoints");
+  expect((await run("get endpoints nope")).err).toContain("there is no such service");
+});
+
 test("get and describe show the conditions of Gateways and routes, and apply accepts that output", async () => {
   await run("apply -f -", gateway(HTTP) + rules(to("web", "absent")));
   expect((await run("get gtw")).out).toContain(

@@ -33,6 +33,16 @@ spec:
       ports: [{ port: 5432, targetPort: ${APP + 1}, protocol: TCP }]
       probe: { httpGet: { port: ${APP}, path: /primary }, periodSeconds: 1 }
 ---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: limited }
+spec:
+  hosts: [limited]
+  http:
+    - match: [{ uri: { prefix: /closed } }]
+      route: [{ destination: { host: web, port: { number: 82 } } }]
+    - route: [{ destination: { host: limited } }]
+---
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
 metadata: { name: only-client }
@@ -99,11 +109,11 @@ describe.if(can)("status gives the reason", () => {
     expect((await mesh.operate("status")).code).toBe(0);
   });
 
-  test("for a role that no host has, a closed port, a timeout and an empty subset", async () => {
+  test("for a role that no host has, a closed port and an empty subset", async () => {
     using _ = repeat(
       UID.client,
       dial("db-primary", 5_432),
-      get("http://half.test/app-is-down"),
+      get("http://limited/closed"),
       get("http://once.test/"),
       get("http://empty.test/"),
     );
