@@ -59,6 +59,7 @@ import { detectSidecar, mayBeSidecar } from "./inbound/sidecar.ts";
 import { inboundFamily } from "./inbound/tcp.ts";
 import { relayToDynamicPort } from "./outbound/dynamic-ports.ts";
 import { serveOutbound } from "./outbound/outbound.ts";
+import { countRefused } from "./outbound/refused-connection.ts";
 import { ALPN_CONNECT_CHECK } from "./upstream/mesh-alpn.ts";
 import { passThroughView } from "./upstream/pass-through.ts";
 import type { UpstreamCluster } from "./upstream/upstream-cluster.ts";
@@ -253,8 +254,10 @@ export class DataPlane implements ProxyContext {
   ): boolean {
     const socket = { from: { address: stream.peerAddress, port: stream.peerPort }, to, is };
     const isInDoubt = this.isInDoubt(client, socket, false);
-    if (isInDoubt) this.refuse(stream, "no_identity", { destination: to });
-    else this.clientChanges.track(stream, client, socket);
+    if (isInDoubt) {
+      countRefused(this, client, resolveDestination(client.mesh, to, client), to, "no_identity");
+      this.refuse(stream, "no_identity", { destination: to });
+    } else this.clientChanges.track(stream, client, socket);
     return !isInDoubt;
   }
 

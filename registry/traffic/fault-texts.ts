@@ -30,6 +30,7 @@ const OF_MESH: Readonly<Record<string, Texts>> = {
     "the outbound policy is REGISTRY_ONLY, and no ServiceEntry covers the destination (%s)",
     "declare the destination in a ServiceEntry that this client sees",
   ],
+  no_identity: ["host %h cannot give the client its identity", "run `meshctl check` on %h"],
   route_not_found: ["no route matches them", "check the routes in `meshctl get virtualservices`"],
   cluster_not_found: [
     "their route names a service, port or subset that does not exist (%s)",

@@ -9,7 +9,13 @@ import { FIELD, type ReportedFault } from "./edge-record.ts";
 import { countFaults } from "./fault-texts.ts";
 
 /** The other refusals depend on an end user's credentials, which a client may only pass on. */
-const OF_CLIENT = ["authorization", "peer_authentication", "registry_only", "route_not_found"];
+const OF_CLIENT = [
+  "authorization",
+  "peer_authentication",
+  "registry_only",
+  "route_not_found",
+  "no_identity",
+];
 const LIMITS = ["rate_limit", "rls_limited", "concurrency"];
 const HISTORY_SLOTS = 12;
 /** One report fills two slots, so more of them mean that the client keeps calling. */

@@ -36,7 +36,6 @@ import {
   endpointParty,
   isNowBlocked,
   type ResolvedDestination,
-  serviceOf,
 } from "#agent/proxy/context/destination.ts";
 import type { GatewayFacts } from "#agent/proxy/context/gateway-listener.ts";
 import { ingressMetrics } from "#agent/proxy/context/ingress-metrics.ts";
@@ -49,6 +48,7 @@ import {
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import { isDenial } from "#agent/proxy/upstream/istio-faults.ts";
+import { countRefused } from "./refused-connection.ts";
 import { type DialledConnection, TcpDialler } from "./tcp-dialler.ts";
 import {
   PASSTHROUGH,
@@ -57,9 +57,6 @@ import {
   type TcpDestination,
   type TcpPlan,
 } from "./tcp-plan.ts";
-
-/** Istio's name for the destination of blocked connections. */
-const BLACK_HOLE_SERVICE = { host: "unknown", name: "BlackHoleCluster", namespace: "unknown" };
 
 /** Information gathered about a connection before it is relayed. */
 interface ConnectionHints {
@@ -135,37 +132,10 @@ export function relayOutboundTcp(
   original: OriginalDestination,
   hints: ConnectionHints = {},
 ): void {
-  const tcpPlan = planFor(
-    proxy,
-    client,
-    destination,
-    {
-      ...original,
-      serverName: hints.serverName,
-    },
-    stream.peerAddress,
-  );
-  if (tcpPlan === undefined) countUnrouted(proxy, client, destination, { ...original, ...hints });
+  const wanted = { ...original, serverName: hints.serverName };
+  const tcpPlan = planFor(proxy, client, destination, wanted, stream.peerAddress);
+  if (tcpPlan === undefined) countRefused(proxy, client, destination, wanted);
   startRelay(proxy, client, tcpPlan, stream, original, hints);
-}
-
-/** Counts a connection that no route takes, or that the outbound policy blocks. */
-export function countUnrouted(
-  { deps }: ProxyContext,
-  client: ClientView,
-  destination: ResolvedDestination,
-  { address, port, serverName }: OriginalDestination & Pick<ConnectionHints, "serverName">,
-): void {
-  const family = new ConnectionFamily(deps.metrics, {
-    reporter: "source",
-    source: client.party,
-    destination: UNKNOWN_PARTY,
-    service: serviceOf(client.mesh, destination) ?? BLACK_HOLE_SERVICE,
-    security: "unknown",
-  });
-  const isBlocked = destination.is === "unknown" && client.outboundPolicy === "registry_only";
-  const subject = `${serverName ?? address}:${port}`;
-  family.denied({ reason: isBlocked ? "registry_only" : "route_not_found", subject });
 }
 
 /**

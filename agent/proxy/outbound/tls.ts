@@ -11,7 +11,8 @@ import {
 } from "#agent/proxy/context/destination.ts";
 import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
-import { countUnrouted, relayOutboundTcp } from "./tcp.ts";
+import { countRefused } from "./refused-connection.ts";
+import { relayOutboundTcp } from "./tcp.ts";
 
 /** True if the SNI can affect routing. It cannot if the address names an endpoint or a service. */
 export function isTls(
@@ -41,7 +42,7 @@ export function relayOutboundTls(
       relayOutboundTcp(proxy, now, resolved, stream, original, { onFirstByte, serverName });
     else {
       const service = resolved.is === "service" ? resolved.service.host : undefined;
-      countUnrouted(proxy, now, resolved, original);
+      countRefused(proxy, now, resolved, original);
       proxy.refuse(stream, sni.is, { destination: original, identity: now.identity, service });
     }
   });

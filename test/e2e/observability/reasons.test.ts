@@ -5,13 +5,14 @@ import type { EndpointView } from "#agent/api/operator/endpoints.ts";
 import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { GraphView } from "#agent/api/session/edges.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
-import { BACKEND, OUTSIDE, UID } from "#test/e2e/support/ports.ts";
+import { BACKEND, UID } from "#test/e2e/support/ports.ts";
 import { isFullTier } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = isFullTier && (await canRun("reasons"));
 const WITHIN_MS = 60_000;
 const APP = 8_400;
+const UNDECLARED = 7_555;
 let mesh: Mesh;
 let app: ChildProcess;
 
@@ -159,13 +160,13 @@ describe.if(can)("status gives the reason", () => {
     const sidecar = `{ apiVersion: networking.istio.io/v1, kind: Sidecar, metadata: { name: default },
       spec: { outboundTrafficPolicy: { mode: REGISTRY_ONLY } } }`;
     await mesh.apply(sidecar);
-    using _ = repeat(UID.client, dial(ADDRESS.c, OUTSIDE.fine));
+    using _ = repeat(UID.client, dial(ADDRESS.c, UNDECLARED));
     const expected = {
       place: "default/client",
       severity: "error",
       reason: "registry_only",
     } as const;
-    expect((await untilListed(expected)).message).toContain(`(${ADDRESS.c}:${OUTSIDE.fine})`);
+    expect((await untilListed(expected)).message).toContain(`(${ADDRESS.c}:${UNDECLARED})`);
     const { edges }: GraphView = await json("edges");
     expect(
       edges.find(({ destination }) => destination === "external/elsewhere")?.problem,
