@@ -15,6 +15,7 @@ import { OperatorSessions } from "./sessions.ts";
 import { viewRoutes } from "./view-routes.ts";
 import { AgentReports } from "./views/agent-reports.ts";
 import { ChangeIndex } from "./views/change-index.ts";
+import { FormerResources } from "./views/former-resources.ts";
 import { hostShareOf, hostsQuery } from "./views/host-share.ts";
 
 type Uses = Pick<DashboardDeps, "series" | "traffic" | "steps" | "observations" | "logins"> &
@@ -37,6 +38,7 @@ export function dashboardFeature(core: ServerCore, uses: Uses) {
     sessions,
     reports,
     changes: new ChangeIndex(store),
+    former: new FormerResources(core),
     refusals: new DenialCollector(hub, clock),
     serverCertificate: () => ({
       name: core.ownUrls()[0] ?? "",

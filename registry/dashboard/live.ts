@@ -20,7 +20,9 @@ import type { Hub } from "#registry/push/hub.ts";
 import { windowQuery } from "#registry/traffic/routes.ts";
 import { areEqualTexts, COOKIE_NAME, isSameOrigin } from "./csrf.ts";
 import type { OperatorSessions } from "./sessions.ts";
+import type { ChangeIndex } from "./views/change-index.ts";
 import { liveGraph } from "./views/live-graph.ts";
+import { liveProblems } from "./views/live-problems.ts";
 
 const LIVE_PATH = "/dashboard/live";
 export const LIVE_INTERVAL_MS = 2_000;
@@ -47,6 +49,7 @@ export const isLive = ({ url }: IncomingMessage): boolean => url === LIVE_PATH;
 export interface LiveFeedDeps {
   readonly sessions: OperatorSessions;
   readonly hub: Hub;
+  readonly changes: ChangeIndex;
   graph(windowSeconds: number): Promise<{ graph: GraphView; connected: number }>;
   rollouts(): readonly RolloutView[];
   problems(): Promise<readonly MeshProblem[]>;
@@ -176,11 +179,14 @@ export class LiveFeed {
   }
 
   async #textOf(windowSeconds: number): Promise<string> {
-    const [{ graph: whole, connected }, problems] = await Promise.all([
+    const [{ graph: whole, connected }, listed] = await Promise.all([
       this.#deps.graph(windowSeconds),
       this.#deps.problems(),
     ]);
-    const { latest } = this.#deps.hub;
+    const { hub, changes: index } = this.#deps;
+    const changes = listed.some(({ change }) => change) ? (await index.read()).changes : [];
+    const problems = liveProblems(listed, changes, (name) => hub.recordOf(name) !== undefined);
+    const { latest } = hub;
     const hosts = latest?.facts.hostCount ?? 0;
     const mesh = { version: latest?.position.version ?? 0, hosts, connected };
     const rollouts = this.#deps.rollouts().slice(0, ROLLOUTS_LISTED_MAX);

@@ -15,7 +15,7 @@ import {
 } from "#agent/api/session/recordings.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { ServerCore } from "#registry/core/core.ts";
-import { namespaceOf, refusalPage, refusalRows } from "#registry/diagnose/denial-view.ts";
+import { isOnEdge, namespaceOf, refusalPage, refusalRows } from "#registry/diagnose/denial-view.ts";
 import type { DenialCollector, Refusal } from "#registry/diagnose/denials.ts";
 import { compiledOn, findDecision } from "#registry/diagnose/find-decision.ts";
 import { isOwnDecision } from "#registry/diagnose/recall.ts";
@@ -78,7 +78,10 @@ export function recorderRoutes(deps: RecorderDeps) {
     })
     .get("/refusals", operator, polls, async (c) => {
       const { refusals: all, ...coverage } = await meshRefusals(refusals.read(), others, hub);
-      const rows = refusalRows(all, c.var.session.roles);
+      const { from, to, mtls } = c.req.query();
+      const edge = from && to ? { from, to, isMtls: mtls === "all" } : undefined;
+      const wanted = edge && hub.latest ? all.filter(isOnEdge(edge, hub.latest)) : all;
+      const rows = refusalRows(wanted, c.var.session.roles);
       const hosts = hub.latest?.facts.hostCount ?? 0;
       const page: RefusalsPage = { ...coverage, atMs: clock.wallMs(), rows, hosts };
       return rows.some(({ call }) => call) ? audited(c, page) : c.json(page);

@@ -26,7 +26,6 @@ import {
   OPERATOR_REFUSALS,
   operatorOf,
 } from "#registry/auth/operator-token.ts";
-import { explainEdge } from "#registry/diagnose/explain-routes.ts";
 import { refuse } from "#registry/http/errors.ts";
 import type { Bindings } from "#registry/http/peer.ts";
 import { jsonBody } from "#registry/http/validation.ts";
@@ -45,6 +44,7 @@ import {
 import { send } from "./view-routes.ts";
 import type { ChangeIndex } from "./views/change-index.ts";
 import { chartChanges } from "./views/changes-view.ts";
+import type { FormerResources } from "./views/former-resources.ts";
 import { relatedLines, serviceView } from "./views/service-view.ts";
 
 const LOGIN_BYTES_MAX = 4_096;
@@ -54,6 +54,7 @@ export type DashboardDeps = AdoptionDeps &
     readonly series: TrafficSeries;
     readonly traffic: MeshTraffic;
     readonly changes: ChangeIndex;
+    readonly former: FormerResources;
     readonly sessions: OperatorSessions;
   };
 
@@ -78,8 +79,7 @@ export function dashboardRoutes(deps: DashboardDeps) {
     .route("/dashboard", providerRoutes(deps))
     .get("/dashboard/service", operator, (c) => serviceResponse(c, deps))
     .get("/dashboard/series", operator, (c) => seriesResponse(c, deps))
-    .get("/dashboard/proposal", operator, (c) => proposalResponse(c, deps))
-    .get("/dashboard/explain", operator, (c) => explainEdge(c, deps));
+    .get("/dashboard/proposal", operator, (c) => proposalResponse(c, deps));
 }
 
 function sessionRoutes({ store, sessions, clock, log }: DashboardDeps) {
@@ -101,8 +101,9 @@ function sessionRoutes({ store, sessions, clock, log }: DashboardDeps) {
     })
     .post("/logout", onlySessions(sessions), sameOrigin, async (c) => {
       if (!areEqualTexts(c.var.session.csrf, c.req.header(CSRF_FIELD))) return rejectCrossOrigin(c);
-      deleteCookie(c, COOKIE, { prefix: "host", path: "/", secure: true });
+      // If this fails, the browser needs its cookie to try again.
       await sessions.close(getCookie(c, COOKIE, "host"));
+      deleteCookie(c, COOKIE, { prefix: "host", path: "/", secure: true });
       return c.json({});
     })
     .get("/session", onlySessions(sessions), (c) => c.json(sessionView(c.var.session)));
@@ -156,13 +157,15 @@ const setSessionCookie = (c: Context, secret: string, lifetimeMs: number): void 
 
 async function serviceResponse(
   c: Context,
-  { changes, hub, traffic }: DashboardDeps,
+  { changes: index, former, hub, traffic }: DashboardDeps,
 ): Promise<Response> {
   const { connected } = await traffic.lastMinute();
+  const { changes } = await index.read();
   const view = serviceView(hub.latest?.facts ?? EMPTY_MESH_INDEX, {
     host: c.req.query("host") ?? "",
     connectedHosts: [...connected],
-    changes: (await changes.read()).changes,
+    changes,
+    former: await former.read(changes),
   });
   if (view === undefined) return refuse(c, 404, "not_found", "there is no such service any more");
   return send(c, view satisfies ServiceView);
@@ -170,7 +173,7 @@ async function serviceResponse(
 
 async function seriesResponse(
   c: Context,
-  { series, hub, changes }: DashboardDeps,
+  { series, hub, changes, former }: DashboardDeps,
 ): Promise<Response> {
   const [range, service] = [c.req.query("range"), c.req.query("service") || undefined];
   if (range !== "hour" && range !== "day")
@@ -180,9 +183,11 @@ async function seriesResponse(
   if (service !== undefined && declared === undefined)
     return refuse(c, 404, "not_found", "there is no such service any more");
   const view = series.view(range, service);
+  const isRelated =
+    declared && relatedLines(declared, facts, await former.read((await changes.read()).changes));
   return send(c, {
     ...view,
-    changes: await chartChanges(changes, view.fromMs, declared && relatedLines(declared, facts)),
+    changes: await chartChanges(changes, view.fromMs, isRelated),
   } satisfies SeriesPage);
 }
 

@@ -7,7 +7,7 @@ import { authorizeRequest } from "#agent/policy/authz/authorize.ts";
 import { headerReader } from "#agent/policy/request-view.ts";
 import { documentOf } from "#test/support/server/pushed-mesh.ts";
 import { identityOf, RecordedMesh, refusalOf } from "#test/support/server/recorded-mesh.ts";
-import { refusalPage, refusalRows } from "./denial-view.ts";
+import { isOnEdge, refusalPage, refusalRows } from "./denial-view.ts";
 import { DenialCollector, REFUSALS_PER_KIND_MAX } from "./denials.ts";
 import { compiledOn } from "./find-decision.ts";
 
@@ -109,4 +109,33 @@ test("a scanner hides no other denial, forged denials are dropped, and paths nee
   const closed = refusalRows(refusals, ["write:bank", "tap:shop"]);
   expect(closed.map(({ role }) => role)).toEqual(["tap:bank", "tap:bank"]);
   expect(JSON.stringify(closed)).not.toMatch(/scan|real|192\.0|-00001/);
+});
+
+test("an edge has the denials of its own client and server, and plaintext ones only without mTLS", () => {
+  const has = (from: string, to: string, changes: Partial<DecisionRecord>, isMtls = true) =>
+    isOnEdge(
+      { from, to, isMtls },
+      mesh.latest,
+    )({ host: "vm2", record: refusalOf("GET", "/", changes) });
+  const plaintext = { from: { address: "10.0.0.1" } };
+  const toWorkload = { to: { workload: "bank/pay", address: "10.0.0.2", port: 8_080 } };
+  expect({
+    own: has("shop/cart", "pay.bank.mesh", {}),
+    byIdentity: has(identityOf("shop/cart"), "pay.bank.mesh", {}),
+    withoutService: has("shop/cart", "bank/pay", toWorkload),
+    anonymous: has("plaintext", "pay.bank.mesh", plaintext),
+    fromItsHost: has("shop/cart", "pay.bank.mesh", plaintext, false),
+  }).toEqual({
+    own: true,
+    byIdentity: true,
+    withoutService: true,
+    anonymous: true,
+    fromItsHost: true,
+  });
+  expect([
+    has("bank/pay", "pay.bank.mesh", {}),
+    has("shop/cart", "cart.shop.mesh", {}),
+    has("plaintext", "pay.bank.mesh", {}),
+    has("shop/cart", "pay.bank.mesh", plaintext),
+  ]).not.toContain(true);
 });

@@ -7,8 +7,10 @@ import { sanitized } from "#agent/api/messages/failed-call.ts";
 import { mayTap, type Role, tapperOf } from "#agent/api/operator/roles.ts";
 import type { RefusalPage, RefusalRow, RefusedCall } from "#agent/api/session/recordings.ts";
 import { denialMessage } from "#agent/policy/explain/denial-messages.ts";
-import type { CompiledWorkload } from "#agent/policy/explain/directory.ts";
+import { type CompiledWorkload, PLAINTEXT } from "#agent/policy/explain/directory.ts";
 import { explainRecord } from "#agent/policy/explain/explain-decision.ts";
+import type { WorkloadFacts } from "#registry/model/mesh-index.ts";
+import type { Publication } from "#registry/model/units.ts";
 import { kindOf, type Refusal, summed } from "./denials.ts";
 
 /** The namespace whose tap role is required to see the request. `*`: it reached no workload. */
@@ -22,6 +24,34 @@ export function refusalRows(refusals: readonly Refusal[], roles: readonly Role[]
     ...refusals.filter(isOpen).map((one) => ({ ...rowOf(one), call: callOf(one) })),
     ...[...Map.groupBy(closed, kindOf).values()].flatMap(summed).map(rowOf),
   ].sort((a, b) => b.lastAtMs - a.lastAtMs);
+}
+
+/** Returns a predicate for the denials of an edge. Its ends are named as in EdgeView.explain. */
+export function isOnEdge(
+  edge: { readonly from: string; readonly to: string; readonly isMtls: boolean },
+  { facts, hosts }: Pick<Publication, "facts" | "hosts">,
+): (refusal: Refusal) => boolean {
+  const namesOf = (one: WorkloadFacts): string[] => [
+    `${one.namespace}/${one.name}`,
+    ...facts.servicesOf(one),
+  ];
+  const clients = [...facts.workloads].filter((one) => namesOf(one).includes(edge.from));
+  // The client's agent may send plaintext, which the destination knows only by its address.
+  const addresses = hosts
+    .filter(({ name }) => name === edge.from || clients.some((one) => one.hosts.has(name)))
+    .flatMap((host) => host.addresses);
+  const isClient = ({ identity, address }: DecisionRecord["from"]): boolean =>
+    identity === undefined
+      ? edge.from === PLAINTEXT || (!edge.isMtls && addresses.includes(address))
+      : [identity, facts.hostOf(identity), facts.pods.serviceOf(identity)].includes(edge.from) ||
+        clients.some((one) => one.identity === identity);
+  const isServer = ({ service, workload = "" }: DecisionRecord["to"]): boolean => {
+    const known = facts.workloadNamed(workload);
+    // A gateway is drawn as its workload or its first service, whichever service the client wants.
+    const isByWorkload = known !== undefined && (service === undefined || known.isGateway);
+    return service === edge.to || (isByWorkload && namesOf(known).includes(edge.to));
+  };
+  return ({ record }) => isClient(record.from) && isServer(record.to);
 }
 
 /** `compiled` is the destination workload, as its host would compile it now. */

@@ -84,10 +84,9 @@ describe("dashboard with six services", () => {
     TIMEOUT_MS,
   );
 
-  test("a failing edge is red and is named in the status bar, its label, its tooltip and the title", async () => {
+  test("a failing edge is red and is named in its label and its tooltip, but alone raises no alarm", async () => {
     const { page } = browser;
-    expect(await textOf(page, ".sentence")).toBe("cart → orders is failing");
-    expect(await page.title()).toBe("✕ cart → orders is failing");
+    expect(await textOf(page, ".sentence")).toBe("No alarm; 1 unhealthy edge in this window");
     expect(await page.textContent(".label[data-health=failing] title")).toContain(
       "failed, most by 503 UF (the endpoint could not be reached)",
     );
@@ -263,11 +262,11 @@ describe("dashboard with six services", () => {
       expect(await spoken()).toMatch(/^(The only edge is|All \d+ edges are) healthy$/);
       const failing = { failed: 240 };
       await mesh.steady({ web: [sample("cart", "orders", failing)] });
-      await page.waitForSelector(".sentence:text-is('cart → orders is failing')");
-      expect(await spoken()).toBe("cart → orders is failing");
+      await page.waitForSelector(".sentence a:text-is('1 unhealthy edge')");
+      expect(await spoken()).toBe("No alarm; 1 unhealthy edge in this window");
       await mesh.report("web", [sample("page", "cart", failing)]);
-      await page.waitForSelector(".sentence:text('and 1 more are failing')");
-      expect(await spoken()).toBe("cart → orders is failing");
+      await page.waitForSelector(".sentence a:text-is('2 unhealthy edges')");
+      expect(await spoken()).toBe("No alarm; 1 unhealthy edge in this window");
     },
     TIMEOUT_MS,
   );

@@ -126,7 +126,7 @@ describe("a slow canary", () => {
   test(
     "the table of edges has the slow edges, which lead to the version and the change",
     async () => {
-      await page.waitForSelector(".sentence:text-is('cart → reviews and 1 more are slow')", {
+      await page.waitForSelector(".sentence:has-text('Warning at default/reviews')", {
         timeout: TIMEOUT_MS,
       });
       expect(await page.innerText(".problem-banner strong")).toBe("! default/reviews:");
@@ -159,9 +159,10 @@ describe.each([5, 200])("a locked database behind a gateway, among %d services",
   test(
     "the header, the banner and the graph name the database, and its chart has its queries",
     async () => {
-      await page.waitForSelector(".sentence:text-is('orders → postgres and 3 more are failing')", {
+      await page.waitForSelector(".sentence:has-text('Error at default/postgres')", {
         timeout: TIMEOUT_MS,
       });
+      expect(await page.title()).toBe("✕ Error at default/postgres");
       expect(await page.locator(".problem-banner strong").allInnerTexts()).toEqual([
         "✕ default/postgres:",
       ]);

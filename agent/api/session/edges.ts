@@ -186,7 +186,14 @@ export interface LiveView {
   readonly graph: GraphView;
   readonly mesh: { readonly version: number; readonly hosts: number; readonly connected: number };
   readonly rollouts: readonly RolloutView[];
-  readonly problems: readonly MeshProblem[];
+  readonly problems: readonly LiveProblem[];
+}
+
+export interface LiveProblem extends MeshProblem {
+  /** The words of its texts that are names of hosts. */
+  readonly hosts: readonly string[];
+  /** The version that made `change`. Undefined: the audit log does not have it. */
+  readonly changeVersion?: number | undefined;
 }
 
 /** The dashboard's view of one service. */

@@ -1,13 +1,15 @@
 // The dashboard's shell: the status bar with a one-sentence health summary, the navigation, and the
 // router that opens the view for the URL.
 
-import type { GraphView, LiveView } from "#agent/api/session/edges.ts";
+import type { Health, LiveView } from "#agent/api/session/edges.ts";
+import { andMore } from "#agent/base/format/list-format.ts";
 import { TABS, VIEWS } from "./navigation.ts";
 import { ProblemBanner } from "./problem-banner.ts";
+import { linkNames } from "./problem-links.ts";
 import { Search } from "./search.ts";
 import { addressOf, currentAddress, link } from "./ui/address.ts";
-import { actionButton, h, setAttribute, setText, svg } from "./ui/dom.ts";
-import { hasTraffic, nameOf } from "./ui/format.ts";
+import { actionButton, h, setAttribute, setContent, setText, svg } from "./ui/dom.ts";
+import { counted, hasTraffic } from "./ui/format.ts";
 import { nodeAddress } from "./ui/parts.ts";
 import { LiveConnection, logOut, type Session } from "./ui/server.ts";
 import { windowOf } from "./ui/time-window.ts";
@@ -38,6 +40,7 @@ export class Frame {
   );
   readonly #heading = h("h1", { tabindex: -1 });
   readonly #banner = new ProblemBanner();
+  readonly #logoutError = h("p", { class: "error", role: "alert" });
   readonly #main = h("main");
   #open:
     | { kind: ViewKind; subject: string | undefined; view: View; closing: AbortController }
@@ -67,6 +70,7 @@ export class Frame {
       skip,
       this.#bar(session, onOver),
       navigation,
+      this.#logoutError,
       this.#banner.element,
     );
     this.element = h("div", { class: "mesh" }, header, this.#main);
@@ -109,8 +113,12 @@ export class Frame {
 
   #showProblems(): void {
     if (this.#newest === undefined) return;
+    const { problems, graph } = this.#newest;
     const shown = this.#open?.view.showProblems?.(this.#newest) ?? [];
-    this.#banner.show(this.#newest.problems.filter((problem) => !shown.includes(problem)));
+    this.#banner.show(
+      problems.filter((problem) => !shown.includes(problem)),
+      graph,
+    );
   }
 
   /** A hidden tab updates only its title. */
@@ -122,6 +130,12 @@ export class Frame {
   #subscribe(): void {
     const isResting = document.hidden || this.#open?.view.showLive === undefined;
     this.#live.subscribe(windowOf(currentAddress().params), isResting);
+    this.element.classList.toggle("other-window", !isResting && this.#hasOtherWindow);
+  }
+
+  /** True until the figures of the selected window have arrived. */
+  get #hasOtherWindow(): boolean {
+    return this.#last?.graph.windowSeconds !== windowOf(currentAddress().params);
   }
 
   #known(): Found[] {
@@ -139,9 +153,10 @@ export class Frame {
     return [...nodes, ...views];
   }
 
-  #setSummary(text: string, health: string): void {
-    if (this.#sentence.getAttribute("data-health") !== health) setText(this.#spoken, text);
-    setText(this.#sentence, text);
+  #setSummary({ content, health }: Summary): void {
+    setContent(this.#sentence, content);
+    if (this.#sentence.getAttribute("data-health") !== health)
+      setText(this.#spoken, this.#sentence.textContent);
     setAttribute(this.#sentence, "data-health", health);
   }
 
@@ -153,10 +168,12 @@ export class Frame {
   }
 
   #bar(session: Session, onOver: () => void): HTMLElement {
-    const leave = (): void => {
+    const leave = async (): Promise<void> => {
+      const error = await logOut();
+      setText(this.#logoutError, error ? `You are still logged in: ${error}. Try again.` : "");
+      if (error !== undefined) return;
       this.#close();
-      const over = (): void => onOver();
-      logOut(session).then(over, over);
+      onOver();
     };
     const search = new Search(
       {
@@ -183,7 +200,7 @@ export class Frame {
         this.#pause(),
       ),
       h("span", { class: "operator-name" }, session.operator),
-      actionButton({ class: "quiet-button" }, leave, "Log out"),
+      actionButton({ class: "quiet-button" }, () => void leave(), "Log out"),
     );
   }
 
@@ -204,24 +221,20 @@ export class Frame {
   }
 
   #show(view: LiveView): void {
-    const { graph, mesh } = view;
-    if (!this.#isPaused || this.#last === undefined) this.#last = view;
+    const { mesh } = view;
+    const isShown = !this.#isPaused || this.#hasOtherWindow;
+    if (isShown) this.#last = view;
     this.element.classList.remove("stale");
     setText(this.#hosts, `${mesh.connected}/${mesh.hosts} hosts`);
     setText(this.#version, `, version ${mesh.version}`);
     setAttribute(this.#pulse, "data-health", mesh.connected < mesh.hosts ? "degraded" : "ok");
     this.#newest = view;
     this.#showProblems();
-    const { text, health } = summaryOf(view);
-    if (graph.notes.missing === undefined) this.#setSummary(text, health);
-    else
-      this.#setSummary(
-        `${text}; a server's traffic is missing`,
-        health === "failing" ? health : "degraded",
-      );
-    this.#alarm = health === "failing" ? `✕ ${text}` : undefined;
+    const summary = summaryOf(view);
+    this.#setSummary(summary);
+    this.#alarm = summary.health === "failing" ? `✕ ${this.#sentence.textContent}` : undefined;
     this.#showTitle();
-    if (!this.#isPaused) this.#showLive();
+    if (isShown) this.#showLive();
   }
 
   /**
@@ -238,7 +251,7 @@ export class Frame {
     this.element.classList.add("stale");
     const blocked = "No live updates: a proxy drops WebSockets, or too many pages are open";
     const unreachable = "The server is not responding; showing the last known state";
-    this.#setSummary(isBlocked ? blocked : unreachable, "degraded");
+    this.#setSummary(plainSummary(isBlocked ? blocked : unreachable, "degraded"));
     setAttribute(this.#pulse, "data-health", "failing");
   }
 }
@@ -253,50 +266,44 @@ function siblingLinks(kind: ViewKind): HTMLElement | undefined {
   return h("nav", { "aria-label": `Views of ${tab.title}` }, ...links);
 }
 
-/** Names the first error's cause: its edge if that is failing, and otherwise its place. */
-function summaryOf({ graph, problems }: LiveView): { text: string; health: string } {
-  const active = problems.filter(({ silence }) => !silence);
-  const causeId = active[0]?.edge?.id;
-  const [first, ...more] = active.filter(({ severity }) => severity === "error");
-  if (
-    first === undefined ||
-    graph.edges.some(({ id, health }) => id === causeId && health === "failing")
-  )
-    return sentenceOf(graph, causeId);
-  const others = more.length === 0 ? "" : ` and ${more.length} more`;
-  return { text: `Error at ${first.place}${others}`, health: "failing" };
+interface Summary {
+  readonly content: readonly Node[];
+  readonly health: Health;
 }
 
-/** Summarizes the mesh's health in one sentence that names a failing edge, if possible `causeId`. */
-function sentenceOf(
-  { nodes, edges }: GraphView,
-  causeId?: string,
-): { text: string; health: string } {
-  const name = (id: string): string => {
-    const node = nodes.find((one) => one.id === id);
-    return node === undefined ? id : nameOf(node);
-  };
-  const busy = edges
-    .filter(({ health }) => health !== "idle")
-    .sort((a, b) => Number(b.id === causeId) - Number(a.id === causeId));
-  for (const health of ["failing", "degraded"] as const) {
-    const [first, ...more] = busy.filter((edge) => edge.health === health);
-    if (first === undefined) continue;
-    const others = more.length === 0 ? "" : ` and ${more.length} more`;
-    const isSlow = health === "degraded" && [first, ...more].every(({ slow }) => slow);
-    const verb = more.length === 0 ? "is" : "are";
+const plainSummary = (text: string, health: Health): Summary => ({
+  content: [new Text(text)],
+  health,
+});
+
+/** Only the list of `meshctl status` raises an alarm, because a window's figures outlast an outage. */
+function summaryOf({ graph, problems }: LiveView): Summary {
+  const [first, ...more] = problems.filter(({ silence }) => !silence);
+  if (first !== undefined) {
+    const isError = first.severity === "error";
+    const text = `${isError ? "Error" : "Warning"} at ${first.place}${andMore(more.length)}`;
+    return { content: linkNames(text, first, graph), health: isError ? "failing" : "degraded" };
+  }
+  const busy = graph.edges.filter(({ health }) => health !== "idle");
+  const unhealthy = busy.filter(({ health }) => health !== "ok").length;
+  if (unhealthy > 0) {
+    const window = currentAddress().params.get("window") ?? undefined;
+    const edges = link(
+      addressOf("", { show: "problems", window }),
+      counted(unhealthy, "unhealthy edge"),
+    );
     return {
-      text: `${name(first.source)} → ${name(first.destination)}${others} ${verb} ${isSlow ? "slow" : health}`,
-      health,
+      content: [new Text("No alarm; "), edges, new Text(" in this window")],
+      health: "idle",
     };
   }
   if (busy.length === 0)
-    return {
-      text: edges.some(hasTraffic) ? "No successful traffic" : "No traffic",
-      health: "idle",
-    };
-  return {
-    text: busy.length === 1 ? "The only edge is healthy" : `All ${busy.length} edges are healthy`,
-    health: "ok",
-  };
+    return plainSummary(
+      graph.edges.some(hasTraffic) ? "No successful traffic" : "No traffic",
+      "idle",
+    );
+  return plainSummary(
+    busy.length === 1 ? "The only edge is healthy" : `All ${busy.length} edges are healthy`,
+    "ok",
+  );
 }

@@ -1,7 +1,10 @@
 // The banner above every view, with the first problems that `meshctl status` lists.
-import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import { affectedLines, problemText } from "#agent/api/operator/problem-text.ts";
-import { h, KeyedChildren, setAttribute, setText } from "./ui/dom.ts";
+import type { GraphView, LiveProblem } from "#agent/api/session/edges.ts";
+import { andMore } from "#agent/base/format/list-format.ts";
+import { linkNames } from "./problem-links.ts";
+import { h, KeyedChildren, setAttribute, setContent, setText } from "./ui/dom.ts";
+import { timeText } from "./ui/format.ts";
 
 const SHOWN_MAX = 3;
 
@@ -16,37 +19,43 @@ export class ProblemBanner {
     this.#more,
   );
 
-  show(all: readonly MeshProblem[]): void {
+  show(all: readonly LiveProblem[], graph: GraphView): void {
     const problems = all.filter(({ silence }) => silence === undefined);
     this.element.hidden = problems.length === 0;
     // An entry keeps its element while its figures change, so that its details stay open.
     this.#items.show(
-      problems.slice(0, SHOWN_MAX),
-      ({ place, edge, message }) => `${place} ${edge ? "" : message}`,
+      problems.slice(0, SHOWN_MAX).map((problem) => ({ problem, graph })),
+      ({ problem: { place, edge, message } }) => `${place} ${edge ? "" : message}`,
     );
     const more = problems.length - SHOWN_MAX;
     setText(this.#more, more > 0 ? `\`meshctl status\` lists ${more} more.` : "");
   }
 }
 
-const timeText = (atMs: number): string =>
-  new Date(atMs).toLocaleString([], { dateStyle: "short", timeStyle: "medium" });
-
 /** An entry with its affected callers beneath. */
 function problemItem() {
-  const [title, text, summary, lines] = [h("strong"), h("span"), h("summary"), h("ul")];
-  const details = h("details", {}, summary, lines);
+  const [title, text, callers, lines] = [h("strong"), h("span"), h("span"), h("ul")];
+  const details = h("div", {}, callers, h("details", {}, h("summary", {}, "Details"), lines));
   const element = h("li", {}, title, text, details);
-  const update = (problem: MeshProblem): void => {
+  const update = ({ problem, graph }: { problem: LiveProblem; graph: GraphView }): void => {
+    const linked = (text: string): Node[] =>
+      text
+        .split("`")
+        .flatMap((part, i) =>
+          i % 2 === 0 ? linkNames(part, problem, graph) : h("code", {}, part),
+        );
     const { severity, place, hint, affected = [], affectedOmitted = 0 } = problem;
     setAttribute(element, "data-severity", severity);
-    setText(title, `${severity === "error" ? "✕" : "!"} ${place}:`);
-    setText(text, ` ${problemText(problem, timeText)}. Next: ${hint}`);
+    setContent(title, linked(`${severity === "error" ? "✕" : "!"} ${place}:`));
+    setContent(text, linked(` ${problemText(problem, timeText)}. Next: ${hint}`));
     details.hidden = affected.length === 0;
     const more = affected.length + affectedOmitted - SHOWN_MAX;
     const places = affected.slice(0, SHOWN_MAX).map((one) => one.place);
-    setText(summary, `Affects ${places.join(", ")}${more > 0 ? ` and ${more} more` : ""}`);
-    lines.replaceChildren(...affectedLines(problem).map((line) => h("li", {}, line)));
+    setContent(callers, linked(`Affects ${places.join(", ")}${andMore(more)} `));
+    setContent(
+      lines,
+      affectedLines(problem).map((line) => h("li", {}, ...linked(line))),
+    );
   };
   return { element, update };
 }

@@ -126,7 +126,7 @@ describe("the dashboard's HTTP server", () => {
     for (const path of [
       "/dashboard/session",
       "/dashboard/service?host=web.default.mesh",
-      "/dashboard/explain?from=web&to=shop",
+      "/dashboard/refusals?from=web&to=shop",
       "/dashboard/series?range=day",
     ]) {
       const { status, text } = await send("GET", path, { cookie: "__Host-ironmesh-session=guess" });
@@ -429,15 +429,30 @@ describe("a service", () => {
     ]);
   });
 
-  test("that denies a client explains why, as `meshctl explain` does", async () => {
-    const { cookie } = await loggedIn();
-    const why = (query: string) => send("GET", `/dashboard/explain?${query}`, { cookie });
-    const explained = await why("from=web.default.mesh&to=shop.default.mesh");
-    expect(JSON.parse(explained.text)).toMatchObject({
-      results: [{ explanation: { query: { to: { workload: "default/shop" } } } }],
+  test("keeps the changes of a policy that was deleted, or that selects another app now", async () => {
+    const policy = (name: string, app: string) => ({
+      apiVersion: "security.istio.io/v1",
+      kind: "RequestAuthentication",
+      metadata: { name },
+      spec: { selector: { matchLabels: { app } } },
     });
-    expect(await why("from=web")).toMatchObject({ status: 400 });
-    expect(await why("from=web&to=nobody")).toMatchObject({ status: 404 });
+    await mesh.apply([policy("gone", "shop"), policy("moved", "shop"), policy("other", "web")]);
+    await mesh.apply([policy("moved", "web")]);
+    const path = "/v1/resources/security.istio.io%2Fv1/RequestAuthentication/default";
+    for (const name of ["gone", "other"])
+      expect((await mesh.request("DELETE", `${path}/${name}?now=1`)).status).toBe(200);
+    const { cookie } = await loggedIn();
+    const read = async <T>(path: string): Promise<T> =>
+      JSON.parse((await send("GET", `/dashboard/${path}=shop.default.mesh`, { cookie })).text);
+    const { changes } = await read<ServiceView>("service?host");
+    expect(changes.slice(0, 4).map(({ action }) => action)).toEqual([
+      "delete RequestAuthentication default/gone",
+      "apply RequestAuthentication default/moved",
+      "apply RequestAuthentication default/moved",
+      "apply RequestAuthentication default/gone",
+    ]);
+    const marks = (await read<SeriesPage>("series?range=day&service")).changes;
+    expect(marks.slice(0, 3).map(({ isRelated }) => isRelated)).toEqual([false, true, true]);
   });
 
   test("that does not exist gives 404", async () => {

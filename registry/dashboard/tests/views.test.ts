@@ -205,7 +205,7 @@ test("no view shows a header's value or a URL's query", async () => {
   ];
   expect(pages.map(({ stored }) => stored?.hasHiddenValues)).toEqual([true, true, true]);
   const others = [
-    "../explain?from=vm3&to=orders",
+    "explain?from=vm3&to=orders",
     "changes",
     `change?version=${pages[0]?.changes[0]?.version}`,
   ];

@@ -18,18 +18,28 @@ const STEP_VERSIONS_MAX = 500;
 export interface IndexedChange extends Omit<ChangeRow, "lineCount"> {
   readonly log: AuditLogName;
   readonly auditClass: AuditClass | undefined;
+  /** The versions of its earlier phases, oldest first, and the time of the first. */
+  readonly phases: readonly number[];
+  readonly startedAtMs: number;
 }
 
+/** Matches the start of a line from editLines(). */
+export const RESOURCE_LINE = /^(?:apply|delete) (?=[A-Z])/;
+/** A phase of a staged change or of a step of `meshctl adopt`: its name, and what happened. */
+const PHASE_LINE = /^((?:stage|adopt) [^:]+): (.*)/s;
+
 export interface ChangeList {
-  /** Newest first, with all of their lines. */
+  /** Newest first, with all of their lines. A change with several phases appears once, as its last. */
   readonly changes: readonly IndexedChange[];
+  /** The same with each phase on its own. */
+  readonly versions: readonly IndexedChange[];
   /** Why the newest changes may be missing. */
   readonly problem?: string | undefined;
 }
 
 export class ChangeIndex {
   readonly #store: Pick<Store, "position" | "audit" | "auditAfter">;
-  #changes: readonly IndexedChange[] = [];
+  #list: ChangeList = { changes: [], versions: [] };
   #read = { epoch: -1, version: 0 };
   readonly #serial = new Serial();
 
@@ -44,11 +54,11 @@ export class ChangeIndex {
   async read(): Promise<ChangeList> {
     try {
       await this.#serial.run(() => this.#update());
-      return { changes: this.#changes };
+      return this.#list;
     } catch (cause) {
       if (!(cause instanceof StoreUnavailable)) throw cause;
       const problem = `The audit cannot be read after version ${this.#read.version}: ${cause.message}`;
-      return { changes: this.#changes, problem };
+      return { ...this.#list, problem };
     }
   }
 
@@ -65,11 +75,12 @@ export class ChangeIndex {
     );
     const fresh = changesOf(changes).reverse();
     const lines = new Map<AuditLogName, number>();
-    this.#changes = [...fresh, ...(isStep ? this.#changes : [])].filter((one) => {
+    const versions = [...fresh, ...(isStep ? this.#list.versions : [])].filter((one) => {
       const before = lines.get(one.log) ?? 0;
       lines.set(one.log, before + one.lines.length);
       return before < LINES_MAX;
     });
+    this.#list = { changes: joinPhases(versions), versions };
     this.#read = now;
   }
 }
@@ -81,8 +92,41 @@ function changesOf(records: readonly LoggedRecord[]): IndexedChange[] {
     const atMs = Date.parse(time);
     // A copy, because a substring would keep the whole stored record in memory.
     const lines = all.map(({ action }) => Buffer.from(action.slice(0, LINE_CHARS_MAX)).toString());
-    return { version, user, atMs, lines, log, auditClass: auditClassOf({ user, actions: lines }) };
+    const auditClass = auditClassOf({ user, actions: lines });
+    return { version, user, atMs, lines, log, auditClass, phases: [], startedAtMs: atMs };
   });
+}
+
+/** Merges each phase into the next one of the same change. `versions`: newest first. */
+function joinPhases(versions: readonly IndexedChange[]): IndexedChange[] {
+  const open = new Map<string, IndexedChange>();
+  const joined = new Set<IndexedChange>();
+  for (const next of versions.toReversed()) {
+    const [, name, what] = PHASE_LINE.exec(next.lines[0] ?? "") ?? [];
+    // A step that is tried again has the same name.
+    const before = name === undefined || what === "preparing" ? undefined : open.get(name);
+    if (before !== undefined) joined.delete(before);
+    const change = name === undefined ? next : withPhase(before, next);
+    if (name !== undefined) open.set(name, change);
+    joined.add(change);
+  }
+  return [...joined].reverse();
+}
+
+/** The result lists the resources, which are marked until they are stored, and then the last phase. */
+function withPhase(before: IndexedChange | undefined, next: IndexedChange): IndexedChange {
+  const whatOf = (line: string): string => PHASE_LINE.exec(line)?.[2] ?? "";
+  const isEdit = (line: string): boolean => RESOURCE_LINE.test(line);
+  const staged = before?.lines.filter(isEdit) ?? next.lines.map(whatOf).filter(isEdit);
+  const stored = next.lines.filter(isEdit);
+  const others = next.lines.filter((line) => !isEdit(line) && !isEdit(whatOf(line)));
+  const state = whatOf(next.lines[0] ?? "").startsWith("rolled_back") ? "rolled back" : "staged";
+  const marked = staged.map((line) => line.replace(/(?: \(staged\))?$/, ` (${state})`));
+  const lines = [...(stored.length > 0 ? stored : marked), ...others];
+  if (before === undefined) return { ...next, lines };
+  // The server or a host may write the last phase.
+  const { user, auditClass, startedAtMs, phases, version } = before;
+  return { ...next, lines, user, auditClass, startedAtMs, phases: [...phases, version] };
 }
 
 const ROW_LINES_MAX = 3;

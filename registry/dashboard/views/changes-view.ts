@@ -18,7 +18,7 @@ import type { Edit } from "#registry/model/edits.ts";
 import { resourceNameOf } from "#registry/model/resource-reach.ts";
 import { isRoutine } from "#registry/store/audit-classes.ts";
 import type { MeshState, Store } from "#registry/store/store.ts";
-import { type ChangeIndex, changeRow } from "./change-index.ts";
+import { type ChangeIndex, changeRow, RESOURCE_LINE } from "./change-index.ts";
 import { comparableText } from "./resource-text.ts";
 
 const PAGE_CHANGES = 50;
@@ -45,7 +45,7 @@ export interface ChangesQuery {
   readonly text: string;
   /** List only older versions. Paging by version stays stable when new changes arrive. */
   readonly before: number;
-  /** Include the changes made by hosts, sources and the server. */
+  /** Include the changes made by hosts, sources and the server, and each phase of a staged change. */
   readonly isAll: boolean;
 }
 
@@ -53,7 +53,8 @@ export async function changesPage(
   { text, before, isAll }: ChangesQuery,
   deps: ChangesDeps,
 ): Promise<ChangesPage> {
-  const { changes: all, problem } = await deps.changes.read();
+  const { changes, versions, problem } = await deps.changes.read();
+  const all = isAll ? versions : changes;
   const wanted = text.toLowerCase();
   const has = (line: string): boolean => line.toLowerCase().includes(wanted);
   const found = all
@@ -94,6 +95,7 @@ export async function chartChanges(
       const related = marked.filter(isRelated);
       return {
         ...changeRow(one, related.length > 0 ? related : marked),
+        atMs: one.startedAtMs,
         isRelated: related.length > 0,
       };
     })
@@ -116,7 +118,12 @@ export async function changePage(
     return i === 0 || chars <= DIFFED_CHARS_MAX;
   });
   const diffed = new Set(edits.map(({ subject }) => titleOf(subject)));
-  const others = change.records.filter(
+  const { phases = [] } =
+    (await deps.changes.read()).changes.find((one) => one.version === version) ?? {};
+  const earlier = await Promise.all(
+    phases.slice(0, LISTED_MAX).map((at) => deps.store.auditAfter(at - 1, 1, { hasChanges: true })),
+  );
+  const others = [...earlier.flat(), ...change.records].filter(
     ({ action }) => !diffed.has(action.replace(RESOURCE_LINE, "")),
   );
   return {
@@ -130,9 +137,6 @@ export async function changePage(
     ...undoOf(change, await deps.store.state()),
   };
 }
-
-/** Matches the start of a line from editLines(). */
-const RESOURCE_LINE = /^(?:apply|delete) (?=[A-Z])/;
 
 function diffOf({ before, after, subject }: Edit): ResourceDiff {
   const lines = lineDiff(comparableText(before), comparableText(after, before));

@@ -29,6 +29,8 @@ export interface ServiceQuery {
   readonly connectedHosts: readonly string[];
   /** Newest first. */
   readonly changes: readonly IndexedChange[];
+  /** The resources as they were before those changes. */
+  readonly former: readonly ResourceDocument[];
 }
 
 /** Undefined: there is no such service. */
@@ -49,7 +51,7 @@ export function serviceView(facts: MeshIndex, query: ServiceQuery): ServiceView 
       effect: effectOf(document),
       title: `${document.metadata.namespace}/${document.metadata.name}`,
     })),
-    changes: changesOf(relatedLines(service, facts, concerned), query.changes),
+    changes: changesOf(relatedLines(service, facts, query.former, concerned), query.changes),
   };
 }
 
@@ -129,15 +131,16 @@ function concerning(
 }
 
 /**
- * Returns a predicate for the audit lines about the resources that apply to a service. A deleted
- * resource cannot be matched, so every resource with the service's name is included.
+ * Returns a predicate for the audit lines about the resources that apply to a service, or did in a
+ * `former` state. Those are not kept for ever, so every resource with the service's name is included.
  */
 export function relatedLines(
   service: CatalogService,
   facts: MeshIndex,
+  former: readonly ResourceDocument[],
   concerned = facts.resources.filter(concerning(service, facts)),
 ): (line: string) => boolean {
-  const titles = new Set(concerned.map(titleOf));
+  const titles = new Set([...concerned, ...former.filter(concerning(service, facts))].map(titleOf));
   return (line) => {
     const [, kind, name] = /^(?:apply |delete )?([A-Z]\w*) ([^\s:]+)/.exec(line) ?? [];
     return titles.has(`${kind} ${name}`) || name === `${service.namespace}/${service.name}`;

@@ -135,7 +135,7 @@ const ROUTES = [
   "/dashboard/series?range=day",
   "/dashboard/series?range=hour&service=$SERVICE",
   "/dashboard/proposal",
-  "/dashboard/explain?from=$CLIENT&to=$SERVICE",
+  "/dashboard/refusals?from=$CLIENT&to=$SERVICE",
   "/dashboard/recordings",
   "/dashboard/refusals",
   "/dashboard/views/hosts",

@@ -87,10 +87,13 @@ export class GraphTools {
   }
 }
 
-/** The traffic that the server has dropped since it started. */
+/** The traffic that the figures lack. */
 function lossesOf({ notes }: GraphView): string[] {
-  const { omitted, evicted, refused } = notes;
+  const { omitted, evicted, refused, historySeconds } = notes;
   return [
+    ...(historySeconds === undefined
+      ? []
+      : [`The figures cover only the ${historySeconds} s since the server started.`]),
     ...(omitted > 0
       ? [`${omitted} requests and connections belong to edges that agents could not itemise.`]
       : []),

@@ -1,19 +1,8 @@
 // UI parts shared by the views of recordings and of denied requests.
 import type { HostGap } from "#agent/api/session/recordings.ts";
 import { type Child, h } from "./dom.ts";
+import { timeText } from "./format.ts";
 import { withCode } from "./parts.ts";
-
-const times = new Intl.DateTimeFormat("en", {
-  month: "short",
-  day: "numeric",
-  hourCycle: "h23",
-  hour: "2-digit",
-  minute: "2-digit",
-  second: "2-digit",
-} as const);
-
-/** In the browser's time zone, on one line. */
-export const timeText = (atMs: number): string => times.format(atMs).replaceAll(" ", "\u00a0");
 
 /** Tables break words anywhere, so a time needs an element that does not wrap. */
 export const timeCell = (atMs: number): HTMLElement =>

@@ -3,6 +3,7 @@
 import type uPlot from "uplot";
 import type { Measure, SeriesPage, SeriesView } from "#agent/api/operator/series.ts";
 import { h, setText } from "./dom.ts";
+import { timeText } from "./format.ts";
 import { changeLink } from "./parts.ts";
 
 const HEIGHT = 160;
@@ -31,8 +32,8 @@ interface Mark {
 export const timesOf = ({ fromMs, stepMs, values }: SeriesView): number[] =>
   values.requestsPerSecond.map((_, i) => (fromMs + i * stepMs) / 1_000);
 
-export const clockText = (seconds: number): string =>
-  new Date(seconds * 1_000).toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit" });
+/** An axis has no room for dates, and the charts' heading names the zone. */
+const tickText = (seconds: number): string => timeText(seconds * 1_000).slice(11, 16);
 
 export class Chart {
   readonly element: HTMLElement;
@@ -95,8 +96,8 @@ export class Chart {
         at < span[0] || at > span[1] ? 0 : (series.values[measure][i] ?? 0),
       );
       const top = Math.max(...values);
-      const at = clockText(times[values.indexOf(top)] ?? 0);
-      return top > 0 ? `${label} ${text(top)} at ${at}` : [];
+      const at = tickText(times[values.indexOf(top)] ?? 0);
+      return top > 0 ? `${label} ${text(top)} at ${at} UTC` : [];
     });
     setText(this.#summary, peaks.length === 0 ? "None" : `Highest: ${peaks.slice(-2).join(", ")}`);
     void this.#draw();
@@ -178,11 +179,11 @@ export class Chart {
         y: { range: (_, __, top) => [0, Math.max(topMin, (top ?? 0) * 1.1)] },
       },
       axes: [
-        { ...axis, size: 28, space: 70, values: (_, ticks) => ticks.map(clockText) },
+        { ...axis, size: 28, space: 70, values: (_, ticks) => ticks.map(tickText) },
         { ...axis, size: 62, values: (_, ticks) => ticks.map(text) },
       ],
       series: [
-        { label: "At", value: legend(clockText) },
+        { label: "At", value: legend(tickText) },
         ...lines.map((line, i) => ({
           label: line.label,
           stroke: colour(line.colour),

@@ -43,6 +43,15 @@ function filled<E extends Element>(
 export function setText(element: Element, text: string): void {
   if (element.textContent !== text) element.textContent = text;
 }
+/** Replaces only the children that differ, so that a link keeps its focus while a figure changes. */
+export function setContent(parent: Element, nodes: readonly Node[]): void {
+  for (const [i, node] of nodes.entries()) {
+    const old = parent.childNodes[i];
+    if (old === undefined) parent.append(node);
+    else if (!old.isEqualNode(node)) old.replaceWith(node);
+  }
+  while (parent.childNodes.length > nodes.length) parent.lastChild?.remove();
+}
 export function setAttribute(element: Element, name: string, value: string): void {
   if (element.getAttribute(name) !== value) element.setAttribute(name, value);
 }

@@ -89,6 +89,10 @@ export const MTLS_LABELS: Readonly<Record<EdgeView["mtls"], string>> = {
   unknown: "encryption unknown",
 };
 
+/** The one format of times. It is UTC, as in `meshctl` and in the logs. */
+export const timeText = (atMs: number): string =>
+  `${new Date(atMs).toISOString().slice(0, 19).replace("T", " ")} UTC`;
+
 export function agoText(atMs: number, nowMs: number): string {
   const seconds = Math.max(0, Math.round((nowMs - atMs) / 1000));
   if (seconds < 60) return `${seconds} s ago`;

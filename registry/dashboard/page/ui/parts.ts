@@ -2,7 +2,7 @@
 import type { Author, NamesPage, ResourceName } from "#agent/api/operator/page-views.ts";
 import { addressOf, currentAddress, link } from "./address.ts";
 import { actionButton, type Child, h, setText } from "./dom.ts";
-import { agoText } from "./format.ts";
+import { agoText, timeText } from "./format.ts";
 import { get } from "./server.ts";
 import { loadedView, type Source, type View } from "./view.ts";
 
@@ -101,14 +101,10 @@ export const twoLines = (first: Child, ...second: readonly Child[]): HTMLElement
 
 /** A time relative to the server's clock. The exact time is in the tooltip. */
 export function when(atMs: number, nowMs: number): HTMLElement {
-  const exact = new Date(atMs).toISOString();
   const text =
     atMs > nowMs ? `in ${agoText(nowMs, atMs).replace(/ ago$/, "")}` : agoText(atMs, nowMs);
-  return h("time", { datetime: exact, title: exact }, text);
+  return h("time", { datetime: new Date(atMs).toISOString(), title: timeText(atMs) }, text);
 }
-
-export const utcText = (atMs: number): string =>
-  `${new Date(atMs).toISOString().slice(0, 16).replace("T", " ")} UTC`;
 
 /** Terms without a value are left out. */
 export const facts = (terms: { readonly [term: string]: Child }): HTMLElement =>

@@ -1,8 +1,7 @@
 // The dashboard's API client: session, data requests, and the live WebSocket, which reconnects
 // automatically.
 
-import type { ExplainResponse } from "#agent/api/messages/decision.ts";
-import type { EdgeView, LiveView } from "#agent/api/session/edges.ts";
+import type { LiveView } from "#agent/api/session/edges.ts";
 
 export interface Session {
   readonly operator: string;
@@ -52,15 +51,18 @@ export async function post<T extends object>(path: string, sent: object): Promis
 export const logIn = (token: string): Promise<Session | string> =>
   post<Session>("/dashboard/login", { token });
 
-export async function logOut({ csrf }: Session): Promise<void> {
-  await fetch("/dashboard/logout", { method: "POST", headers: { "x-ironmesh-csrf": csrf } });
+/** Resolves with an error message if the session may still be valid. Never rejects. */
+export async function logOut(): Promise<string | undefined> {
+  try {
+    const { csrf } = (await session()) ?? {}; // another tab may have logged in again
+    const headers = { "x-ironmesh-csrf": csrf ?? "" };
+    const response = await fetch("/dashboard/logout", { method: "POST", headers });
+    const result = response.status === 401 ? {} : await bodyOf(response);
+    return typeof result === "string" ? result : undefined;
+  } catch {
+    return "the server is not responding";
+  }
 }
-
-/** Fetches why an edge's requests are denied. A string is an error message. */
-export const explain = (
-  edge: NonNullable<EdgeView["explain"]>,
-): Promise<ExplainResponse | string> =>
-  get<ExplainResponse>(`/dashboard/explain?${new URLSearchParams(edge)}`);
 
 export interface LiveEvents {
   onView(view: LiveView): void;

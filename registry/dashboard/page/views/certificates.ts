@@ -2,13 +2,13 @@
 import type { CertificateRow, CertificatesPage, Expiry } from "#agent/api/operator/page-views.ts";
 import { addressWith, link } from "#registry/dashboard/page/ui/address.ts";
 import { h } from "#registry/dashboard/page/ui/dom.ts";
+import { timeText } from "#registry/dashboard/page/ui/format.ts";
 import {
   badge,
   dataUrl,
   hostLink,
   remarks,
   twoLines,
-  utcText,
   when,
   withCode,
 } from "#registry/dashboard/page/ui/parts.ts";
@@ -52,7 +52,7 @@ export const certificateTable = (
       {
         title: "Expires",
         cell: ({ notAfterMs }) =>
-          twoLines(when(notAfterMs, nowMs()), h("span", { class: "word" }, utcText(notAfterMs))),
+          twoLines(when(notAfterMs, nowMs()), h("span", { class: "word" }, timeText(notAfterMs))),
         sortBy: (one) => one.notAfterMs,
       },
       { title: "State", cell: expiryBadge },

@@ -8,6 +8,7 @@ import type {
 } from "#agent/api/operator/page-views.ts";
 import { addressOf, addressWith, go, link } from "#registry/dashboard/page/ui/address.ts";
 import { type Child, h } from "#registry/dashboard/page/ui/dom.ts";
+import { timeText } from "#registry/dashboard/page/ui/format.ts";
 import {
   backLink,
   badge,
@@ -19,7 +20,6 @@ import {
   remarks,
   resourceLink,
   twoLines,
-  utcText,
   when,
 } from "#registry/dashboard/page/ui/parts.ts";
 import { Table } from "#registry/dashboard/page/ui/table.ts";
@@ -114,7 +114,7 @@ const changeDetail = (): Source<ChangePage> => ({
   controls: backLink("changes", "All changes"),
   show: ({ version, user, atMs, nowMs, diffs, records, omitted, undo, notes }) => [
     h("h2", { class: "titled" }, `Version ${version}`),
-    facts({ Author: user, Time: twoLines(when(atMs, nowMs), utcText(atMs)) }),
+    facts({ Author: user, Time: twoLines(when(atMs, nowMs), timeText(atMs)) }),
     h("h2", {}, undo === undefined ? "No command undoes this" : "Undo"),
     undo === undefined ? undefined : copyable(undo, "The command that undoes this change"),
     remarks(notes),

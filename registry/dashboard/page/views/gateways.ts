@@ -8,13 +8,13 @@ import {
 } from "#agent/api/operator/gateway-view.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import { h } from "#registry/dashboard/page/ui/dom.ts";
+import { timeText } from "#registry/dashboard/page/ui/format.ts";
 import {
   badge,
   dataUrl,
   hostLink,
   remarks,
   twoLines,
-  utcText,
   withCode,
 } from "#registry/dashboard/page/ui/parts.ts";
 import { Table } from "#registry/dashboard/page/ui/table.ts";
@@ -63,7 +63,7 @@ const listenerTable = () =>
                 "div",
                 {},
                 ...listener.certificates.map(({ source, notAfterMs }) =>
-                  twoLines(source, `until ${utcText(notAfterMs)}`),
+                  twoLines(source, `until ${timeText(notAfterMs)}`),
                 ),
               )
             : "–",

@@ -1,7 +1,7 @@
 // The list of hosts, unhealthy ones first, and the detail view of one host.
 import type { HostPage, HostRow, HostsPage } from "#agent/api/operator/page-views.ts";
 import { type Child, h } from "#registry/dashboard/page/ui/dom.ts";
-import { agoText, bytesText } from "#registry/dashboard/page/ui/format.ts";
+import { agoText, bytesText, timeText } from "#registry/dashboard/page/ui/format.ts";
 import {
   backLink,
   badge,
@@ -14,7 +14,6 @@ import {
   namedResourceLink,
   remarks,
   twoLines,
-  utcText,
   when,
   withCode,
 } from "#registry/dashboard/page/ui/parts.ts";
@@ -203,7 +202,7 @@ function hostDetail(): Source<HostPage> {
         h("h2", {}, "Membership"),
         facts({
           Addresses: links(host.addresses, (one) => one),
-          Joined: utcText(page.joinedAtMs),
+          Joined: timeText(page.joinedAtMs),
           Group: page.group,
           Labels: links(labelsOf(host), (one) => one),
           Workloads: links(host.workloads, (one) => namedResourceLink("Workload", one)) ?? "none",

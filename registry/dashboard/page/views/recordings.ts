@@ -11,11 +11,10 @@ import {
   note,
   reuseIfEqual,
   timeCell,
-  timeText,
   twoLines,
 } from "#registry/dashboard/page/ui/call-parts.ts";
 import { type Child, h } from "#registry/dashboard/page/ui/dom.ts";
-import { msText } from "#registry/dashboard/page/ui/format.ts";
+import { msText, timeText } from "#registry/dashboard/page/ui/format.ts";
 import { stateLabel } from "#registry/dashboard/page/ui/parts.ts";
 import { Table } from "#registry/dashboard/page/ui/table.ts";
 import { loadedView, type ViewKind } from "#registry/dashboard/page/ui/view.ts";

@@ -13,10 +13,10 @@ import {
   note,
   reuseIfEqual,
   timeCell,
-  timeText,
   twoLines,
 } from "#registry/dashboard/page/ui/call-parts.ts";
 import { type Child, h } from "#registry/dashboard/page/ui/dom.ts";
+import { timeText } from "#registry/dashboard/page/ui/format.ts";
 import { stateLabel, withCode } from "#registry/dashboard/page/ui/parts.ts";
 import { Table } from "#registry/dashboard/page/ui/table.ts";
 import { loadedView, type ViewKind } from "#registry/dashboard/page/ui/view.ts";
@@ -64,10 +64,10 @@ function callerText({ identity, call }: Refusal): string {
 const targetText = ({ workload, call }: Refusal): string =>
   `${workload ?? (call?.toAddress || "no workload")}${call?.port ? `:${call.port}` : ""}`;
 
-const callText = ({ method, path }: RefusedCall): string =>
+export const callText = ({ method, path }: RefusedCall): string =>
   method === undefined ? "connection" : `${method} ${path}`;
 
-function actionOf({ call, cause, role }: RefusalRow): Child {
+export function actionOf({ call, cause, role }: RefusalRow): Child {
   if (call === undefined) return h("span", { class: "notes" }, `Details need the role ${role}`);
   const isPolicy = cause === "authorization" || cause === "peer_authentication";
   return link(addressOf("refused", { id: call.id }), isPolicy ? "How to allow it" : "Details");

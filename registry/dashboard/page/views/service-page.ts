@@ -1,8 +1,7 @@
 // The page of one service: its health, charts, callers, upstreams, endpoints, policies and changes.
 
-import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { BreakdownView } from "#agent/api/session/breakdown.ts";
-import type { LiveView, ServiceView } from "#agent/api/session/edges.ts";
+import type { LiveProblem, LiveView, ServiceView } from "#agent/api/session/edges.ts";
 import { ProblemBanner } from "#registry/dashboard/page/problem-banner.ts";
 import { addressOf, link } from "#registry/dashboard/page/ui/address.ts";
 import { type Child, h, setAttribute, setText } from "#registry/dashboard/page/ui/dom.ts";
@@ -109,10 +108,10 @@ export class ServicePage implements View {
     for (const source of this.#sources) source.showParams(params);
   }
 
-  showProblems({ graph, problems }: LiveView): readonly MeshProblem[] {
+  showProblems({ graph, problems }: LiveView): readonly LiveProblem[] {
     const node = graph.nodes.find(({ id }) => id === this.#id);
     const own = node === undefined ? [] : problemsOf(node, problems);
-    this.#problems.show(own);
+    this.#problems.show(own, graph);
     return own;
   }
 
@@ -120,6 +119,7 @@ export class ServicePage implements View {
     const { graph, rollouts } = live;
     const node = graph.nodes.find(({ id }) => id === this.#id);
     this.#nowMs = graph.atMs;
+    this.#changes.show(this.#stored?.changes ?? []); // their ages
     this.#body.hidden = node === undefined;
     if (node === undefined) return;
     setText(this.#state, HEALTH_LABELS[node.health]);

@@ -5,16 +5,11 @@ import type { ChangeRow } from "#agent/api/operator/page-views.ts";
 import type { SeriesPage, SeriesView } from "#agent/api/operator/series.ts";
 import type { LiveView } from "#agent/api/session/edges.ts";
 import { addressWith, go, link } from "#registry/dashboard/page/ui/address.ts";
-import {
-  Chart,
-  type ChartShape,
-  clockText,
-  type Span,
-  timesOf,
-} from "#registry/dashboard/page/ui/chart.ts";
+import { timeCell } from "#registry/dashboard/page/ui/call-parts.ts";
+import { Chart, type ChartShape, type Span, timesOf } from "#registry/dashboard/page/ui/chart.ts";
 import { choice } from "#registry/dashboard/page/ui/choice.ts";
 import { h, setText } from "#registry/dashboard/page/ui/dom.ts";
-import { msText } from "#registry/dashboard/page/ui/format.ts";
+import { msText, timeText } from "#registry/dashboard/page/ui/format.ts";
 import { changeLink } from "#registry/dashboard/page/ui/parts.ts";
 import { type Column, Table } from "#registry/dashboard/page/ui/table.ts";
 import { loadedView } from "#registry/dashboard/page/ui/view.ts";
@@ -157,15 +152,14 @@ function retentionText(series: SeriesView, isOutOfRange: boolean): string {
   const { isRecorded, sinceMs, fromMs, stepMs, values, partial } = series;
   if (!isRecorded)
     return "The server has reached its limit of time series, so this service counts only in the mesh total.";
-  const zone = new Intl.DateTimeFormat("en").resolvedOptions().timeZone;
   return [
     isOutOfRange && "The times of this link are outside the range that the server keeps.",
     values.requestsPerSecond.every((value) => value === null) &&
       `The first point appears within ${(2 * stepMs) / 60_000} min.`,
-    `One point is ${stepMs / 60_000} min. Times are in ${zone}. Drag to zoom.`,
+    `One point is ${stepMs / 60_000} min. Times are in UTC. Drag to zoom.`,
     partial &&
-      `The reports of a host or of another config server are missing from ${partial.minutes} min, last at ${clockText(partial.lastAtMs / 1_000)}.`,
-    sinceMs > fromMs && `This server has data only since ${clockText(sinceMs / 1_000)}.`,
+      `The reports of a host or of another config server are missing from ${partial.minutes} min, last at ${timeText(partial.lastAtMs)}.`,
+    sinceMs > fromMs && `This server has data only since ${timeText(sinceMs)}.`,
   ]
     .filter(Boolean)
     .join(" ");
@@ -187,7 +181,7 @@ function valueTable(): Table<Step> {
   );
   return new Table<Step>({
     caption: "Values of the charts",
-    columns: [{ title: "At", cell: ({ at }) => clockText(at) }, ...columns],
+    columns: [{ title: "At", cell: ({ at }) => timeCell(at * 1_000) }, ...columns],
     keyOf: ({ at }) => `${at}`,
     empty: "No interval is complete yet.",
     prefix: "steps-",
@@ -198,7 +192,7 @@ const changeTable = (): Table<ChangeRow> =>
   new Table<ChangeRow>({
     caption: "Configuration changes",
     columns: [
-      { title: "At", cell: ({ atMs }) => clockText(atMs / 1_000) },
+      { title: "At", cell: ({ atMs }) => timeCell(atMs) },
       { title: "Version", cell: (change) => changeLink(change) },
       { title: "By", cell: ({ user }) => user },
       {
