@@ -15,7 +15,6 @@ import { type ErrorResponse, noVersion, refuse, tooSoon } from "#registry/http/e
 import { reply } from "#registry/http/reply.ts";
 import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
-import { withoutHeaderValues } from "#registry/model/redact.ts";
 import { namespaceOf } from "./denial-view.ts";
 import { meshDirectory } from "./explain-mesh.ts";
 import { findDecision } from "./find-decision.ts";
@@ -76,20 +75,6 @@ async function showDecision(c: Context<OperatorEnv>, deps: ServerCore, id: strin
   }
   const refusal = await auditReading(c, c.get("operator"), deps);
   return refusal ?? reply<DecisionResponse>(c, found.value);
-}
-
-/**
- * Explains an edge of the dashboard's graph. The query string names only the client and the
- * destination.
- */
-export function explainEdge(c: Context, deps: ServerCore) {
-  const result = explainBody(c, deps, c.req.query());
-  if (!result.ok) return result.error;
-  const results = result.value.results.map(({ hosts, explanation }) => ({
-    hosts,
-    explanation: { ...explanation, steps: explanation.steps.map(withoutHeaderValues) },
-  }));
-  return reply<ExplainResponse>(c, { ...result.value, results });
 }
 
 /**
