@@ -2,6 +2,7 @@
 
 import { type Context, Hono } from "hono";
 import * as z from "zod";
+import type { BreakdownView } from "#agent/api/session/breakdown.ts";
 import {
   type AgentSharesView,
   EDGE_REPORT_INTERVAL_MS,
@@ -78,7 +79,10 @@ export async function serveBreakdown(
     return refuse(c, 404, "not_found", "there is no such service any more");
   const seconds = traffic.secondsToRead(query.window);
   const window = windowBefore(clock.wallMs(), seconds * 1_000, EDGE_REPORT_INTERVAL_MS);
-  return reply(c, { ...(await traffic.breakdown(window, service)), windowSeconds: query.window });
+  return reply<BreakdownView>(c, {
+    ...(await traffic.breakdown(window, service)),
+    windowSeconds: query.window,
+  });
 }
 
 export function graphRoutes(deps: MonitoredGraphDeps, agentShares: AgentShares) {

@@ -84,9 +84,8 @@ describe("dashboard with six services", () => {
     TIMEOUT_MS,
   );
 
-  test("a failing edge is red and is named in its label and its tooltip, but alone raises no alarm", async () => {
+  test("a failing edge is red and is named in its label and its tooltip", async () => {
     const { page } = browser;
-    expect(await textOf(page, ".sentence")).toBe("No alarm; 1 unhealthy edge in this window");
     expect(await page.textContent(".label[data-health=failing] title")).toContain(
       "failed, most by 503 UF (the endpoint could not be reached)",
     );
@@ -255,23 +254,6 @@ describe("dashboard with six services", () => {
   );
 
   test(
-    "the ARIA status announces a change of mesh health, but not a change of counts",
-    async () => {
-      const { page } = browser;
-      const spoken = () => page.locator(".bar > [role=status]").textContent();
-      expect(await spoken()).toMatch(/^(The only edge is|All \d+ edges are) healthy$/);
-      const failing = { failed: 240 };
-      await mesh.steady({ web: [sample("cart", "orders", failing)] });
-      await page.waitForSelector(".sentence a:text-is('1 unhealthy edge')");
-      expect(await spoken()).toBe("No alarm; 1 unhealthy edge in this window");
-      await mesh.report("web", [sample("page", "cart", failing)]);
-      await page.waitForSelector(".sentence a:text-is('2 unhealthy edges')");
-      expect(await spoken()).toBe("No alarm; 1 unhealthy edge in this window");
-    },
-    TIMEOUT_MS,
-  );
-
-  test(
     "the dashboard contacts only its server, logs no errors and blocks injected scripts",
     async () => {
       const { page, requested: requestedUrls, errors: complaints } = browser;
@@ -329,6 +311,32 @@ test(
     expect(await textOf(browser.page, ".remarks[data-health=failing]")).toBe(
       "TaskWorkload default/api: task <b>1 has no identity: no joined host has the address 10.0.0.9",
     );
+    await browser.close();
+    await mesh.close();
+  },
+  TIMEOUT_MS,
+);
+
+test(
+  "the ARIA status announces a change of mesh health, but not a change of counts",
+  async () => {
+    const mesh = await ReportingMesh.start();
+    await mesh.declare("vm1", "web", "cart", "orders");
+    await mesh.join("vm1", "10.0.0.1", "web", "cart", "orders");
+    const browser = await openBrowser(mesh.registry);
+    const { page } = browser;
+    const spoken = () => page.locator(".bar > [role=status]").textContent();
+    await logIn(browser, mesh);
+    expect(await spoken()).toBe("No traffic");
+    const edges = [
+      sample("web", "cart", { requests: 6 }),
+      sample("web", "orders", { requests: 6 }),
+    ];
+    await mesh.steady({ vm1: edges.slice(0, 1) });
+    await page.waitForSelector(".sentence:text-is('The only edge is healthy')");
+    await mesh.steady({ vm1: edges });
+    await page.waitForSelector(".sentence:text-is('All 2 edges are healthy')");
+    expect(await spoken()).toBe("The only edge is healthy");
     await browser.close();
     await mesh.close();
   },

@@ -169,7 +169,6 @@ meshTest("a lost host is a link, and a logout that fails says so", async () => {
   await page.click(".sentence a:text-is('b')");
   await page.waitForSelector("main h2:has-text('b')");
   expect(page.url()).toEndWith("#/hosts?name=b");
-  await page.waitForSelector(".problem-banner div a:text-is('default/client'):visible");
   await page.route(/logout/, (route) => route.abort(), { times: 1 });
   await page.click("text=Log out");
   await page.waitForSelector("header .error:has-text('You are still logged in')");

@@ -163,6 +163,8 @@ describe.each([5, 200])("a locked database behind a gateway, among %d services",
         timeout: TIMEOUT_MS,
       });
       expect(await page.title()).toBe("✕ Error at default/postgres");
+      const affected = page.locator(".problem-banner li > div > span a").first();
+      expect(await affected.getAttribute("href")).toMatch(/^#\/services\?host=\w+\.default\.mesh$/);
       expect(await page.locator(".problem-banner strong").allInnerTexts()).toEqual([
         "✕ default/postgres:",
       ]);

@@ -1,10 +1,13 @@
 // Links the changes, resources, services, workloads and hosts in a problem's text to their pages.
+import { KINDS } from "#agent/api/kinds.ts";
 import type { GraphView, LiveProblem } from "#agent/api/session/edges.ts";
 import { addressOf, link } from "./ui/address.ts";
 import { nodeAddress, serviceHostOf } from "./ui/parts.ts";
 
+const KIND = `(?:${Object.keys(KINDS).join("|")}) (?=[\\w-]+/)`;
+const RESOURCE = new RegExp(`^${KIND}`);
 /** `Kind NAMESPACE/NAME`, or a word with an optional namespace. */
-const NAME = /((?:\b[A-Z]\w+ (?=[\w-]+\/))?(?:[\w-]+\/)?[\w.*-]*\w)/;
+const NAME = new RegExp(`((?:${KIND})?(?:[\\w-]+/)?[\\w.*-]*\\w)`);
 /** A host may have the name of any word, so it is linked only where the text announces one. */
 const BEFORE_HOST = /\b(?:hosts?|on) (?:[\w.-]+(?:, | and ))*$/;
 const BEFORE_CHARS_MAX = 1_000;
@@ -16,8 +19,7 @@ export function linkNames(text: string, problem: LiveProblem, { nodes }: GraphVi
     ...nodes.map(({ id }) => [serviceHostOf(id), id] as const),
   ]);
   const addressFor = (name: string, before: string): string | undefined => {
-    if (/^[A-Z]\w+ [\w-]+\//.test(name))
-      return addressOf("policies", { resource: name.replace(" ", "/") });
+    if (RESOURCE.test(name)) return addressOf("policies", { resource: name.replace(" ", "/") });
     if (problem.hosts.includes(name) && BEFORE_HOST.test(before))
       return addressOf("hosts", { name });
     const id = ids.get(name);
