@@ -9,6 +9,11 @@ export const REVIEWS: readonly Review[] = [
       "It is in NEW_FIELDS, so it needs this release on every server. No host receives it.",
   },
   {
+    paths: ["api(GET /v1/port-forward/endpoints)(query).endpoint?"],
+    olderPeer:
+      "The CLI sends it only with --endpoint. A server of 0.1.0 then refuses the query, so no other endpoint is used.",
+  },
+  {
     paths: ["session(to agent)(type=welcome)"],
     olderPeer: "A server sends it only if the agent's hello has the feature `welcome`.",
   },
