@@ -2,6 +2,7 @@
 // routes in virtual time.
 
 import { beforeEach, expect, test } from "bun:test";
+import * as z from "zod";
 import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
 import { hostIdentity, serverIdentity } from "#agent/api/schema/spiffe.ts";
 import { EDGES_FORMAT } from "#agent/api/session/edges.ts";
@@ -83,7 +84,8 @@ function start(name: string, ...connectedHosts: string[]) {
   });
   link.serve(name, {
     traffic: topic(windowShape, (window) => trafficShareOf(edges, connectedHosts, window)),
-    breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges, query)),
+    breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges.breakdown, query)),
+    history: topic(z.object({}), () => ({ sinceMs: edges.sinceMs })),
     minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
   });
   return {
@@ -131,6 +133,14 @@ async function run(seconds: number, vm1: Server, vm2: Server, vm3: Server): Prom
     vm3.receive("vm3", sample("web", "shop", { requests: 100, reporter: "destination" }));
   }
 }
+
+test("rates cover the history of the oldest server, also at one that has just started", async () => {
+  const a = start("a", "vm1", "vm2", "vm3");
+  await run(30, a, a, a);
+  const b = start("b");
+  for (const server of [a, b])
+    expect((await server.graph()).edges[0]?.figures.requestsPerSecond).toBeCloseTo(20);
+});
 
 test("every server counts each request once, also when the ends report to different servers and an agent moves", async () => {
   const [a, b, c] = three();
@@ -240,6 +250,7 @@ test("an older or hostile server adds nothing, and none of its text is shown", a
 test("readers share one query, and the number of distinct queries is bounded", async () => {
   const a = start("a");
   start("b");
+  await link.pass(120); // a younger server also asks for the age of the others
   await Promise.all([a.graph(), a.graph()]);
   await a.graph();
   expect(link.sent).toHaveLength(1);

@@ -5,18 +5,10 @@ import { breakdownKey } from "#agent/api/messages/edge-report.ts";
 import type { BreakdownRow, BreakdownView } from "#agent/api/session/breakdown.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { fitting, type OtherServers } from "#registry/peers/other-servers.ts";
-import { endpointsByName, ROWS_MAX, rowId } from "./breakdown-history.ts";
+import { type BreakdownHistory, endpointsByName, ROWS_MAX, rowId } from "./breakdown-history.ts";
 import { callsOf, figuresOf, rateHealth } from "./edge-figures.ts";
-import type { EdgeHistory } from "./edge-history.ts";
 import { coveredSeconds, FIELD, FIELDS, type Window } from "./edge-record.ts";
-import {
-  dense,
-  earliestStart,
-  historyStart,
-  sparse,
-  sparseSum,
-  windowShape,
-} from "./traffic-share.ts";
+import { dense, sparse, sparseSum, windowShape } from "./traffic-share.ts";
 
 /** Without `service`, it selects the versions of all services. */
 export const breakdownQuery = z.strictObject({
@@ -26,7 +18,6 @@ export const breakdownQuery = z.strictObject({
 type Query = { readonly window: Window; readonly service?: string | undefined };
 
 const breakdownShare = z.object({
-  sinceMs: historyStart,
   rows: z.array(z.object({ key: breakdownKey, sum: sparseSum })).max(ROWS_MAX),
   isCut: z.boolean(),
 });
@@ -36,10 +27,7 @@ const CUT =
   "Some versions, endpoints or routes may be missing, because a config server has reached its limit of rows.";
 
 /** This server's rows with traffic in the window. */
-export function breakdownShareOf(
-  { breakdown: history, sinceMs }: EdgeHistory,
-  { window, service }: Query,
-): Share {
+export function breakdownShareOf(history: BreakdownHistory, { window, service }: Query): Share {
   const sum = new Float64Array(FIELDS);
   const all = [...history.rows]
     .filter(({ key }) => (service === undefined ? key.by === "version" : key.service === service))
@@ -50,7 +38,6 @@ export function breakdownShareOf(
     .filter((row) => row.sum.length > 0);
   const rows = fitting(all);
   return {
-    sinceMs,
     rows,
     isCut: rows.length < all.length || history.droppedAtMs >= window.firstSlot * window.slotMs,
   };
@@ -58,10 +45,11 @@ export function breakdownShareOf(
 
 /** Never rejects. `missing` names each server that did not respond. */
 export async function readBreakdown(
-  history: EdgeHistory,
+  history: BreakdownHistory,
   others: OtherServers,
   facts: MeshIndex,
   query: Query,
+  sinceMs: Promise<number>,
 ): Promise<BreakdownView> {
   const { firstSlot, endSlot, slotMs } = query.window;
   const { shares, missing } = await others.query({
@@ -76,7 +64,7 @@ export async function readBreakdown(
     all.flatMap(({ rows }) => rows),
     ({ key }) => `${key.service} ${key.by}`,
   );
-  const seconds = coveredSeconds(query.window, earliestStart(all)) || windowSeconds;
+  const seconds = coveredSeconds(query.window, await sinceMs) || windowSeconds;
   const rows = [...tables.values()].flatMap((table) => rowsOf(table, facts, seconds));
   rows.sort((a, b) => (rowId(a) < rowId(b) ? -1 : 1));
   return {

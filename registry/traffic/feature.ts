@@ -1,6 +1,7 @@
 // Wires the traffic graph and its time series into the server.
 
 import { join } from "node:path";
+import * as z from "zod";
 import type { ServerCore } from "#registry/core/core.ts";
 import { minuteQuery, topic } from "#registry/http/peers.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
@@ -51,8 +52,9 @@ export function trafficFeature(core: ServerCore) {
     routes: graphRoutes({ ...core, traffic, monitor }, agentShares),
     topics: {
       traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
-      breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges, query)),
+      breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges.breakdown, query)),
       "agent-shares": topic(agentSharesQuery, (query) => agentShares.own(query)),
+      history: topic(z.strictObject({}), () => ({ sinceMs: edges.sinceMs })),
       minute: topic(minuteQuery, ({ minute }) => traffic.minute(minute)),
     },
     start() {

@@ -21,7 +21,7 @@ import { BASELINES_MAX, LatencyBaselines } from "./latency-baselines.ts";
 import type { TrafficSeries } from "./traffic-series.ts";
 import {
   dense,
-  earliestStart,
+  historyShare,
   minuteShare,
   sparse,
   summedEdgesOf,
@@ -40,8 +40,6 @@ const MINUTE_FRESH_MS = 20_000;
 
 export interface WholeTraffic extends GraphNotes {
   readonly records: readonly SummedEdge[];
-  /** When the history begins, in Unix milliseconds. */
-  readonly sinceMs: number;
   readonly baselines: LatencyBaselines;
   /** Hosts with a session on any server that responded. */
   readonly connected: ReadonlySet<string>;
@@ -49,6 +47,9 @@ export interface WholeTraffic extends GraphNotes {
   /** True if another server truncated its list of edges. */
   readonly isCut: boolean;
 }
+
+/** `sinceMs` is when the mesh's history begins, in Unix milliseconds. */
+export type WindowTraffic = WholeTraffic & { readonly window: Window; readonly sinceMs: number };
 
 type Minute = ReturnType<typeof minuteShare.parse>;
 
@@ -99,7 +100,6 @@ export class MeshTraffic {
     const cut = shares.filter(({ share }) => share.isCut);
     return {
       records: [...edges.records, ...theirs.flatMap(summedEdgesOf)],
-      sinceMs: earliestStart(all),
       baselines: this.#baselines,
       connected: new Set([...hub.connectedHosts, ...theirs.flatMap((one) => one.connected)]),
       omitted: all.reduce((sum, one) => sum + one.omitted, 0),
@@ -113,10 +113,36 @@ export class MeshTraffic {
     };
   }
 
+  /** Like read(), with what a rate needs. */
+  async readForRates(window: Window): Promise<WindowTraffic> {
+    const [whole, sinceMs] = await Promise.all([this.read(window), this.#sinceMs(window)]);
+    return { ...whole, window, sinceMs };
+  }
+
+  /** The mesh's history is as old as its oldest server's. One that does not say, as in 0.1.0, may be old. */
+  async #sinceMs({ firstSlot, slotMs }: Window): Promise<number> {
+    const { edges, others } = this.#deps;
+    if (edges.sinceMs <= firstSlot * slotMs) return edges.sinceMs;
+    const { shares, missing } = await others.query({
+      topic: "history",
+      body: {},
+      schema: historyShare,
+    });
+    return missing.length > 0
+      ? 0
+      : Math.min(edges.sinceMs, ...shares.map(({ share }) => share.sinceMs));
+  }
+
   /** `service` is a canonical host. Undefined selects the versions of all services. Never rejects. */
   breakdown(window: Window, service: string | undefined): Promise<BreakdownView> {
     const { edges, others, facts } = this.#deps;
-    return readBreakdown(edges, others, facts(), { window, service });
+    return readBreakdown(
+      edges.breakdown,
+      others,
+      facts(),
+      { window, service },
+      this.#sinceMs(window),
+    );
   }
 
   /** A single server learns its baselines here, because it runs no timer. */
@@ -128,9 +154,9 @@ export class MeshTraffic {
   }
 
   /** Uses the graph's default window, so it usually hits the query cache. */
-  async lastMinute(): Promise<WholeTraffic & { readonly window: Window }> {
+  lastMinute(): Promise<WindowTraffic> {
     const window = windowBefore(this.#deps.clock.wallMs(), MINUTE_MS, EDGE_REPORT_INTERVAL_MS);
-    return { ...(await this.read(window)), window };
+    return this.readForRates(window);
   }
 
   /**

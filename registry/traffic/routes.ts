@@ -38,7 +38,7 @@ export async function graphNow(
   const nowMs = clock.wallMs();
   const seconds = traffic.secondsToRead(windowSeconds);
   const window = windowBefore(nowMs, seconds * 1_000, EDGE_REPORT_INTERVAL_MS);
-  const whole = await traffic.read(window);
+  const whole = await traffic.readForRates(window);
   const downHosts = monitor.downHosts(whole.connected, members());
   const graph = await runInSlices(
     graphOf(whole, hub.latest?.facts ?? EMPTY_MESH_INDEX, {

@@ -54,14 +54,7 @@ export const windowShape = z
     return endSlot > firstSlot && endSlot - firstSlot <= slotsMax;
   });
 
-/** When a server's history begins, in Unix milliseconds. Absent: unknown, as from 0.1.0. */
-export const historyStart = amount.optional();
-/** An agent reports to one server, so the mesh's history begins with the oldest one. */
-export const earliestStart = (all: readonly { readonly sinceMs?: number | undefined }[]): number =>
-  Math.min(...all.map(({ sinceMs = 0 }) => sinceMs));
-
 export const trafficShare = z.object({
-  sinceMs: historyStart,
   edges: z
     .array(
       z.object({
@@ -84,6 +77,9 @@ export const trafficShare = z.object({
     .refine((reasons) => Object.keys(reasons).length <= 16),
 });
 type TrafficShare = z.infer<typeof trafficShare>;
+
+/** When a server's history begins, in Unix milliseconds. */
+export const historyShare = z.object({ sinceMs: amount });
 
 /** One minute of the whole mesh, by service. */
 export const minuteShare = z.object({
@@ -137,8 +133,8 @@ export function trafficShareOf(
   const interleaved = interleave([...Map.groupBy(busy, ({ host }) => host).values()]);
   const edges = fitting([...interleaved, ...all.filter(({ sum }) => sum.length === 0)]);
   const isCut = edges.length < busy.length;
-  const { omitted, evicted, refused, sinceMs } = history;
-  return { sinceMs, edges, isCut, connected, omitted, evicted, refused };
+  const { omitted, evicted, refused } = history;
+  return { edges, isCut, connected, omitted, evicted, refused };
 }
 
 /** These records cover only the window that was queried. */

@@ -16,8 +16,8 @@ import { workloadsByHost } from "#registry/hosts/lost-workloads.ts";
 import { withoutUrlSecrets } from "#registry/model/redact.ts";
 import { hostStatuses, withSession } from "#registry/push/host-statuses.ts";
 import type { HostRecord, MeshState } from "#registry/store/store.ts";
-import { coveredSeconds, FIELD, FIELDS, type Window } from "#registry/traffic/edge-record.ts";
-import type { MeshTraffic, WholeTraffic } from "#registry/traffic/mesh-traffic.ts";
+import { coveredSeconds, FIELD, FIELDS } from "#registry/traffic/edge-record.ts";
+import type { MeshTraffic, WindowTraffic } from "#registry/traffic/mesh-traffic.ts";
 import type { Reported } from "./agent-reports.ts";
 import { type CertificatesDeps, certificatesOfHost } from "./certificates-view.ts";
 import { type MeshReports, meshReports } from "./host-share.ts";
@@ -199,11 +199,7 @@ function warningsOf(status: HostStatus, report: HostReport | undefined, version:
   ];
 }
 
-function callsByHost({
-  records,
-  window,
-  sinceMs,
-}: WholeTraffic & { window: Window }): Collected["calls"] {
+function callsByHost({ records, window, sinceMs }: WindowTraffic): Collected["calls"] {
   const seconds = coveredSeconds(window, sinceMs) || 1;
   const calls = new Map<string, { inbound: number; outbound: number }>();
   const sum = new Float64Array(FIELDS);
