@@ -14,6 +14,10 @@ export const REVIEWS: readonly Review[] = [
       "The CLI sends it only with --endpoint. A server of 0.1.0 then refuses the query, so no other endpoint is used.",
   },
   {
+    paths: ["server-query(history)"],
+    olderPeer: "A server of 0.1.0 answers 404, and rates are then averages over the whole window.",
+  },
+  {
     paths: ["session(to agent)(type=welcome)"],
     olderPeer: "A server sends it only if the agent's hello has the feature `welcome`.",
   },
