@@ -37,6 +37,7 @@ let page: Page;
 beforeAll(async () => {
   if (!can) return;
   mesh = await Mesh.up();
+  await mesh.apply(deny("no-root", 'paths: ["/"]')); // would explain GET /
   const { directory } = mesh.hosts;
   const executable = `${directory}/chromium.sh`;
   const script = `#!/bin/sh\nexec ip netns exec ${mesh.hosts.namespaceOf("c")} ${CHROMIUM} "$@"\n`;
@@ -88,7 +89,6 @@ meshTest("a staged change is one row, whose page lists its phases", async () => 
 });
 
 meshTest("the pill and the banner lead to the service and to the change", async () => {
-  await mesh.apply(deny("no-root", 'paths: ["/"]')); // would explain GET /
   await mesh.apply(deny("no-orders", 'paths: ["/orders/*"]'));
   await page.waitForSelector(".problem-banner:has-text('no-orders was created')");
   expect(await page.innerText(".problem-banner")).toMatch(TIME);
