@@ -99,3 +99,9 @@ test("a service uses its task's mapped port, and one without a host port gets a 
   );
   expect(notes).toEqual(["service inner of job api/periodic-1 is left out: it has no host port"]);
 });
+
+test("a healthy canary is not ready until Nomad promotes it", () => {
+  const isReady = (Canary: boolean): boolean =>
+    found({ DeploymentStatus: { Healthy: true, Canary } }, {}, true).task.isReady;
+  expect([isReady(true), isReady(false)]).toEqual([false, true]);
+});

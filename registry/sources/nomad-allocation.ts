@@ -31,7 +31,9 @@ export const allocationStubs = listOf(
     DesiredStatus: z.string(),
     ClientStatus: z.string(),
     TaskStates: mapOf(z.object({ State: z.string() })),
-    DeploymentStatus: z.object({ Healthy: z.boolean().nullish() }).nullish(),
+    DeploymentStatus: z
+      .object({ Healthy: z.boolean().nullish(), Canary: z.boolean().nullish() })
+      .nullish(),
   }),
 );
 export const nodeStubs = listOf(
@@ -257,7 +259,7 @@ function locate(
 
 /**
  * A stopping allocation still runs for its `shutdown_delay`. A deployment's health is set only
- * once, so checks take precedence.
+ * once, so checks take precedence. Nomad clears `Canary` when it promotes the allocation.
  */
 function isReady(stub: Stub, found: Group | undefined, isHealthy: boolean | undefined): boolean {
   const states = new Map(stub.TaskStates);
@@ -265,7 +267,8 @@ function isReady(stub: Stub, found: Group | undefined, isHealthy: boolean | unde
     ({ Name, Lifecycle }) => !Lifecycle && (states.get(Name)?.State ?? "pending") === "pending",
   );
   const isRunning = stub.ClientStatus === "running" && stub.DesiredStatus === "run";
-  return isRunning && !isStarting && (isHealthy ?? stub.DeploymentStatus?.Healthy !== false);
+  const { Healthy, Canary } = stub.DeploymentStatus ?? {};
+  return isRunning && !isStarting && !Canary && (isHealthy ?? Healthy !== false);
 }
 
 /**

@@ -431,6 +431,28 @@ suite("Nomad allocations", () => {
     await untilText("TaskWorkload default/api: selects no task", () => mesh.meshctl("status"));
   });
 
+  test("receive no requests as a healthy canary, until they are promoted", async () => {
+    const Update = { Canary: 1, MinHealthyTime: 1e9, MaxParallel: 1 };
+    const deploy = (NAME: string): Promise<string> =>
+      request(
+        "POST",
+        "/v1/jobs",
+        jobOf("cart", true, { group: { Update }, task: { Env: { NAME } } }),
+      );
+    const deployment = (): Promise<string> => request("GET", "/v1/job/cart/deployment");
+    const call = (): Promise<string> => asClient(mesh, "http://cart-found/");
+    await deploy("first");
+    await untilText('"Status":"successful"', deployment, 60_000);
+    await untilText("200 first", call);
+    await deploy("second");
+    await untilText("requires manual promotion", deployment, 60_000);
+    await untilText('"HealthyAllocs":1', deployment, 60_000);
+    for (let count = 0; count < 20; count++) expect(await call()).toStartWith("200 first");
+    const { ID } = JSON.parse(await deployment());
+    await request("POST", `/v1/deployment/promote/${ID}`, { DeploymentID: ID, All: true });
+    await untilText("200 second", call);
+  });
+
   test("lose no request when a canary is promoted between two polls of its health", async () => {
     await mesh.kill("server");
     writeSources("30s");
