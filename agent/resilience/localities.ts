@@ -14,15 +14,38 @@ export interface Group {
   readonly weight: number;
   /** Indexes into the list of endpoints. */
   readonly positions: readonly number[];
+  /** It takes no overflow, only the traffic that no other group can take. */
+  readonly isBackup?: true;
 }
+
+/** With the value "true", an endpoint is used only if no other one is available, as HAProxy's `backup`. */
+const BACKUP_LABEL = "ironmesh.dev/backup";
 
 type Labelled = { readonly labels: Labels };
 
 /**
- * Returns undefined if locality makes no difference for this client. `callers` lists all instances
- * of the client, including this one.
+ * Returns undefined if all endpoints are alike for this client. `callers` lists all instances of the
+ * client, including this one.
  */
 export function groupsFor(
+  cluster: Pick<Cluster, "locality" | "outlier">,
+  caller: Labels,
+  endpoints: readonly Labelled[],
+  callers: () => readonly Labelled[],
+): readonly Group[] | undefined {
+  const { regular, backups } = Object.groupBy(endpoints.keys(), (at) =>
+    endpoints[at]?.labels[BACKUP_LABEL] === "true" ? "backups" : "regular",
+  );
+  if (!regular || !backups) return localitiesFor(cluster, caller, endpoints, callers);
+  const own = regular.map((at) => endpoints[at] as Labelled);
+  const groups = localitiesFor(cluster, caller, own, callers)?.map((group) => ({
+    ...group,
+    positions: group.positions.map((at) => regular[at] as number),
+  })) ?? [{ priority: 0, weight: 1, positions: regular }];
+  return [...groups, { priority: groups.length, weight: 1, positions: backups, isBackup: true }];
+}
+
+function localitiesFor(
   { locality: setting, outlier }: Pick<Cluster, "locality" | "outlier">,
   caller: Labels,
   endpoints: readonly Labelled[],

@@ -62,7 +62,7 @@ export class LocalityBalancer {
           (this.#localities[at]?.weight ?? 0) * Math.min(1, OVERPROVISIONING * (healthy[at] ?? 0)),
       );
       const total = sum(weights);
-      if (total === 0) continue;
+      if (total === 0 || (left < 1 && this.#localities[level[0] ?? -1]?.isBackup)) continue;
       level.forEach((at, i) => {
         loads[at] = (load * (weights[i] ?? 0)) / total;
       });

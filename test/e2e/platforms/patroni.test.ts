@@ -57,6 +57,34 @@ describe.skipIf(!can)("a database with Patroni", () => {
     TIMEOUT_MS,
   );
 
+  test(
+    "reads use the primary only while no replica is ready",
+    async () => {
+      await lab.mesh.apply(example("name: db-reads"));
+      const read = example("-h db-reads").trim();
+      const untilReads = (result: string) =>
+        eventually(
+          `ten reads give ${result}`,
+          async () =>
+            (await lab.sh("a", "shop", `${read}\n`.repeat(10)).catch(String)) ===
+            `${result}\n`.repeat(10),
+          60_000,
+        );
+      await untilReads("t");
+      const primary = await lab.untilHealthy();
+      const repairs: (() => Promise<unknown>)[] = [];
+      for (const replica of NODES.filter((node) => node !== primary)) {
+        await untilReads("t");
+        repairs.push(await lab.fail(replica, "kill"));
+      }
+      await untilReads("f");
+      for (const repair of repairs) await repair();
+      await untilReads("t");
+      await lab.untilHealthy();
+    },
+    TIMEOUT_MS,
+  );
+
   test("the policy denies root on loopback, and the page's alternatives work", async () => {
     await expect(lab.sh("d1", "root", "psql -h 127.0.0.1 -c 'select 1'")).rejects.toThrow(
       /closed the connection|reset/,

@@ -398,8 +398,10 @@ export class Clusters {
       if (target === undefined || !this.#isInSubset(source, labels, service, by.rule)) continue;
       const remote = this.#deps.networks.routeTo(source);
       const { address, id } = endpointAddress(source.address, target, remote?.network);
-      if (seen.has(id)) continue;
-      if (!source.isUnready) seen.add(id);
+      // An app may be listed for each of its roles, which change without a new version.
+      const role = `${id} ${source.probedService}`;
+      if (seen.has(role)) continue;
+      if (!source.isUnready) seen.add(role);
       const way =
         remote === undefined
           ? this.#directRoute(service, source, { port, target, id }, by)
@@ -553,7 +555,7 @@ export class Clusters {
       : "plain";
     const key = `${service.host}|${id}|${peer}|${outlier}${kind}`;
     // The counters keep their key, because requests outlast a change of readiness.
-    const indexKey = `${key}|${source.isUnready}|${source.isProbed}|${source.healthCheck?.name}`;
+    const indexKey = `${key}|${source.isUnready}|${source.isProbed}|${source.probedService}|${source.healthCheck?.name}`;
     const known = this.#endpointByKey.get(indexKey);
     if (known !== undefined) return known;
     this.#endpointByKey.set(indexKey, this.endpoints.length);

@@ -229,3 +229,13 @@ test("zoneAwareLbSetting keeps traffic in the caller's zone as far as its capaci
     address.endsWith("4") || address.endsWith("1") ? ", labels: { rack: r1 }" : "";
   expect(by('{ failoverPriority: ["rack=r1"] }', spread, { more })).toBe("1:50 4:50");
 });
+
+test("a backup takes no overflow, only the traffic that no other endpoint can take", () => {
+  const more = (address: string): string =>
+    address === "192.0.2.1" ? ', labels: { ironmesh.dev/backup: "true" }' : "";
+  const others = Object.keys(LOCALITIES).slice(1);
+  const anywhere = setting("{ enabled: false }");
+  expect(sharesOf(NEAREST, { more })).toBe("2:100");
+  expect(sharesOf(anywhere, { more, dead: others.slice(1) })).toBe("2:100");
+  expect(sharesOf(anywhere, { more, dead: others })).toBe("1:100");
+});
