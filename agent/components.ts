@@ -23,6 +23,7 @@ import { type HostComponents, makeHostComponents } from "./control/host/host-com
 import { MemoryLock } from "./control/host/memory-lock.ts";
 import { CredentialWatcher } from "./control/identity/credential-watcher.ts";
 import {
+  credentialDirsOf,
   readOrderedCredentials,
   storedChallengePaths,
   watchUnstoredSecrets,
@@ -49,6 +50,7 @@ import { systemClock, systemTimers } from "./os/sys/clock.ts";
 import { collectGarbage, collectYoungGarbage, MemoryTrimmer, shrinkHeap } from "./os/sys/memory.ts";
 import { startThread } from "./os/sys/thread.ts";
 import { storedName } from "./os/tcp/listener-names.ts";
+import { onUnwatchedFiles, useWatchedFiles } from "./os/tls/credential-files.ts";
 import { CALLER_SLOTS, namesConfig, ThreadSetup } from "./thread/thread-setup.ts";
 import { WorkloadApi } from "./workload-api/workload-api.ts";
 
@@ -233,8 +235,12 @@ function addTraffic(core: Core, agent: Later) {
 function watchCredentials(core: Core, threads: DataThreads): CredentialWatcher {
   const watcher = new CredentialWatcher({
     ...core,
-    publish: (changed) => threads.publishWatchedFiles(changed),
+    publish(changed) {
+      threads.publishWatchedFiles(changed);
+      useWatchedFiles(changed); // for this thread's probes
+    },
   });
+  onUnwatchedFiles((searches) => void watcher.watch(searches));
   watchUnstoredSecrets(core.files, (unstored) => {
     watcher.useUnstored(unstored);
     threads.publishUnstoredFiles(unstored);
@@ -337,19 +343,27 @@ function addHost(options: AgentOptions, core: Traffic, agent: Later) {
     adminListeners: () => agent().adminListeners,
     status: () => agent().source.status(),
   });
-  const healthChecks = lazyHealthChecks(core, pool, upgrade);
+  const healthChecks = lazyHealthChecks(options, core, pool, upgrade);
   return { ...core, revocations, pool, host, workloadApi, upgrade, healthChecks };
 }
 
-const lazyHealthChecks = (core: Traffic, pool: GossipPool, upgrade: UpgradeCoordinator) =>
+const lazyHealthChecks = (
+  options: AgentOptions,
+  core: Traffic,
+  pool: GossipPool,
+  upgrade: UpgradeCoordinator,
+) =>
   new LazySubsystem(
     ({ healthChecks }) => healthChecks !== undefined,
     async () => {
       const { HealthChecks } = await import("./control/health-checks/health-checks.ts");
       const { probeAt } = await import("./control/host/run-probe.ts");
+      const { TlsFiles } = await import("./os/tls/tls-files.ts");
+      const files = new TlsFiles(core.clock, core.log, credentialDirsOf(options.stateDir));
       const checks = new HealthChecks({
         ...core,
-        probeAt,
+        probeAt: (probe, address, timeoutMs, route) =>
+          probeAt(probe, address, timeoutMs, { ...route, files }),
         resolve: (name) => core.names.resolve(name),
         roster: () => pool.list.pool?.roster,
         canSend: () => pool.isRunning,

@@ -8,7 +8,13 @@ import { isMapping, type ResourceDocument } from "./schema/document.ts";
  * its path, and `*` stands for the keys of a map. A test of the formats fails if an entry is missing.
  * The list becomes empty again after each release.
  */
-export const NEW_FIELDS: readonly string[] = ["PolicyTest.cases.assume"];
+export const NEW_FIELDS: readonly string[] = [
+  "PolicyTest.cases.assume",
+  "HealthCheck.probe.httpGet.expectedStatuses",
+  "Workload.probe.httpGet.expectedStatuses",
+  "Workload.services.probe.httpGet.expectedStatuses",
+  "WorkloadGroup.probe.httpGet.expectedStatuses",
+];
 
 /** The paths, such as `spec.http[0].timeout`, at which the document uses an entry. */
 export function newFieldsIn(document: ResourceDocument, entries = NEW_FIELDS): string[] {

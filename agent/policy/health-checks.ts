@@ -1,5 +1,9 @@
 // The compiled HealthChecks, and their effect on load balancing (docs/design/gossip.md#health-checks).
+
+import { isUnixSocket } from "#agent/api/schema/policy-values.ts";
 import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
+import { isLoopback } from "#agent/base/net/ip-text.ts";
+import type { TlsOrigination } from "#agent/base/net/net.ts";
 
 /** The hosts that probe at a time. */
 export const PROBERS = 3;
@@ -17,7 +21,13 @@ export interface HealthCheck {
   readonly isVisible: boolean;
 }
 
-export interface ProbeTarget {
+/** What a DestinationRule makes clients send to the probed port, before their own data. */
+export interface ProbeRoute {
+  readonly proxyHeader?: 1 | 2 | undefined;
+  readonly tls?: TlsOrigination | undefined;
+}
+
+export interface ProbeTarget extends ProbeRoute {
   /** A canonical IP address, or a host name. */
   readonly address: string;
   readonly isName: boolean;
@@ -34,8 +44,16 @@ export interface EndpointCheck {
   readonly closesConnections: boolean;
 }
 
-/** By the HealthCheck's name, the results of probeIdOf() that fail it. */
+/**
+ * By the HealthCheck's name, the results of probeIdOf() that fail it. Those that pass are under
+ * passingKeyOf(), once the check has had its first results.
+ */
 export type FailingByCheck = Readonly<Record<string, readonly string[]>>;
+
+export const passingKeyOf = (name: string): string => `passing:${name}`;
+
+export const probedPortOf = ({ httpGet, tcpSocket, grpc }: ReadinessProbe): number =>
+  (httpGet ?? tcpSocket ?? grpc)?.port ?? 0;
 
 export const probeIdOf = (address: string, port: number): string =>
   address.includes(":") ? `[${address}]:${port}` : `${address}:${port}`;
@@ -44,22 +62,35 @@ interface Checked {
   /** An IP address. */
   readonly address: string;
   readonly healthCheck?: EndpointCheck | undefined;
+  readonly mesh?: { readonly gateways?: unknown } | undefined;
 }
 
-export const failsCheck = ({ address, healthCheck }: Checked, failing: FailingByCheck): boolean =>
-  healthCheck !== undefined &&
-  failing[healthCheck.name]?.includes(probeIdOf(address, healthCheck.port)) === true;
+/** `waiting`: it is new, and has no result yet. An endpoint that no host probes counts as passing. */
+export function checkStateOf(
+  { address, healthCheck, mesh }: Checked,
+  results: FailingByCheck,
+): "passing" | "failing" | "waiting" {
+  if (healthCheck === undefined) return "passing";
+  const id = probeIdOf(address, healthCheck.port);
+  if (results[healthCheck.name]?.includes(id)) return "failing";
+  const isProbed = !isLoopback(address) && !isUnixSocket(address) && mesh?.gateways === undefined;
+  const hasPassed = results[passingKeyOf(healthCheck.name)]?.includes(id) ?? true;
+  return isProbed && !hasPassed ? "waiting" : "passing";
+}
 
 /**
- * Drops the targets that fail their check. If all do, the probe or the probers' path may be at
- * fault, so they stay unless the check has `failTrafficOnPanic`.
+ * Keeps the targets that pass their check. If none does, the probe or the probers' path may be at
+ * fault, so they stay unless the check has `failTrafficOnPanic`. They also stay if none has a result,
+ * as after an edit of the probe's port, or if the probers' DNS returns other addresses.
  */
 export function withoutFailing<Target extends { readonly endpoint: Checked }>(
   targets: readonly Target[],
-  failing: FailingByCheck | undefined,
+  results: FailingByCheck | undefined,
 ): readonly Target[] {
-  if (failing === undefined) return targets;
-  const passing = targets.filter(({ endpoint }) => !failsCheck(endpoint, failing));
-  if (passing.length > 0) return passing;
-  return targets.filter(({ endpoint }) => !endpoint.healthCheck?.failsOnPanic);
+  if (results === undefined) return targets;
+  const { passing, failing, waiting } = Object.groupBy(targets, ({ endpoint }) =>
+    checkStateOf(endpoint, results),
+  );
+  if (passing !== undefined || failing === undefined) return passing ?? targets;
+  return (waiting ?? failing).filter(({ endpoint }) => !endpoint.healthCheck?.failsOnPanic);
 }

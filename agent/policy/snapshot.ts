@@ -66,7 +66,9 @@ export interface Snapshot {
   readonly ownReadiness?: ReadinessByKey | undefined;
   /** Absent: none. */
   readonly healthChecks?: readonly HealthCheck[] | undefined;
-  /** Their current results. Set by the agent, never by the compiler. Absent: no endpoint fails. */
+  /** By the port of a probed app, the version of the PROXY header that its clients send. */
+  readonly proxyHeaders?: Readonly<Record<number, 1 | 2>> | undefined;
+  /** The HealthChecks' results. Set by the agent, never by the compiler. Absent: none yet. */
   readonly failing?: FailingByCheck | undefined;
   /** Rollouts in progress, which send requests to both versions. Absent: none. */
   readonly rollouts?: readonly Rollout[] | undefined;

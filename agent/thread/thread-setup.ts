@@ -7,7 +7,7 @@ import { flowFileOf } from "#agent/api/session/admin.ts";
 import type { Random } from "#agent/base/clock.ts";
 import { SharedSlots } from "#agent/base/slots.ts";
 import type { HostDns } from "#agent/control/host/resolver-watcher.ts";
-import { GIVEN_CHALLENGES, GIVEN_CREDENTIALS } from "#agent/control/identity/gateway-secrets.ts";
+import { credentialDirsOf, GIVEN_CHALLENGES } from "#agent/control/identity/gateway-secrets.ts";
 import {
   CONTAINER_PORT,
   DNS_PORT,
@@ -149,10 +149,7 @@ export class ThreadSetup {
       flowFileFd: this.#flowFileFd,
       kept,
       challengeDir: `${this.#options.stateDir}/${GIVEN_CHALLENGES}`,
-      credentialDirs: [
-        "/etc/ironmesh/credentials",
-        ...["credentials", GIVEN_CREDENTIALS].map((name) => `${this.#options.stateDir}/${name}`),
-      ],
+      credentialDirs: credentialDirsOf(this.#options.stateDir),
     };
   }
 }

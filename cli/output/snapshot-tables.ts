@@ -7,7 +7,7 @@ import type {
   AuthorizationRules,
 } from "#agent/policy/authorization-rules.ts";
 import type { GatewayHttp, GatewayTcp } from "#agent/policy/gateway-ports.ts";
-import { type FailingByCheck, failsCheck } from "#agent/policy/health-checks.ts";
+import { checkStateOf, type FailingByCheck } from "#agent/policy/health-checks.ts";
 import type { FilterConfig, LocalWorkload, RateLimit } from "#agent/policy/local-workload.ts";
 import { rateText } from "#agent/policy/lookup/rate-limits.ts";
 import type {
@@ -151,14 +151,15 @@ function transportText(mesh: Snapshot["endpoints"][number]["mesh"]): string {
 
 /** The endpoint's address. For a host name, each resolved address with its age and resolver. */
 function addressesOf(
-  { id, address, port, lookup, healthCheck }: Snapshot["endpoints"][number],
+  { id, address, port, lookup, healthCheck, mesh }: Snapshot["endpoints"][number],
   known: DnsNameStatus | undefined,
   failing: FailingByCheck,
 ): string[] {
-  const health = (ip: string): string =>
-    failsCheck({ address: ip, healthCheck }, failing)
-      ? ` fails HealthCheck ${healthCheck?.name}`
-      : "";
+  const health = (ip: string): string => {
+    const state = checkStateOf({ address: ip, healthCheck, mesh }, failing);
+    if (state === "passing") return "";
+    return ` ${state === "failing" ? "fails" : "awaits"} HealthCheck ${healthCheck?.name}`;
+  };
   if (lookup === undefined) return [`${id}${health(address)}`];
   if (known?.isUsed !== true) return [`${id} (not looked up: unused on this host)`];
   const { addresses, first, failure, ageSeconds, ttlSeconds, resolver, refused } = known;

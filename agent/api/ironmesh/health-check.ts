@@ -12,7 +12,7 @@ export const healthCheckSpec = fields({
     "Name of a ServiceEntry in this namespace. Its endpoints without an agent are checked, including the WorkloadEntries that it selects, and each address of a host name.",
   ),
   probe: readinessProbe.describe(
-    "The probe, without `exec` and `host`. If its port is a `number` of the ServiceEntry, it goes to the endpoint's port for that number. An endpoint that fails receives no new traffic on any port. A new endpoint receives traffic until it fails.",
+    "The probe, without `exec` and `host`. If its port is a `number` of the ServiceEntry, it goes to the endpoint's port for that number. An endpoint that fails receives no new traffic on any port. A new endpoint receives none before its first probe has passed.",
   ),
   hosts: hostList
     .optional()

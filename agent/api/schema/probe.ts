@@ -36,14 +36,25 @@ export const readinessProbe = fields(
       scheme: z
         .enum(["HTTP", "HTTPS"])
         .optional()
-        .describe("With HTTPS, the certificate is not verified. Default HTTP."),
+        .describe(
+          "With HTTPS, the certificate is not verified. Default HTTP, but a HealthCheck uses the TLS of the port's DestinationRule.",
+        ),
       httpHeaders: list(header).optional().describe("Headers to send, which may include `Host`."),
+      expectedStatuses: nonEmptyList(z.int().min(200).max(599))
+        .optional()
+        .describe(
+          "The statuses that pass, such as `[200]`. Redirects are then not followed. Istio has no such field. Default: 200 to 399.",
+        ),
     })
       .optional()
-      .describe("Ready if a GET returns a status from 200 to 399."),
+      .describe(
+        "Ready if a GET returns a status from 200 to 399. It follows redirects on the same host.",
+      ),
     tcpSocket: fields({ port: port.describe("Port to connect to."), host })
       .optional()
-      .describe("Ready if a connection is accepted."),
+      .describe(
+        "Ready if the port is open. The probe resets the handshake, so the app sees no connection.",
+      ),
     grpc: fields({
       port: port.describe("Port to probe."),
       service: z.string().optional().describe("Service to check. Default: the whole server."),

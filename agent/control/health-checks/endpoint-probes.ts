@@ -7,17 +7,23 @@ import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
 import {
   CHECKED_ADDRESSES_MAX,
   type HealthCheck,
+  type ProbeRoute,
   type ProbeTarget,
   probeIdOf,
 } from "#agent/policy/health-checks.ts";
 
-/** The first probes begin at random within this time, so that they do not all run at once. */
-const SPREAD_MS = 1_000;
+/** For each address, the time over which the first probes spread, so that they do not all run at once. */
+const SPREAD_MS = 4;
 
 export interface EndpointProbesDeps extends TaskDeps {
   readonly random: Random;
   /** Resolves to undefined if the probe passes, otherwise to a short reason. */
-  probeAt(probe: ReadinessProbe, address: string, timeoutMs: number): Promise<string | undefined>;
+  probeAt(
+    probe: ReadinessProbe,
+    address: string,
+    timeoutMs: number,
+    route: ProbeRoute,
+  ): Promise<string | undefined>;
   /** Keeps the name resolved. Undefined: its first lookup has not ended. */
   resolve(name: string): readonly string[] | undefined;
 }
@@ -25,15 +31,33 @@ export interface EndpointProbesDeps extends TaskDeps {
 export class EndpointProbes {
   /** The addresses that fail, by probeIdOf(), each with its latest reason. */
   readonly failing: Map<string, string>;
+  readonly #passing: Set<string>;
+  /** True once all addresses have had a result. */
+  #isSettled = false;
+  #isResolving = true;
   readonly #deps: EndpointProbesDeps;
   readonly #onChange: () => void;
   readonly #running = new Map<string, { readonly text: string; readonly task: PeriodicTask }>();
 
   /** A new prober starts from the others' result, so that a change of probers restores no endpoint. */
-  constructor(failing: Iterable<string>, deps: EndpointProbesDeps, onChange: () => void) {
+  constructor(
+    { failing, passing }: Readonly<Record<"failing" | "passing", Iterable<string>>>,
+    deps: EndpointProbesDeps,
+    onChange: () => void,
+  ) {
+    this.#passing = new Set(passing);
     this.failing = new Map([...failing].map((id) => [id, "an earlier probe failed"]));
     this.#deps = deps;
     this.#onChange = onChange;
+  }
+
+  /** The addresses that pass. Undefined while clients must not wait for the others. */
+  get passing(): ReadonlySet<string> | undefined {
+    const hasResult = (id: string): boolean => this.#passing.has(id) || this.failing.has(id);
+    this.#isSettled ||= !this.#isResolving && this.#running.keys().every(hasResult);
+    return this.#isSettled && this.#running.size < CHECKED_ADDRESSES_MAX
+      ? this.#passing
+      : undefined;
   }
 
   /** Call it regularly, because the addresses of a name change. */
@@ -44,15 +68,20 @@ export class EndpointProbes {
       task.stop();
       this.#running.delete(id);
     }
-    for (const id of isResolving ? [] : this.failing.keys())
-      if (!wanted.has(id) && this.failing.delete(id)) this.#onChange();
     for (const [id, [address, target]] of wanted) {
       const own = probeFor(probe, target);
-      const text = JSON.stringify(own);
+      const text = JSON.stringify([own, target]);
       if (this.#running.get(id)?.text === text) continue;
       this.#running.get(id)?.task.stop();
-      this.#running.set(id, { text, task: this.#start(name, id, address, own) });
+      const delayMs = (probe.initialDelaySeconds ?? 0) * 1_000;
+      const task = this.#task(name, { ...target, address }, own);
+      task.start(delayMs + this.#deps.random.unit() * wanted.size * SPREAD_MS);
+      this.#running.set(id, { text, task });
     }
+    this.#isResolving = isResolving;
+    for (const id of isResolving ? [] : [...this.failing.keys(), ...this.#passing])
+      if (!wanted.has(id) && (this.failing.delete(id) || this.#passing.delete(id)))
+        this.#onChange();
   }
 
   stop(): void {
@@ -72,32 +101,37 @@ export class EndpointProbes {
     return { wanted, isResolving };
   }
 
-  #start(healthCheck: string, id: string, address: string, probe: ReadinessProbe): PeriodicTask {
-    const { random, probeAt } = this.#deps;
+  #task(healthCheck: string, target: ProbeTarget, probe: ReadinessProbe): PeriodicTask {
+    const { address, port, proxyHeader, tls } = target;
+    const id = probeIdOf(address, port);
     const [toPass, toFail] = [probe.successThreshold || 1, probe.failureThreshold || 3];
     /** Consecutive results that contradict the current state. */
     let count = 0;
     const everyMs = (probe.periodSeconds || 10) * 1_000;
     const timeoutMs = (probe.timeoutSeconds || 1) * 1_000;
     const task: PeriodicTask = new PeriodicTask({ everyMs }, this.#deps, async () => {
-      const reason = await probeAt(probe, address, timeoutMs);
+      const reason = await this.#deps.probeAt(probe, address, timeoutMs, { proxyHeader, tls });
       if (task.isStopped) return;
       const wasFailing = this.failing.has(id);
       if (wasFailing && reason !== undefined) this.failing.set(id, reason);
       count = wasFailing === (reason === undefined) ? count + 1 : 0;
-      if (count < (wasFailing ? toPass : toFail)) return;
+      // As in Envoy, the first result decides without a threshold.
+      const isFirst = !wasFailing && !this.#passing.has(id);
+      if (!isFirst && count < (wasFailing ? toPass : toFail)) return;
       count = 0;
       this.#change(healthCheck, id, reason);
     });
-    return task.start((probe.initialDelaySeconds ?? 0) * 1_000 + random.unit() * SPREAD_MS);
+    return task;
   }
 
   #change(healthCheck: string, endpoint: string, reason: string | undefined): void {
     const { log } = this.#deps;
     if (reason === undefined) {
-      this.failing.delete(endpoint);
-      log.info("endpoint passes this host's probe again", { healthCheck, endpoint });
+      this.#passing.add(endpoint);
+      if (this.failing.delete(endpoint))
+        log.info("endpoint passes this host's probe again", { healthCheck, endpoint });
     } else {
+      this.#passing.delete(endpoint);
       this.failing.set(endpoint, reason);
       log.warn("endpoint fails this host's probe", { healthCheck, endpoint, reason });
     }
@@ -105,13 +139,18 @@ export class EndpointProbes {
   }
 }
 
-/** A host name is the default Host header, and therefore the SNI. */
-function probeFor(probe: ReadinessProbe, { address, isName, port }: ProbeTarget): ReadinessProbe {
+/** The default Host header is the SNI of the traffic's TLS, or else the endpoint's host name. */
+function probeFor(
+  probe: ReadinessProbe,
+  { address, isName, port, tls }: ProbeTarget,
+): ReadinessProbe {
   const { httpGet, grpc } = probe;
   if (grpc !== undefined) return { ...probe, grpc: { ...grpc, port } };
   if (httpGet === undefined) return { ...probe, tcpSocket: { port } };
-  const isDefaultPort = port === (httpGet.scheme === "HTTPS" ? 443 : 80);
-  const host = { name: "host", value: isDefaultPort ? address : `${address}:${port}` };
-  const httpHeaders = [...(isName ? [host] : []), ...(httpGet.httpHeaders ?? [])];
+  const serverName = httpGet.scheme === "HTTP" ? undefined : tls?.serverName;
+  const name = serverName || (isName ? address : undefined);
+  const isDefaultPort = port === (httpGet.scheme === "HTTPS" || serverName ? 443 : 80);
+  const host = { name: "host", value: isDefaultPort ? name : `${name}:${port}` };
+  const httpHeaders = [...(name ? [host] : []), ...(httpGet.httpHeaders ?? [])];
   return { ...probe, httpGet: { ...httpGet, port, httpHeaders } };
 }

@@ -4,9 +4,10 @@ import { expect, test } from "bun:test";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { type Log, SILENT_LOG } from "#agent/base/log.ts";
 import { Roster } from "#agent/membership/roster.ts";
-import type { HealthCheck } from "#agent/policy/health-checks.ts";
+import { type HealthCheck, withoutFailing } from "#agent/policy/health-checks.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
-import { HealthChecks, UNDECIDED_MS_MAX } from "./health-checks.ts";
+import { HealthChecks } from "./health-checks.ts";
+import { UNDECIDED_MS_MAX } from "./passing-addresses.ts";
 import { parseResults, writeResults } from "./result-sync.ts";
 
 const [A, B] = ["192.0.2.1", "192.0.2.2"];
@@ -109,6 +110,31 @@ class Pool {
       .sort();
   }
 
+  /** The hosts that would send traffic to the address, under `failTrafficOnPanic`. */
+  using(address: string): string[] {
+    const healthCheck = { name: NAME, port: 80, failsOnPanic: true, closesConnections: false };
+    const all = this.check.targets.map((one) => ({ endpoint: { ...one, healthCheck } }));
+    return [...this.hosts].flatMap(([name, { failing }]) =>
+      withoutFailing(all, failing).some(({ endpoint }) => endpoint.address === address) ? name : [],
+    );
+  }
+
+  /** The numbers of hosts that use the address, at each step of this time. */
+  async usersOver(ms: number, address: string): Promise<number[]> {
+    const counts = new Set([this.using(address).length]);
+    for (let leftMs = ms; leftMs > 0; leftMs -= 50) {
+      await this.pass(50);
+      counts.add(this.using(address).length);
+    }
+    return [...counts];
+  }
+
+  edit(changes: Partial<HealthCheck>, names: Iterable<string> = this.hosts.keys()): void {
+    this.check = { ...this.check, ...changes };
+    for (const name of names)
+      this.hosts.get(name)?.apply({ host: { name }, healthChecks: [this.check] });
+  }
+
   /** The hosts that probe in the next 10 s. */
   async probers(): Promise<string[]> {
     this.probes = [];
@@ -148,6 +174,7 @@ test.each([5, 500])(
 test("a prober that cannot reach an endpoint removes it for no host, and reports the reason", async () => {
   const pool = await new Pool(5).start();
   pool.down.add(`h1 ${A}`);
+  pool.changes = 0;
   await pool.pass(20_000);
   expect(pool.changes).toBe(0);
   expect(pool.hosts.get("h1")?.warnings.map(({ message }) => message)).toEqual([
@@ -178,6 +205,7 @@ test("a hostile prober removes no endpoint when it is the only one left", async 
 test("a member without the nonce forges no result, and its hints cause few queries", async () => {
   const pool = await new Pool(5).start();
   pool.sent = [];
+  pool.changes = 0;
   for (let step = 0; step < 200; step++) {
     for (const prober of ["h0", "h1"]) pool.hosts.get("h4")?.receive(`hint ${prober}`, `${step}`);
     for (const nonce of ["", "undefined", crypto.randomUUID()])
@@ -257,11 +285,11 @@ test("a restart of all agents restores no endpoint, and an old process follows i
   expect([pool.skipping(A).length, pool.changes, old.failing]).toEqual([
     4,
     0,
-    { [NAME]: [`${A}:80`] },
+    { [NAME]: [`${A}:80`], [`passing:${NAME}`]: [`${B}:80`] },
   ]);
   pool.down.clear();
   await pool.pass(5_000);
-  expect(old.failing).toBeUndefined();
+  expect(old.failing).toEqual({ [`passing:${NAME}`]: [`${A}:80`, `${B}:80`] });
 });
 
 test("each address of a name is probed with the name as its Host, except loopback", async () => {
@@ -310,4 +338,78 @@ test("malformed results count as none, and those beyond the limit are left out",
     expect(parseResults(text).size).toBe(0);
   const results = parseResults('{"a":["1:1","2:2"],"b":[]}');
   expect(writeResults(results, 12)).toBe('{"b":[]}');
+});
+
+const C = "192.0.2.3";
+const ALL = [A, B, C].map((address) => target(address));
+
+test.each([1, 2, 9])(
+  "among %d hosts, a new endpoint gets no traffic unless its first probe passes",
+  async (count) => {
+    const pool = await new Pool(count, [target(A)]).start();
+    pool.down.add(B);
+    pool.edit({ targets: ALL, probe: { ...pool.check.probe, successThreshold: 5 } });
+    expect(pool.using(C)).toEqual([]);
+    expect(await pool.usersOver(1_000, B)).toEqual([0]);
+    expect([pool.using(A).length, pool.using(C).length]).toEqual([count, count]);
+    expect(await pool.usersOver(2 * UNDECIDED_MS_MAX, B)).toEqual([0]);
+  },
+);
+
+test("a new check takes no healthy endpoint out, however late its first results come", async () => {
+  const pool = new Pool(5);
+  pool.edit({ probe: { ...pool.check.probe, initialDelaySeconds: 3 } });
+  pool.down.add(B);
+  for (let at = 0; at < 5; at++) await pool.boot(`h${at}`);
+  expect(await pool.usersOver(4_000, A)).toEqual([5]);
+  expect(pool.using(B)).toEqual([]);
+});
+
+test("a restart of all agents takes no endpoint out, and admits none that joined meanwhile", async () => {
+  const pool = await new Pool(5).start();
+  const names = [...pool.hosts.keys()];
+  for (const name of names) pool.kill(name);
+  pool.down.add(C);
+  pool.edit({ targets: ALL });
+  for (const name of names) await pool.boot(name);
+  expect(pool.using(C)).toEqual([]);
+  expect(await pool.usersOver(10_000, A)).toEqual([5]);
+});
+
+test("with probers of the previous release, which list no passing address, all endpoints serve", async () => {
+  const pool = new Pool(5);
+  pool.tamper = (_, text) => text.replace(/,"passing:.*\]/, "");
+  await pool.start();
+  pool.edit({ targets: ALL });
+  expect(pool.using(C)).toEqual(["h3", "h4"]);
+  await pool.pass(1_000);
+  expect(pool.using(C)).toHaveLength(5);
+});
+
+test("a new endpoint that no prober reports on is used after a minute", async () => {
+  const pool = await new Pool(9).start();
+  pool.isolated.add("h8");
+  pool.edit({ targets: ALL }, ["h7", "h8"]);
+  await pool.pass(UNDECIDED_MS_MAX - 1_000);
+  expect(pool.using(C)).toEqual([]);
+  await pool.pass(10_000);
+  expect(pool.using(C)).toEqual(["h7", "h8"]);
+});
+
+test("a failed endpoint stays out on a host that learns of its removal after the probers", async () => {
+  const pool = new Pool(4, ALL);
+  pool.down.add(C);
+  await pool.start();
+  pool.edit({ targets: ALL.slice(0, 2) }, ["h0", "h1", "h2"]);
+  pool.edit({ targets: ALL }, []);
+  expect(await pool.usersOver(10_000, C)).toEqual([0]);
+});
+
+test("a hostile prober neither admits nor withholds a new endpoint", async () => {
+  const pool = await new Pool(5, [target(A)]).start();
+  pool.lie("h0", () => JSON.stringify({ [NAME]: [], [`passing:${NAME}`]: [`${B}:80`] }));
+  pool.down.add(B);
+  pool.edit({ targets: ALL });
+  expect(await pool.usersOver(5_000, B)).toEqual([0]);
+  expect([pool.using(A).length, pool.using(C).length]).toEqual([5, 5]);
 });

@@ -9,9 +9,15 @@ import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
-import { type FailingByCheck, type HealthCheck, PROBERS } from "#agent/policy/health-checks.ts";
+import {
+  type FailingByCheck,
+  type HealthCheck,
+  PROBERS,
+  passingKeyOf,
+} from "#agent/policy/health-checks.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { EndpointProbes, type EndpointProbesDeps } from "./endpoint-probes.ts";
+import { PassingAddresses, QUORUM, UNDECIDED_MS_MAX } from "./passing-addresses.ts";
 import {
   parseResults,
   ResultSync,
@@ -21,10 +27,6 @@ import {
 } from "./result-sync.ts";
 
 const ROUND_MS = 1_000;
-/** A majority of PROBERS. */
-const QUORUM = 2;
-/** How long a failed endpoint stays out while no quorum decides about it. */
-export const UNDECIDED_MS_MAX = 60_000;
 /** A standby waits this long, because the hosts before it may receive a new check later. */
 const STANDBY_MS = 3_000;
 /** A missing quorum is reported after this time, in which a standby would have taken over. */
@@ -47,6 +49,7 @@ interface CheckState {
   check: HealthCheck;
   /** The addresses that this host skips, each with the time of the last decision. */
   readonly failing: Map<string, number>;
+  readonly passing: PassingAddresses;
   /** Set while this host probes. */
   probes?: EndpointProbes | undefined;
   /** The last time at which this host was not needed as a prober. */
@@ -56,7 +59,7 @@ interface CheckState {
 }
 
 export class HealthChecks implements Subsystem {
-  /** For the data threads. Undefined: no endpoint fails. */
+  /** For the data threads. Undefined: no results. */
   failing: FailingByCheck | undefined;
   readonly #deps: HealthChecksDeps;
   readonly #states = new Map<string, CheckState>();
@@ -100,10 +103,12 @@ export class HealthChecks implements Subsystem {
     for (const check of healthChecks) {
       const state = this.#states.get(check.name) ?? {
         failing: new Map(this.failing?.[check.name]?.map((id) => [id, nowMs])),
+        passing: new PassingAddresses(this.failing?.[passingKeyOf(check.name)], nowMs),
         unneededAtMs: nowMs,
         quorumAtMs: nowMs,
       };
       this.#states.set(check.name, Object.assign(state, { check }));
+      if (this.#sync !== undefined) state.probes?.update(check); // new endpoints wait for their probes
     }
     this.#task.start(0);
   }
@@ -199,9 +204,8 @@ export class HealthChecks implements Subsystem {
         this.#sync?.announce();
         this.#decide();
       };
-      state.probes = isProber
-        ? new EndpointProbes(state.failing.keys(), this.#deps, onChange)
-        : undefined;
+      const known = { failing: state.failing.keys(), passing: state.passing.ids ?? [] };
+      state.probes = isProber ? new EndpointProbes(known, this.#deps, onChange) : undefined;
       log.info(isProber ? "probing for a HealthCheck" : "no longer probing for a HealthCheck", {
         healthCheck: check.name,
       });
@@ -210,19 +214,23 @@ export class HealthChecks implements Subsystem {
     state.probes?.update(check);
   }
 
+  /** The passing addresses come last, so that a reply that is too long omits them first. */
   #ownResults(): Results {
-    return new Map(
-      [...this.#states].flatMap(([name, { probes }]) =>
-        probes === undefined ? [] : [[name, new Set(probes.failing.keys())]],
-      ),
-    );
+    const results = new Map<string, ReadonlySet<string>>();
+    for (const [name, { probes }] of this.#states)
+      if (probes !== undefined) results.set(name, new Set(probes.failing.keys()));
+    for (const [name, { probes }] of this.#states)
+      if (probes?.passing !== undefined) results.set(passingKeyOf(name), probes.passing);
+    return results;
   }
 
   #decide(): void {
     const failing = new Map<string, ReadonlySet<string>>();
     for (const [name, state] of this.#states) {
       this.#countVotes(state);
+      this.#countPasses(state);
       if (state.failing.size > 0) failing.set(name, new Set(state.failing.keys()));
+      if (state.passing.ids !== undefined) failing.set(passingKeyOf(name), state.passing.ids);
     }
     const text = writeResults(failing, FILE_BYTES_MAX);
     if (text === this.#text || this.#changes.take("") > 0) return; // else in a later round
@@ -259,6 +267,17 @@ export class HealthChecks implements Subsystem {
         log.info("endpoint no longer fails its health check", { ...about, probers: votes.length });
       }
     }
+  }
+
+  #countPasses(state: CheckState): void {
+    const { check, failing, passing, probes } = state;
+    const own = probes?.passing;
+    const votes = this.#hostsToFollow(state).flatMap(
+      (host) =>
+        (host === this.#host ? own : this.#sync?.resultsOf(host)?.get(passingKeyOf(check.name))) ??
+        [],
+    );
+    passing.update(check, { votes, own, failing }, this.#deps.clock.nowMs());
   }
 
   #use(failing: Results): void {

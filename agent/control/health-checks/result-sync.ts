@@ -13,7 +13,7 @@ import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
 import type { Roster } from "#agent/membership/roster.ts";
 import { CHECKED_ADDRESSES_MAX } from "#agent/policy/health-checks.ts";
 
-/** Results by the HealthCheck's name: the addresses that fail. */
+/** See FailingByCheck. Agents of the previous release neither send nor read the passing addresses. */
 export type Results = ReadonlyMap<string, ReadonlySet<string>>;
 
 /** A larger pool polls less often, so that a prober receives at most so many polls in a round. */

@@ -194,8 +194,9 @@ const probeRunner =
   (mayExec: boolean, deps: HostDeps): RunProbe =>
   async (probe, timeoutMs) => {
     const { runProbe } = await import("./run-probe.ts"); // must not delay the first snapshot
-    const address = deps.snapshot()?.host.addresses[0];
-    return runProbe(probe, timeoutMs, { address, mayExec });
+    const { host, workloads, proxyHeaders } = deps.snapshot() ?? {};
+    const address = host?.addresses[0];
+    return runProbe(probe, timeoutMs, { address, mayExec, workloads, proxyHeaders });
   };
 
 function lazyProbes(runProbe: RunProbe, deps: HostDeps): LazySubsystem<Readiness> {

@@ -21,6 +21,11 @@ export type CredentialsMessage = Extract<ServerMessage, { type: "credentials" }>
 
 /** Subdirectory of the state directory. Only this module writes there. */
 export const GIVEN_CREDENTIALS = "given-credentials";
+/** The directories that are searched for a named credential, in order. */
+export const credentialDirsOf = (stateDir: string): string[] => [
+  "/etc/ironmesh/credentials",
+  ...["credentials", GIVEN_CREDENTIALS].map((name) => `${stateDir}/${name}`),
+];
 /** Subdirectory for ACME challenges, read by agent/os/tls/challenge-files.ts. */
 export const GIVEN_CHALLENGES = "given-challenges";
 /**

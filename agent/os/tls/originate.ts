@@ -25,7 +25,7 @@ import { requestHandshake } from "./handshakes.ts";
 import { chainRefusal, namesIn } from "./mesh-certificate.ts";
 import { TlsFiles } from "./tls-files.ts";
 import { tlsRuntime, wireAlpn } from "./tls-runtime.ts";
-import { HANDLERS, type PeerCertificate, type RawSocket, TlsStream } from "./tls-stream.ts";
+import { HANDLERS, type PeerCertificate, TlsStream } from "./tls-stream.ts";
 import { type Trust, TrustWatcher } from "./trust/trust-watcher.ts";
 import { TunnelledTls } from "./tunnel/tunnelled-tls.ts";
 import type { ConnectOptions, TlsRuntime } from "./types.ts";
@@ -181,7 +181,7 @@ export class TlsOriginator {
       const target = this.#targets.get(stream);
       if (target === undefined) return; // a repeated handshake event
       this.#targets.delete(stream);
-      const refusal = refusalOf(socket, error, target.tls);
+      const refusal = refusalOf(socket.getPeerX509Certificate(), error, target.tls);
       if (refusal !== undefined) {
         stream.failDial(refusal);
         return;
@@ -196,12 +196,11 @@ export class TlsOriginator {
 }
 
 /** Returns the reason for rejecting the server, or undefined if it is the intended one. */
-function refusalOf(
-  socket: RawSocket,
+export function refusalOf(
+  certificate: PeerCertificate | undefined,
   error: Error | null,
   tls: TlsOrigination,
 ): string | undefined {
-  const certificate = socket.getPeerX509Certificate();
   const refusal = chainRefusal(error);
   if (certificate === undefined) return refusal ?? "no_certificate";
   if (tls.skipsVerification) return refusal === "tls_error" ? refusal : undefined;

@@ -69,7 +69,7 @@ interface CachedContext {
 }
 
 export class TlsFiles {
-  readonly #loop: Loop;
+  readonly #loop: Pick<Loop, "nowMs">;
   readonly #log: Log;
   readonly #known = new Map<string, CachedContext>();
   readonly #credentialDirs: readonly string[];
@@ -80,7 +80,7 @@ export class TlsFiles {
   readonly #ready = new WeakSet<TlsSettings>();
 
   /** `credentialDirs` each have one subdirectory per named credential. The first match is used. */
-  constructor(loop: Loop, log: Log, credentialDirs: readonly string[] = []) {
+  constructor(loop: Pick<Loop, "nowMs">, log: Log, credentialDirs: readonly string[] = []) {
     this.#loop = loop;
     this.#log = log;
     this.#credentialDirs = credentialDirs;

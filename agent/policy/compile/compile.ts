@@ -40,6 +40,7 @@ import { compileHealthChecks } from "./services/health-checks.ts";
 import { withMeshNamesResolved } from "./services/mesh-name-endpoints.ts";
 import { Networks } from "./services/networks.ts";
 import { PeerAuthentications } from "./services/peer-authentication.ts";
+import { proxyHeadersOf } from "./services/probe-routes.ts";
 import {
   collectServices,
   type PortSource,
@@ -168,7 +169,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
     input.drained?.includes(WHOLE_HOST) ||
     scopedWorkloads.some((workload) => workload.isDrained && workload.selector.is === "agent");
   const dataThreads = dataThreadsOf(sources.ProxyConfig, workloads, rootNamespace);
-  const healthChecks = compileHealthChecks({ ...model, networks: routing.networks });
+  const healthChecks = compileHealthChecks({ ...model, ...routing });
   return {
     snapshot: {
       epoch: input.epoch,
@@ -194,6 +195,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
       endpoints: clusters.endpoints,
       ...(rollouts.running.length === 0 ? {} : { rollouts: rollouts.running }),
       ...(healthChecks.length === 0 ? {} : { healthChecks }),
+      ...proxyHeadersOf(workloads, model.services, routing.rules),
       outboundPolicy,
       ...(pathNormalization === undefined ? {} : { pathNormalization }),
       ...(keepalive && { keepalive: keepaliveOf(keepalive) }),

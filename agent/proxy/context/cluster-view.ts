@@ -16,7 +16,7 @@ import {
   isWaypoint,
   type MeshRoute,
 } from "#agent/policy/clusters.ts";
-import { withoutFailing } from "#agent/policy/health-checks.ts";
+import { checkStateOf, withoutFailing } from "#agent/policy/health-checks.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import { ownRoute } from "#agent/policy/lookup/own-route.ts";
 import type { InboundAt, Tables } from "#agent/policy/lookup/tables.ts";
@@ -124,9 +124,9 @@ export function clusterView(
   };
 }
 
-/** See ClusterView.closing. `skipped` are the targets that fail their HealthCheck. */
+/** See ClusterView.closing. `skipped` are the targets that their HealthCheck excludes. */
 const closingOf = (
-  { endpoints }: Snapshot,
+  { endpoints, failing = {} }: Snapshot,
   { unreadyEndpoints = [] }: Cluster,
   skipped: readonly Target[],
 ): Endpoint[] => [
@@ -134,7 +134,9 @@ const closingOf = (
     .flatMap((at) => endpoints[at] ?? [])
     .filter(({ closeAfterDownMs }) => closeAfterDownMs !== undefined),
   ...skipped.flatMap(({ endpoint }) =>
-    endpoint.healthCheck?.closesConnections ? { ...endpoint, isUnready: true as const } : [],
+    endpoint.healthCheck?.closesConnections && checkStateOf(endpoint, failing) === "failing"
+      ? { ...endpoint, isUnready: true as const }
+      : [],
   ),
 ];
 

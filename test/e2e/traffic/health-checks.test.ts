@@ -18,7 +18,7 @@ const can =
   !isSkipped(SUITE, needsProgram("haproxy"));
 
 const [EXAMPLE = "", WITH_SELECTOR = ""] = [
-  ...textOf("docs/tasks/health-checks.md").matchAll(/^```yaml\n(.*?)^```/gms),
+  ...textOf("docs/tasks/health-checks.md").matchAll(/^```yaml\n(apiVersion.*?)^```/gms),
 ].map(([, content]) => content);
 /** The first is in the ServiceEntry, and its host name has the others. */
 const ADDRESSES = ["192.0.2.11", "192.0.2.12", "192.0.2.13"] as const;

@@ -2,7 +2,7 @@
 
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
-import type { EndpointCheck } from "#agent/policy/health-checks.ts";
+import { type EndpointCheck, probedPortOf } from "#agent/policy/health-checks.ts";
 import type { Entry } from "./entry-precedence.ts";
 
 type Check = Sources["HealthCheck"][number];
@@ -17,7 +17,7 @@ export function withCheck<Endpoint extends CatalogEndpoint>(
 ): Endpoint & { readonly healthCheck?: EndpointCheck } {
   if (check === undefined || endpoint.hasAgent) return endpoint;
   const { probe, failTrafficOnPanic = false, closeConnectionsWhenUnready = false } = check.spec;
-  const written = (probe.httpGet ?? probe.tcpSocket ?? probe.grpc)?.port ?? 0;
+  const written = probedPortOf(probe);
   const port = endpoint.ports.find((one) => one.port === written && !one.isUdp)?.targetPort;
   const name = `${check.namespace}/${check.name}`;
   return {

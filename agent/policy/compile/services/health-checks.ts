@@ -9,6 +9,7 @@ import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
 import {
   CHECKED_ADDRESSES_MAX,
   type HealthCheck,
+  type ProbeRoute,
   type ProbeTarget,
   probeIdOf,
 } from "#agent/policy/health-checks.ts";
@@ -16,9 +17,11 @@ import { canonicalAddress } from "#agent/policy/match/address-block.ts";
 import { isExportedTo } from "#agent/policy/match/exported.ts";
 import type { HostResolver } from "#agent/policy/match/hosts.ts";
 import type { Clients } from "./clients.ts";
+import type { DestinationRules } from "./destination-rules.ts";
 import { checkOf } from "./endpoint-checks.ts";
 import { serviceNamedBy } from "./mesh-name-endpoints.ts";
 import type { Networks } from "./networks.ts";
+import { probeRouteOf } from "./probe-routes.ts";
 import {
   canonicalHost,
   type EndpointSource,
@@ -31,6 +34,7 @@ interface HealthCheckDeps {
   readonly services: readonly ServiceSource[];
   readonly hosts: HostResolver;
   readonly networks: Networks;
+  readonly rules: DestinationRules;
   readonly clients: Clients;
   readonly problems: ProblemList;
 }
@@ -57,11 +61,17 @@ export function compileHealthChecks(deps: HealthCheckDeps): HealthCheck[] {
       problems.warn(title, "spec.closeConnectionsWhenUnready", reason);
     }
     const known = { ...deps, catalog: { services: [], endpoints: new Map() }, listed: [] };
-    const endpoints = entry.spec.hosts
-      .map(canonicalHost)
-      .flatMap((host) =>
-        entryEndpoints(entry, host, known).filter((one) => isProbeable(one, host, deps)),
-      );
+    const routeTo = ({ ports, labels, healthCheck }: EndpointSource, host: string): ProbeRoute => {
+      const at = ports.find((one) => one.targetPort === healthCheck?.port && !one.isUdp);
+      if (at === undefined) return {};
+      const service = { host, namespace, port: at.port, names: entry.spec.subjectAltNames };
+      return probeRouteOf(service, labels, deps.rules);
+    };
+    const endpoints = entry.spec.hosts.map(canonicalHost).flatMap((host) =>
+      entryEndpoints(entry, host, known)
+        .filter((one) => isProbeable(one, host, deps))
+        .map((one) => ({ ...one, route: routeTo(one, host) })),
+    );
     if (endpoints.length === 0)
       warn(
         "has no endpoint to check: that needs resolution STATIC or DNS, and the address of another machine without an agent",
@@ -87,12 +97,13 @@ function isProbeable(endpoint: EndpointSource, host: string, deps: HealthCheckDe
   return serviceNamedBy(endpoint, host, deps) === undefined;
 }
 
-function targetsOf(endpoints: readonly EndpointSource[]): ProbeTarget[] {
+function targetsOf(endpoints: readonly (EndpointSource & { route: ProbeRoute })[]): ProbeTarget[] {
   const targets = new Map<string, ProbeTarget>();
-  for (const { address: written, lookup, healthCheck } of endpoints) {
+  for (const { address: written, lookup, healthCheck, route } of endpoints) {
     const address = canonicalAddress(written) ?? written;
     const port = healthCheck?.port ?? 0;
-    targets.set(probeIdOf(address, port), { address, isName: lookup !== undefined, port });
+    const id = probeIdOf(address, port);
+    targets.set(id, { address, isName: lookup !== undefined, port, ...route, ...targets.get(id) });
   }
   return [...targets.values()];
 }

@@ -1,6 +1,7 @@
 // Tests HealthChecks from the document to the data path: the addresses that probers dial, and where
 // connections go while endpoints fail.
 import { expect, test } from "bun:test";
+import { withReadiness } from "#agent/policy/lookup/readiness.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import { compileDocuments, DocumentMesh } from "#test/support/mesh/document-mesh.ts";
 
@@ -90,10 +91,15 @@ function reached(
   failing: readonly string[],
   host = "out.example",
   port = 80,
+  passing?: readonly string[],
 ): string[] {
   const mesh = new DocumentMesh(text);
-  const ids = failing.map((address) => `${address}:8080`);
-  mesh.swapClient({ ...compileDocuments(text).client, failing: { "default/out": ids } });
+  const idsOf = (addresses: readonly string[]) => addresses.map((address) => `${address}:8080`);
+  const results = {
+    "default/out": idsOf(failing),
+    ...(passing && { "passing:default/out": idsOf(passing) }),
+  };
+  mesh.swapClient({ ...compileDocuments(text).client, failing: results });
   const seen = new Set<string>();
   for (const address of [A, B])
     mesh.fabric.host(address).listen(8080, (stream) => {
@@ -147,3 +153,65 @@ test.each([true, false])(
     expect(open()).toEqual(closes ? [B] : [A, B]);
   },
 );
+
+test("an endpoint without a result waits, unless no endpoint has one, or all others fail", () => {
+  const strict = check("probe: { tcpSocket: { port: 80 } }, failTrafficOnPanic: true");
+  const used = (text: string, failing: string[], passing: string[]): string[] =>
+    reached(entry(STATIC) + text, failing, "out.example", 80, passing);
+  expect(used(check(), [], [A])).toEqual([A]);
+  expect(used(strict, [], [])).toEqual([A, B]);
+  expect(used(check(), [A], [])).toEqual([B]);
+  expect(used(strict, [A], [])).toEqual([]);
+});
+
+test("a backup endpoint is used only while no other one passes", () => {
+  const backup = `{ address: ${B}, labels: { ironmesh.dev/backup: "true" } }`;
+  const text = entry(`resolution: STATIC, endpoints: [${backup}, { address: ${A} }]`) + check();
+  expect([reached(text, []), reached(text, [A])]).toEqual([[A], [B]]);
+});
+
+const rule = (host: string, fields: string): string => `
+---
+apiVersion: networking.istio.io/v1
+kind: DestinationRule
+metadata: { name: out }
+spec: { host: ${host}, ${fields} }`;
+
+test("a probe of a port with traffic has that traffic's PROXY header and TLS", () => {
+  const policy = "trafficPolicy: { proxyProtocol: { version: V2 }, tls: { mode: SIMPLE } }";
+  const first = (port: number, fields = policy) =>
+    compileDocuments(
+      entry(STATIC) + check(`probe: { httpGet: { port: ${port} } }`) + rule("out.example", fields),
+    ).client.healthChecks?.[0]?.targets[0];
+  const target = { address: A, isName: false, port: 8080 };
+  const routed = { ...target, proxyHeader: 2, tls: { serverName: "out.example" } } as const;
+  expect([first(80), first(8080), first(9)]).toEqual([routed, routed, { ...target, port: 9 }]);
+  expect(first(80, `subsets: [{ name: all, ${policy} }]`)).toEqual(routed);
+});
+
+const DATABASE = `
+apiVersion: ironmesh.dev/v1
+kind: Workload
+metadata: { name: db }
+spec:
+  hosts: [server-vm]
+  serviceAccount: server
+  process: { user: postgres }
+  services:
+    - { name: primary, ports: [{ port: 80, targetPort: 5432, protocol: TCP }], probe: { httpGet: { port: 5432 } } }
+    - { name: replicas, ports: [{ port: 80, targetPort: 5432, protocol: TCP }], probe: { httpGet: { port: 5432 } } }`;
+
+test("a Workload's probe sends the PROXY header that its port's clients send", () => {
+  const proxied = rule("primary", "trafficPolicy: { proxyProtocol: { version: V1 } }");
+  expect(compileDocuments(DATABASE).server.proxyHeaders).toBeUndefined();
+  expect(compileDocuments(DATABASE + proxied).server.proxyHeaders).toEqual({ 5432: 1 });
+});
+
+test("a ServiceEntry of two roles follows an app's promotion without a new version", () => {
+  const roles = "[{ address: replicas.default.mesh }, { address: primary.default.mesh }]";
+  const reads = entry(`resolution: DNS, endpoints: ${roles}`).replace(", targetPort: 8080", "");
+  const { client } = compileDocuments(`${DATABASE}\n---${reads}`);
+  const { clusters, endpoints } = withReadiness(client, { "server-vm default/db/primary": true });
+  const ready = clusters.find(({ name }) => name.endsWith("out.example"))?.endpoints;
+  expect(ready?.map((at) => endpoints[at]?.probedService)).toEqual(["primary"]);
+});
