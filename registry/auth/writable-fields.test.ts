@@ -19,7 +19,8 @@ captureMode cases cipherSuites claim clientCertificate closeConnectionsWhenUnrea
 consecutiveErrors consecutiveGatewayErrors consecutiveLocalOriginFailures consistentHash contentType contentTypes cookie cors corsPolicy cost
 credentialName credentialNames customTags defaultEndpoint defaultValue delay delegate denialHeaders denominator derivePort descriptors destination
 destinationSubnets directResponse disableSpanReporting disabled distribute domain dryRun duration egress enableIstioTags enabled encodings
-entries environment exact exec expect export exportTo exposeHeaders expression external externalTracesPerSecond
+entries environment exact exec expect expectedStatuses
+export exportTo exposeHeaders expression external externalTracesPerSecond
 failover failoverPriority failureMode failureThreshold fault filter filters
 fixedDelay forwardOriginalToken fraction from fromCookies fromHeaders fromParams gateways group grpc grpcStatus grpcWeb
 h2UpgradePolicy header headers headless host hostname hostnames hosts http http1MaxPendingRequests http2KeepAlive

@@ -18,6 +18,18 @@ export const REVIEWS: readonly Review[] = [
     olderPeer: "A server of 0.1.0 answers 404, and rates are then averages over the whole window.",
   },
   {
+    paths: [
+      "resource(HealthCheck).probe",
+      "resource(Workload).probe?",
+      "resource(Workload).services?[].probe?",
+      "resource(WorkloadGroup).probe?",
+      "session(staged change).probes?[].spec",
+      "session(unit)(is=step).steps[].probes?[].spec",
+    ].map((probe) => `${probe}.httpGet?.expectedStatuses?`),
+    olderPeer:
+      "It is in NEW_FIELDS, so a resource with it needs this release on every server and on its hosts.",
+  },
+  {
     paths: ["session(to agent)(type=welcome)"],
     olderPeer: "A server sends it only if the agent's hello has the feature `welcome`.",
   },
