@@ -101,7 +101,7 @@ export class HealthChecks implements Subsystem {
     for (const [name, state] of this.#states)
       if (!names.has(name) && this.#states.delete(name)) state.probes?.stop();
     for (const check of healthChecks) {
-      const state = this.#states.get(check.name) ?? {
+      const state: CheckState = this.#states.get(check.name) ?? {
         failing: new Map(this.failing?.[check.name]?.map((id) => [id, nowMs])),
         passing: new PassingAddresses(this.failing?.[passingKeyOf(check.name)], nowMs),
         unneededAtMs: nowMs,
