@@ -156,7 +156,7 @@ function operatorRoutes(core: ServerCore, features: Features) {
       if (req.method !== "GET" && CATCH_UP_PATHS.test(req.path)) await core.mesh.catchUp();
       return next();
     })
-    .route("/", resourceRoutes({ ...core, ...features.staging }))
+    .route("/", resourceRoutes({ ...core, ...features.staging, traffic: features.traffic.traffic }))
     .route("/", features.status.routes)
     .route("/", explainRoutes(core))
     .route("/", tapRoutes(core))

@@ -1,7 +1,7 @@
 // Starts a staged change in its turn, and describes its progress and result.
 
 import { EXIT_ROLLED_BACK, hasEnded } from "#agent/api/operator/change-phases.ts";
-import { NOT_VERIFIED, type StagedView } from "#agent/api/staging/staged-change.ts";
+import { NOT_VERIFIED, POSSIBLE_HARM, type StagedView } from "#agent/api/staging/staged-change.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
@@ -59,9 +59,10 @@ export const STAGED_CHANGES: PendingKind<StagedView> = {
 
 export function throwIfFailed(view: StagedView | undefined): void {
   if (view?.phase !== "rolled_back") return;
-  const hint = view.notes[0]?.startsWith(NOT_VERIFIED)
+  const [reason = ""] = view.notes;
+  const hint = reason.startsWith(NOT_VERIFIED)
     ? "repeat it while those calls occur or with a longer --stage-duration, or add --confirm unverified"
-    : "correct the change, or apply it with --now if that effect is intended";
+    : `correct the change, ${reason.startsWith(POSSIBLE_HARM) ? "repeat it with a longer --stage-duration, " : ""}or apply it with --now if that effect is intended`;
   throw new CommandFailure(
     "the change was rolled back, and nothing was stored",
     hint,

@@ -1,5 +1,6 @@
 // Chooses the hosts of a staged change from the traffic of its baseline. Pure.
-import { isEnforcedOn } from "#agent/api/staging/stage-report.ts";
+import { isEnforcedOn, isToCaller } from "#agent/api/staging/stage-report.ts";
+import { interleave } from "#agent/base/interleave.ts";
 import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
 import type { HostReport } from "./reports.ts";
 
@@ -17,7 +18,10 @@ export function chooseHosts(
     .sort((a, b) => callsOf(b) - callsOf(a) || (a.host < b.host ? -1 : 1));
   const canaries = checks.withoutCanaries === undefined ? canariesOf(checks, busy) : [];
   const clients = busy.filter(({ edges }) => edges.some((one) => one.reporter === "source"));
-  const names = [...clients.slice(0, REPORTERS_MAX / 2), ...busy].map(({ host }) => host);
+  const { scope } = checks;
+  const changed = busy.filter(({ edges }) => edges.some((edge) => !isToCaller(edge, scope)));
+  const callers = busy.filter(({ edges }) => edges.some((edge) => isToCaller(edge, scope)));
+  const names = interleave([clients, changed, callers]).map(({ host }) => host);
   const awaited = [...new Set([...canaries, ...names])].slice(0, REPORTERS_MAX);
   const reporters = [...new Set([...awaited, ...checks.hosts, ...members])].slice(0, REPORTERS_MAX);
   return { canaries, awaited, reporters };

@@ -14,12 +14,20 @@ test("the traffic of a task is that of its TaskWorkload", () => {
   const facts = {
     workloads: [task],
     workloadNamed: (wanted: string) => (wanted === `shop/${name}` ? task : undefined),
+    workloadsOf: () => [],
     servicesOf: (workload: unknown) => (workload === task ? ["search.shop.mesh"] : []),
   };
   const version = { facts, differenceTo: () => [] };
   const edges = [{ reporter: "destination", workload: `shop/${name}`, share: 1 }];
   const checked = [{ evidence: "calls", edges }];
-  const input = { edits: [], effects: [], before: version, after: version, checked };
+  const input = {
+    edits: [],
+    effects: [],
+    before: version,
+    after: version,
+    checked,
+    traffic: { records: [] },
+  };
   expect(checksOf(input as unknown as ChecksInput)).toMatchObject({
     scope: { destinations: ["shop/search"], backed: ["search.shop.mesh"] },
     hosts: ["a"],

@@ -13,6 +13,7 @@ import type { Edit } from "#registry/model/edits.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import type { Publication } from "#registry/model/units.ts";
 import type { StageChecks } from "#registry/store/store.ts";
+import { findCallers, type RecentTraffic } from "./recent-traffic.ts";
 
 /** A longer list of a scope becomes `*`. */
 const NAMES_MAX = 256;
@@ -60,6 +61,7 @@ export interface ChecksInput extends Pick<StageChecks, "isConfirmed" | "needsEvi
   readonly after: Publication;
   readonly effects: Prediction["effects"];
   readonly checked: StagePlan["checked"];
+  readonly traffic: Pick<RecentTraffic, "records">;
 }
 
 export function checksOf(input: ChecksInput): StageChecks {
@@ -67,8 +69,12 @@ export function checksOf(input: ChecksInput): StageChecks {
   const documents = edits.flatMap((edit) => [edit.before ?? [], edit.after ?? []].flat());
   const redeclared = after.differenceTo(before).flatMap(({ service }) => service ?? []);
   const gateways = gatewaysOf(before.facts);
-  const scope = scopeOf(input, gateways, redeclared);
   const reported = (name: string) => reportedName(before.facts, name);
+  const direct = scopeOf(input, gateways, redeclared);
+  const callers = findCallers({ ...input, scope: direct }, input.traffic, before.facts).map(
+    ({ namespace, name }) => reported(`${namespace}/${name}`),
+  );
+  const scope = { ...direct, callers: [...new Set(callers)].slice(0, NAMES_MAX) };
   const enforcing = new Set([...scope.clients, ...scope.destinations]);
   const hosts = [...before.facts.workloads].flatMap(({ namespace, name, hosts }) =>
     enforcing.has(reported(`${namespace}/${name}`)) ? [...hosts] : [],

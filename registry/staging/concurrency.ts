@@ -52,7 +52,11 @@ function sharesNamespace(
 /** The harm of one change would roll back the other, or enter its baseline. */
 function sharesTraffic(a: ChangeScope, b: ChangeScope): boolean {
   const services = (scope: ChangeScope) => [...scope.services, ...scope.backed];
-  const workloads = (scope: ChangeScope) => [...scope.clients, ...scope.destinations];
+  const workloads = ({ clients, destinations, callers = [] }: ChangeScope) => [
+    ...clients,
+    ...destinations,
+    ...callers,
+  ];
   return [services, workloads].some((namesIn) => {
     const [mine, theirs] = [namesIn(a), namesIn(b)];
     return [...mine, ...theirs].includes("*") || mine.some((name) => theirs.includes(name));

@@ -17,10 +17,13 @@ const UNTESTED_CHANCE_MAX = 0.02;
 
 const successesOf = ({ calls, errors }: Period): number => calls - errors;
 
+/** A client with keep-alive can end its handshakes at any time, and callers have other work too. */
+const isChangedTraffic = ({ unit, isIndirect }: Sample): boolean =>
+  unit !== "handshakes" && !isIndirect;
+
 /** The edges with steady successes before the change and none now, whose calls went nowhere else. */
 function stoppedEdges({ exposed, unserved }: Samples): Sample[] {
-  // A client with keep-alive can end its handshakes at any time.
-  const useful = [...exposed, ...unserved].filter(({ unit }) => unit !== "handshakes");
+  const useful = [...exposed, ...unserved].filter(isChangedTraffic);
   const hasStopped = ({ baseline, silent }: Sample) =>
     hasVanished(baseline, silent, CONFIDENCE.possible);
   const continued = new Set(
@@ -60,20 +63,31 @@ export function findVanished(samples: Samples): Harm[] {
   });
 }
 
-/** One sentence for each piece of missing evidence. Empty: the change is verified. */
-export function missingEvidence(samples: Samples, { changed }: StageChecks): string[] {
+/** A reason why a change without certain harm is not verified. */
+export interface Doubt {
+  readonly text: string;
+  /** Calls have failed, or will. Otherwise only evidence is missing, which an operator may accept. */
+  readonly isFailure?: true;
+}
+
+/** Empty: the change is verified. */
+export function findDoubts(samples: Samples, { changed }: StageChecks): Doubt[] {
   const stopped = stoppedEdges(samples);
-  const all = [...samples.exposed, ...samples.unserved];
+  const all = [...samples.exposed, ...samples.unserved].filter(({ isIndirect }) => !isIndirect);
   return [
-    ...(stopped.length > 0 ? [`${edgesText(stopped)}: its traffic stopped during the change`] : []),
-    ...failingNewClients(samples.unserved),
+    ...(stopped.length > 0
+      ? [{ text: `${edgesText(stopped)}: its traffic stopped during the change` }]
+      : []),
+    ...failingNewClients(samples.unserved).map(failure),
     ...changed.flatMap((settings) => {
       if (settings.evidence === "probe") return []; // the baseline has run it
-      const reason = missingFor(settings, all) ?? exceededLimit(settings, all);
-      return reason === undefined ? [] : `${settings.title}: ${reason}`;
+      const doubt = missingFor(settings, all) ?? exceededLimit(settings, all);
+      return doubt === undefined ? [] : { ...doubt, text: `${settings.title}: ${doubt.text}` };
     }),
   ];
 }
+
+export const failure = (text: string): Doubt => ({ text, isFailure: true });
 
 const isOn = (sample: Sample, edge: ChangedEdge): boolean =>
   (["reporter", "workload", "caller", "service"] as const).every(
@@ -84,7 +98,10 @@ const isOn = (sample: Sample, edge: ChangedEdge): boolean =>
  * Agents count whole edges, so the recorded share estimates the calls that had the settings. Each
  * new error of the edge, or of its proxy, may be one of them.
  */
-function missingFor({ evidence, edges }: ChangedSettings, all: readonly Sample[]) {
+function missingFor(
+  { evidence, edges }: ChangedSettings,
+  all: readonly Sample[],
+): Doubt | undefined {
   const unit = evidence === "handshakes" ? evidence : "calls";
   let [chanceOfNone, expected] = [1, 0];
   const related = new Set<Sample>();
@@ -101,16 +118,19 @@ function missingFor({ evidence, edges }: ChangedSettings, all: readonly Sample[]
   }
   const errors = newErrors([...related]);
   if (errors >= Math.max(1, expected / 2))
-    return `${Math.round(errors)} more ${unit} failed than before, and about ${Math.round(expected)} had the change`;
+    return failure(
+      `${Math.round(errors)} more ${unit} failed than before, and about ${Math.round(expected)} had the change`,
+    );
   if (chanceOfNone <= UNTESTED_CHANCE_MAX) return undefined;
-  if (expected > 0) return `these ${unit} are too rare for the stages`;
-  if (unit === "handshakes") return "no client completed a TLS handshake";
+  if (expected > 0) return { text: `these ${unit} are too rare for the stages` };
+  if (unit === "handshakes") return { text: "no client completed a TLS handshake" };
   const pools = all.filter(
     (sample) => sample.unit === "replies" && edges.some((edge) => isOn(sample, edge)),
   );
-  return pools.some(({ hasLateSuccess }) => hasLateSuccess)
+  const text = pools.some(({ hasLateSuccess }) => hasLateSuccess)
     ? `${edgesText(pools)} used only connections from before the change, and new ones may fail`
     : "no such call succeeded during the stages";
+  return { text };
 }
 
 /** The errors beyond the earlier rate, less two standard deviations of that estimate. */
@@ -133,14 +153,12 @@ function exceededLimit({ limit, edges }: ChangedSettings, all: readonly Sample[]
   return Map.groupBy(all, ({ host }) => (limit.isMeshWide ? "" : host))
     .values()
     .some((samples) => sum(samples, rateOf) > limit.perSecond)
-    ? "the traffic exceeds its rate, so calls may get 429 once its burst is used up"
+    ? { text: "the traffic exceeds its rate, so calls may get 429 once its burst is used up" }
     : undefined;
 }
 
 export function successCount(edges: readonly Sample[]): number {
-  const useful = edges.filter(
-    ({ unit, hasLateSuccess }) => unit !== "handshakes" && hasLateSuccess,
-  );
+  const useful = edges.filter((edge) => isChangedTraffic(edge) && edge.hasLateSuccess);
   return callCount(useful, successesOf);
 }
 

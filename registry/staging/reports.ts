@@ -2,10 +2,11 @@
 // of the other servers. Reports are totals, so nothing needs to be stored.
 import * as z from "zod";
 import { type StageReport, stageReport } from "#agent/api/messages/stage-report.ts";
+import { isToCaller } from "#agent/api/staging/stage-report.ts";
 import { fitting, type OtherServers, SHARE_DEADLINE_MS } from "#registry/peers/other-servers.ts";
 import type { Hub } from "#registry/push/hub.ts";
 
-/** Limit on the retained baselines: of clients, of destinations, and of idle hosts, each. */
+/** Limit on the retained baselines: of clients, destinations, callers and idle hosts, each. */
 const BASELINES_MAX = 128;
 const FRESH_MS = 100;
 const REASON_CHARS_MAX = 200;
@@ -52,9 +53,9 @@ export class StageReports {
     this.#received.set(unit.id, { reports, senders });
     senders.add(host);
     if (unit.stage === "baseline" && !reports.has(host)) {
-      const alike = [...reports.values()].filter(
-        ({ edges }) => edges[0]?.reporter === report.edges[0]?.reporter,
-      );
+      const kindOf = ({ edges: [first] }: StageReport) =>
+        first && unit.scope && isToCaller(first, unit.scope) ? "caller" : first?.reporter;
+      const alike = [...reports.values()].filter((other) => kindOf(other) === kindOf(report));
       if (alike.length >= BASELINES_MAX) return;
     }
     reports.set(host, report);

@@ -6,6 +6,7 @@ import { UNKNOWN } from "#agent/api/session/edges.ts";
 import {
   isEnforcedByPeers,
   isError,
+  isToCaller,
   OUTCOME,
   scopedEdge,
 } from "#agent/api/staging/stage-report.ts";
@@ -38,6 +39,8 @@ export interface Sample extends EdgeName {
   readonly mayStop: boolean;
   /** Anyone can cause client errors and failed handshakes here. */
   readonly isPublic: boolean;
+  /** See ChangeScope.callers. */
+  readonly isIndirect: boolean;
 }
 
 export interface Samples {
@@ -67,7 +70,7 @@ export function samplesOf(
       scope,
     );
     if (scoped === undefined) continue;
-    const byPeers = isEnforcedByPeers(scoped, scope);
+    const byPeers = isEnforcedByPeers(scoped, scope) || isToCaller(scoped, scope);
     const sample = samplerOf(report, edge, checks);
     const isControl = !byPeers && !canaries.includes(report.host);
     if (isControl) controls.push(sample(["baseline"], ["canary"]));
@@ -97,6 +100,7 @@ function samplerOf(
   checks: StageChecks,
 ) {
   const effects = checks.effects.filter((effect) => isOn(name, effect));
+  const isIndirect = isToCaller(name, checks.scope);
   const periodOf = (stages: readonly Stage[]): Period => {
     const outcomes: Record<string, readonly [number, number]> = {};
     let [calls, errors] = [stages.reduce((sum, one) => sum + (counts[one]?.calls ?? 0), 0), 0];
@@ -136,7 +140,8 @@ function samplerOf(
     ...silenceOf(counts, now),
     hasLateSuccess: now.some((stage) => (counts[stage]?.lastActive ?? 0) > MIXED_SAMPLES),
     mayStop: effects.some(({ kind }) => kind !== "unknown" && kind !== "admitted"),
-    isPublic: checks.gateways.includes(name.workload),
+    isPublic: checks.gateways.includes(name.workload) || (isIndirect && name.caller === UNKNOWN),
+    isIndirect,
   });
 }
 

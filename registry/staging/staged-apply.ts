@@ -15,8 +15,11 @@ import { documentsOf, ofKind } from "#registry/model/document-index.ts";
 import { editsOf } from "#registry/model/edits.ts";
 import type { PendingChanges } from "#registry/pending/pending-changes.ts";
 import type { MeshState, StagedRecord, Store } from "#registry/store/store.ts";
+import { MINUTE_MS, windowBefore } from "#registry/traffic/edge-record.ts";
+import type { MeshTraffic } from "#registry/traffic/mesh-traffic.ts";
 import { checksOf, planStages } from "./checks.ts";
 import { blockingChange, type NewChange } from "./concurrency.ts";
+import type { RecentTraffic } from "./recent-traffic.ts";
 import type { StageController } from "./stage-controller.ts";
 import { newestFirst, startStaged } from "./staged-changes.ts";
 
@@ -40,6 +43,7 @@ export interface StagedApplyDeps {
   readonly store: Pick<Store, "state">;
   readonly pending: PendingChanges;
   readonly stages: StageController;
+  readonly traffic: Pick<MeshTraffic, "read">;
   readonly clock: Clock;
 }
 
@@ -87,6 +91,7 @@ export async function applyOrStage(
   }
   if (!isStaged) return mesh.apply(request);
 
+  const traffic = await lastHour(deps);
   const id = crypto.randomUUID().slice(0, 8);
   const stage: Stage = (state, { put, remove }, versions) => {
     const [before, after] = [versions.before.publication, versions.after.publication];
@@ -98,6 +103,7 @@ export async function applyOrStage(
       after,
       effects: prediction?.effects ?? [],
       checked,
+      traffic,
       isConfirmed: confirmed.includes("broken-calls"),
       needsEvidence: !confirmed.includes("unverified"),
     });
@@ -110,6 +116,12 @@ export async function applyOrStage(
   const applied = await mesh.apply({ ...request, stage });
   if (!applied.ok) return applied;
   return ok({ ...applied.value, staged: (await stages.views()).find((one) => one.id === id) });
+}
+
+/** Includes the current minute. */
+async function lastHour({ traffic, clock }: StagedApplyDeps): Promise<RecentTraffic> {
+  const window = windowBefore(clock.wallMs() + MINUTE_MS, 60 * MINUTE_MS, 0);
+  return { records: (await traffic.read(window)).records, window };
 }
 
 const TOO_LARGE = "the change is too large to stage: split it, or use --now";

@@ -44,6 +44,7 @@ interface Call {
   readonly ms?: number;
   readonly count?: number;
   readonly service?: string;
+  readonly workload?: string;
   /** Replaces the request with a count of this metric. */
   readonly metric?: string;
 }
@@ -58,7 +59,7 @@ type Model = (at: {
 
 function seriesOf(
   host: string,
-  { status = 200, flags = "-", ms = 5, count = 1, service = "web", metric }: Call,
+  { status = 200, flags = "-", ms = 5, count = 1, service = "web", workload = "v1", metric }: Call,
 ): GrownSeries[] {
   const labels = {
     reporter: host.startsWith("c") ? "source" : "destination",
@@ -67,7 +68,7 @@ function seriesOf(
     source_workload: "shop",
     destination_service: service,
     destination_workload_namespace: "default",
-    destination_workload: "v1",
+    destination_workload: workload,
     response_code: `${status}`,
     response_flags: flags,
   };
@@ -190,7 +191,7 @@ test.each<[string, Model]>([
 
 test.each([
   [8, /^all: .*20 % of 80 calls got 504/],
-  [3, /^all: not verified: .*8 % of 80 calls got 504.*may be chance/],
+  [3, /^all: possible harm: .*8 % of 80 calls got 504.*may be chance/],
 ])(
   "with 10 calls a second, %d errors in each stage are not reported as harmless",
   (errors, result) => {
@@ -256,7 +257,7 @@ test.each<[number, Model, RegExp]>([
   [
     0.02,
     ({ runs, sample, call }) => runs && sample === 0 && call === 0 && { status: 404 },
-    /^all: not verified: .*5 more calls failed than before, and about 8 had the change/,
+    /^all: possible harm: .*5 more calls failed than before, and about 8 had the change/,
   ],
 ])("other calls of an edge do not verify a path with the share %d", (share, model, result) => {
   const edges = TIMEOUT.edges.map((edge) => ({ ...edge, share }));
@@ -326,7 +327,7 @@ test.each<[string, Model, RegExp]>([
   [
     "an outage that hosts without the change have too",
     ({ stage }) => stage > 0 && { status: 500 },
-    /^all: not verified/,
+    /^all: possible harm/,
   ],
   [
     "traffic that also ends without the change",
@@ -346,7 +347,7 @@ test.each<[string, Model, RegExp]>([
   [
     "a client that begins after the change, and fails",
     ({ host, stage }) => host === "c4" && (stage < 2 ? IDLE : { status: 401 }),
-    /^all: not verified: .*most calls fail/,
+    /^all: possible harm: .*most calls fail/,
   ],
 ])("evidence of success: %s", (_, model, result) => {
   expect(run(ROUTE, model)).toMatch(result);
@@ -383,7 +384,7 @@ test("a scanner's 404s at a gateway are no harm, unless they replace successes",
       call === 0 && { status: 404, count: runs ? count : 0 };
   expect(run(gateway, scans(5))).toMatch(PROMOTED);
   // So many errors could also be those of all changed calls.
-  expect(run(gateway, scans(20))).toStartWith("all: not verified");
+  expect(run(gateway, scans(20))).toStartWith("all: possible harm");
   expect(run(gateway, ({ runs, call }) => runs && call < 5 && { status: 404 })).toStartWith(
     "canary:",
   );
@@ -434,4 +435,48 @@ test("a promotion states the failures that the operator has confirmed", () => {
     /^promoted: warning: .*web: 160 calls failed, as predicted\W+\d+ calls succeeded with the change$/,
   );
   expect(run(checks, () => false)).not.toContain("warning");
+});
+
+const WITH_CALLER: StageChecks = { ...ROUTE, scope: { ...ROUTE.scope, callers: ["default/app"] } };
+/** The destination hosts run the app that calls the changed service. */
+const ofCaller =
+  (model: Model): Model =>
+  (at) =>
+    at.host.startsWith("d") && { service: "app", workload: "app", ...model(at) };
+
+test.each([true, false])(
+  "errors that only a caller's clients get roll back a change, with needsEvidence %p",
+  (needsEvidence) => {
+    const model = ofCaller(({ stage, call }) => stage === 2 && call < 3 && { status: 500 });
+    expect(run(ROUTE, model)).toMatch(PROMOTED);
+    expect(run({ ...WITH_CALLER, needsEvidence }, model)).toMatch(/^all: shop -> app: .* got 500/);
+  },
+);
+
+test("a caller's usual errors are no harm, and its successes are no evidence", () => {
+  const usual = ofCaller(({ call }) => call === 0 && { status: 500 });
+  expect(run(WITH_CALLER, usual)).toBe(run(ROUTE, usual));
+  const onlyCaller: Model = (at) => usual(at) || IDLE;
+  expect(run(WITH_CALLER, onlyCaller)).toStartWith("all: not verified");
+});
+
+test("a confirmation does not accept the failure of the few calls that had the change", () => {
+  const rare = {
+    ...TIMEOUT,
+    edges: [{ reporter: "source", service: "web", share: 0.001 }],
+  } as const;
+  const model: Model = ({ host, stage, sample, call }) =>
+    host === "c1" && stage === 2 && sample > 5 && call === 0 && { status: 504 };
+  expect(run({ ...ROUTE, changed: [rare], needsEvidence: false }, model)).toStartWith(
+    "all: possible harm: timeoutMs of route web: 2 more calls failed",
+  );
+});
+
+test("the last stage lasts until a new probe of a role has moved the traffic", () => {
+  const spec = { tcpSocket: { port: 1 }, periodSeconds: 3, failureThreshold: 2 };
+  const probe = { name: "default/db/db-primary", spec, hosts: [] };
+  const checks: StageChecks = { ...ROUTE, changed: [{ ...TIMEOUT, evidence: "probe", probe }] };
+  const staged = { phase: "watching", checks, canaries: [], awaited: [], stageMs: 4_000 } as const;
+  const verdicts = [9_000, 10_000].map((elapsedMs) => verdictOf(staged, [], elapsedMs).is);
+  expect(verdicts).toEqual(["wait", "proceed"]);
 });

@@ -1,14 +1,16 @@
 // Decides whether a staged change waits, proceeds or is rolled back. Pure.
-import { workloadOfProbe } from "#agent/api/ironmesh/workload-probes.ts";
+import { failureTimeMs, workloadOfProbe } from "#agent/api/ironmesh/workload-probes.ts";
 import type { StageOutage } from "#agent/api/messages/stage-report.ts";
 import { isBreaking } from "#agent/api/operator/prediction.ts";
-import { SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
-import { NOT_VERIFIED } from "#agent/api/staging/staged-change.ts";
+import { type NewProbe, SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
+import { NOT_VERIFIED, POSSIBLE_HARM } from "#agent/api/staging/staged-change.ts";
 import { CONFIDENCE } from "#agent/base/statistics/compare-samples.ts";
 import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
 import {
+  type Doubt,
+  failure,
+  findDoubts,
   findVanished,
-  missingEvidence,
   predictedFailures,
   SILENT_SAMPLES,
   successCount,
@@ -59,8 +61,7 @@ export function probeVerdict(checks: StageChecks, reports: readonly HostReport[]
     });
     // A service's own probe selects hosts by their role, so it need pass on only one.
     const passed = results.filter(({ failure }) => failure === undefined);
-    const isOfService = workloadOfProbe(probe.name) !== probe.name;
-    return { title, results: isOfService && passed.length > 0 ? passed : results };
+    return { title, results: selectsRole(probe) && passed.length > 0 ? passed : results };
   });
   const failures = probes.flatMap(({ title, results }) =>
     results.flatMap(({ host, failure }) =>
@@ -105,24 +106,48 @@ export function verdictOf(
   if (isUndecided && elapsedMs < stageMs + UNDECIDED_WAIT_MS) return { is: "wait" };
   if (!isStageOver(staged, silent.length, elapsedMs)) return { is: "wait" };
   if (stage === "canary") return { is: "proceed", notes: [] };
-  const doubts = findErrors(samples, RISK.doubt).slice(0, 1);
-  const isSuspicious = doubts.length > 0 || findHarm(samples, CONFIDENCE.likely).some(() => true);
+  if (mayProbeAct(checks, elapsedMs - stageMs)) return { is: "wait" };
+  const rises = findErrors(samples, RISK.doubt).slice(0, 1);
+  const isSuspicious = rises.length > 0 || findHarm(samples, CONFIDENCE.likely).some(() => true);
   if (isSuspicious && elapsedMs < 2 * stageMs) return { is: "wait" };
   const errors = textsOf(findErrors(samples, RISK.rollback)).slice(0, REASONS_MAX);
   if (errors.length > 0) return { is: "roll_back", notes: errors };
-  const missing = [
-    ...(silent.length > 0 ? [`no report came from ${listed(silent)}`] : []),
-    ...doubts.map(({ text }) => `${text}. That may be chance: ${DETECTS_MORE}`),
-    ...outages.map(({ text }) => text),
+  const doubts: Doubt[] = [
+    ...(silent.length > 0 ? [{ text: `no report came from ${listed(silent)}` }] : []),
+    ...rises.map(({ text }) => failure(`${text}. That may be chance: ${DETECTS_MORE}`)),
+    ...outages.map(({ text }) => failure(text)),
     ...reports
       .filter(({ host, overMs }) => awaited.includes(host) && overMs.baseline === undefined)
-      .map(({ host }) => `${host} lost its baseline in a restart`),
-    ...missingEvidence(samples, checks),
+      .map(({ host }) => ({ text: `${host} lost its baseline in a restart` })),
+    ...findDoubts(samples, checks),
   ];
-  if (missing.length === 0) return promotion(samples);
-  const mayWait = checks.needsEvidence && elapsedMs < Math.max(2 * stageMs, EVIDENCE_WAIT_MS);
-  return mayWait ? { is: "wait" } : unverified(missing, checks);
+  return doubts.length === 0 ? promotion(samples) : verdictInDoubt(doubts, staged, elapsedMs);
 }
+
+/** More calls may settle a doubt. A confirmation accepts missing evidence, but never a failure. */
+function verdictInDoubt(
+  doubts: readonly Doubt[],
+  { checks, stageMs }: Staged,
+  elapsedMs: number,
+): Verdict {
+  const failures = doubts.flatMap(({ text, isFailure }) => (isFailure ? POSSIBLE_HARM + text : []));
+  const mayWait = checks.needsEvidence || failures.length > 0;
+  if (mayWait && elapsedMs < Math.max(2 * stageMs, EVIDENCE_WAIT_MS)) return { is: "wait" };
+  if (failures.length > 0) return { is: "roll_back", notes: [...new Set(failures)] };
+  return unverified(
+    doubts.map(({ text }) => text),
+    checks,
+  );
+}
+
+const selectsRole = ({ name }: NewProbe): boolean => workloadOfProbe(name) !== name;
+
+/** A new probe of a role moves the traffic only when it has failed often enough on the old hosts. */
+const mayProbeAct = ({ changed }: StageChecks, lateMs: number): boolean =>
+  changed.some(
+    ({ probe }) =>
+      probe && selectsRole(probe) && lateMs < Math.min(EVIDENCE_WAIT_MS, failureTimeMs(probe.spec)),
+  );
 
 interface Outage {
   readonly text: string;

@@ -19,6 +19,8 @@ export interface ChangeScope {
   readonly destinations: readonly string[];
   /** The services of `destinations`, whose clients see the effect. */
   readonly backed: readonly string[];
+  /** Other workloads that depend on this traffic. Their responses can show harm, but no success. */
+  readonly callers?: readonly string[] | undefined;
 }
 
 /** `phase` is `preparing` for a host that does not run the change yet. */
@@ -63,8 +65,14 @@ export const isEnforcedOn = (edge: EdgeName, scope: ChangeScope): boolean =>
 export const isEnforcedByPeers = (edge: EdgeName, scope: ChangeScope): boolean =>
   edge.reporter === "source" && has(scope.backed, edge.service);
 
+/** True for the requests to a workload that only depends on the changed traffic. */
+export const isToCaller = (edge: EdgeName, scope: ChangeScope): boolean =>
+  edge.reporter === "destination" &&
+  scope.callers?.includes(edge.workload) === true &&
+  !isEnforcedOn(edge, scope);
+
 export const isInScope = (edge: EdgeName, scope: ChangeScope): boolean =>
-  isEnforcedOn(edge, scope) || isEnforcedByPeers(edge, scope);
+  isEnforcedOn(edge, scope) || isEnforcedByPeers(edge, scope) || isToCaller(edge, scope);
 
 /** A proxy's own responses, such as for a lost backend, name no service. */
 export const isLocalReply = ({ reporter, service, unit }: EdgeName): boolean =>

@@ -25,6 +25,8 @@ export type Stage = (typeof STAGES)[number];
 
 /** Begins each note about missing evidence. */
 export const NOT_VERIFIED = "not verified: ";
+/** Begins each note about failures that are too few for certainty. No confirmation accepts them. */
+export const POSSIBLE_HARM = "possible harm: ";
 
 /** GET lists StagedChanges. POST to `/ID` takes `{action: ChangeAction}`. */
 export const STAGES_PATH = "/v1/stages";

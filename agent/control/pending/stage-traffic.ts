@@ -8,6 +8,7 @@ import {
   isError,
   isInScope,
   isLocalReply,
+  isToCaller,
   OUTCOME,
   scopedEdge,
 } from "#agent/api/staging/stage-report.ts";
@@ -81,13 +82,14 @@ export class StageTraffic {
     return { edges: [...this.#edges.values()], intervals: [...this.#intervals] };
   }
 
-  /** The busiest edges. */
+  /** The busiest edges. The changed ones come first, because only they give evidence. */
   get edges(): StageEdge[] {
     const weightOf = ({ counts }: Edge) => sum(Object.values(counts).map(({ calls }) => calls));
     const names = [...this.#edges.values()].map(({ name }) => name);
+    const rank = ({ name }: Edge) => Number(isToCaller(name, this.#scope));
     return [...this.#edges.values()]
       .filter((edge) => weightOf(edge) > 0 && scopedEdge(edge.name, names, this.#scope))
-      .sort((a, b) => weightOf(b) - weightOf(a))
+      .sort((a, b) => rank(a) - rank(b) || weightOf(b) - weightOf(a))
       .slice(0, STAGE_EDGES_MAX)
       .map(({ name, counts }) => ({
         ...name,

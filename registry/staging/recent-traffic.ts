@@ -1,0 +1,55 @@
+// Reads from the traffic graph of the last hour what a few seconds of stages cannot show: who depends
+// on the changed traffic, and how slow its rare calls are. Pure.
+
+import type { ChangedSettings, PredictedEffect } from "#agent/api/operator/prediction.ts";
+import { isBreaking } from "#agent/api/operator/prediction.ts";
+import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
+import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";
+import type { SummedEdge, Window } from "#registry/traffic/edge-record.ts";
+
+export interface RecentTraffic {
+  readonly records: readonly SummedEdge[];
+  readonly window: Window;
+}
+
+interface Change {
+  readonly scope: ChangeScope;
+  readonly checked: readonly ChangedSettings[];
+  readonly effects: readonly PredictedEffect[];
+}
+
+/**
+ * The workloads that call the changed traffic's services, and their callers in turn, nearest first. A
+ * wrong database looks healthy to the mesh, and only the responses of its clients show the harm.
+ * It omits those whose calls the operator has agreed to break.
+ */
+export function findCallers(
+  { scope, checked, effects }: Change,
+  { records }: Pick<RecentTraffic, "records">,
+  facts: MeshIndex,
+): WorkloadFacts[] {
+  const edges = Map.groupBy(records, (record) => record.facts.service);
+  const clientsOf = (service: string) =>
+    (edges.get(service) ?? []).flatMap((edge) => facts.workloadsOf(edge.facts.source.identity));
+  const withCallers = (first: readonly WorkloadFacts[]): Set<WorkloadFacts> => {
+    const [found, called] = [new Set(first), new Set<string>()];
+    // A Set's iterator also visits the items that the loop adds.
+    for (const workload of found)
+      for (const service of facts.servicesOf(workload).filter((name) => !called.has(name))) {
+        called.add(service);
+        for (const client of clientsOf(service)) found.add(client);
+      }
+    return found;
+  };
+  // The graph lags by some seconds, and the call records do not.
+  const recorded = checked
+    .flatMap((settings) => settings.edges)
+    .flatMap(({ workload = "", caller = "", reporter }) =>
+      reporter === "source" ? (facts.workloadNamed(workload) ?? []) : facts.workloadsOf(caller),
+    );
+  const broken = effects.filter(isBreaking).flatMap(({ caller }) => facts.workloadsOf(caller));
+  const direct = [...scope.services, ...scope.backed].flatMap(clientsOf);
+  return [...withCallers([...recorded, ...direct]).difference(withCallers(broken))].filter(
+    (workload) => !workload.isGateway && facts.servicesOf(workload).length > 0,
+  );
+}
