@@ -30,6 +30,8 @@ export interface Setting extends Pick<ChangedSettings, "evidence" | "reason" | "
   readonly owner: string;
   /** For a probe, its name. */
   readonly probe?: string;
+  /** Its bounds act only on the opening of TCP connections. */
+  readonly isTcpPool?: true;
   /** An upper bound has a name such as `maxX`, `xMax` or `xTimeoutMs`, and a Set lists what is allowed. */
   readonly fields: Readonly<Record<string, unknown>>;
 }
@@ -70,13 +72,15 @@ export function callSettings(
   ].flatMap((index) => snapshot.clusters[index ?? -1] ?? []);
   const upstreams = [...new Set(clusters)].map((cluster) => upstreamOf(snapshot, cluster, isHttp));
   const hasOrigin = isHttp && new KnownRequest(request).mayHaveHeader("origin");
-  const owner = `route ${routes[0]?.name}`;
+  const services = [...new Set(upstreams.flatMap((upstream) => upstream.services))];
+  const called = connection.service ?? services[0] ?? `port ${connection.port}`;
+  const owner = routes[0] === undefined ? `calls to ${called}` : `route ${routes[0].name}`;
   const settings = [
     ...routes.flatMap((route) =>
       "action" in route ? routeSettings(snapshot, route, hasOrigin) : [],
     ),
     ...upstreams.flatMap((upstream) => upstream.settings),
-    ...used.flatMap((config) => listenerSettings(config, connection)),
+    ...used.flatMap((config) => listenerSettings(config, connection, called)),
     ...workloadSettings(host, connection, request),
     setting("none", "weights", owner, { weights: destinations.map((to) => shareOf(snapshot, to)) }),
     // The record does not show which of several routes the call takes.
@@ -87,11 +91,7 @@ export function callSettings(
       ? [setting("calls", "mesh", "the mesh", { pathNormalization: snapshot.pathNormalization })]
       : []),
   ];
-  return {
-    settings,
-    apps: upstreams.flatMap(({ apps }) => apps),
-    services: [...new Set(upstreams.flatMap(({ services }) => services))],
-  };
+  return { settings, apps: upstreams.flatMap(({ apps }) => apps), services };
 }
 
 const setting = (evidence: Evidence, kind: string, owner: string, fields: object): Setting => ({
@@ -192,7 +192,8 @@ function upstreamOf(snapshot: Snapshot, cluster: Cluster, isHttp: boolean): Call
   const cache = upstreams[isHttp ? "http" : "opaque"];
   return cache.getOrInsertComputed(cluster, () => {
     const service = snapshot.services[cluster.service]?.host;
-    const owner = `calls to ${service ?? cluster.name}`;
+    const called = service ?? `port ${cluster.port}`;
+    const owner = `calls to ${called}`;
     const endpoints = allEndpointsOf(cluster).flatMap((index) => snapshot.endpoints[index] ?? []);
     return {
       settings: [
@@ -203,29 +204,12 @@ function upstreamOf(snapshot: Snapshot, cluster: Cluster, isHttp: boolean): Call
         ...distinct(endpoints.map(transportOf)).map((fields) =>
           setting("calls", "endpoint", owner, fields),
         ),
-        ...healthCheckSettings(snapshot, endpoints, owner),
       ],
-      apps: distinct(endpoints.map((endpoint) => appOf(endpoint, service ?? cluster.name))),
+      apps: distinct(endpoints.map((endpoint) => appOf(endpoint, called))),
       services: service === undefined ? [] : [service],
     };
   });
 }
-
-/** Without `failTrafficOnPanic`, a probe that fails everywhere changes no call. */
-const healthCheckSettings = (
-  { healthChecks = [] }: Snapshot,
-  endpoints: readonly Endpoint[],
-  owner: string,
-): Setting[] =>
-  healthChecks
-    .filter(({ name }) =>
-      endpoints.some(({ healthCheck }) => healthCheck?.name === name && healthCheck.failsOnPanic),
-    )
-    .map(({ probe: { httpGet, tcpSocket, grpc } }) =>
-      unverifiable("with failTrafficOnPanic, a wrong probe fails all calls", owner, {
-        healthCheck: { httpGet, tcpSocket, grpc },
-      }),
-    );
 
 const distinct = <T>(items: readonly T[]): T[] => [
   ...new Map(items.map((item) => [JSON.stringify(item), item])).values(),
@@ -267,7 +251,7 @@ function clusterSettings(cluster: Cluster, owner: string, isHttp: boolean): Sett
   );
   return [
     balancing,
-    setting("calls", "cluster", owner, opaque),
+    { ...setting("calls", "cluster", owner, opaque), isTcpPool: true },
     unverifiable("the mesh cannot see whether a TCP server accepts the new first bytes", owner, {
       preamble: rest.preamble,
       tls: rest.tls !== undefined,
@@ -282,12 +266,15 @@ const lifetime = (owner: string, idleMs: number | undefined, totalMs: number | u
     maxConnectionMs: totalMs || UNLIMITED,
   });
 
-function listenerSettings(config: UsedConfig, connection: KnownConnection): Setting[] {
-  const { workload, port, service } = connection;
+function listenerSettings(
+  config: UsedConfig,
+  { workload, port }: KnownConnection,
+  called: string,
+): Setting[] {
   if ("servicePort" in config) {
     const { protocol, wireProtocol, takesGrpcWeb, isTls } = config.servicePort;
     const fields = { protocol, wireProtocol, takesGrpcWeb, isTls };
-    return [setting("calls", "service port", `${service}:${port}`, fields)];
+    return [setting("calls", "service port", `calls to ${called}`, fields)];
   }
   const owner = `port ${port} of gateway ${workload}`;
   if ("terms" in config) return [setting("handshakes", "tls", owner, config.terms ?? {})];

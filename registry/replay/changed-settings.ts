@@ -1,5 +1,5 @@
 // Compares the settings of each recorded call before and after a change, and adds up the calls that
-// get the same new values. The result names fields, and never their values.
+// get the same new values. The result names settings, and of their values only some bounds.
 
 import type { RecordedCall } from "#agent/api/messages/call-record.ts";
 import type { ChangedEdge, ChangedSettings } from "#agent/api/operator/prediction.ts";
@@ -10,6 +10,7 @@ import type { CallSettings, Setting } from "./call-settings.ts";
 import { weightOf } from "./effect-sums.ts";
 import type { KnownConnection } from "./known-call.ts";
 import type { CallEffect } from "./outcome.ts";
+import { settingNames } from "./setting-names.ts";
 
 /** These bound the record of a staged change. */
 const CHANGES_MAX = 200;
@@ -158,11 +159,14 @@ export class SettingSums {
           : [];
       });
     const isProbe = evidence === "probe";
+    const subject = isProbe ? "probe" : evidence === "handshakes" ? "TLS" : settingNames(names);
     return {
-      title: `${isProbe ? "probe" : names.join(", ")} of ${owner}`,
+      title: `${subject} of ${owner}`,
       evidence,
       reason,
       limit,
+      bounds: boundsOf(setting),
+      poolHosts: setting.isTcpPool && names.every(isPoolBound) ? [...hosts] : undefined,
       probe: isProbe
         ? { name: setting.probe ?? "", spec: fields as ReadinessProbe, hosts: [...hosts] }
         : undefined,
@@ -170,6 +174,29 @@ export class SettingSums {
       idleMs,
     };
   }
+}
+
+const isPoolBound = (name: string): boolean =>
+  ["maxConnections", "connectTimeoutMs"].includes(name);
+
+function boundsOf({
+  names,
+  fields,
+  evidence,
+  limit,
+  isTcpPool,
+}: NewSetting): ChangedSettings["bounds"] {
+  const lowered = names.filter((name) => UPPER_BOUND.test(name));
+  if (evidence !== "calls" || limit !== undefined || lowered.length === 0) return undefined;
+  const least = (...wanted: string[]): number | undefined =>
+    lowered
+      .flatMap((name) => (wanted.includes(name) ? Number(fields[name]) : []))
+      .sort((a, b) => a - b)[0];
+  return {
+    timeoutMs: least("timeoutMs", "perTryTimeoutMs"),
+    connectTimeoutMs: least("connectTimeoutMs"),
+    connectionsMax: isTcpPool && least("maxConnections"),
+  };
 }
 
 const ORDER = ["confirmation", "probe", "handshakes", "calls", "none"];

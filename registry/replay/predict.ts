@@ -15,11 +15,12 @@ import type { PlannedChange } from "#registry/changes/plan/change.ts";
 import { referencedNames } from "#registry/changes/rule-references.ts";
 import { isBase, ofKind } from "#registry/model/document-index.ts";
 import { credentialOf } from "#registry/model/gateway-secrets.ts";
-import { callSettings } from "./call-settings.ts";
+import { type CallSettings, callSettings } from "./call-settings.ts";
 import { ChangedClients } from "./changed-clients.ts";
 import { ChangedExports } from "./changed-exports.ts";
 import { newSettings, SettingSums, undecidedSettings } from "./changed-settings.ts";
 import { EffectSums } from "./effect-sums.ts";
+import { endpointChanges } from "./endpoint-changes.ts";
 import { isCallerGone } from "./gone-callers.ts";
 import type { HostReplay } from "./host-replay.ts";
 import { listenerFailure } from "./listener-changes.ts";
@@ -47,6 +48,7 @@ export async function predict(
   await pauseAfter(unitCount);
   const facts = [change.before.publication.facts, change.after.publication.facts] as const;
   const exports = new ChangedExports(...facts);
+  const changedEndpoints = endpointChanges(...facts);
   const lostServices = findLostServices(change.before, change.after);
   await pauseAfter(unitCount);
   const changesMtls = mtlsChanges(change);
@@ -109,8 +111,10 @@ export async function predict(
       // The settings of a call that fails with or without them can do no harm.
       if ([oldAccess, oldRoute, access, route].some(alwaysFails)) return;
       const [old, now] = settingsOf(request, next);
+      const ofEndpoints = changedEndpoints(servicesOf(connection, old), servicesOf(later, now));
       settings.add(host, counted, call, (now.services.length > 0 ? now : old).services, [
-        ...newSettings(old, now),
+        ...ofEndpoints,
+        ...newSettings(old, now).filter(({ kind }) => kind !== ofEndpoints[0]?.kind),
         ...undecidedSettings(ofPolicies, "access", connection),
         ...undecidedSettings(ofRoutes, "route", connection),
       ]);
@@ -146,6 +150,10 @@ export async function predict(
     changed: settings.changed,
   };
 }
+
+/** A changed probe reaches only the destinations' hosts, so their records count too. */
+const servicesOf = ({ side, service }: ConnectionAttributes, { services }: CallSettings) =>
+  side === "inbound" && service !== undefined ? [service] : services;
 
 /** The groups of the host's own Workloads and processes, whose clients still exist. */
 function ownGroups(version: Candidate, host: string, groups: readonly CallGroup[]): CallGroup[] {

@@ -13,7 +13,7 @@ import type { Edit } from "#registry/model/edits.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import type { Publication } from "#registry/model/units.ts";
 import type { StageChecks } from "#registry/store/store.ts";
-import { findCallers, type RecentTraffic } from "./recent-traffic.ts";
+import { findCallers, findSlowerCalls, type RecentTraffic } from "./recent-traffic.ts";
 
 /** A longer list of a scope becomes `*`. */
 const NAMES_MAX = 256;
@@ -30,7 +30,11 @@ export interface StagePlan {
   readonly unverifiable: readonly string[];
 }
 
-export function planStages({ changed }: Pick<Prediction, "changed">, stageMs: number): StagePlan {
+export function planStages(
+  { changed }: Pick<Prediction, "changed">,
+  stageMs: number,
+  traffic: RecentTraffic | undefined,
+): StagePlan {
   const isLive = ({ idleMs }: ChangedSettings) => idleMs <= Math.max(IDLE_MIN_MS, 4 * stageMs);
   const whyUnverifiable = (settings: ChangedSettings): string | undefined => {
     const { evidence, reason, edges } = settings;
@@ -45,7 +49,7 @@ export function planStages({ changed }: Pick<Prediction, "changed">, stageMs: nu
     isStaged: checked.length > 0,
     checked,
     unverifiable: changed.flatMap((settings) => {
-      const reason = whyUnverifiable(settings);
+      const reason = whyUnverifiable(settings) ?? (traffic && findSlowerCalls(settings, traffic));
       return reason === undefined ? [] : `${settings.title}: ${reason}`;
     }),
   };
@@ -93,7 +97,10 @@ export function checksOf(input: ChecksInput): StageChecks {
     hasOnlyPolicies: documents.every(
       (document) => appliesTo(document, "workloads") && pluginCodesOf(document).length === 0,
     ),
-    hosts: [...new Set(hosts)].slice(0, HOSTS_MAX),
+    hosts: [...new Set([...checked.flatMap(({ poolHosts = [] }) => poolHosts), ...hosts])].slice(
+      0,
+      HOSTS_MAX,
+    ),
     gateways: [...new Set(gateways.map(reported))].slice(0, NAMES_MAX),
     changed,
     needsEvidence,

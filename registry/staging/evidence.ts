@@ -1,11 +1,13 @@
 // Checks a staged change for evidence of success: finds the traffic that has vanished, and the
 // reasons why a change without harm is still not verified. Pure.
+import type { PoolTest } from "#agent/api/messages/stage-report.ts";
 import type { ChangedEdge, ChangedSettings } from "#agent/api/operator/prediction.ts";
 import { isLocalReply, SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
 import { CONFIDENCE, DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
 import { hasVanished, isSteady, isVerified } from "#agent/base/statistics/health.ts";
 import type { StageChecks } from "#registry/store/store.ts";
 import { edgesText, type Harm, listed, sum } from "./harm.ts";
+import type { HostReport } from "./reports.ts";
 import type { Period, Sample, Samples } from "./samples.ts";
 
 /** Traffic has vanished after this many samples without a success. */
@@ -14,6 +16,9 @@ export const SILENT_SAMPLES = 12;
 const ONSET_SAMPLES = 4;
 /** The accepted probability that no call of the stages had a new setting. */
 const UNTESTED_CHANCE_MAX = 0.02;
+
+/** A real connection may need a TLS handshake between the agents first, unlike a test connection. */
+const CONNECT_MARGIN = { factor: 4, leastMs: 100 };
 
 const successesOf = ({ calls, errors }: Period): number => calls - errors;
 
@@ -71,7 +76,11 @@ export interface Doubt {
 }
 
 /** Empty: the change is verified. */
-export function findDoubts(samples: Samples, { changed }: StageChecks): Doubt[] {
+export function findDoubts(
+  samples: Samples,
+  { changed }: StageChecks,
+  reports: readonly HostReport[],
+): Doubt[] {
   const stopped = stoppedEdges(samples);
   const all = [...samples.exposed, ...samples.unserved].filter(({ isIndirect }) => !isIndirect);
   return [
@@ -81,7 +90,11 @@ export function findDoubts(samples: Samples, { changed }: StageChecks): Doubt[] 
     ...failingNewClients(samples.unserved).map(failure),
     ...changed.flatMap((settings) => {
       if (settings.evidence === "probe") return []; // the baseline has run it
-      const doubt = missingFor(settings, all) ?? exceededLimit(settings, all);
+      const tests = poolTestsOf(settings, reports);
+      const doubt =
+        exceededPool(settings, tests) ??
+        missingFor(settings, all, isPoolVerified(settings, tests)) ??
+        exceededLimit(settings, all);
       return doubt === undefined ? [] : { ...doubt, text: `${settings.title}: ${doubt.text}` };
     }),
   ];
@@ -101,6 +114,7 @@ const isOn = (sample: Sample, edge: ChangedEdge): boolean =>
 function missingFor(
   { evidence, edges }: ChangedSettings,
   all: readonly Sample[],
+  isTested: boolean,
 ): Doubt | undefined {
   const unit = evidence === "handshakes" ? evidence : "calls";
   let [chanceOfNone, expected] = [1, 0];
@@ -121,7 +135,7 @@ function missingFor(
     return failure(
       `${Math.round(errors)} more ${unit} failed than before, and about ${Math.round(expected)} had the change`,
     );
-  if (chanceOfNone <= UNTESTED_CHANCE_MAX) return undefined;
+  if (isTested || chanceOfNone <= UNTESTED_CHANCE_MAX) return undefined;
   if (expected > 0) return { text: `these ${unit} are too rare for the stages` };
   if (unit === "handshakes") return { text: "no client completed a TLS handshake" };
   const pools = all.filter(
@@ -140,6 +154,34 @@ function newErrors(samples: readonly Sample[]): number {
     return (before.errors + 2 * Math.sqrt(before.errors * (1 + 1 / Math.max(1, scale)))) * scale;
   });
   return sum(samples, ({ now }) => now.errors) - usual;
+}
+
+type HostPoolTest = PoolTest & { readonly host: string };
+
+export const poolTestsOf = (
+  { poolHosts = [], edges }: ChangedSettings,
+  reports: readonly HostReport[],
+): HostPoolTest[] =>
+  reports
+    .filter(({ host }) => poolHosts.includes(host))
+    .flatMap(({ host, pools = [] }) => pools.map((test) => ({ ...test, host })))
+    .filter((test) => edges.some(({ service }) => service === test.service));
+
+function isPoolVerified({ bounds }: ChangedSettings, tests: readonly PoolTest[]): boolean {
+  const { factor, leastMs } = CONNECT_MARGIN;
+  const neededMs = Math.max(leastMs, ...tests.map(({ tookMs }) => factor * tookMs));
+  return tests.length > 0 && neededMs <= (bounds?.connectTimeoutMs ?? neededMs);
+}
+
+/** The open connections continue, so the traffic does not show it. */
+function exceededPool({ bounds }: ChangedSettings, tests: readonly HostPoolTest[]) {
+  const full = tests.find(({ connections }) => connections > (bounds?.connectionsMax ?? Infinity));
+  return (
+    full &&
+    failure(
+      `${full.host} has ${full.connections} open connections, so its next ones would be refused`,
+    )
+  );
 }
 
 /** A new token bucket is full, and may outlast the stages. Its keys may count fewer calls. */

@@ -1,9 +1,11 @@
-// Tests which workloads a stage watches beside the changed traffic.
+// Tests which workloads a stage watches beside the changed traffic, and the check of timeouts.
 import { expect, test } from "bun:test";
+import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
 import type { PredictedEffect } from "#agent/api/operator/prediction.ts";
+import { LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import { MeshIndex } from "#registry/model/mesh-index.ts";
-import type { SummedEdge } from "#registry/traffic/edge-record.ts";
-import { findCallers } from "./recent-traffic.ts";
+import { EdgeRecord, MINUTE_MS, type SummedEdge } from "#registry/traffic/edge-record.ts";
+import { findCallers, findSlowerCalls } from "./recent-traffic.ts";
 
 const NAMES = ["db", "pooler", "api", "web", "blog", "cache"];
 const resources = [...NAMES, "cron"].map((name) => ({
@@ -52,3 +54,40 @@ test("a stage does not watch the callers whose failure the operator has confirme
   expect(callers({ kind: "refused", caller: identity("api") })).toEqual(["pooler"]);
   expect(callers({ kind: "moved", caller: identity("api") })).toHaveLength(3);
 });
+
+test.each([
+  [
+    1_000,
+    "default/web",
+    "3 of its clients' requests to that service took over 1 s in the last hour",
+  ],
+  [5_000, "default/web", undefined],
+  [1_000, "default/blog", undefined],
+])(
+  "a timeout of %d ms for %s is compared with the slowest recent requests",
+  (timeoutMs, workload, reason) => {
+    const sample = {
+      reporter: "source",
+      protocol: "http",
+      service: "api",
+      source: { namespace: "default", workload: "web" },
+      failedResponses: [],
+      latencies: [
+        [LATENCY_BOUNDS.indexOf(1_000), 900],
+        [LATENCY_BOUNDS.indexOf(5_000), 3],
+      ],
+    } as unknown as EdgeSample;
+    const record = new EdgeRecord("a", sample);
+    record.add(sample, 0, 5_000);
+    const edges = [{ reporter: "source", workload, service: "api", share: 1 }] as const;
+    const settings = {
+      title: "",
+      evidence: "calls",
+      edges,
+      idleMs: 0,
+      bounds: { timeoutMs },
+    } as const;
+    const window = { slotMs: MINUTE_MS, firstSlot: 0, endSlot: 60 };
+    expect(findSlowerCalls(settings, { records: [record], window })).toBe(reason);
+  },
+);

@@ -3,9 +3,10 @@
 
 import type { ChangedSettings, PredictedEffect } from "#agent/api/operator/prediction.ts";
 import { isBreaking } from "#agent/api/operator/prediction.ts";
+import { LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
 import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";
-import type { SummedEdge, Window } from "#registry/traffic/edge-record.ts";
+import { countFrom, FIELDS, type SummedEdge, type Window } from "#registry/traffic/edge-record.ts";
 
 export interface RecentTraffic {
   readonly records: readonly SummedEdge[];
@@ -52,4 +53,26 @@ export function findCallers(
   return [...withCallers([...recorded, ...direct]).difference(withCallers(broken))].filter(
     (workload) => !workload.isGateway && facts.servicesOf(workload).length > 0,
   );
+}
+
+/** Why the stages cannot verify a shorter timeout, if so. The graph does not tell routes apart. */
+export function findSlowerCalls(
+  { bounds: { timeoutMs } = {}, edges }: ChangedSettings,
+  { records, window }: RecentTraffic,
+): string | undefined {
+  if (timeoutMs === undefined) return undefined;
+  const sum = new Float64Array(FIELDS);
+  for (const record of records) {
+    const { reporter, protocol, service, source } = record.facts;
+    const client = `${source.namespace}/${source.workload}`;
+    const isChanged = edges.some(
+      ({ workload = client, ...edge }) => edge.service === service && workload === client,
+    );
+    if (isChanged && reporter === "source" && protocol === "http") record.sum(sum, window);
+  }
+  const bucket = LATENCY_BOUNDS.filter((bound) => bound < timeoutMs).length + 1;
+  const slower = Math.round(countFrom(sum, bucket));
+  return slower === 0
+    ? undefined
+    : `${slower} of its clients' requests to that service took over ${timeoutMs / 1_000} s in the last hour`;
 }

@@ -75,7 +75,9 @@ export async function applyOrStage(
   const planned = await mesh.apply({ ...request, isDryRun: true, precedesCommit: !given.isDryRun });
   if (!planned.ok) return planned;
   const { prediction } = planned.value;
-  const { isStaged, checked, unverifiable } = planStages(prediction ?? { changed: [] }, stageMs);
+  const { changed = [] } = prediction ?? {};
+  const traffic = changed.length === 0 ? undefined : await lastHour(deps);
+  const { isStaged, checked, unverifiable } = planStages({ changed }, stageMs, traffic);
   const plan = { ...planned.value, isStaged, unverifiable };
   if (request.isDryRun) return ok(plan);
   const whyWait = (change: NewChange, state: MeshState): string | undefined => {
@@ -91,7 +93,6 @@ export async function applyOrStage(
   }
   if (!isStaged) return mesh.apply(request);
 
-  const traffic = await lastHour(deps);
   const id = crypto.randomUUID().slice(0, 8);
   const stage: Stage = (state, { put, remove }, versions) => {
     const [before, after] = [versions.before.publication, versions.after.publication];
@@ -103,7 +104,7 @@ export async function applyOrStage(
       after,
       effects: prediction?.effects ?? [],
       checked,
-      traffic,
+      traffic: traffic ?? { records: [] },
       isConfirmed: confirmed.includes("broken-calls"),
       needsEvidence: !confirmed.includes("unverified"),
     });

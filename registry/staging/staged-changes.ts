@@ -1,7 +1,7 @@
 // The records of staged changes, and their transitions. Pure.
 import { titleOf } from "#agent/api/resource.ts";
 import { isPendingPhase, NOTES_MAX, undoAfterMs } from "#agent/api/session/adoption.ts";
-import type { NewProbe } from "#agent/api/staging/stage-report.ts";
+import type { NewProbe, PendingStage } from "#agent/api/staging/stage-report.ts";
 import { STAGE_OF_PHASE, type StagedView } from "#agent/api/staging/staged-change.ts";
 import { editLines } from "#registry/model/edit-lines.ts";
 import { editsOf } from "#registry/model/edits.ts";
@@ -86,6 +86,7 @@ export function pendingStage(state: MeshState, record: StagedRecord): PendingCha
       stageMs,
       ...(phase === "preparing" || reporters.includes(host) ? { scope: checks.scope } : {}),
       ...(phase === "preparing" ? { probes: probesFor(host, checks) } : {}),
+      ...(phase === "watching" ? poolsFor(host, checks) : {}),
     }),
     dependsOn: () => false,
     end: (last, reasons, endedAtMs) => {
@@ -101,6 +102,12 @@ const probesFor = (host: string, { changed }: StageChecks): NewProbe[] =>
   changed.flatMap(({ probe }) =>
     probe?.hosts.includes(host) ? { name: probe.name, spec: probe.spec } : [],
   );
+
+function poolsFor(host: string, { changed }: StageChecks): Pick<PendingStage, "pools"> {
+  const edges = changed.flatMap(({ poolHosts, edges }) => (poolHosts?.includes(host) ? edges : []));
+  const pools = [...new Set(edges.flatMap(({ service }) => service ?? []))];
+  return pools.length === 0 ? {} : { pools };
+}
 
 export const stagedViewOf = (record: StagedRecord, leftMs: number): StagedView => ({
   id: record.id,

@@ -8,13 +8,14 @@ import { SeededRandom } from "#agent/base/clock.ts";
 import { StageTraffic } from "#agent/control/pending/stage-traffic.ts";
 import type { GrownSeries } from "#agent/observe/metrics/series-growth.ts";
 import type { StageChecks } from "#registry/store/store.ts";
+import { expectPlainWords } from "#test/support/replay/plain-words.ts";
 import { chooseHosts } from "./canaries.ts";
 import type { HostReport } from "./reports.ts";
 import { isBaselineOver, probeVerdict, verdictOf } from "./verdict.ts";
 
 const NONE: ChangeScope = { services: [], clients: [], destinations: [], backed: [] };
 const TIMEOUT: ChangedSettings = {
-  title: "timeoutMs of route web",
+  title: "timeout of route web",
   evidence: "calls",
   edges: [{ reporter: "source", service: "web", share: 1 }],
   idleMs: 0,
@@ -123,6 +124,7 @@ function run(
       edit(reports),
       elapsedMs,
     );
+    for (const note of verdict.is === "wait" ? [] : verdict.notes) expectPlainWords(note);
     if (verdict.is === "roll_back") return `${name}: ${verdict.notes}`;
     if (verdict.is === "proceed" && tick === ticks - 1) return `promoted: ${verdict.notes}`;
   }
@@ -246,7 +248,7 @@ test("a rejecting host rolls a change back, and a silent one is missing evidence
 
 test("a confirmation replaces missing evidence, but excuses no harm", () => {
   const confirmed = { ...ROUTE, needsEvidence: false };
-  expect(run(confirmed, () => IDLE)).toStartWith("promoted: not verified: timeoutMs");
+  expect(run(confirmed, () => IDLE)).toStartWith("promoted: not verified: timeout");
   expect(run(confirmed, ({ runs }) => runs && { status: 503 })).toStartWith("canary:");
 });
 
@@ -267,7 +269,7 @@ test.each<[number, Model, RegExp]>([
 test("calls to another service are no evidence", () => {
   const edges = TIMEOUT.edges.map((edge) => ({ ...edge, service: "legacy" }));
   expect(run({ ...ROUTE, changed: [{ ...TIMEOUT, edges }] }, () => false)).toBe(
-    "all: not verified: timeoutMs of route web: no such call succeeded during the stages",
+    "all: not verified: timeout of route web: no such call succeeded during the stages",
   );
 });
 
@@ -468,7 +470,7 @@ test("a confirmation does not accept the failure of the few calls that had the c
   const model: Model = ({ host, stage, sample, call }) =>
     host === "c1" && stage === 2 && sample > 5 && call === 0 && { status: 504 };
   expect(run({ ...ROUTE, changed: [rare], needsEvidence: false }, model)).toStartWith(
-    "all: possible harm: timeoutMs of route web: 2 more calls failed",
+    "all: possible harm: timeout of route web: 2 more calls failed",
   );
 });
 
@@ -479,4 +481,26 @@ test("the last stage lasts until a new probe of a role has moved the traffic", (
   const staged = { phase: "watching", checks, canaries: [], awaited: [], stageMs: 4_000 } as const;
   const verdicts = [9_000, 10_000].map((elapsedMs) => verdictOf(staged, [], elapsedMs).is);
   expect(verdicts).toEqual(["wait", "proceed"]);
+});
+
+test.each([
+  [
+    { connectionsMax: 10 },
+    { connections: 10 },
+    /^promoted: .*test connection succeeded from c1,only the present load/,
+  ],
+  [{ connectionsMax: 9 }, { connections: 10 }, /^all: possible harm: .*c1 has 10 open connections/],
+  [{ connectTimeoutMs: 1_000 }, { tookMs: 2 }, /^promoted/],
+  [
+    { connectTimeoutMs: 1_000 },
+    { tookMs: 300 },
+    /^all: not verified: .*only connections from before/,
+  ],
+  [{ connectTimeoutMs: 10 }, { tookMs: 1 }, /^all: not verified/],
+  [{ connectionsMax: 10 }, { service: "other" }, /^all: not verified/],
+])("a pool with the bounds %j and the test connection %j", (bounds, result, expected) => {
+  const changed = [{ ...TIMEOUT, bounds, poolHosts: ["c1"] }];
+  const pools = [{ service: "web", tookMs: 1, connections: 1, ...result }];
+  const withTests = (all: HostReport[]) => all.map((report) => ({ ...report, pools }));
+  expect(run({ ...ROUTE, changed }, () => REPLY, withTests)).toMatch(expected);
 });

@@ -11,6 +11,7 @@ import {
   failure,
   findDoubts,
   findVanished,
+  poolTestsOf,
   predictedFailures,
   SILENT_SAMPLES,
   successCount,
@@ -119,9 +120,11 @@ export function verdictOf(
     ...reports
       .filter(({ host, overMs }) => awaited.includes(host) && overMs.baseline === undefined)
       .map(({ host }) => ({ text: `${host} lost its baseline in a restart` })),
-    ...findDoubts(samples, checks),
+    ...findDoubts(samples, checks, reports),
   ];
-  return doubts.length === 0 ? promotion(samples) : verdictInDoubt(doubts, staged, elapsedMs);
+  return doubts.length === 0
+    ? promotion(samples, checks, reports)
+    : verdictInDoubt(doubts, staged, elapsedMs);
 }
 
 /** More calls may settle a doubt. A confirmation accepts missing evidence, but never a failure. */
@@ -206,12 +209,24 @@ function unverified(missing: readonly string[], { needsEvidence }: StageChecks):
   return { is: needsEvidence ? "roll_back" : "proceed", notes };
 }
 
-function promotion(samples: Samples): Decision {
+function promotion(
+  samples: Samples,
+  { changed }: StageChecks,
+  reports: readonly HostReport[],
+): Decision {
   const calls = successCount([...samples.exposed, ...samples.unserved]);
   const advice = calls > 0 && calls < FEW_CALLS ? `: ${DETECTS_MORE}` : "";
+  const tests = changed.flatMap((settings) => poolTestsOf(settings, reports));
+  const lowered = changed.flatMap(({ bounds, title }) => (bounds ? title : []));
   const notes = [
     ...predictedFailures(samples),
     `${calls} calls succeeded with the change${advice}`,
+    ...(tests.length > 0
+      ? [`a test connection succeeded from ${listed(tests.map(({ host }) => host))}`]
+      : []),
+    ...(lowered.length > 0
+      ? [`only the present load was tested, and a peak may exceed the ${listed(lowered)}`]
+      : []),
   ];
   return { is: "proceed", notes };
 }

@@ -67,6 +67,10 @@ const probeResult = z.object({
 });
 export type ProbeResult = Parsed<typeof probeResult>;
 
+/** A successful test connection to one port. See PortProbe. */
+const poolTest = z.object({ service: name, tookMs: count, connections: count });
+export type PoolTest = Parsed<typeof poolTest>;
+
 export const stageReport = z.object({
   type: z.literal("stage"),
   id: z.string().max(64),
@@ -76,6 +80,8 @@ export const stageReport = z.object({
   outages: z.array(outage).max(OUTAGES_MAX).optional(),
   /** The results of PendingStage.probes. It omits a failure if the app was not ready anyway. */
   probes: z.array(probeResult).max(PROBES_MAX).optional(),
+  /** The results of PendingStage.pools. */
+  pools: z.array(poolTest).max(PROBES_MAX).optional(),
 });
 /** Counts are totals for each stage, so one report is enough for a server that has just started. */
 export type StageReport = Parsed<typeof stageReport>;

@@ -32,7 +32,7 @@ export type Evidence = "none" | "calls" | "handshakes" | "probe" | "confirmation
 
 /** Compiled settings that get the same new values for some recorded calls. */
 export interface ChangedSettings {
-  /** Names the fields as `meshctl config` does, such as `timeoutMs of route default/web:api`. */
+  /** Such as `timeout of route default/web:api`. */
   readonly title: string;
   readonly evidence: Evidence;
   /** Why it needs a confirmation. */
@@ -43,6 +43,17 @@ export interface ChangedSettings {
   readonly idleMs: number;
   /** The sustained rate of a rate limit. */
   readonly limit?: { readonly perSecond: number; readonly isMeshWide: boolean } | undefined;
+  /** Present if a timeout or a limit falls. It has the new values that measurements can check. */
+  readonly bounds?:
+    | {
+        readonly timeoutMs?: number | undefined;
+        readonly connectTimeoutMs?: number | undefined;
+        /** Of each client host's TCP connections. */
+        readonly connectionsMax?: number | undefined;
+      }
+    | undefined;
+  /** Set if only `bounds` of a TCP pool change. A test connection from these hosts is then evidence too. */
+  readonly poolHosts?: readonly string[] | undefined;
   /** `hosts` must run it. */
   readonly probe?: (NewProbe & { readonly hosts: readonly string[] }) | undefined;
 }

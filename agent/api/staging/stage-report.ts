@@ -31,6 +31,8 @@ export interface PendingStage extends Pick<PendingStep, "id" | "phase" | "within
   readonly scope?: ChangeScope | undefined;
   /** New readiness probes of this host's workloads. It runs them in the baseline, before they can act. */
   readonly probes?: readonly NewProbe[] | undefined;
+  /** Services whose pools get new bounds. The host tests a connection to each in the last stage. */
+  readonly pools?: readonly string[] | undefined;
 }
 
 export interface NewProbe {

@@ -28,6 +28,10 @@ export interface PortProbe {
   readonly service: string;
   readonly port: number;
   readonly result: ConnectResult;
+  /** Absent if the agent cannot try the port's endpoints, so that `up` is only assumed. */
+  readonly tookMs?: number | undefined;
+  /** This host's open connections in the fullest pool of the port. */
+  readonly connections?: number | undefined;
 }
 
 export type OnConnectResult = (result: ConnectResult) => void;

@@ -1,5 +1,5 @@
 // This agent's checks of a staged change: it samples its traffic, and reports the totals.
-import type { ProbeResult } from "#agent/api/messages/stage-report.ts";
+import type { PoolTest, ProbeResult } from "#agent/api/messages/stage-report.ts";
 import {
   type NewProbe,
   type PendingStage,
@@ -15,6 +15,8 @@ import type { StepDeps, StepRun } from "./step-run.ts";
 const BASELINE_REPEAT_MS = 2_000;
 /** A new process first runs without the change, and old processes report those calls a second later. */
 const RESUME_DELAY_MS = 1_500;
+/** The fastest try counts, because a busy host delays single ones. */
+const POOL_TRIES = 3;
 
 /** Resolves when the servers need no more reports. Rejects with StepOver when the change ends. */
 export async function reportStages(
@@ -33,6 +35,8 @@ export async function reportStages(
   void runProbes(run.step.probes ?? [], deps.hostChecks).then((results) => {
     probes = results;
   });
+  const pools = new Map<string, PoolTest>();
+  let poolTries = 0;
   if (saved !== undefined && run.step.phase !== "preparing") await run.pause(RESUME_DELAY_MS);
   growth.take(deps.series());
   while (run.step.scope !== undefined) {
@@ -40,6 +44,8 @@ export async function reportStages(
     await run.pause(SAMPLE_INTERVAL_MS);
     // A sample that spans two stages counts for the later one, so that no harm enters the baseline.
     const { stage } = run.step;
+    if (stage === "all" && poolTries++ < POOL_TRIES)
+      void testPools(run.step, deps.hostChecks, pools);
     const tookMs = Math.round(deps.clock.nowMs() - startMs);
     traffic.add(stage, growth.take(deps.series()), tookMs - SAMPLE_INTERVAL_MS);
     const totalMs = (overMs[stage] ?? 0) + Math.max(tookMs, SAMPLE_INTERVAL_MS);
@@ -49,7 +55,30 @@ export async function reportStages(
     stages.save({ id, overMs, traffic: traffic.totals, outages: watcher?.baseline });
     if (stage === "baseline" && (totalMs < baselineDueMs || probes === undefined)) continue;
     baselineDueMs = totalMs + BASELINE_REPEAT_MS;
-    deps.reportStage({ type: "stage", id, overMs, edges, outages, probes });
+    deps.reportStage({
+      type: "stage",
+      id,
+      overMs,
+      edges,
+      outages,
+      probes,
+      pools: [...pools.values()],
+    });
+  }
+}
+
+/** The app notices no test connection, so none counts against a limit such as `max_connect_errors`. */
+async function testPools(
+  { pools = [] }: PendingStage,
+  host: HostChecks | undefined,
+  results: Map<string, PoolTest>,
+): Promise<void> {
+  if (host === undefined || pools.length === 0) return;
+  for (const { service, port, result, tookMs, connections = 0 } of await host.probe(pools)) {
+    if (result !== "up" || tookMs === undefined) continue;
+    const key = `${service}:${port}`;
+    const fastestMs = Math.min(Math.ceil(tookMs), results.get(key)?.tookMs ?? Infinity);
+    results.set(key, { service, tookMs: fastestMs, connections });
   }
 }
 

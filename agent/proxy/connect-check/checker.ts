@@ -105,6 +105,11 @@ export class ConnectChecker {
       this.#serveSoon(key, queue, call);
   }
 
+  /** False if check() would report `up` for a local client without trying any endpoint. */
+  canCheck(pending: PendingConnect): boolean {
+    return typeof this.#dialsFrom(pending) === "object";
+  }
+
   /** A call that waits for a dead host would find its replacement only with its next SYN, up to seconds later. */
   onSnapshotChanged(): void {
     const nowMs = this.#proxy.context.nowMs();

@@ -18,14 +18,28 @@ export function probeServices(proxy: ProxyContext, hosts: readonly string[]): Pr
     if (typeof found !== "object") return [];
     const address = found.vip4 ?? found.addresses?.[0];
     const ports = found.ports.filter(({ protocol }) => protocol !== "udp");
-    return address === undefined ? [] : ports.map(({ port }) => ({ service, address, port }));
+    const { clusters = [], services = [] } = view?.snapshot ?? {};
+    const pools = clusters.filter((cluster) => services[cluster.service]?.host === service);
+    const openAt = (port: number) =>
+      pools.map((pool) => (pool.port === port ? deps.slots.read(pool.slots.connections) : 0));
+    return address === undefined
+      ? []
+      : ports.map(({ port }) => ({
+          service,
+          address,
+          port,
+          connections: Math.max(0, ...openAt(port)),
+        }));
   });
-  const probes = targets.slice(0, PORTS_MAX).map(({ service, address, port }) => {
+  const probes = targets.slice(0, PORTS_MAX).map(({ service, address, port, connections }) => {
     const { promise, resolve } = Promise.withResolvers<PortProbe>();
     const timer = deps.wheel.after(TIMEOUT_MS, () => resolve({ service, port, result: "silent" }));
-    checker.check({ from, to: { address, port }, isLocal: true }, (result) => {
+    const call = { from, to: { address, port }, isLocal: true };
+    const [startMs, isReal] = [deps.clock.nowMs(), checker.canCheck(call)];
+    checker.check(call, (result) => {
       timer.cancel();
-      resolve({ service, port, result });
+      const tookMs = isReal ? deps.clock.nowMs() - startMs : undefined;
+      resolve({ service, port, result, tookMs, connections });
     });
     return promise;
   });

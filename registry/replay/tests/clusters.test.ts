@@ -83,7 +83,9 @@ test.each([
 });
 
 test("a further host, the end of another name, and a VM's calls need no confirmation", async () => {
-  expect(await apply(workload({ hosts: ["hello", "spare"] }))).toContain(UNCHANGED);
+  expect(await apply(workload({ hosts: ["hello", "spare"] }))).toContain(
+    "(adds default/hello on spare)",
+  );
   await repo.mesh.apply([workload({ services: [service("hello"), service("old")] })]);
   expect(await apply(workload())).toContain(UNCHANGED);
   for (const client of [from("shop"), { ...POD, isServiceNamed: true }]) {

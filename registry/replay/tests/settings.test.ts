@@ -5,6 +5,9 @@ import { type Kind, typeOf } from "#agent/api/kinds.ts";
 import type { CallGroup } from "#agent/api/messages/call-record.ts";
 import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
 import { ANNOUNCED } from "#agent/policy/fail-closed/enforced-fields.ts";
+import { predictionLines } from "#cli/output/prediction-text.ts";
+import { mutate } from "#test/bench/health/mutation.ts";
+import { expectPlainWords } from "#test/support/replay/plain-words.ts";
 import { from, getting, recordOf } from "#test/support/replay/records.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
@@ -12,6 +15,7 @@ const DAY_MS = 86_400_000;
 const served = (name: string, port: number, protocol: string) =>
   `services: [{name: ${name}, ports: [{port: ${port}, targetPort: ${8_000 + port}, protocol: ${protocol}}]}]`;
 const WEB = "selector: {matchLabels: {app: web}}";
+const ROLE = ", probe: {httpGet: {path: /primary, port: 1}}";
 /** `KIND NAME LABELS`, and the spec. */
 const MESH: Record<string, string> = {
   "Workload web app:web,version:v1": `hosts: [a], serviceAccount: web, process: {uid: 1001}, ${served("web", 80, "HTTP")},
@@ -29,6 +33,13 @@ const MESH: Record<string, string> = {
   "ServiceEntry out": `hosts: [out.default.mesh], resolution: STATIC, endpoints: [{address: 192.0.2.1}],
     ports: [{number: 83, name: http, protocol: HTTP}]`,
   "HealthCheck out": "serviceEntry: out, probe: {httpGet: {port: 83}}",
+  "Workload pg app:pg": `hosts: [a, b], serviceAccount: web, process: {uid: 1007}, services: [
+    {name: primary, ports: [{port: 84, protocol: TCP}]${ROLE}},
+    {name: replicas, ports: [{port: 84, protocol: TCP}], probe: {httpGet: {path: /standby, port: 1}}}]`,
+  "VirtualService primary": "hosts: [primary], tcp: [{route: [{destination: {host: primary}}]}]",
+  "ServiceEntry pair": `hosts: [pair.default.mesh], resolution: STATIC, addresses: [192.0.2.9],
+    endpoints: [{address: 192.0.2.2}, {address: 192.0.2.3}], ports: [{number: 85, name: tcp, protocol: TCP}]`,
+  "HealthCheck pair": `serviceEntry: pair${ROLE}`,
   "RateLimit web": `${WEB}, limits: [{name: all, requests: 500}]`,
 };
 
@@ -44,7 +55,7 @@ const documentOf = (title: string, spec: string) => {
 const outbound = (client: string, service: string, port: number) =>
   from(client, {
     side: "outbound",
-    protocol: service === "db" ? "tcp" : "http",
+    protocol: ["db", "primary", "pair"].includes(service) ? "tcp" : "http",
     workload: `default/${client}`,
     service: `${service}.default.mesh`,
     port,
@@ -60,6 +71,12 @@ const ON_B = recordOf(
   edit(getting(outbound("nightly", "web", 80), "/report"), { perSecond: 0, idleMs: DAY_MS }),
   getting(outbound("shop", "out", 83), "/"),
   { connection: outbound("shop", "db", 82), calls: [pool] },
+  { connection: outbound("shop", "primary", 84), calls: [pool] },
+  // The client dialled the entry's address before that had a service.
+  {
+    connection: { ...outbound("shop", "pair", 85), service: undefined, destination: "192.0.2.9" },
+    calls: [pool],
+  },
 );
 
 let mesh: ReportingMesh;
@@ -68,9 +85,27 @@ beforeAll(async () => {
   const hello = { capabilities: ANNOUNCED };
   await mesh.joinAs("a", "10.0.0.1", hello, "web", "db");
   await mesh.joinAs("b", "10.0.0.2", hello, "web", "cart", "shop", "nightly");
+  await mesh.joinAs("d", "10.0.0.4", hello, "db");
   await mesh.apply(Object.entries(MESH).map(([title, spec]) => documentOf(title, spec)));
+  for (const [host, role] of [
+    ["a", "primary"],
+    ["b", "replicas"],
+  ] as const)
+    await mesh.requestAs(host, "POST", "/v1/readiness", {
+      ready: [`default/pg/${role}`],
+      unready: [],
+    });
   const inbound = from("shop", { workload: "default/web", service: "web.default.mesh" });
-  mesh.callRecords.set("a", recordOf(getting(inbound, "/")));
+  const toPrimary = from("shop", {
+    protocol: "tcp",
+    workload: "default/pg",
+    service: "primary.default.mesh",
+    port: 84,
+  });
+  mesh.callRecords.set(
+    "a",
+    recordOf(getting(inbound, "/"), { connection: toPrimary, calls: [pool] }),
+  );
   mesh.callRecords.set("b", ON_B);
 });
 afterAll(() => mesh.close());
@@ -78,6 +113,9 @@ afterAll(() => mesh.close());
 async function plan(...documents: object[]) {
   const reply = await mesh.request<ApplyResponse>("POST", "/v1/apply?dryRun=1", { documents });
   expect(reply.status, JSON.stringify(reply.body)).toBe(200);
+  const { prediction, unverifiable = [] } = reply.body;
+  for (const line of [...(prediction ? predictionLines(prediction) : []), ...unverifiable])
+    expectPlainWords(line);
   return reply.body;
 }
 
@@ -108,7 +146,7 @@ test.each([
     "limits: [{name: a, to: [{operation: {paths: [/a]}}], requests: 1}, ",
   ],
   ["Workload cart", "8081", "8085"],
-  ["HealthCheck out", "83", "84"],
+  ["HealthCheck out", "probe: {", "probe: {periodSeconds: 1, "],
 ])("no recorded call changes with %s: %p to %p", async (name, old, now) => {
   const { prediction, isStaged, unverifiable } = await plan(edited(name, old, now));
   expect([prediction?.changed, isStaged, unverifiable]).toEqual([[], false, []]);
@@ -127,16 +165,25 @@ test("a new service with its policy is stored at once, and without a confirmatio
 });
 
 test.each([
-  ["VirtualService web", "5s", "4s", "calls: timeoutMs of route default/web:main"],
+  ["VirtualService web", "5s", "4s", "calls: timeout of route default/web:main"],
   ["VirtualService web", "timeout: 5s", "timeout: 5s, rewrite: {uri: /a}", "calls: rewrite of"],
-  ["VirtualService web", "timeout: 5s", "timeout: 5s, retries: {attempts: 5}", "none: retry of"],
+  ["VirtualService web", "timeout: 5s", "timeout: 5s, retries: {attempts: 5}", "none: retries of"],
   ["VirtualService web", MAIN, MAIN.replace("web}", "web, subset: v2}"), "none: endpoints of"],
-  ["VirtualService web", "Origins: [", 'Origins: [{exact: "https://b"}, ', "calls: cors of"],
-  ["DestinationRule db", "50", "40", "calls: maxConnections of calls to db.default.mesh"],
-  ["RateLimit web", "500", "400", "calls: perSecondMax, burstMax of rate limit default/web:all"],
+  ["VirtualService web", "Origins: [", 'Origins: [{exact: "https://b"}, ', "calls: CORS of"],
+  ["DestinationRule db", "50", "40", "calls: connection limit of calls to db.default.mesh"],
+  ["RateLimit web", "500", "400", "calls: rate of rate limit default/web:all"],
   ["Workload web", "/ready", "/redy", "probe: probe of workload default/web"],
-  ["Workload shop", "1004", "1044", "calls: process of workload default/shop"],
-  ["Workload db", "8082", "8084", "calls: targetPort of calls to db.default.mesh"],
+  ["Workload pg", "/primary, port: 1}", "/primary, port: 1}, periodSeconds: 1", "probe: probe of"],
+  [
+    "Workload db",
+    "[a]",
+    "[a, d]",
+    "none: endpoints of calls to db.default.mesh (adds default/db on d)",
+  ],
+  ["ServiceEntry pair", "2.3}", "2.4}", "calls: endpoints of calls to pair.default.mesh"],
+  ["HealthCheck out", "83", "84", "none: endpoints of calls to out.default.mesh (selects them by"],
+  ["Workload shop", "1004", "1044", "calls: process selector of workload default/shop"],
+  ["Workload db", "8082", "8084", "calls: target port of calls to db.default.mesh"],
 ])("the stages get the evidence for %s: %p to %p", async (name, old, now, text) => {
   const { prediction, isStaged, unverifiable } = await plan(edited(name, old, now));
   const lines = prediction?.changed.map(({ evidence, title }) => `${evidence}: ${title}`);
@@ -153,7 +200,17 @@ test.each([
   ["Workload cart", "name: cart, ports: [{port: 81", "name: web, ports: [{port: 80", "another app"],
   ["DestinationRule db", "trafficPolicy: {", "trafficPolicy: {proxyProtocol: {}, ", "first bytes"],
   ["DestinationRule db", POOL, `${POOL}idleTimeout: 1m, `, "long after the stages"],
-  ["HealthCheck out", "probe:", "failTrafficOnPanic: true, probe:", "a wrong probe"],
+  ["HealthCheck out", "probe:", "failTrafficOnPanic: true, probe:", "the right role"],
+  [
+    "Workload pg",
+    "/primary",
+    "/replica",
+    "primary.default.mesh (selects them by another probe): a probe",
+  ],
+  ["Workload pg", ROLE, "", "primary.default.mesh (selects them by another probe): a probe"],
+  ["Workload pg", "[a, b]", "[a]", "(removes default/pg on b): a probe"],
+  ["VirtualService primary", "{host: primary}", "{host: replicas}", "the right role"],
+  ["HealthCheck pair", "/primary", "/replica", "the right role"],
 ])("only a confirmation stores %s: %p to %p", async (name, old, now, reason) => {
   const documents = [edited(name, old, now)];
   expect((await plan(...documents)).unverifiable).toEqual([expect.stringContaining(reason)]);
@@ -177,14 +234,14 @@ test("a client's first plug-in needs calls, and makes no other route's settings 
   const { prediction, isStaged, unverifiable } = await plan(documentOf("TrafficExtension a", lua));
   expect([isStaged, unverifiable]).toEqual([true, []]);
   expect(prediction?.changed.map(({ title }) => title).sort()).toEqual([
-    "plugins of workload default/shop",
-    "route of calls from default/shop to web.default.mesh",
+    "plug-ins of workload default/shop",
+    "routing of calls from default/shop to web.default.mesh",
   ]);
 });
 
 test("calls to a workload's other hosts are the evidence if it leaves one", async () => {
   const { prediction } = await plan(edited("Workload web", "hosts: [a]", "hosts: [c]"));
-  const access = prediction?.changed.find(({ title }) => title.startsWith("access"));
+  const access = prediction?.changed.find(({ title }) => title.startsWith("authorization"));
   expect(access?.edges).toMatchObject([{ reporter: "destination", workload: "default/web" }]);
 });
 
@@ -196,3 +253,55 @@ test("a prediction has the share of the changed calls, and none of the new value
     { reporter: "source", workload: "default/shop", service: "web.default.mesh", share: 0.666667 },
   ]);
 });
+
+test.each([
+  [
+    "DestinationRule db",
+    "50",
+    "40, connectTimeout: 3s",
+    ["b"],
+    { connectionsMax: 40, connectTimeoutMs: 3_000 },
+  ],
+  ["DestinationRule db", "50}}", "40}}, tls: {mode: SIMPLE}", undefined, { connectionsMax: 40 }],
+  ["VirtualService web", "5s", "4s", undefined, { timeoutMs: 4_000 }],
+])(
+  "a test connection verifies only a pool's bounds: %s, %p to %p",
+  async (name, old, now, poolHosts, bounds) => {
+    const { prediction } = await plan(edited(name, old, now));
+    const settings = prediction?.changed.find(({ evidence }) => evidence === "calls");
+    expect([settings?.poolHosts, settings?.bounds]).toEqual([poolHosts, bounds]);
+  },
+);
+
+test.each([
+  [
+    "DestinationRule db",
+    "trafficPolicy: {",
+    "trafficPolicy: {loadBalancer: {simple: RANDOM}, ",
+    "load balancing of calls to db.default.mesh",
+  ],
+  ["ServiceEntry pair", "protocol: TCP", "protocol: TLS", "TLS of calls to pair.default.mesh"],
+  ["Workload db", "protocol: TCP", "protocol: TLS", "TLS of calls to db.default.mesh"],
+])(
+  "a call without a route or a recorded service has a name: %s, %p to %p",
+  async (name, old, now, title) => {
+    const { prediction } = await plan(edited(name, old, now));
+    expect(prediction?.changed.map((settings) => settings.title)).toContain(title);
+  },
+);
+
+test("no message has a missing value or a compiled field's name, whichever field changes", async () => {
+  const stored = Object.entries(MESH).map(([title, spec]) => documentOf(title, spec));
+  let lineCount = 0;
+  for (let seed = 0; seed < 60; seed++) {
+    const documents = [mutate(stored, seed).changed];
+    const { body } = await mesh.request<ApplyResponse>("POST", "/v1/apply?dryRun=1", { documents });
+    const lines = [
+      ...(body.prediction ? predictionLines(body.prediction) : []),
+      ...(body.unverifiable ?? []),
+    ];
+    for (const line of lines) expectPlainWords(line);
+    lineCount += lines.length;
+  }
+  expect(lineCount).toBeGreaterThan(30);
+}, 60_000);
