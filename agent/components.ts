@@ -401,6 +401,7 @@ function addAdmin(options: AgentOptions, core: Host) {
     source,
     explainHandler,
     builds: upgrade.builds,
+    snapshot: () => core.control()?.applier.snapshot,
     workloads: () => core.control()?.applier.snapshot?.workloads ?? [],
     identities: () => core.control()?.identities.identities ?? [],
     recentEdges: () => core.control()?.edges.recent() ?? [],

@@ -3,7 +3,7 @@
 import type { Log } from "#agent/base/log.ts";
 import type { Result } from "#agent/base/result.ts";
 import type { Listening } from "#agent/os/host/listening.ts";
-import { isOpen } from "#agent/policy/authorization-rules.ts";
+import { toleratesBypass } from "#agent/policy/authz/bypass.ts";
 import {
   dynamicPortOf,
   type InboundPort,
@@ -95,16 +95,9 @@ export function portsOf({ workloads }: Pick<Snapshot, "workloads">): {
   const numbersOf = (ports: readonly InboundPort[]) =>
     ports.filter(isTcp).map((one) => one.appPort);
   const all = new Set(workloads.flatMap(({ ports }) => numbersOf(ports)));
-  const open = workloads.flatMap((one) => (hasPolicy(one) ? [] : one.ports));
-  const others = new Set(numbersOf(open.filter(({ mtls }) => mtls !== "strict")));
+  const open = workloads.flatMap((one) => one.ports.filter((port) => toleratesBypass(one, port)));
+  const others = new Set(numbersOf(open));
   return { restricted: [...all.difference(others)], others: [...others] };
 }
-
-/** True if a policy can deny a request. */
-const hasPolicy = (one: LocalWorkload): boolean =>
-  !isOpen(one.authorization) ||
-  [one.tokenRules, one.oidc, one.plugins, one.bodyLimits, one.externalRateLimits].some(Boolean) ||
-  one.concurrencyLimit !== undefined ||
-  one.rateLimits?.some(({ outboundHosts, isDryRun }) => !outboundHosts && !isDryRun) === true;
 
 const isTcp = ({ protocol }: InboundPort): boolean => protocol !== "udp";

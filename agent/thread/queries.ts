@@ -68,7 +68,7 @@ const OPEN_SCAN_INTERVAL_MS = 60_000;
 
 /** An open connection counts as seen now, however long ago it began. */
 function callReader({ loop, plane }: QueryDeps) {
-  let scannedMs = loop.nowMs();
+  let scannedMs = Number.NEGATIVE_INFINITY;
   return (withOpen: boolean) => {
     if (withOpen && loop.nowMs() - scannedMs >= OPEN_SCAN_INTERVAL_MS) {
       scannedMs = loop.nowMs();

@@ -12,6 +12,7 @@ import type { RedirectVerb } from "#agent/redirect/auto-revert.ts";
 import type { Closures } from "#agent/redirect/closures.ts";
 import type { RedirectOutcome } from "#agent/redirect/command.ts";
 import type { DryRunOutcome } from "#agent/redirect/dry-run.ts";
+import type { Bypass } from "#agent/redirect/guard/bypasses.ts";
 import type { Gap } from "#agent/redirect/guard/capabilities.ts";
 import type * as server from "#registry/main.ts";
 import type { ServerOptions } from "#registry/main.ts";
@@ -23,9 +24,13 @@ type JoinOutcome = Result<
   { readonly code?: string; readonly message: string; readonly hint: string }
 >;
 
-interface StoredState {
+export interface StoredState {
+  /** Its stored configuration, as this release compiles it. */
   readonly snapshot: Snapshot | undefined;
+  /** The distinct calls that the agent has recorded. */
   readonly calls: CallRecord["groups"];
+  /** The open connections that bypass a port's policy. */
+  readonly bypasses?: readonly Bypass[];
 }
 
 export interface ApplyOptions {

@@ -1,17 +1,11 @@
 // The input and the findings of a check before an upgrade.
 
-import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
-import type { Snapshot } from "#agent/policy/snapshot.ts";
-import type { Programs } from "#cli/options/programs.ts";
+import type { Programs, StoredState } from "#cli/options/programs.ts";
 
 /** A host on which the previous release's agent still runs. */
-export interface HostBeforeUpgrade {
+export interface HostBeforeUpgrade extends StoredState {
   readonly options: AgentOptions;
-  /** Its stored configuration, as this release compiles it. */
-  readonly snapshot: Snapshot | undefined;
-  /** The distinct calls that the agent has recorded. */
-  readonly calls: CallRecord["groups"];
   readonly programs: Programs;
 }
 

@@ -21,6 +21,7 @@ import { checkGuard } from "./guard.ts";
 import { keptOutClients } from "./kept-out-clients.ts";
 import { furtherAddresses, resolvedWorkloads, unverifiedEmails } from "./members.ts";
 import type { Obstacle, UpgradeCheck } from "./obstacle.ts";
+import { olderConnections } from "./older-connections.ts";
 
 const CHECKS: readonly UpgradeCheck[] = [
   checkGuard,
@@ -31,6 +32,7 @@ const CHECKS: readonly UpgradeCheck[] = [
   resolvedWorkloads,
   unverifiedEmails,
   closedWorkloads,
+  olderConnections,
 ];
 
 export async function findObstacles(

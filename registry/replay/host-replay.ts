@@ -1,6 +1,7 @@
 // Replays recorded calls against one host's snapshot: finds the port, gateway server or service of
 // each call as the data path does, and evaluates its policies and routes.
 import type { RequestAttributes } from "#agent/api/messages/call-record.ts";
+import { toleratesBypass } from "#agent/policy/authz/bypass.ts";
 import { allEndpointsOf } from "#agent/policy/clusters.ts";
 import {
   type GatewayHttp,
@@ -113,6 +114,23 @@ export class HostReplay {
       connection,
       request,
     );
+  }
+
+  /** Whether a connection that bypasses the agent stays open, and its client could open the next one. */
+  bypass(connection: KnownConnection): Outcome {
+    const { side, source, destination = "", port } = connection;
+    if (side !== "outbound") {
+      const called = this.calledPort(connection);
+      if (called === undefined || toleratesBypass(called.workload, called.port)) return PASSES;
+      const from = source === undefined ? "" : ` from ${source}`;
+      return certain("refused", `resets an open connection${from} that is older than the port's declaration`);
+    }
+    const policy = this.#client(connection)?.outboundPolicy ?? this.snapshot.outboundPolicy;
+    const isEndpoint = this.#tables.endpointAt(destination, port) !== undefined;
+    if (policy === "allow_any" || isEndpoint) return PASSES;
+    const outcome = this.route(connection, {});
+    if (outcome.is === "unknown") return dependsOn("the name that an older connection has dialled");
+    return outcome === BLOCKED ? outcome : PASSES;
   }
 
   /** The attributes that are still known after the filters that may edit a request. */

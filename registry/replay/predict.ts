@@ -4,6 +4,7 @@
 import type {
   CallGroup,
   ConnectionAttributes,
+  RecordedCall,
   RequestAttributes,
 } from "#agent/api/messages/call-record.ts";
 import type { Prediction } from "#agent/api/operator/prediction.ts";
@@ -26,7 +27,7 @@ import type { HostReplay } from "./host-replay.ts";
 import { listenerFailure } from "./listener-changes.ts";
 import { lostPodOutcome } from "./lost-pods.ts";
 import { findLostServices, withoutServices } from "./lost-services.ts";
-import { alwaysFails, certain, effectsOf, type Outcome } from "./outcome.ts";
+import { alwaysFails, type CallEffect, certain, effectsOf, newRestrictions, type Outcome } from "./outcome.ts";
 import { type ReplayDeps, ReplayRun, type Requester } from "./replay-run.ts";
 import { replayedPart } from "./replayed-part.ts";
 
@@ -55,6 +56,15 @@ export async function predict(
   const secrets = new Set(
     change.after.state.secrets.flatMap(({ name }) => credentialOf(name) ?? []),
   );
+  /** No setting acts on such a connection, and no stage can see it. */
+  const addBypass = (host: string, connection: ConnectionAttributes, call: RecordedCall, effects: readonly CallEffect[]): void => {
+    const isInbound = connection.side === "inbound";
+    sums.of(connection).add(call, isInbound ? effects : [], isInbound ? [] : effects);
+    const reason = "an open connection bypasses the agent, so the stages cannot test it";
+    const undecided = undecidedSettings(effects, "route", connection);
+    if (undecided.length > 0)
+      settings.add(host, connection, call, [], undecided.map((setting) => ({ ...setting, evidence: "confirmation", reason })));
+  };
   const replayGroup = (
     host: string,
     group: CallGroup,
@@ -69,6 +79,10 @@ export async function predict(
       caller: callers[0],
       mayChangeIdentity: callers.length > 1 || changesMtls(connection, { before, after }),
     };
+    if (connection.isBypass) {
+      const effects = newRestrictions(before.bypass(connection), after.bypass(later));
+      return run.eachCall(group, (call) => addBypass(host, connection, call, effects));
+    }
     const oldListener = before.listener(connection);
     const newListener = after.listener(later);
     const failure = successor?.missingGrant

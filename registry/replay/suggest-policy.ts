@@ -65,6 +65,8 @@ export async function suggestPolicies(
         const { connection } = group;
         const [called, rules] = [host.calledPort(connection), least.get(connection.workload)];
         if (called === undefined || rules === undefined || isCallerGone(group, mesh)) continue;
+        // Its next connection may have an identity, which the record does not show.
+        if (connection.isBypass) continue;
         const { authorization } = called.workload;
         await run.eachCall(group, ({ request = {} }) => {
           const input = inputOf(

@@ -32,6 +32,8 @@ const connection = z.object({
   isServiceNamed: z.boolean().optional(),
   /** The client dialled an endpoint of `service`, so no route applies. A headless service's name may have led there. */
   direct: z.enum(["address", "headless"]).optional(),
+  /** An open connection that does not pass through the agent, because it is older than the redirect. */
+  isBypass: z.boolean().optional(),
   /** The client's and the dialled address. Absent: not recorded. */
   source: name,
   destination: name,

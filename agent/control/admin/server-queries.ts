@@ -13,6 +13,9 @@ import {
 import type { Timers } from "#agent/base/clock.ts";
 import { Lazy } from "#agent/base/lazy.ts";
 import { err, ok } from "#agent/base/result.ts";
+import type { HostComponents } from "#agent/control/host/host-components.ts";
+import { hostRunner } from "#agent/os/process/exec.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { CallStore } from "#agent/control/supervisor/call-store.ts";
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import type { BuildSwitch } from "#agent/control/upgrade/build-switch.ts";
@@ -29,12 +32,16 @@ interface ServerQueriesDeps extends TapHandlerDeps, DrainReportDeps {
   readonly explainHandler: ExplainHandler;
   readonly healthChecks: Lazy<Pick<ProbesReport, "checked">>;
   readonly builds: Pick<BuildSwitch, "order">;
+  readonly host: Pick<HostComponents, "probes" | "redirect" | "owners">;
+  snapshot(): Snapshot | undefined;
   readonly source: Pick<AdminSource, "status" | "certificates" | "notReadyReason">;
 }
 
 export function serverQueries(deps: ServerQueriesDeps): QueryHandlers {
   const { explainHandler, builds, source } = deps;
   const taps = new Lazy(async () => new (await import("./tap.ts")).TapHandler(deps));
+  /** Concurrent queries share one list of the host's sockets. */
+  let reading: ReturnType<typeof readCalls> | undefined;
   return {
     decision: (id) => explainHandler.explain(id),
     async report() {
@@ -49,7 +56,12 @@ export function serverQueries(deps: ServerQueriesDeps): QueryHandlers {
     tap: async (body) => (await taps.load()).read(body),
     recall: async (body) => (await taps.load()).recall(body),
     gateways: async () => deps.gateways.value?.boundedReports() ?? ok([]),
-    calls: () => deps.callStore.read(),
+    calls: () => {
+      reading ??= readCalls(deps).finally(() => {
+        reading = undefined;
+      });
+      return reading;
+    },
     drain: async () => (await import("./drain-reports.ts")).reportDrain(deps),
     apps: async () => (await import("./drain-reports.ts")).reportApps(deps),
     probes: async () =>
@@ -69,6 +81,15 @@ const bounded = <Result extends { readonly reason?: string | undefined }>(
   all
     .slice(0, REPORTED_PROBES_MAX)
     .map((one) => ({ ...one, reason: one.reason?.slice(0, REPORT_TEXT_CHARS_MAX) }));
+
+async function readCalls({ callStore, host, timers, ...deps }: ServerQueriesDeps) {
+  const [record, snapshot] = [await callStore.read(), deps.snapshot()];
+  if (!record.ok || snapshot === undefined || !host.redirect.status.isApplied) return record;
+  const { withBypasses } = await import("./bypassing-calls.ts");
+  const uidOf = (user: string) => host.owners.uidOf(user);
+  const { settings } = host.redirect;
+  return ok(await withBypasses(record.value, { snapshot, settings, runner: hostRunner(), timers, uidOf }));
+}
 
 export function parseOrder(value: unknown): UpgradeOrder | undefined {
   const { action, build, canarySeconds } = (value ?? {}) as { readonly [name: string]: unknown };

@@ -180,7 +180,7 @@ export class CallRecorder {
 
 export function keyWithoutAddresses(connection: ConnectionAttributes): string {
   const { side, protocol, workload, caller, port, service, isServiceNamed, isTls } = connection;
-  return `${side} ${protocol} ${workload} ${caller} ${port} ${service} ${isServiceNamed} ${isTls} ${connection.direct} ${connection.serverName}`;
+  return `${side} ${protocol} ${workload} ${caller} ${port} ${service} ${isServiceNamed} ${isTls} ${connection.direct} ${connection.serverName}${connection.isBypass ? " bypass" : ""}`;
 }
 
 /** The limit of groups with addresses that share one keyWithoutAddresses(). */

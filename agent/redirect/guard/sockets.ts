@@ -18,6 +18,8 @@ export interface SocketLine {
   readonly local: string;
   readonly peer: string;
   readonly uid: number;
+  /** Its path. Empty: ss or the kernel does not report it. */
+  readonly cgroup: string;
 }
 
 /** Lists connected sockets that match any of these ss filters. Without filters, it lists all. */
@@ -45,8 +47,9 @@ function readLine(line: string): SocketLine[] {
   const isClosed = /^(FIN-WAIT|CLOSING|LAST-ACK)/.test(state) && !hasFile;
   const isUnaccepted = /^(ESTAB|CLOSE-WAIT)$/.test(state) && !hasFile;
   const hasPeerEnded = /^(CLOSE-WAIT|LAST-ACK|CLOSING)$/.test(state);
+  const cgroup = / cgroup:(\S+)/.exec(line)?.[1] ?? "";
   const ends = { local: bare(local), peer: bare(peer) };
-  return [{ isListening, isConnecting, isClosed, isUnaccepted, hasPeerEnded, ...ends, uid }];
+  return [{ isListening, isConnecting, isClosed, isUnaccepted, hasPeerEnded, ...ends, uid, cgroup }];
 }
 
 /** Removes the interface that a socket is bound to. */
