@@ -68,7 +68,19 @@ export function hostTraffic(
     const host = named.has(record.host)
       ? { host: record.host, activeSlots: activeSlots(record, window) }
       : {};
-    rows.push({ ...host, reporter, service, calls, errors, neutral, responses, faults, rejected });
+    const waits = field("waitSeconds") > 0 && { waitSeconds: field("waitSeconds") };
+    rows.push({
+      ...host,
+      ...waits,
+      reporter,
+      service,
+      calls,
+      errors,
+      neutral,
+      responses,
+      faults,
+      rejected,
+    });
   }
   return sumRows(rows);
 }
@@ -96,6 +108,7 @@ function sumRows(rows: readonly TrafficRow[]): TrafficRow[] {
       responses: (a.responses ?? 0) + (b.responses ?? 0),
       faults: (a.faults ?? 0) + (b.faults ?? 0),
       rejected: (a.rejected ?? 0) + (b.rejected ?? 0),
+      ...(b.waitSeconds && { waitSeconds: (a.waitSeconds ?? 0) + b.waitSeconds }),
       activeSlots: Math.max(a.activeSlots ?? 0, b.activeSlots ?? 0),
     })),
   );

@@ -56,6 +56,8 @@ export const trafficRow = z.object({
   faults: z.number().optional(),
   /** Calls that are neutral for a drain. Absent: none. */
   rejected: z.number().optional(),
+  /** The time that calls have waited for responses beyond their first second. Absent: none. */
+  waitSeconds: z.number().optional(),
   /** Responses on TCP connections. Absent: none. */
   responses: z.number().optional(),
   /** For a named host: the latest consecutive slots of five seconds in which one edge had a success. */
