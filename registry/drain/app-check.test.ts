@@ -7,9 +7,11 @@ type Report = (second: number) => Partial<RecentCalls> & { readonly unread?: num
 const service = "web";
 
 /** The drained endpoint has served 100 calls, and denied `rejected` of them. */
-function decide(report: Report, rejected = 0): string {
+function decide(report: Report, rejected = 0, waitSeconds = 0): string {
   const check = new AppCheck();
-  const history = [{ reporter: "destination", service, calls: 100, errors: 0, rejected }] as const;
+  const history = [
+    { reporter: "destination", service, calls: 100, errors: 0, rejected, waitSeconds },
+  ] as const;
   for (let second = 0; second < 10; second++) {
     const { unread: count = 0, ...calls } = report(second);
     const app = {
@@ -26,7 +28,9 @@ function decide(report: Report, rejected = 0): string {
 }
 
 test.each<[string, string, Report]>([
-  ["holds only long polls", "healthy after 0 s", () => ({ succeeded: 0 })],
+  ["is idle", "healthy after 0 s", () => ({ succeeded: 0 })],
+  ["reads its calls, and hangs", "failing after 5 s", () => ({ succeeded: 0, waitSeconds: 9 })],
+  ["answers slowly", "healthy after 2 s", (s) => ({ succeeded: Number(s > 1), waitSeconds: 9 })],
   ["is busy", "healthy after 1 s", (s) => ({ unread: 9, faults: 1, succeeded: 50 + s })],
   ["reads an upload slowly", "healthy after 1 s", (s) => ({ unread: 99 - s })],
   ["streams without reading", "healthy after 1 s", (s) => ({ unread: 9, sentBytes: s })],
@@ -41,4 +45,8 @@ test.each<[string, string, Report]>([
 
 test("denials that the drained endpoint shares do not count", () => {
   expect(decide((s) => ({ succeeded: 50 + s, rejected: 50 }), 50)).toBe("healthy after 1 s");
+});
+
+test("long polls that wait at the drained endpoint too are no hang", () => {
+  expect(decide(() => ({ succeeded: 0, waitSeconds: 9 }), 0, 3_000)).toBe("healthy after 0 s");
 });

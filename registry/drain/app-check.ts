@@ -55,9 +55,10 @@ export class AppCheck {
     if (own !== undefined && isFailing(faultsOf(own), drained, CONFIDENCE.possible))
       return "failing";
     if (isFailingNow(seen, drained ?? own)) return "failing";
-    if (seen.hasProgress) return "healthy";
+    const isHung = holdsCalls(seen, drained);
+    if (seen.hasProgress && !isHung) return "healthy";
     if (nowMs - seen.firstMs < PROGRESS_WAIT_MS) return "undecided";
-    return seen.unread > 0 || seen.hasFailedAgain ? "failing" : "healthy";
+    return isHung || seen.unread > 0 || seen.hasFailedAgain ? "failing" : "healthy";
   }
 
   #observe({ host, service, port, isUdp }: Endpoint, app: AppHealth, nowMs: number): Observation {
@@ -83,6 +84,15 @@ export class AppCheck {
     this.#observations.set(key, seen);
     return seen;
   }
+}
+
+/** True if the app reads calls and responds to none, unlike the drained one. Long polls wait on both. */
+function holdsCalls(
+  { waitSeconds = 0, succeeded, sentBytes }: Calls,
+  drained?: TrafficRow,
+): boolean {
+  const isPrompt = drained !== undefined && (drained.waitSeconds ?? 0) < countsOf(drained, 0).calls;
+  return isPrompt && waitSeconds > 0 && succeeded + sentBytes === 0;
 }
 
 function isFailingNow({ succeeded, faults, rejected }: Calls, usual?: TrafficRow): boolean {

@@ -38,6 +38,8 @@ const recentCalls = z.object({
   faults: count,
   /** Responses with a 4xx status or that their client has cancelled, and denied connections. */
   rejected: count,
+  /** The time that calls have waited for responses beyond their first second. */
+  waitSeconds: count.optional(),
   /** To TCP and UDP clients. */
   sentBytes: count,
 });

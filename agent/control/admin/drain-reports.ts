@@ -101,7 +101,8 @@ export function sumRecentCalls(service: string, edges: readonly EdgeSample[]): R
     calls.rejected += neutral;
     calls.sentBytes += edge.sentBytes;
   }
-  return calls;
+  const waitSeconds = edges.reduce((sum, edge) => sum + (edge.waitSeconds ?? 0), 0);
+  return waitSeconds > 0 ? { ...calls, waitSeconds: Math.ceil(waitSeconds) } : calls;
 }
 
 function findProblem(
