@@ -10,7 +10,7 @@ import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
 import { flag } from "#cli/client/typed-routes.ts";
-import { DEFAULT_WAIT_MS, DISCONNECTED_TEXT, waitForAgents } from "#cli/client/wait-for-agents.ts";
+import { DEFAULT_WAIT_MS, waitForDelivery } from "#cli/client/wait-for-agents.ts";
 import { printProblems } from "#cli/commands/resource-files.ts";
 import { print, type Table } from "#cli/output/output.ts";
 import { NOTHING_CHECKED, predictionLines } from "#cli/output/prediction-text.ts";
@@ -152,12 +152,10 @@ async function awaitAgents(
   wait: number | true,
 ): Promise<void> {
   const timeoutMs = wait === true ? DEFAULT_WAIT_MS : wait;
-  const { agents, tookMs, disconnected, missing } = await waitForAgents(
-    { status: client.v1.status.$get },
+  const { agents, tookMs, missing } = await waitForDelivery(client, terminal, {
     version,
     timeoutMs,
-    terminal,
-  ).catch((error: unknown) => {
+  }).catch((error: unknown) => {
     if (!(error instanceof CommandFailure)) throw error;
     throw new CommandFailure(error.message.split("\n"), error.hint, EXIT_NOT_DELIVERED);
   });
@@ -165,7 +163,6 @@ async function awaitAgents(
     `${agents} connected ${agents === 1 ? "agent runs" : "agents run"} version ${version} after ${tookMs} ms`,
   );
   for (const text of missing) terminal.err(`warning: ${text}`);
-  if (disconnected.length > 0) terminal.err(`${DISCONNECTED_TEXT}: ${disconnected.join(", ")}`);
 }
 
 /** Turns `GROUP/KIND/NAMESPACE/NAME` into `KIND NAMESPACE/NAME`. */

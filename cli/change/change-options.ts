@@ -45,7 +45,7 @@ export const withChangeOptions = (command: Command) =>
     )
     .option(
       "--wait [duration]",
-      "wait until all connected agents have applied the change, for at most this long (default: 30s)",
+      "wait until all running agents have applied the change, for at most this long (default: 30s)",
       parser("--wait", duration()),
     )
     .addOption(outputOption())

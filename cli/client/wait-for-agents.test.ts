@@ -30,6 +30,11 @@ test.each([
   expect(arrival).toMatchObject({ agents: 0, disconnected: ["a"], tookMs });
 });
 
+test("a late agent stays late when the server closes its session", async () => {
+  const waited = waitFor((nowMs) => ({ isConnected: nowMs < 30_000, ackedVersion: 1 }), 60_000);
+  await expect(waited).rejects.toThrow("after 60000 ms not on version 2: a");
+});
+
 test("a delivery fails if an agent keeps running without a session", async () => {
   let nowMs = 0;
   const sleep = async (ms: number) => {

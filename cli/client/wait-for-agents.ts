@@ -30,6 +30,8 @@ export async function waitForAgents(
 ): Promise<Arrival> {
   const startedMs = terminal.nowMs();
   const lastConnectedMs = new Map<string, number>();
+  /** The server closes the session of an agent that is too slow. Gossip may then miss it too. */
+  let late: readonly HostStatus[] = [];
   for (;;) {
     const { hosts, missing = [] } = await client.status();
     const tookMs = terminal.nowMs() - startedMs;
@@ -37,11 +39,14 @@ export async function waitForAgents(
     const refusing = connected.filter((host) => (host.nack?.version ?? -1) >= version);
     if (refusing.length > 0) throw refused(refusing, version);
     const isUnstored = (host: HostStatus): boolean => (host.unstoredFrom ?? Infinity) <= version;
-    const late = connected.filter(
-      (host) => (host.ackedVersion ?? -1) < version || (isUnstored(host) && !hasWriteFailed(host)),
+    const wasLate = new Set(late.map(({ name }) => name));
+    late = hosts.filter((host) =>
+      host.isConnected
+        ? (host.ackedVersion ?? -1) < version || (isUnstored(host) && !hasWriteFailed(host))
+        : wasLate.has(host.name),
     );
     const disconnected = hosts.filter((host) => !host.isConnected).map((host) => host.name);
-    const unknown = missing.length === 0 ? [] : disconnected;
+    const unknown = missing.length === 0 ? [] : disconnected.filter((name) => !wasLate.has(name));
     for (const { name } of connected) lastConnectedMs.set(name, tookMs);
     const mayReconnect = (name: string): boolean =>
       tookMs < Math.min(timeoutMs, (lastConnectedMs.get(name) ?? 0) + RECONNECT_GRACE_MS);
@@ -75,20 +80,25 @@ export async function waitForDelivery(
   { v1 }: { readonly v1: DeliveryRoutes },
   terminal: Pick<Terminal, "nowMs" | "sleep" | "err">,
   { version, timeoutMs = DEFAULT_WAIT_MS }: { version?: number; timeoutMs?: number } = {},
-): Promise<void> {
+): Promise<Arrival> {
   const status = () => v1.status.$get();
   const awaited = version ?? (await status()).version;
-  const untilMs = terminal.nowMs() + timeoutMs;
+  const startMs = terminal.nowMs();
+  const untilMs = startMs + timeoutMs;
   for (let shown = ""; ; await terminal.sleep(POLL_MS)) {
-    const { disconnected } = await waitForAgents({ status }, awaited, timeoutMs, terminal);
-    if (disconnected.length === 0) return;
+    const arrived = await waitForAgents({ status }, awaited, timeoutMs, terminal);
+    const { disconnected } = arrived;
+    const arrival = { ...arrived, tookMs: terminal.nowMs() - startMs };
+    if (disconnected.length === 0) return arrival;
     const { members } = await v1.members.$get();
     const alive = new Set(
       members.flatMap((member) => (member.status === "alive" && !member.isDown ? member.name : [])),
     );
     const running = disconnected.filter((name) => alive.has(name));
-    if (running.length === 0)
-      return terminal.err(`warning: ${DISCONNECTED_TEXT}: ${formatList(disconnected, NAMES_MAX)}`);
+    if (running.length === 0) {
+      terminal.err(`warning: ${DISCONNECTED_TEXT}: ${formatList(disconnected, NAMES_MAX)}`);
+      return arrival;
+    }
     const reason = `these agents run without a config server: ${formatList(running, NAMES_MAX)}`;
     if (terminal.nowMs() >= untilMs)
       throw new CommandFailure(
