@@ -73,7 +73,7 @@ export class AdoptController {
         historyOf(host, host.step && this.#deps.pending.leftMs(state, host.step.id)),
       )
       .sort((a, b) => b.sinceMs - a.sinceMs)
-      .map(({ view }) => view);
+      .map(({ view }) => ({ ...view, storeFault: this.#deps.pending.storeFaultOf(view.id) }));
   }
 
   /**

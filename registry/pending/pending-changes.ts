@@ -7,7 +7,7 @@ import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { type AuthorDeps, isAuthorized } from "#registry/auth/author-access.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import type { Hub } from "#registry/push/hub.ts";
-import type { MeshState } from "#registry/store/store.ts";
+import { type MeshState, StoreDiskFault } from "#registry/store/store.ts";
 import { pendingOf } from "./current.ts";
 import { NO_CHANGE, type PendingChange, type StepChange } from "./pending-change.ts";
 import { PendingClock } from "./pending-clock.ts";
@@ -30,6 +30,8 @@ export class PendingChanges {
   readonly #deps: PendingDeps;
   readonly #time: PendingClock;
   readonly #task: PeriodicTask;
+  /** By the id of a change. Its command has ended with that error, so it must not continue later. */
+  readonly #storeFaults = new Map<string, string>();
   #isChecking = false;
 
   /** Construct it after Mesh.open(). */
@@ -51,6 +53,11 @@ export class PendingChanges {
   leftMs(state: MeshState, id: string): number {
     const pending = withId(pendingOf(state), id);
     return pending ? this.#time.leftMs(pending) : 0;
+  }
+
+  /** See PendingView.storeFault. */
+  storeFaultOf(id: string): string | undefined {
+    return withId(this.#published, id) && this.#storeFaults.get(id);
   }
 
   /** Every agent that runs the change sends this query once, so it is served from memory. */
@@ -79,13 +86,18 @@ export class PendingChanges {
   ): Promise<Result<undefined, StepRefusal>> {
     const { mesh, clock } = this.#deps;
     let refusal: string | undefined;
-    const done = await mesh.change({ ...author, isDryRun: false }, async (state) => {
+    const stored = mesh.change({ ...author, isDryRun: false }, async (state) => {
       const pending = withId(pendingOf(state), id);
       const notes = pending && (await this.#undoNotes(pending));
       const change =
         pending && notes ? pending.end("rolled_back", notes, clock.wallMs()) : compute(state);
       refusal = typeof change === "string" ? change : undefined;
       return typeof change === "string" ? NO_CHANGE : change;
+    });
+    const done = await stored.catch((cause: unknown) => {
+      if (cause instanceof StoreDiskFault && withId(this.#published, id))
+        this.#storeFaults.set(id, cause.message);
+      throw cause;
     });
     if (refusal !== undefined) return err({ message: refusal });
     return done.ok
@@ -95,6 +107,8 @@ export class PendingChanges {
 
   /** Undefined: the change may continue. */
   async #undoNotes(pending: PendingChange): Promise<readonly string[] | undefined> {
+    const fault = this.#storeFaults.get(pending.record.id);
+    if (fault !== undefined) return [fault];
     if (this.#time.leftMs(pending) === 0) return pending.overdueNotes();
     const access = await this.#deps.store.access();
     const isRevoked = !isAuthorized(pending.record, access, this.#deps.userSessions);
@@ -103,6 +117,8 @@ export class PendingChanges {
 
   #poll(): void {
     const published = this.#published;
+    for (const id of this.#storeFaults.keys())
+      if (!withId(published, id)) this.#storeFaults.delete(id);
     if (published.some((pending) => this.#time.leftMs(pending) > 0)) this.onCheck?.();
     if (published.length > 0 && !this.#isChecking) void this.#check(published);
   }

@@ -45,9 +45,11 @@ export class StageController {
 
   async views(): Promise<readonly StagedView[]> {
     const state = await this.#deps.store.state();
-    return newestFirst(state).map((one) =>
-      stagedViewOf(one, this.#deps.pending.leftMs(state, one.id)),
-    );
+    const { pending } = this.#deps;
+    return newestFirst(state).map((one) => ({
+      ...stagedViewOf(one, pending.leftMs(state, one.id)),
+      storeFault: pending.storeFaultOf(one.id),
+    }));
   }
 
   /** Commits or rolls back the change at once. The caller has checked the operator's role. */

@@ -36,6 +36,8 @@ export interface PendingView {
   readonly leftMs: number;
   /** After a rollback, the first note states its reason. */
   readonly notes: readonly string[];
+  /** Why this server cannot store the progress of a running change. It will roll it back. */
+  readonly storeFault?: string | undefined;
 }
 
 export const phaseText = ({ phase, stage, leftMs }: PendingView): string =>

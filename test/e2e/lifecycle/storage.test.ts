@@ -103,6 +103,21 @@ test("a host with a full disk serves beyond its stored certificates, and returns
   expect(Math.min(...storedExpiriesMs("b"))).toBeGreaterThan(Date.now());
 });
 
+test("a staged change ends when the server's disk fills up, and does not continue later", async () => {
+  await untilServed();
+  const file = `${mesh.hosts.directory}/staged.yaml`;
+  const head = "apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: { name: web }";
+  const route = "{ route: [{ destination: { host: web } }], timeout: 9s }";
+  writeFileSync(file, `{ ${head}, spec: { hosts: [web], http: [${route}] } }`);
+  const status = async () => (await mesh.operate("rollout", "stage", "status")).stdout;
+  const applied = mesh.operate("apply", "-f", file, "--stage-duration", "8s", "--yes");
+  await eventually("the stages begin", async () => (await status()).includes("running"), 30_000);
+  const free = fill("server");
+  const { code, stderr } = await applied.finally(free);
+  expect([code, stderr]).toEqual([1, expect.stringContaining("the config server's disk is full")]);
+  await eventually("it is rolled back", async () => /rolled.back/.test(await status()), 30_000);
+});
+
 test("a server with a full disk reports it, restarts, and readmits hosts whose certificates expired", async () => {
   const free = fill("server");
   await expect(mesh.apply(deny("/other"))).rejects.toThrow("the config server's disk is full");
