@@ -9,6 +9,7 @@ import type { IssuedIdentity } from "#agent/control/identity/identity-files.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import type { TrustRoots } from "#agent/pki/trust-bundle.ts";
 import { isResponse, probePort } from "./port-probe.ts";
+import type { RedirectView } from "./step-run.ts";
 
 export interface Check {
   /** Display name, such as `port 5432 for default/app on web1`. */
@@ -146,4 +147,18 @@ export function routeCheck(address: string, runner: Runner): Check {
     return (code === 0 && /(?:via \S+ )?dev \S+/.exec(stdout)?.[0]) || "no route";
   };
   return { name: `the route to ${address}`, before: check, after: check };
+}
+
+/** A new problem means that the rules do not match the step. An earlier one may stay or end. */
+export function redirectCheck(redirect: Pick<RedirectView, "status">): Check {
+  const problems = (): string[] => {
+    const { problem = [], missing = [], conflicts = [] } = redirect.status;
+    return [problem, missing, conflicts].flat();
+  };
+  const earlier = problems();
+  const check = (): Promise<string> => {
+    const added = problems().filter((problem) => !earlier.includes(problem));
+    return Promise.resolve(added.join("; ") || "as planned");
+  };
+  return { name: "the redirect", before: check, after: check };
 }

@@ -19,7 +19,14 @@ import {
   type UndoRecord,
 } from "#agent/redirect/undo-records.ts";
 import { appAddressesOf } from "./app-addresses.ts";
-import { appCheck, type Check, Comparison, callerChecks, routeCheck } from "./comparison.ts";
+import {
+  appCheck,
+  type Check,
+  Comparison,
+  callerChecks,
+  redirectCheck,
+  routeCheck,
+} from "./comparison.ts";
 import { type RedirectView, report, type StepDeps, StepOver, type StepRun } from "./step-run.ts";
 import { StepTraffic } from "./step-traffic.ts";
 
@@ -202,18 +209,9 @@ export class StepVerification {
     const isBack = await this.#deps.fallBack();
     const record = await this.#reread();
     // If the agent could not restore the rules, the watchdog retries until it succeeds.
-    const isRestored = isBack && this.#deps.redirect?.status.problem === this.#problemBefore;
+    const isRestored =
+      isBack && [undefined, this.#problemBefore].includes(this.#deps.redirect?.status.problem);
     if (record?.state === "armed")
       await callUndo("transition", record, isRestored ? "undone" : "undoing");
   }
-}
-
-/** A new redirect problem means that the rules do not match the step. */
-function redirectCheck(redirect: RedirectView): Check {
-  const check = (): Promise<string> => {
-    const { problem, missing = [], conflicts = [] } = redirect.status;
-    const found = [...(problem === undefined ? [] : [problem]), ...missing, ...conflicts];
-    return Promise.resolve(found.join("; ") || "as planned");
-  };
-  return { name: "the redirect", before: check, after: check };
 }
