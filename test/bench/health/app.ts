@@ -2,8 +2,8 @@
 // After SIGUSR2, it fails all requests except its readiness probe. SIGHUP toggles a delay.
 import { readFileSync } from "node:fs";
 import { createServer, type ServerHttp2Stream } from "node:http2";
-import { type Connection, postgresQuery } from "./connections.ts";
-import { APPS, type App, TASK } from "./topology.ts";
+import { type Connection, ledgerWrite, postgresQuery } from "./connections.ts";
+import { APPS, type App, LEDGER, TASK } from "./topology.ts";
 
 const { name, serves, port } = [...APPS, TASK].find((app) => app.name === process.argv[2]) as App;
 /** The mesh adds these, from a token or in a plug-in. */
@@ -24,23 +24,26 @@ process.on("SIGHUP", () => {
 
 const POOL = { size: 8, timeoutMs: 2_000 };
 const idle: (Connection | undefined)[] = new Array(POOL.size).fill(undefined);
-const connect = postgresQuery("select price, pg_sleep(seconds) from prices");
+const connect = (): Connection =>
+  name === "catalog"
+    ? ledgerWrite(LEDGER.port)("ledger-primary.default.mesh")
+    : postgresQuery("select price, pg_sleep(seconds) from prices")("postgres.default.mesh");
 
 /** False: the pool had no free connection in time, or the query failed. */
-async function readPrice(): Promise<boolean> {
+async function query(): Promise<boolean> {
   const untilMs = Date.now() + POOL.timeoutMs;
   while (idle.length === 0) {
     if (Date.now() > untilMs) return false;
     await Bun.sleep(10);
   }
-  const connection = idle.pop() ?? connect("postgres.default.mesh");
-  const hasPrice = await connection.call().then(
+  const connection = idle.pop() ?? connect();
+  const hasResult = await connection.call().then(
     () => true,
     () => false,
   );
-  if (!hasPrice) connection.close();
-  idle.push(hasPrice ? connection : undefined);
-  return hasPrice;
+  if (!hasResult) connection.close();
+  idle.push(hasResult ? connection : undefined);
+  return hasResult;
 }
 
 async function respond({ url, headers }: Request): Promise<Response> {
@@ -50,8 +53,10 @@ async function respond({ url, headers }: Request): Promise<Response> {
   if (!/^\/items\/\d+$/.test(pathname)) return new Response("no such page", { status: 404 });
   const missing = REQUIRED_HEADERS[name]?.find((header) => !headers.has(header));
   if (missing !== undefined) return new Response(`${missing} is missing`, { status: 400 });
-  if (name === "orders" && process.env["READS_PRICES"] && !(await readPrice()))
+  if (name === "orders" && process.env["READS_PRICES"] && !(await query()))
     return new Response("no database", { status: 503 });
+  if (name === "catalog" && process.env["WRITES_LEDGER"] && !(await query()))
+    return new Response("the write failed", { status: 500 });
   await Bun.sleep(delayMs + 2 + 20 * Math.random() ** 2);
   return new Response(`${name} ${pathname}`);
 }

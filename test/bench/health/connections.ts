@@ -137,6 +137,8 @@ const tcp =
 
 export const redis = (port: number): Connect => tcp(port, "INCR visits\r\n", /^:\d+\r\n$/, "\r\n");
 
+export const ledgerWrite = (port: number): Connect => tcp(port, "write\n", /^primary\n$/, "\n");
+
 const withLength = (body: string): string => `\0\0\0${String.fromCharCode(body.length + 4)}${body}`;
 
 /** PostgreSQL's protocol 3.0: StartupMessage and Query, each until ReadyForQuery. The result must be 12321. */

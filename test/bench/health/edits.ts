@@ -35,6 +35,14 @@ const web = editor("VirtualService", "web");
 const redis = editor("VirtualService", "redis");
 const webPolicy = editor("AuthorizationPolicy", "web");
 
+const ledger = editor("Workload", "ledger");
+const postgresPool = (field: string, value: string): Step => [
+  "DestinationRule",
+  "postgres",
+  `trafficPolicy.connectionPool.tcp.${field}`,
+  value,
+];
+
 const route = (host: string, port = 80): string =>
   `route: [{destination: {host: ${host}, port: {number: ${port}}}}]`;
 const prefix = (path: string): string => `match: [{uri: {prefix: ${path}}}]`;
@@ -183,4 +191,18 @@ export const EDIT_KINDS: readonly EditKind[] = [
     create("RequestAuthentication", "search", `${selector("search")}, jwtRules: [{issuer: "${ISSUER}", jwksUri: "${ISSUER}/keys"}]`)),
   kind(2, "changes a policy's selector",
     ["AuthorizationPolicy", "postgres", "selector.matchLabels.version", "v1"]),
+  // Istio has no probes of roles, and the histories have few databases, so these weights are chosen.
+  kind(20, "changes a probe of a role",
+    ledger("services.0.probe.periodSeconds", "2"),
+    ledger("services.1.probe.failureThreshold", "3"),
+    ledger("services.0.probe.httpGet.path", "/leader"),
+    // These two are mistakes that no changed character would make.
+    [ledger("services.0.probe.httpGet.path", "/replica"), ledger("services.1.probe.httpGet.path", "/primary")],
+    ledger("services.0.probe.httpGet.path", "/health")),
+  kind(20, "changes a database's pool",
+    postgresPool("maxConnections", "20"),
+    postgresPool("connectTimeout", "1s"),
+    newRule("ledger-primary", "connectionPool: {tcp: {maxConnections: 30, connectTimeout: 3s, tcpKeepalive: {time: 60s}}}"),
+    // Fewer than are open.
+    postgresPool("maxConnections", "2")),
 ];

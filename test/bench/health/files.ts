@@ -18,7 +18,7 @@ export interface Files {
 
 export async function prepareFiles(shared: PublicDir, meshctl: string): Promise<Files> {
   const { directory } = shared;
-  for (const source of ["app.ts", "client.ts"])
+  for (const source of ["app.ts", "client.ts", "ledger.ts"])
     await shared.program(new URL(source, import.meta.url).pathname);
   const { env } = await PeerPrograms.unpack(shared, undefined, /postgres|libpq5|redis|lzf/);
   const signer = await Signer.make("ES256");

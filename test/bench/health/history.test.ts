@@ -6,9 +6,10 @@ import { baseline } from "./documents.ts";
 import { EDIT_KINDS } from "./edits.ts";
 import { applySteps, drawEdit } from "./history.ts";
 import { fieldsBelow } from "./mutation.ts";
+import { ROLE_DOCUMENTS } from "./roles.ts";
 
 /** This server cannot read a plug-in's file. */
-const stored = baseline(keySetOf(await Signer.make("ES256")), "").filter(
+const stored = [...baseline(keySetOf(await Signer.make("ES256")), ""), ...ROLE_DOCUMENTS].filter(
   ({ kind }) => kind !== "WasmPlugin",
 );
 let repo: Awaited<ReturnType<typeof openRepository>>;

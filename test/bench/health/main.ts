@@ -11,6 +11,7 @@ import { Mesh } from "./mesh.ts";
 import { runOutages } from "./outages.ts";
 import { runQuiet } from "./quiet.ts";
 import { printRow, type Row } from "./report.ts";
+import { withRoles } from "./roles.ts";
 
 const USAGE = `npm run bench:health -- changes|outages|quiet [OPTION]... > cases.jsonl
   --seed N         the first seed; default 0
@@ -65,7 +66,9 @@ if (values.keep) console.error(`logs: ${shared.directory}`);
 else process.on("exit", () => shared.remove());
 ownResolver(shared.directory);
 const prepared = await prepareFiles(shared, values.meshctl ?? buildNow());
-const files = ["outages", "quiet"].includes(`${positionals}`) ? withChain(prepared) : prepared;
+const files = ["outages", "quiet"].includes(`${positionals}`)
+  ? withChain(prepared)
+  : withRoles(prepared);
 const meshes: Mesh[] = [];
 for (let index = 0; index < Number(values.meshes); index++)
   meshes.push(await new Mesh(files, index).start(Number(values.rate)));

@@ -23,6 +23,7 @@ import {
   GATEWAY_HOSTS,
   HOSTS,
   type HostName,
+  LEDGER,
   type MeshHost,
   OUTSIDE_ADDRESS,
   SECRETS,
@@ -88,6 +89,9 @@ export class Mesh {
     await runOrThrow(["cp", "-a", `${this.files.directory}/postgres`, this.directory]);
     for (const app of APPS)
       for (const host of app.hosts) this.spawn(host, app.name, app, this.#commandOf(app));
+    if (this.files.env["WRITES_LEDGER"])
+      for (const [role, host] of Object.entries(LEDGER.hosts))
+        this.spawn(host, LEDGER.name, LEDGER, `./runtime ledger.js ${role}`);
     await Promise.all(HOSTS.map((host) => this.#join(host)));
     await this.#untilAgentsReady();
     const gateways = GATEWAY_HOSTS.map((host) => this.machines[host].address).join(" ");

@@ -46,6 +46,15 @@ export const APPS: readonly App[] = [
   app("legacy", "http", 8130, "outside"),
 ];
 
+/** Runs only for `changes`. See roles.ts. */
+export const LEDGER = {
+  name: "ledger",
+  hosts: { primary: "app-2", replica: "app-1" },
+  uid: 28_200,
+  port: 8200,
+  statusPort: 8201,
+} as const;
+
 export const TASK_HOST = "db-1";
 /** Nomad starts this app. */
 export const TASK = app("search", "http", 8160, TASK_HOST);
