@@ -13,3 +13,12 @@ test("a state that cannot be read is an obstacle that an operator can confirm", 
     },
   ]);
 });
+
+test("an open connection that a policy will reset is an obstacle", async () => {
+  const bypasses = [{ caller: "10.0.0.2:40001", app: "10.0.0.1:5432" }];
+  const programs = { readStoredState: async () => ({ snapshot: undefined, calls: [], bypasses }) };
+  const options = parseAgentOptions(["--redirect", "none"]);
+  expect(await findObstacles(options, programs as unknown as Programs)).toMatchObject([
+    { problem: expect.stringContaining("will be reset: 10.0.0.2:40001 -> 10.0.0.1:5432") },
+  ]);
+});

@@ -42,7 +42,7 @@ import type { ApplyRequest, Refusal } from "./plan/change.ts";
 import { readChange, revealsSecrets } from "./undo-log.ts";
 import { WORK_MAX, WorkLimit } from "./work-limit.ts";
 
-type ResourceRoutesDeps = ServerCore & Pick<StagedApplyDeps, "stages">;
+type ResourceRoutesDeps = ServerCore & Pick<StagedApplyDeps, "stages" | "traffic">;
 
 const validateBody = z.strictObject({ documents: z.array(z.unknown()) });
 const part = z.string().max(253);

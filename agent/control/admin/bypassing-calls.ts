@@ -17,7 +17,7 @@ import { portsOf } from "#agent/redirect/old-connections.ts";
 import type { RedirectSettings } from "#agent/redirect/redirect-input.ts";
 
 /** The server waits 3 s for the whole record. */
-const LIST_WITHIN_MS = 1_500;
+const LIST_WITHIN_MS = 2_000;
 const TCP = { protocol: "tcp", isTls: false, isBypass: true } as const;
 
 export interface BypassDeps {
@@ -31,15 +31,21 @@ export interface BypassDeps {
 type Found = Result<ConnectionAttributes[], string>;
 
 /** If the kernel's list is missing, the record says that it lacks some calls. */
-export async function withBypasses(record: CallRecord, deps: BypassDeps): Promise<CallRecord> {
+export async function withBypasses(
+  reading: Promise<Result<CallRecord, string>>,
+  deps: BypassDeps,
+): Promise<Result<CallRecord, string>> {
   const listing = Promise.all([listInbound(deps), listOutbound(deps)]);
-  const lists = await within(deps.timers, LIST_WITHIN_MS, listing);
+  const [record, lists] = await Promise.all([
+    reading,
+    within(deps.timers, LIST_WITHIN_MS, listing),
+  ]);
   const groups = (lists ?? [])
     .flatMap((list) => (list.ok ? list.value : []))
     .map((connection) => ({ connection, calls: [{ count: 1, perSecond: 0, idleMs: 0 }] }));
   const dropped = lists?.every((list) => list.ok) ? 0 : 1;
-  if (groups.length + dropped === 0) return record;
-  return mergeRecords([record, { groups, dropped, overMs: 0 }]);
+  if (!record.ok || groups.length + dropped === 0) return record;
+  return ok(mergeRecords([record.value, { groups, dropped, overMs: 0 }]));
 }
 
 async function listInbound({ snapshot, settings, runner }: BypassDeps): Promise<Found> {
@@ -50,7 +56,12 @@ async function listInbound({ snapshot, settings, runner }: BypassDeps): Promise<
     const [{ address: destination, port }, source] = [endOf(app), endOf(caller).address];
     return snapshot.workloads
       .filter(({ ports }) => ports.some(({ appPort }) => appPort === port))
-      .map(({ namespace, name }) => ({ workload: `${namespace}/${name}`, port, source, destination }));
+      .map(({ namespace, name }) => ({
+        workload: `${namespace}/${name}`,
+        port,
+        source,
+        destination,
+      }));
   });
   return ok(found.map((connection) => ({ ...TCP, side: "inbound", ...connection })));
 }
@@ -70,7 +81,8 @@ async function listOutbound({ snapshot, settings, runner, uidOf }: BypassDeps): 
     const [from, { address, port }] = [endOf(socket.local), endOf(socket.peer)];
     const isEnding = socket.isClosed || socket.hasPeerEnded || socket.isConnecting;
     if (isEnding || served.has(from.port) || peers.has(keyOf(from))) return [];
-    if ([agentUid, ...exclusions.uids].includes(socket.uid) || exclusions.ports.includes(port)) return [];
+    if ([agentUid, ...exclusions.uids].includes(socket.uid) || exclusions.ports.includes(port))
+      return [];
     if (isLoopback(address) || isVirtual(address) || excluded.has(address)) return [];
     const owner = snapshot.workloads.find(({ selector }) => selects(selector, socket, uidOf));
     const workload = owner === undefined ? "" : `${owner.namespace}/${owner.name}`;
@@ -81,9 +93,14 @@ async function listOutbound({ snapshot, settings, runner, uidOf }: BypassDeps): 
 }
 
 /** The kernel does not list a socket's group, so those connections count as the host's. */
-function selects(selector: ProcessSelector, { uid, cgroup }: SocketLine, uidOf: BypassDeps["uidOf"]): boolean {
+function selects(
+  selector: ProcessSelector,
+  { uid, cgroup }: SocketLine,
+  uidOf: BypassDeps["uidOf"],
+): boolean {
   if (selector.is === "uid") return selector.uid === uid;
   if (selector.is === "user") return uidOf(selector.user) === uid;
-  const names = selector.is === "cgroups" ? selector.cgroups : selector.is === "slice" ? [selector.slice] : [];
+  const names =
+    selector.is === "cgroups" ? selector.cgroups : selector.is === "slice" ? [selector.slice] : [];
   return names.some((name) => `${cgroup}/`.includes(`/${name.replace(/^\//, "")}/`));
 }

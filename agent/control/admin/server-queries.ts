@@ -14,12 +14,12 @@ import type { Timers } from "#agent/base/clock.ts";
 import { Lazy } from "#agent/base/lazy.ts";
 import { err, ok } from "#agent/base/result.ts";
 import type { HostComponents } from "#agent/control/host/host-components.ts";
-import { hostRunner } from "#agent/os/process/exec.ts";
-import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { CallStore } from "#agent/control/supervisor/call-store.ts";
 import type { DataThreads } from "#agent/control/supervisor/data-threads.ts";
 import type { BuildSwitch } from "#agent/control/upgrade/build-switch.ts";
 import { tryRenewCachedReads } from "#agent/os/files/cached-reads.ts";
+import { hostRunner } from "#agent/os/process/exec.ts";
+import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { DrainReportDeps } from "./drain-reports.ts";
 import type { ExplainHandler } from "./explain.ts";
 import type { AdminSource } from "./routes.ts";
@@ -83,12 +83,12 @@ const bounded = <Result extends { readonly reason?: string | undefined }>(
     .map((one) => ({ ...one, reason: one.reason?.slice(0, REPORT_TEXT_CHARS_MAX) }));
 
 async function readCalls({ callStore, host, timers, ...deps }: ServerQueriesDeps) {
-  const [record, snapshot] = [await callStore.read(), deps.snapshot()];
-  if (!record.ok || snapshot === undefined || !host.redirect.status.isApplied) return record;
+  const [record, snapshot] = [callStore.read(), deps.snapshot()];
+  if (snapshot === undefined || !host.redirect.status.isApplied) return record;
   const { withBypasses } = await import("./bypassing-calls.ts");
   const uidOf = (user: string) => host.owners.uidOf(user);
   const { settings } = host.redirect;
-  return ok(await withBypasses(record.value, { snapshot, settings, runner: hostRunner(), timers, uidOf }));
+  return withBypasses(record, { snapshot, settings, runner: hostRunner(), timers, uidOf });
 }
 
 export function parseOrder(value: unknown): UpgradeOrder | undefined {

@@ -44,7 +44,7 @@ const MESH: Record<string, string> = {
 };
 
 const documentOf = (title: string, spec: string) => {
-  const [kind, name, labels = ""] = title.split(" ");
+  const [kind, name = "", labels = ""] = title.split(" ");
   return {
     ...typeOf(kind as Kind),
     metadata: { name, namespace: "default", labels: parse(`{${labels.replaceAll(":", ": ")}}`) },
@@ -92,6 +92,7 @@ beforeAll(async () => {
     ["b", "replicas"],
   ] as const)
     await mesh.requestAs(host, "POST", "/v1/readiness", {
+      addresses: [host === "a" ? "10.0.0.1" : "10.0.0.2"],
       ready: [`default/pg/${role}`],
       unready: [],
     });
@@ -305,3 +306,66 @@ test("no message has a missing value or a compiled field's name, whichever field
   }
   expect(lineCount).toBeGreaterThan(30);
 }, 60_000);
+
+const BYPASS = { protocol: "tcp", isTls: false, isBypass: true } as const;
+const TO_DB = {
+  ...BYPASS,
+  side: "inbound",
+  workload: "default/db",
+  port: 8082,
+  source: "10.0.0.7",
+} as const;
+const older = (destination: string, port: number) =>
+  ({
+    ...outbound("shop", "db", port),
+    ...BYPASS,
+    service: undefined,
+    serverName: undefined,
+    destination,
+  }) as const;
+const CLOSED = documentOf("Sidecar closed", "outboundTrafficPolicy: {mode: REGISTRY_ONLY}");
+const entry = (fields: string) =>
+  documentOf("ServiceEntry consul", `hosts: [consul.example.com], ${fields}`);
+const BY_ADDRESS = entry(
+  "addresses: [192.0.2.50], resolution: NONE, ports: [{number: 8500, name: tcp, protocol: TCP}]",
+);
+const BY_NAME = entry("resolution: DNS, ports: [{number: 8500, name: tls, protocol: TLS}]");
+const TO_CONSUL = older("192.0.2.50", 8500);
+const RESET = /^refuses plaintext clients -> db:8082, .*resets an open connection from 10.0.0.7/;
+
+test.each<[string, CallGroup["connection"], object[], RegExp]>([
+  ["STRICT", TO_DB, [documentOf("PeerAuthentication db", "mtls: {mode: STRICT}")], RESET],
+  ["a policy that admits it", TO_DB, [documentOf("AuthorizationPolicy db", "rules: [{}]")], RESET],
+  [
+    "PERMISSIVE",
+    TO_DB,
+    [documentOf("PeerAuthentication db", "mtls: {mode: PERMISSIVE}")],
+    /^no recorded/,
+  ],
+  ["REGISTRY_ONLY", TO_CONSUL, [CLOSED], /^refuses shop -> external:8500, .*REGISTRY_ONLY/],
+  ["its declaration", TO_CONSUL, [BY_NAME], /^no recorded/],
+  ["REGISTRY_ONLY with its address", TO_CONSUL, [CLOSED, BY_ADDRESS], /^no recorded/],
+  [
+    "REGISTRY_ONLY with a name",
+    TO_CONSUL,
+    [CLOSED, BY_NAME],
+    /^cannot predict .*stages cannot test it$/s,
+  ],
+  ["REGISTRY_ONLY, at an endpoint", older("10.0.0.1", 8082), [CLOSED], /^no recorded/],
+])(
+  "a connection that bypasses the agent is replayed against %s",
+  async (_, connection, documents, text) => {
+    const earlier = new Map(mesh.callRecords);
+    for (const host of earlier.keys()) mesh.callRecords.set(host, recordOf());
+    mesh.callRecords.set(
+      connection.side === "inbound" ? "a" : "b",
+      recordOf({ connection, calls: [pool] }),
+    );
+    const { prediction, unverifiable = [] } = await plan(...documents).finally(() => {
+      for (const [host, record] of earlier) mesh.callRecords.set(host, record);
+    });
+    expect(
+      [...(prediction ? predictionLines(prediction) : []), ...unverifiable].join("\n"),
+    ).toMatch(text);
+  },
+);
