@@ -401,6 +401,7 @@ function addAdmin(options: AgentOptions, core: Host) {
     source,
     explainHandler,
     builds: upgrade.builds,
+    serverVersion: () => source.status().server.release,
     snapshot: () => core.control()?.applier.snapshot,
     workloads: () => core.control()?.applier.snapshot?.workloads ?? [],
     identities: () => core.control()?.identities.identities ?? [],

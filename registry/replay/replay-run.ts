@@ -145,7 +145,7 @@ export class ReplayRun {
       queryHosts(
         this.#deps,
         "calls",
-        names.map((host) => ({ host })),
+        names.map((host) => ({ host, body: "bypasses" })),
       );
     const first = await query(hosts);
     const failed = hosts.filter((host) => first.replies.get(host)?.ok === false);

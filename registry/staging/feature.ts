@@ -12,6 +12,11 @@ export function stagingFeature(core: ServerCore) {
   return {
     stages,
     routes: stageRoutes({ stages }),
-    topics: { stage: topic(stageQuery, ({ id }) => stages.reports.here(id)) },
+    topics: {
+      stage: topic(stageQuery, ({ id }) =>
+        stages.reports.here(id).map((report) => ({ ...report, pools: undefined })),
+      ),
+      "stage-pools": topic(stageQuery, ({ id }) => stages.reports.here(id)),
+    },
   };
 }

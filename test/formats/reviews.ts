@@ -73,4 +73,35 @@ export const REVIEWS: readonly Review[] = [
     olderPeer:
       "An agent of 0.1.0 reads a unit with JSON.parse(), and uses only the fields that it knows.",
   },
+  {
+    paths: [
+      "session(staged change).pools?",
+      "session(staged change).scope?.callers?",
+      "session(unit)(is=step).steps[].pools?",
+      "session(unit)(is=step).steps[].scope?.callers?",
+    ],
+    olderPeer:
+      "An agent of 0.1.0 reads a unit with JSON.parse(), and uses only the fields that it knows.",
+  },
+  {
+    paths: [
+      "session(to server)(type=stage).pools?",
+      "server-query(stage)(reply)[].pools?",
+      "server-query(stage-pools)",
+    ],
+    olderPeer:
+      "An agent sends it only while its server's unit has `pools`. Servers exchange it only in the topic stage-pools, which 0.1.0 answers with 404.",
+  },
+  {
+    paths: ["session(queries).calls", "session(recorded calls).groups[].connection.isBypass?"],
+    olderPeer:
+      "An agent of 0.1.0 ignores the query's body. A later one adds such calls only if the body asks for them, and its own server has sent a welcome.",
+  },
+  {
+    paths: [
+      "server-query(host-traffic)(reply)[].waitSeconds?",
+      "session(to server)(type=reply)(name=apps).result?[].recentCalls?[].waitSeconds?",
+    ],
+    olderPeer: "These two schemas of 0.1.0 drop unknown fields.",
+  },
 ];

@@ -25,7 +25,8 @@ export interface QueryBodies {
   readonly upgrade: UpgradeOrder;
   readonly tap: Tap;
   readonly recall: RecordingQuery;
-  readonly calls: undefined;
+  /** `bypasses`: also list the connections that bypass the agent. */
+  readonly calls: "bypasses" | undefined;
   readonly gateways: undefined;
   readonly drain: undefined;
   readonly apps: undefined;

@@ -33,6 +33,8 @@ interface ServerQueriesDeps extends TapHandlerDeps, DrainReportDeps {
   readonly healthChecks: Lazy<Pick<ProbesReport, "checked">>;
   readonly builds: Pick<BuildSwitch, "order">;
   readonly host: Pick<HostComponents, "probes" | "redirect" | "owners">;
+  /** Undefined for 0.1.0. */
+  serverVersion(): string | undefined;
   snapshot(): Snapshot | undefined;
   readonly source: Pick<AdminSource, "status" | "certificates" | "notReadyReason">;
 }
@@ -56,7 +58,9 @@ export function serverQueries(deps: ServerQueriesDeps): QueryHandlers {
     tap: async (body) => (await taps.load()).read(body),
     recall: async (body) => (await taps.load()).recall(body),
     gateways: async () => deps.gateways.value?.boundedReports() ?? ok([]),
-    calls: () => {
+    calls: (body) => {
+      // A server of 0.1.0 rejects them, also one that only forwards the query.
+      if (body !== "bypasses" || deps.serverVersion() === undefined) return deps.callStore.read();
       reading ??= readCalls(deps).finally(() => {
         reading = undefined;
       });

@@ -62,7 +62,7 @@ export async function reportStages(
       edges,
       outages,
       probes,
-      pools: [...pools.values()],
+      pools: run.step.pools && [...pools.values()],
     });
   }
 }
