@@ -93,7 +93,7 @@ export const REVIEWS: readonly Review[] = [
       "An agent sends it only while its server's unit has `pools`. Servers exchange it only in the topic stage-pools, which 0.1.0 answers with 404.",
   },
   {
-    paths: ["session(queries).calls", "session(recorded calls).groups[].connection.isBypass?"],
+    paths: ["session(queries).calls?", "session(recorded calls).groups[].connection.isBypass?"],
     olderPeer:
       "An agent of 0.1.0 ignores the query's body. A later one adds such calls only if the body asks for them, and its own server has sent a welcome.",
   },
