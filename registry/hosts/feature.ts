@@ -66,7 +66,9 @@ export function hostsFeature(
       .route("/", finalizeRoutes(deps)),
     publicRoutes: agentRoutes(deps),
     topics: {
-      statuses: topic(statusesQuery, ({ epoch }) => statusesShareOf(epoch, core)),
+      statuses: topic(statusesQuery, ({ epoch }, isStrict) =>
+        statusesShareOf(epoch, core, isStrict),
+      ),
       session: topic(liveQuery, ({ host }) => core.meshSessions.liveHere(host)),
       capabilities: async () => capabilitiesShareOf(hub),
       ...hostQueryTopics(hub),

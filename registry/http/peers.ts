@@ -23,11 +23,12 @@ type Env = { Bindings: Bindings };
 /** Handles one query. Resolves with this server's data, or with an error Response. */
 type Topic = ((c: Context<Env>) => Promise<unknown>) & { readonly bytesMax?: number };
 
+/** `isStrict`: the query comes from a server of 0.1.0, which rejects a share with a field that it lacks. */
 export const topic =
-  <T>(schema: z.ZodType<T>, handler: (schema: T) => unknown): Topic =>
+  <T>(schema: z.ZodType<T>, handler: (query: T, isStrict: boolean) => unknown): Topic =>
   async (c) => {
     const body = await readBody(c, schema, INPUT_VALUES_MAX);
-    return body.ok ? handler(body.value) : body.error;
+    return body.ok ? handler(body.value, c.req.query("release") === undefined) : body.error;
   };
 
 /** A topic whose query lists hosts. */

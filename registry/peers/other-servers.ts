@@ -7,6 +7,7 @@ import type { ServerList } from "#agent/api/session/server-list.ts";
 import { BoundedMap } from "#agent/base/bounded-map.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
 import { DynamicQuota } from "#agent/base/dynamic-quota.ts";
+import { VERSION } from "#agent/base/release.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { queryOwner } from "./request-context.ts";
 
@@ -259,7 +260,7 @@ export class OtherServers {
     signal: AbortSignal,
   ): Promise<Result<PeerResponse<T>, string>> {
     const { post, ownId } = this.#deps;
-    const target = new URL(`/servers/${topic}?from=${ownId}`, url);
+    const target = new URL(`/servers/${topic}?from=${ownId}&release=${VERSION}`, url);
     const response = await post(target, body, signal, bytesMax).catch(() => undefined);
     if (response?.ok !== true) {
       if (response?.error.status === undefined) return err("it cannot be reached, or is busy");

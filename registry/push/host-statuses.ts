@@ -74,7 +74,7 @@ export const connectedHost = z.object({
 });
 
 /** The hosts that are connected to this server. `ackedVersion` is absent in another epoch. */
-export function connectedHosts(epoch: number, deps: HostStatusDeps) {
+export function connectedHosts(epoch: number, deps: HostStatusDeps, omitsPeers: boolean) {
   const { hub } = deps;
   return hostStatuses({ epoch, hosts: hub.latest?.hosts ?? [] }, deps).flatMap(
     ({ name, isConnected, address: _, clockAheadMs: __, drained: ___, failClosed, ...facts }) => {
@@ -82,6 +82,7 @@ export function connectedHosts(epoch: number, deps: HostStatusDeps) {
         ...facts,
         taskProblems: facts.taskProblems?.slice(0, LISTED_MAX),
         failClosed: failClosed?.slice(0, LISTED_MAX),
+        ...(omitsPeers && { warnings: facts.warnings?.map(({ peers: _, ...warning }) => warning) }),
       };
       const sinceMs = hub.sessionOf(name)?.sinceMs ?? 0;
       return isConnected ? { name, sinceMs, isOriginal: isOriginalAt(hub, name), status } : [];

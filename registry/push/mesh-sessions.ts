@@ -203,8 +203,8 @@ export class MeshSessions {
 }
 
 /** This server's response to the query of `statuses()`. */
-export function statusesShareOf(epoch: number, deps: HostStatusDeps) {
-  const all = connectedHosts(epoch, deps);
+export function statusesShareOf(epoch: number, deps: HostStatusDeps, omitsPeers = false) {
+  const all = connectedHosts(epoch, deps, omitsPeers);
   const hosts = fitting(all);
   // Servers of 0.1.0 reject a hint. The agent tries every server, so each has the refusal itself.
   const refusals = deps.hub.refusals.recent.map(({ host, reason }) => ({ host, reason }));

@@ -13,10 +13,11 @@ export function stagingFeature(core: ServerCore) {
     stages,
     routes: stageRoutes({ stages }),
     topics: {
-      stage: topic(stageQuery, ({ id }) =>
-        stages.reports.here(id).map((report) => ({ ...report, pools: undefined })),
+      stage: topic(stageQuery, ({ id }, isStrict) =>
+        stages.reports
+          .here(id)
+          .map((report) => (isStrict ? { ...report, pools: undefined } : report)),
       ),
-      "stage-pools": topic(stageQuery, ({ id }) => stages.reports.here(id)),
     },
   };
 }

@@ -81,23 +81,12 @@ export class StageReports {
   }
 
   /** One report for each host. Of a host that has changed its server, it is the later one. */
-  async all(id: string, hasPools: boolean): Promise<HostReport[]> {
+  async all(id: string): Promise<HostReport[]> {
     const timing = { deadlineMs: SHARE_DEADLINE_MS, freshMs: FRESH_MS };
     const query = { topic: "stage", body: { id }, schema: share, ...timing };
-    const { others } = this.#deps;
-    const [{ shares }, whole] = await Promise.all([
-      others.query<HostReport[]>(query),
-      // A server of 0.1.0 rejects `pools`, so they have a topic of their own.
-      hasPools ? others.query<HostReport[]>({ ...query, topic: "stage-pools" }) : { shares: [] },
-    ]);
-    const tested = new Map(
-      whole.shares.flatMap(({ share }) => share.map((r) => [r.host, r.pools])),
-    );
-    const remote = shares.flatMap(({ share }) =>
-      share.map((r) => ({ ...r, pools: tested.get(r.host) })),
-    );
+    const { shares } = await this.#deps.others.query<HostReport[]>(query);
     const ageOf = ({ overMs }: HostReport) => Object.values(overMs).reduce((a, b) => a + b, 0);
-    const all = [...remote, ...this.here(id)];
+    const all = [...shares.flatMap(({ share }) => share), ...this.here(id)];
     all.sort((a, b) => ageOf(a) - ageOf(b));
     return [...new Map(all.map((one) => [one.host, one])).values()];
   }

@@ -98,8 +98,7 @@ export class StageController {
   async #advance(record: StagedRecord, state: MeshState): Promise<string | undefined> {
     const { clock, pending } = this.#deps;
     const { id, phaseVersion, by: user, isByWriter } = record;
-    const hasPools = record.checks.changed.some(({ poolHosts }) => poolHosts !== undefined);
-    const reports = await this.reports.all(id, hasPools);
+    const reports = await this.reports.all(id);
     const elapsedMs = clock.nowMs() - (this.#seenAtMs.get(phaseVersion) ?? clock.nowMs());
     const transition =
       record.phase === "preparing"

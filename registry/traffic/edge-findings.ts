@@ -28,6 +28,8 @@ export interface Finding
   extends Pick<MeshProblem, "code" | "reason" | "message" | "hint" | "change"> {
   readonly edge: Edge;
   readonly cause: Outage["cause"] | "slow" | "waiting";
+  /** See CallFault. */
+  readonly subject?: string | undefined;
   /** Undefined: it is no problem by itself, but may explain that of a caller. */
   readonly severity: MeshProblem["severity"] | undefined;
   /** Its duration so far. 0: it has just ended. */
@@ -97,8 +99,8 @@ export function describeOutage(edge: Edge, outage: Outage, isOfConnections: bool
   };
 }
 
-const explain = ({ source, destination }: Edge): string =>
-  `run \`meshctl explain --from ${explainNameOf(source)} --to ${explainNameOf(destination)}\``;
+const explain = ({ source, destination, protocol }: Edge): string =>
+  `run \`meshctl explain --from ${explainNameOf(source)} --to ${explainNameOf(destination)}\`${protocol === "http" ? " with the request's --method and --path" : ""}`;
 
 /** The parts of a finding that an agent's own reason determines. */
 function byFault(edge: Edge, effect: string, fault: ReportedFault) {
@@ -109,6 +111,7 @@ function byFault(edge: Edge, effect: string, fault: ReportedFault) {
     : "";
   return {
     reason,
+    subject: fault.subject,
     message: `${effect}, because ${text}${caller}`,
     hint: isOfHost
       ? `check that the client runs as the user or in the unit that its Workload names, or ${explain(edge)}`

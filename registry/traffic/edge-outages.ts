@@ -62,7 +62,7 @@ interface TrackedEdge {
   recoveredSlots: number;
   readonly onsets: Map<
     Finding["cause"],
-    Pick<DatedFinding, "sinceMs" | "change"> & { lastMs: number }
+    Pick<DatedFinding, "sinceMs" | "change"> & { lastMs: number; named: string | undefined }
   >;
   readonly slowdowns: readonly Slowdown[];
   readonly waits: LongWaits;
@@ -191,12 +191,15 @@ export class EdgeOutages {
     const isKnown = known !== undefined && Math.abs(slotMs - known.lastMs) <= ONSET_GAP_MS_MAX;
     const sinceMs = isKnown ? known.sinceMs : slotMs - (finding.slots - 1) * SLOT_MS;
     // A report is spread over two slots, so the first may begin before the change.
+    const named = this.#changes.findNamed(finding.subject, sinceMs - CHANGE_LAG_MS);
     const change = isKnown
       ? known.change
       : this.#changes.find(finding.edge, sinceMs - CHANGE_LAG_MS, sinceMs + 2 * SLOT_MS);
+    // Of several changes, the agent's reason tells which one acts.
+    const cause = (isKnown ? known.named : undefined) ?? (change && named);
     if (finding.severity !== undefined || finding.slots > 1)
-      onsets.set(finding.cause, { sinceMs, change, lastMs: slotMs });
-    return { ...finding, sinceMs, change: finding.change ?? change };
+      onsets.set(finding.cause, { sinceMs, change, named: cause, lastMs: slotMs });
+    return { ...finding, sinceMs, change: cause ?? finding.change ?? change };
   }
 
   /** Marks the edges of the incidents and their destinations, whose figures may still be good. */

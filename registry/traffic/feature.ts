@@ -51,7 +51,9 @@ export function trafficFeature(core: ServerCore) {
     monitor,
     routes: graphRoutes({ ...core, traffic, monitor }, agentShares),
     topics: {
-      traffic: topic(windowShape, (window) => trafficShareOf(edges, hub.connectedHosts, window)),
+      traffic: topic(windowShape, (window, isStrict) =>
+        trafficShareOf(edges, hub.connectedHosts, window, isStrict),
+      ),
       breakdown: topic(breakdownQuery, (query) => breakdownShareOf(edges.breakdown, query)),
       "agent-shares": topic(agentSharesQuery, (query) => agentShares.own(query)),
       history: topic(z.strictObject({}), () => ({ sinceMs: edges.sinceMs })),

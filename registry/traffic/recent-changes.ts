@@ -26,7 +26,7 @@ export class RecentChanges {
   #version: Version | undefined;
   #secrets: ReadonlyMap<string, string> | undefined;
   /** The last change of each target: `workload/NAMESPACE/NAME`, `service/HOST`, `namespace/NAME` or WHOLE_MESH. */
-  #periods: { atMs: number; changes: ReadonlyMap<string, string> }[] = [];
+  #periods: { atMs: number; changes: ReadonlyMap<string, string>; all: string[] }[] = [];
 
   /** Records the differences from the previous call. */
   *record(facts: MeshIndex, sealed: readonly SealedSecret[], atMs: number): Steps<void> {
@@ -42,7 +42,9 @@ export class RecentChanges {
     this.#version = after;
     this.#secrets = secrets;
     const changes = new Map<string, string>();
+    const all: string[] = [];
     const note = (version: Version, document: ResourceDocument, text: string): void => {
+      if (document.kind !== "Workload") all.push(text);
       for (const target of version.targetsOf(document, version === after ? before : after))
         changes.set(target, text);
     };
@@ -64,7 +66,15 @@ export class RecentChanges {
         yield;
       }
     this.#periods = this.#periods.filter((period) => period.atMs > atMs - MINUTE_MS);
-    if (changes.size > 0) this.#periods.unshift({ atMs, changes });
+    if (changes.size > 0) this.#periods.unshift({ atMs, changes, all });
+  }
+
+  /** Describes the last change since then of a policy or route that a fault's subject names. */
+  findNamed(subject: string | undefined, fromMs: number): string | undefined {
+    const names = subject?.match(/[\w.-]+\/[\w.-]+/g) ?? [];
+    return this.#periods
+      .flatMap(({ atMs, all }) => (atMs >= fromMs && names.length > 0 ? all : []))
+      .find((text) => names.some((name) => text.includes(` ${name} was `)));
   }
 
   /** Describes the last change in that period that reaches an end of the edge. */

@@ -826,6 +826,20 @@ describe("calls that a policy refuses need no baseline", () => {
     expect(severities(mesh)).toEqual(expected);
   });
 
+  test("of two changes at once, the entry names the policy that refuses them", async () => {
+    const mesh = await startQuiet();
+    const policy = (name: string) => ({
+      ...resource("AuthorizationPolicy", {}),
+      apiVersion: "security.istio.io/v1",
+      metadata: { name, namespace: "default" },
+    });
+    mesh.state.index = indexOf([...documents, policy("only"), policy("other")]);
+    await mesh.run(120, refused(2));
+    expect(mesh.problems()).toMatchObject([
+      { change: "AuthorizationPolicy default/only was created" },
+    ]);
+  });
+
   test("those that precede the server's start are only a warning", async () => {
     const mesh = await startMesh();
     await mesh.run(60, refused(5));

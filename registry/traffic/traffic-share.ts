@@ -112,6 +112,7 @@ export function trafficShareOf(
   history: EdgeHistory,
   connected: string[],
   window: Window,
+  omitsFaults = false,
 ): TrafficShare {
   const sum = new Float64Array(FIELDS);
   const all = [...history.records].map((record) => {
@@ -120,7 +121,7 @@ export function trafficShareOf(
       .failedResponsesSince(window.firstSlot * window.slotMs)
       .map(({ status, flags, count }) => ({ status, flags, count }));
     const { host, facts } = record;
-    const faults = record.faultsIn(window);
+    const faults = omitsFaults ? [] : record.faultsIn(window);
     return {
       host,
       facts,

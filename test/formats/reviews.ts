@@ -84,13 +84,9 @@ export const REVIEWS: readonly Review[] = [
       "An agent of 0.1.0 reads a unit with JSON.parse(), and uses only the fields that it knows.",
   },
   {
-    paths: [
-      "session(to server)(type=stage).pools?",
-      "server-query(stage)(reply)[].pools?",
-      "server-query(stage-pools)",
-    ],
+    paths: ["session(to server)(type=stage).pools?", "server-query(stage)(reply)[].pools?"],
     olderPeer:
-      "An agent sends it only while its server's unit has `pools`. Servers exchange it only in the topic stage-pools, which 0.1.0 answers with 404.",
+      "An agent sends it only while its server's unit has `pools`. A server omits it for one whose query names no release.",
   },
   {
     paths: ["session(queries).calls?", "session(recorded calls).groups[].connection.isBypass?"],
@@ -103,5 +99,20 @@ export const REVIEWS: readonly Review[] = [
       "session(to server)(type=reply)(name=apps).result?[].recentCalls?[].waitSeconds?",
     ],
     olderPeer: "These two schemas of 0.1.0 drop unknown fields.",
+  },
+  {
+    paths: [
+      "session(to server)(type=edges).edges[].faults?",
+      "session(to server)(type=edges).breakdown?[].faults?",
+      "session(to server)(type=warnings).warnings[].peers?",
+    ],
+    olderPeer: "An agent sends them only after its server's welcome. A breakdown has no faults.",
+  },
+  {
+    paths: [
+      "server-query(traffic)(reply).edges[].faults?",
+      "server-query(statuses)(reply).hosts[].status.warnings?[].peers?",
+    ],
+    olderPeer: "A server omits them for one whose query names no release.",
   },
 ];

@@ -130,13 +130,15 @@ export class HealthChecks implements Subsystem {
   }
 
   get checked(): ProbesReport["checked"] {
-    return [...this.#states].flatMap(([name, { failing, probes }]) =>
-      [...failing.keys()].map((address) => ({
-        name,
-        address,
-        isFailing: true,
-        reason: probes?.failing.get(address),
-      })),
+    return [...this.#states].flatMap(([name, { failing, passing, probes }]) =>
+      [...new Set([...failing.keys(), ...(passing.ids ?? []), ...(probes?.passing ?? [])])].map(
+        (address) => ({
+          name,
+          address,
+          isFailing: failing.has(address) || passing.ids?.has(address) === false,
+          reason: probes?.failing.get(address),
+        }),
+      ),
     );
   }
 

@@ -39,6 +39,7 @@ import type { GatewaySecrets } from "#agent/control/identity/gateway-secrets.ts"
 import type { HostRevocations } from "#agent/control/state/host-revocations.ts";
 import { RECONNECT_MAX_MS, ServerChoice } from "#agent/control/state/server-choice.ts";
 import { DeltaReader, type VerifySigned } from "./delta-reader.ts";
+import { withoutFaults, withoutPeers } from "./previous-reports.ts";
 import { parseServerMessage } from "./server-messages.ts";
 
 export interface Connection {
@@ -199,16 +200,22 @@ export class ServerSession {
     this.reconnect();
   }
 
+  /** A server of 0.1.0 sends no welcome, and ends the session at a field that it lacks. */
+  get #isStrict(): boolean {
+    return this.#status.serverVersion === undefined;
+  }
+
   /** Returns false if no server is connected. The report is then dropped. */
   report(report: EdgeReport | RolloutReport | StageReport | TaskProblemsReport): boolean {
     const attempt = this.#attempt;
     if (attempt === undefined || this.#status.state !== "open") return false;
-    this.#send(attempt, report);
+    this.#send(attempt, this.#isStrict && report.type === "edges" ? withoutFaults(report) : report);
     return true;
   }
 
   /** Sends the report if it has changed. A new session begins without warnings. */
-  reportWarnings(report: WarningsReport): void {
+  reportWarnings(full: WarningsReport): void {
+    const report = this.#isStrict ? withoutPeers(full) : full;
     const attempt = this.#attempt;
     if (attempt === undefined || this.#status.state !== "open") return;
     const text = JSON.stringify(report.warnings);
