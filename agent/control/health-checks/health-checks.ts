@@ -102,6 +102,7 @@ export class HealthChecks implements Subsystem {
       if (!names.has(name) && this.#states.delete(name)) state.probes?.stop();
     for (const check of healthChecks) {
       const state: CheckState = this.#states.get(check.name) ?? {
+        check,
         failing: new Map(this.failing?.[check.name]?.map((id) => [id, nowMs])),
         passing: new PassingAddresses(this.failing?.[passingKeyOf(check.name)], nowMs),
         unneededAtMs: nowMs,
