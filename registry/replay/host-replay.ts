@@ -123,7 +123,10 @@ export class HostReplay {
       const called = this.calledPort(connection);
       if (called === undefined || toleratesBypass(called.workload, called.port)) return PASSES;
       const from = source === undefined ? "" : ` from ${source}`;
-      return certain("refused", `resets an open connection${from} that is older than the port's declaration`);
+      return certain(
+        "refused",
+        `resets an open connection${from} that is older than the port's declaration`,
+      );
     }
     const policy = this.#client(connection)?.outboundPolicy ?? this.snapshot.outboundPolicy;
     const isEndpoint = this.#tables.endpointAt(destination, port) !== undefined;

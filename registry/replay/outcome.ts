@@ -46,7 +46,9 @@ export function effectsOf(before: Outcome, after: Outcome): readonly CallEffect[
 
 /** Like effectsOf(), without the effects of a change that can only admit the call. */
 export const newRestrictions = (before: Outcome, after: Outcome): readonly CallEffect[] =>
-  alwaysFails(before) || (after.is === "known" && !alwaysFails(after)) ? [] : effectsOf(before, after);
+  alwaysFails(before) || (after.is === "known" && !alwaysFails(after))
+    ? []
+    : effectsOf(before, after);
 
 export const isSameTarget = (a: OutcomePart, b: OutcomePart): boolean =>
   a.kind === b.kind &&

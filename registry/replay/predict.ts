@@ -27,7 +27,14 @@ import type { HostReplay } from "./host-replay.ts";
 import { listenerFailure } from "./listener-changes.ts";
 import { lostPodOutcome } from "./lost-pods.ts";
 import { findLostServices, withoutServices } from "./lost-services.ts";
-import { alwaysFails, type CallEffect, certain, effectsOf, newRestrictions, type Outcome } from "./outcome.ts";
+import {
+  alwaysFails,
+  type CallEffect,
+  certain,
+  effectsOf,
+  newRestrictions,
+  type Outcome,
+} from "./outcome.ts";
 import { type ReplayDeps, ReplayRun, type Requester } from "./replay-run.ts";
 import { replayedPart } from "./replayed-part.ts";
 
@@ -57,13 +64,24 @@ export async function predict(
     change.after.state.secrets.flatMap(({ name }) => credentialOf(name) ?? []),
   );
   /** No setting acts on such a connection, and no stage can see it. */
-  const addBypass = (host: string, connection: ConnectionAttributes, call: RecordedCall, effects: readonly CallEffect[]): void => {
+  const addBypass = (
+    host: string,
+    connection: ConnectionAttributes,
+    call: RecordedCall,
+    effects: readonly CallEffect[],
+  ): void => {
     const isInbound = connection.side === "inbound";
     sums.of(connection).add(call, isInbound ? effects : [], isInbound ? [] : effects);
     const reason = "an open connection bypasses the agent, so the stages cannot test it";
     const undecided = undecidedSettings(effects, "route", connection);
     if (undecided.length > 0)
-      settings.add(host, connection, call, [], undecided.map((setting) => ({ ...setting, evidence: "confirmation", reason })));
+      settings.add(
+        host,
+        connection,
+        call,
+        [],
+        undecided.map((setting) => ({ ...setting, evidence: "confirmation", reason })),
+      );
   };
   const replayGroup = (
     host: string,

@@ -124,7 +124,7 @@ function run(
       edit(reports),
       elapsedMs,
     );
-    for (const note of verdict.is === "wait" ? [] : verdict.notes) expectPlainWords(note);
+    expectPlainWords(JSON.stringify(verdict));
     if (verdict.is === "roll_back") return `${name}: ${verdict.notes}`;
     if (verdict.is === "proceed" && tick === ticks - 1) return `promoted: ${verdict.notes}`;
   }

@@ -35,8 +35,7 @@ export async function reportStages(
   void runProbes(run.step.probes ?? [], deps.hostChecks).then((results) => {
     probes = results;
   });
-  const pools = new Map<string, PoolTest>();
-  let poolTries = 0;
+  const pools = poolTester(deps.hostChecks);
   if (saved !== undefined && run.step.phase !== "preparing") await run.pause(RESUME_DELAY_MS);
   growth.take(deps.series());
   while (run.step.scope !== undefined) {
@@ -44,8 +43,7 @@ export async function reportStages(
     await run.pause(SAMPLE_INTERVAL_MS);
     // A sample that spans two stages counts for the later one, so that no harm enters the baseline.
     const { stage } = run.step;
-    if (stage === "all" && poolTries++ < POOL_TRIES)
-      void testPools(run.step, deps.hostChecks, pools);
+    void pools.test(run.step);
     const tookMs = Math.round(deps.clock.nowMs() - startMs);
     traffic.add(stage, growth.take(deps.series()), tookMs - SAMPLE_INTERVAL_MS);
     const totalMs = (overMs[stage] ?? 0) + Math.max(tookMs, SAMPLE_INTERVAL_MS);
@@ -62,24 +60,28 @@ export async function reportStages(
       edges,
       outages,
       probes,
-      pools: run.step.pools && [...pools.values()],
+      pools: pools.resultsFor(run.step),
     });
   }
 }
 
 /** The app notices no test connection, so none counts against a limit such as `max_connect_errors`. */
-async function testPools(
-  { pools = [] }: PendingStage,
-  host: HostChecks | undefined,
-  results: Map<string, PoolTest>,
-): Promise<void> {
-  if (host === undefined || pools.length === 0) return;
-  for (const { service, port, result, tookMs, connections = 0 } of await host.probe(pools)) {
-    if (result !== "up" || tookMs === undefined) continue;
-    const key = `${service}:${port}`;
-    const fastestMs = Math.min(Math.ceil(tookMs), results.get(key)?.tookMs ?? Infinity);
-    results.set(key, { service, tookMs: fastestMs, connections });
-  }
+function poolTester(host: HostChecks | undefined) {
+  const results = new Map<string, PoolTest>();
+  let tries = 0;
+  return {
+    /** Undefined unless the server asks for them, because one of 0.1.0 rejects the field. */
+    resultsFor: ({ pools }: PendingStage) => pools && [...results.values()],
+    async test({ pools }: PendingStage): Promise<void> {
+      if (host === undefined || pools === undefined || tries++ >= POOL_TRIES) return;
+      for (const { service, port, result, tookMs, connections = 0 } of await host.probe(pools)) {
+        if (result !== "up" || tookMs === undefined) continue;
+        const key = `${service}:${port}`;
+        const fastestMs = Math.min(Math.ceil(tookMs), results.get(key)?.tookMs ?? Infinity);
+        results.set(key, { service, tookMs: fastestMs, connections });
+      }
+    },
+  };
 }
 
 /** A probe gets a second try, because one failure makes no app unready either. */

@@ -36,7 +36,10 @@ export async function readStoredState(
   const snapshot = stored && withPortConflicts(stored, { ...host, before: new Set() });
   const calls = (await readStoredCalls(files, Date.now()))?.groups ?? [];
   if (snapshot === undefined || redirect === "none") return { snapshot, calls, bypasses: [] };
-  const guarded = { ports: portsOf(snapshot).restricted, portConflicts: snapshot.host.portConflicts };
+  const guarded = {
+    ports: portsOf(snapshot).restricted,
+    portConflicts: snapshot.host.portConflicts,
+  };
   // The agent's user owns its state directory.
   const bypasses = await listBypasses(guarded, statSync(stateDir).uid, hostRunner());
   if (!bypasses.ok) throw new Error(`cannot list the host's connections: ${bypasses.error}`);

@@ -49,7 +49,9 @@ function readLine(line: string): SocketLine[] {
   const hasPeerEnded = /^(CLOSE-WAIT|LAST-ACK|CLOSING)$/.test(state);
   const cgroup = / cgroup:(\S+)/.exec(line)?.[1] ?? "";
   const ends = { local: bare(local), peer: bare(peer) };
-  return [{ isListening, isConnecting, isClosed, isUnaccepted, hasPeerEnded, ...ends, uid, cgroup }];
+  return [
+    { isListening, isConnecting, isClosed, isUnaccepted, hasPeerEnded, ...ends, uid, cgroup },
+  ];
 }
 
 /** Removes the interface that a socket is bound to. */
