@@ -44,11 +44,7 @@ export async function followChange<View extends PendingView>(
       logged.add(line);
     }
     if (hasEnded(view)) return view;
-    if (view.storeFault !== undefined)
-      throw new CommandFailure(
-        `the ${kind.noun} ${view.id} cannot continue: ${view.storeFault}`,
-        `free space in the server's state directory, or repair its disk. Hosts roll the change back then, or in ${Math.ceil(view.leftMs / 1_000)} s at the latest`,
-      );
+    throwIfStuck(kind.noun, view);
     await terminal.sleep(POLL_MS);
     const all = await kind.list(client).catch((error: unknown) => {
       if (!(error instanceof CommandFailure)) throw error;
@@ -65,4 +61,12 @@ export async function followChange<View extends PendingView>(
         `agents roll it back unless a server has promoted it: check \`${kind.command} status\` later`,
       );
   }
+}
+
+function throwIfStuck(noun: string, view: PendingView): void {
+  if (view.storeFault !== undefined)
+    throw new CommandFailure(
+      `the ${noun} ${view.id} cannot continue: ${view.storeFault}`,
+      `free space in the server's state directory, or repair its disk. Hosts roll the change back then, or in ${Math.ceil(view.leftMs / 1_000)} s at the latest`,
+    );
 }

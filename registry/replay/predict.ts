@@ -27,14 +27,7 @@ import type { HostReplay } from "./host-replay.ts";
 import { listenerFailure } from "./listener-changes.ts";
 import { lostPodOutcome } from "./lost-pods.ts";
 import { findLostServices, withoutServices } from "./lost-services.ts";
-import {
-  alwaysFails,
-  type CallEffect,
-  certain,
-  effectsOf,
-  newRestrictions,
-  type Outcome,
-} from "./outcome.ts";
+import { alwaysFails, certain, effectsOf, newRestrictions, type Outcome } from "./outcome.ts";
 import { type ReplayDeps, ReplayRun, type Requester } from "./replay-run.ts";
 import { replayedPart } from "./replayed-part.ts";
 
@@ -60,29 +53,7 @@ export async function predict(
   const lostServices = findLostServices(change.before, change.after);
   await pauseAfter(unitCount);
   const changesMtls = mtlsChanges(change);
-  const secrets = new Set(
-    change.after.state.secrets.flatMap(({ name }) => credentialOf(name) ?? []),
-  );
-  /** No setting acts on such a connection, and no stage can see it. */
-  const addBypass = (
-    host: string,
-    connection: ConnectionAttributes,
-    call: RecordedCall,
-    effects: readonly CallEffect[],
-  ): void => {
-    const isInbound = connection.side === "inbound";
-    sums.of(connection).add(call, isInbound ? effects : [], isInbound ? [] : effects);
-    const reason = "an open connection bypasses the agent, so the stages cannot test it";
-    const undecided = undecidedSettings(effects, "route", connection);
-    if (undecided.length > 0)
-      settings.add(
-        host,
-        connection,
-        call,
-        [],
-        undecided.map((setting) => ({ ...setting, evidence: "confirmation", reason })),
-      );
-  };
+  const secrets = credentialsIn(change.after);
   const replayGroup = (
     host: string,
     group: CallGroup,
@@ -97,10 +68,8 @@ export async function predict(
       caller: callers[0],
       mayChangeIdentity: callers.length > 1 || changesMtls(connection, { before, after }),
     };
-    if (connection.isBypass) {
-      const effects = newRestrictions(before.bypass(connection), after.bypass(later));
-      return run.eachCall(group, (call) => addBypass(host, connection, call, effects));
-    }
+    if (connection.isBypass)
+      return run.eachCall(group, bypassReplay(host, connection, { before, after }, sums, settings));
     const oldListener = before.listener(connection);
     const newListener = after.listener(later);
     const failure = successor?.missingGrant
@@ -180,6 +149,29 @@ export async function predict(
     ],
     hasFailed: hasWorkloads && (run.hasFailed || run.overMs === undefined),
     changed: settings.changed,
+  };
+}
+
+const credentialsIn = ({ state }: PlannedChange["after"]) =>
+  new Set(state.secrets.flatMap(({ name }) => credentialOf(name) ?? []));
+
+/** No setting acts on a connection that bypasses the agent, and no stage can see it. */
+function bypassReplay(
+  host: string,
+  connection: ConnectionAttributes,
+  { before, after }: Versions<HostReplay>,
+  sums: EffectSums,
+  settings: SettingSums,
+): (call: RecordedCall) => void {
+  const effects = newRestrictions(before.bypass(connection), after.bypass(connection));
+  const isInbound = connection.side === "inbound";
+  const reason = "an open connection bypasses the agent, so the stages cannot test it";
+  const undecided = undecidedSettings(effects, "route", connection).map(
+    (setting) => ({ ...setting, evidence: "confirmation", reason }) as const,
+  );
+  return (call) => {
+    sums.of(connection).add(call, isInbound ? effects : [], isInbound ? [] : effects);
+    if (undecided.length > 0) settings.add(host, connection, call, [], undecided);
   };
 }
 
