@@ -59,7 +59,7 @@ export function dashboardFeature(core: ServerCore, uses: Uses) {
       .route("/dashboard", recorderRoutes(deps)),
     topics: {
       ...recorderTopics(deps),
-      hosts: topic(hostsQuery, ({ only }) => hostShareOf(deps, only)),
+      hosts: topic(hostsQuery, ({ only }, isStrict) => hostShareOf(deps, only, isStrict)),
     },
   };
 }

@@ -54,7 +54,7 @@ test("a server accepts the list of hosts that another server builds from its ses
     flappingAddress: () => undefined,
     reports: { read: async () => reports },
   };
-  link.serve("b", { hosts: () => hostShareOf(deps, undefined) });
+  link.serve("b", { hosts: () => hostShareOf(deps, undefined, false) });
   const own = { read: async () => new Map() };
   const merged = await meshReports({ reports: own, others: link.othersOf("a") });
   expect(merged.missing).toEqual([]);

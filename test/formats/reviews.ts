@@ -110,9 +110,14 @@ export const REVIEWS: readonly Review[] = [
   },
   {
     paths: [
+      "server-query(hosts)(reply).hosts[].status.warnings?[].peers?",
       "server-query(traffic)(reply).edges[].faults?",
       "server-query(statuses)(reply).hosts[].status.warnings?[].peers?",
     ],
     olderPeer: "A server omits them for one whose query names no release.",
+  },
+  {
+    paths: ["session(to server)(type=reply)(name=probes)"],
+    olderPeer: "It replies to a query that 0.1.0 never sends.",
   },
 ];

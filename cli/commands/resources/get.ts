@@ -25,7 +25,8 @@ import {
 import { examples } from "#cli/help/help.ts";
 import { statusIn, statusText, withStatus } from "#cli/output/gateway-api-status.ts";
 import { print, yamlText } from "#cli/output/output.ts";
-import { getEndpoints, getServices } from "./services.ts";
+import { getEndpoints } from "./endpoints.ts";
+import { getServices } from "./services.ts";
 
 const defineGet = (program: Command) =>
   program

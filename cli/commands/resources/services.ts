@@ -1,4 +1,4 @@
-// Implements `meshctl get services`, `get endpoints` and `describe service`. A service is not a stored
+// Implements `meshctl get services` and `meshctl describe service`. A service is not a stored
 // resource: Workloads, ServiceEntries and discovery sources declare it.
 import type { GraphView, NodeView } from "#agent/api/session/edges.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
@@ -60,27 +60,6 @@ export async function getServices(
     columns: COLUMNS,
     rows: services.map(cellsOf),
     empty: "no services; a Workload or a ServiceEntry declares one",
-  }));
-}
-
-export async function getEndpoints(
-  cli: CommandContext,
-  service: string | undefined,
-  options: Options,
-): Promise<void> {
-  const { endpoints } = await clientOf(cli, options).v1.endpoints.$get({
-    query: { service, namespace: options.namespace },
-  });
-  await print(cli.terminal, options.output, endpoints, () => ({
-    columns: ["service", "address", "host", "state", "reason"],
-    rows: endpoints.map((one) => [
-      one.service,
-      one.address,
-      one.host ?? "-",
-      one.state,
-      one.reason,
-    ]),
-    empty: "no endpoints; `meshctl get workloads` shows where the services should run",
   }));
 }
 

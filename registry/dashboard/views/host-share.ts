@@ -62,16 +62,19 @@ export async function meshReports(
 export async function hostShareOf(
   deps: HostStatusDeps & { readonly reports: Pick<AgentReports, "read"> },
   only: string | undefined,
+  omitsPeers: boolean,
 ) {
   const reports = await deps.reports.read(only, AGENTS_WITHIN_MS);
-  const all = connectedHosts(deps.hub.latest?.position.epoch ?? 0, deps).flatMap((host) => {
-    const reported = reports.get(host.name);
-    if (reported === undefined) return [];
-    return {
-      ...host,
-      report: reported.ok ? reported.value : reported.error.slice(0, ERROR_CHARS_MAX),
-    };
-  });
+  const all = connectedHosts(deps.hub.latest?.position.epoch ?? 0, deps, omitsPeers).flatMap(
+    (host) => {
+      const reported = reports.get(host.name);
+      if (reported === undefined) return [];
+      return {
+        ...host,
+        report: reported.ok ? reported.value : reported.error.slice(0, ERROR_CHARS_MAX),
+      };
+    },
+  );
   const hosts = fitting(all);
   return { hosts, isCut: hosts.length < all.length };
 }
