@@ -135,8 +135,6 @@ export function problemOf(
 ): string | undefined {
   const health = rateHealth(sum);
   if (health === "ok" || health === "idle") return undefined;
-  const broken = at(sum, FIELD.broken);
-  const isTcp = at(sum, FIELD.requests) < EPSILON;
   // Only the latest faults are retained, so a long window has fewer of them than failures.
   const because = (group: OutcomeGroup): string | undefined => {
     const fault = mainFault(
@@ -146,14 +144,7 @@ export function problemOf(
     );
     return fault && `, because ${describeFault(fault, "").text}`;
   };
-  if (isTcp && countDenials(sum) >= broken)
-    return `${percent(deniedCallsRatioOf(sum))} of new connections refused${because("denied") ?? " by policy"}`;
-  if (isTcp) {
-    const failed = at(sum, FIELD.failedDials);
-    return failed >= broken / 2
-      ? `${percent(failed / connectionsOf(sum))} of new connections failed${because("failed") ?? ""}`
-      : `${Math.round(broken - failed)} connections timed out or were reset`;
-  }
+  if (at(sum, FIELD.requests) < EPSILON) return connectionProblem(sum, because);
   const failed = 1 - (successRatioOf(sum) ?? 1);
   const isFailing = failed >= DEGRADED_RATIO;
   const share = isFailing ? failed : (refusedRatioOf(sum) ?? 0);
@@ -162,6 +153,18 @@ export function problemOf(
   const group = isFailing ? "failed" : "denied";
   const cause = because(group) ?? describeMostFrequent(responses, group);
   return `${percent(share)} ${isFailing ? "failed" : "refused"}${cause}`;
+}
+
+function connectionProblem(
+  sum: Float64Array,
+  because: (group: OutcomeGroup) => string | undefined,
+): string {
+  const [broken, failed] = [at(sum, FIELD.broken), at(sum, FIELD.failedDials)];
+  if (countDenials(sum) >= broken)
+    return `${percent(deniedCallsRatioOf(sum))} of new connections refused${because("denied") ?? " by policy"}`;
+  return failed >= broken / 2
+    ? `${percent(failed / connectionsOf(sum))} of new connections failed${because("failed") ?? ""}`
+    : `${Math.round(broken - failed)} connections timed out or were reset`;
 }
 
 /** The calls of a group, which faults may explain. */

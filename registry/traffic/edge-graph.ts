@@ -357,8 +357,9 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
   for (const { record, sum, responses, faults } of sums) {
     const { source, destination, service, protocol, security } = record.facts;
     const isFromOutside = isIngress(record.facts);
-    const from = isFromOutside ? INGRESS : naming.client(record.facts);
-    const to = isFromOutside ? naming.caller(destination) : naming.called(service, destination);
+    const [from, to] = isFromOutside
+      ? [INGRESS, naming.caller(destination)]
+      : [naming.client(record.facts), naming.called(service, destination)];
     // A gateway's own responses went nowhere, and its ingress edge has them.
     if (to === ELSEWHERE && security === UNKNOWN && gateways.has(from.id)) {
       ownFaults.getOrInsert(edgeId(INGRESS, from, protocol), []).push(...faults);

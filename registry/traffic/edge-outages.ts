@@ -164,7 +164,7 @@ export class EdgeOutages {
 
   /** It replaces the finding `inferred`, unless that is an error with another cause. */
   #findRefusal(tracked: TrackedEdge, slotMs: number, inferred?: Finding): Finding | undefined {
-    const { edge, refusals, onsets } = tracked;
+    const { edge, refusals } = tracked;
     const refusal = refusals.current;
     // Anyone can call a gateway, and a user sees the denial of a port-forward.
     const isOfStrangers =
@@ -176,13 +176,17 @@ export class EdgeOutages {
     const isError = inferred?.severity === "error";
     if (isError && (inferred.cause === "failing" || refusal.severity !== "error")) return undefined;
     const finding = describeRefusal(edge, refusal);
+    const isWarning = !isError && this.#mayBeIntended(tracked, slotMs);
+    return finding && isWarning ? { ...finding, severity: "warning" } : finding;
+  }
+
+  /** The server has not seen the start of the refusals that it found at its own. */
+  #mayBeIntended({ edge, onsets }: TrackedEdge, slotMs: number): boolean {
     const { sinceMs, lastMs = 0 } = onsets.get("denied") ?? {};
     const onsetMs = (slotMs - lastMs <= ONSET_GAP_MS_MAX && sinceMs) || slotMs;
-    // The server has not seen the start of the refusals that it found at its own.
-    const mayBeIntended =
+    const isOld =
       slotMs - onsetMs > INTENDED_AFTER_MS || onsetMs - this.#firstSlotMs < ONSET_GAP_MS_MAX;
-    const isWarning = !isError && (mayBeIntended || isAnonymous(edge.source));
-    return finding && isWarning ? { ...finding, severity: "warning" } : finding;
+    return isOld || isAnonymous(edge.source);
   }
 
   /** Adds the start and the change before it. Both stay the same while the finding lasts. */

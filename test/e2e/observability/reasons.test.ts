@@ -12,7 +12,6 @@ import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 const can = isFullTier && (await canRun("reasons"));
 const WITHIN_MS = 60_000;
 const APP = 8_400;
-const UNDECLARED = 7_555;
 let mesh: Mesh;
 let app: ChildProcess;
 
@@ -86,7 +85,10 @@ const edgeTo = async (service: string) =>
 
 async function untilListed(expected: Partial<MeshProblem>): Promise<MeshProblem> {
   let all: MeshProblem[] = [];
-  const find = async () => (all = await problems()).find((one) => Bun.deepMatch(expected, one));
+  const find = async () => {
+    all = await problems();
+    return all.find((one) => Bun.deepMatch(expected, one));
+  };
   return eventually(JSON.stringify(expected), find, WITHIN_MS).catch((error) => {
     throw new Error(`${error}: ${JSON.stringify(all, undefined, 1)}`);
   });
@@ -159,14 +161,15 @@ describe.if(can)("status gives the reason", () => {
     await untilNoErrors();
     const sidecar = `{ apiVersion: networking.istio.io/v1, kind: Sidecar, metadata: { name: default },
       spec: { outboundTrafficPolicy: { mode: REGISTRY_ONLY } } }`;
+    mesh.hosts.spawn("c", ["node", "-e", REPLICA], { uid: UID.outside, log: "outside" });
     await mesh.apply(sidecar);
-    using _ = repeat(UID.client, dial(ADDRESS.c, UNDECLARED));
+    using _ = repeat(UID.client, dial(ADDRESS.c, APP));
     const expected = {
       place: "default/client",
       severity: "error",
       reason: "registry_only",
     } as const;
-    expect((await untilListed(expected)).message).toContain(`(${ADDRESS.c}:${UNDECLARED})`);
+    expect((await untilListed(expected)).message).toContain(`(${ADDRESS.c}:${APP})`);
     const { edges }: GraphView = await json("edges");
     expect(
       edges.find(({ destination }) => destination === "external/elsewhere")?.problem,
