@@ -12,7 +12,7 @@ import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { CatalogView } from "#registry/catalog/catalog.ts";
 import { canonicalHost, serviceHostOf } from "#registry/catalog/draft.ts";
 import type { MeshState } from "#registry/store/store.ts";
-import { documentsOf, ofKind } from "./document-index.ts";
+import { baseOf, documentsOf, ofKind } from "./document-index.ts";
 import { memo } from "./incremental.ts";
 import { PodIndex } from "./pod-index.ts";
 
@@ -85,7 +85,7 @@ export class MeshIndex {
   }
   /** The statuses that any declaration of the service lists as expected. */
   expectedStatusesOf(service: string): ReadonlySet<number> | undefined {
-    this.#expectedStatuses ??= expectedStatusesIn(this.resources);
+    this.#expectedStatuses ??= expectedStatusesIn(baseOf(this.resources));
     return this.#expectedStatuses.get(service);
   }
   /** Several workloads may share a service account. */
@@ -159,7 +159,7 @@ function workloadFacts(
 }
 
 /** By the service's host. */
-function expectedStatusesIn(resources: readonly ResourceDocument[]): Map<string, Set<number>> {
+const expectedStatusesIn = memo((resources: readonly ResourceDocument[]) => {
   const found = new Map<string, Set<number>>();
   for (const document of resources) {
     const { annotations, namespace } = document.metadata;
@@ -176,7 +176,7 @@ function expectedStatusesIn(resources: readonly ResourceDocument[]): Map<string,
     for (const host of hosts) found.set(host, new Set([...(found.get(host) ?? []), ...statuses]));
   }
   return found;
-}
+});
 
 /** By namespace. */
 function selectingEntriesIn(resources: readonly ResourceDocument[]) {

@@ -9,7 +9,7 @@ import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import { canonicalHost } from "#registry/catalog/draft.ts";
-import { ofKind } from "#registry/model/document-index.ts";
+import { ofKind, withNames } from "#registry/model/document-index.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import type { NewSetting } from "./changed-settings.ts";
 
@@ -63,20 +63,20 @@ function compare(old: Selection, now: Selection, owner: string): NewSetting[] {
 }
 
 function selector(facts: MeshIndex): (services: readonly string[]) => Selection {
-  const byName = (kind: "Workload" | "ServiceEntry") =>
-    Map.groupBy(ofKind(facts.resources, kind), ({ metadata: at }) => `${at.namespace}/${at.name}`);
-  const [workloads, entries] = [byName("Workload"), byName("ServiceEntry")];
+  const named = (kind: "Workload" | "ServiceEntry", namespace: string, name: string) =>
+    withNames(facts.resources, new Set([name])).filter(
+      (document) => document.kind === kind && document.metadata.namespace === namespace,
+    );
   const checks = ofKind(facts.resources, "HealthCheck").map(({ metadata, spec }) => {
     const check = spec as z.infer<typeof healthCheckSpec>;
-    const named = entries.get(`${metadata.namespace}/${check.serviceEntry}`) ?? [];
+    const entries = named("ServiceEntry", metadata.namespace, check.serviceEntry);
     return {
       ...check,
-      services: named.flatMap((e) => readServiceEntry(e).hosts.map(canonicalHost)),
+      services: entries.flatMap((e) => readServiceEntry(e).hosts.map(canonicalHost)),
     };
   });
   const listedIn = Map.groupBy(
-    [...entries.values()]
-      .flat()
+    ofKind(facts.resources, "ServiceEntry")
       .map(readServiceEntry)
       .flatMap(({ hosts, endpoints = [] }) =>
         hosts.flatMap((host) => endpoints.map(({ address = "" }) => ({ host, address }))),
@@ -84,10 +84,12 @@ function selector(facts: MeshIndex): (services: readonly string[]) => Selection 
     ({ host }) => canonicalHost(host),
   );
   const probesOf = ({ namespace, workload, probedService }: CatalogEndpoint) =>
-    (workloads.get(`${namespace}/${workload}`) ?? []).map(readWorkload).flatMap((spec) => {
-      const own = spec.services?.find(({ name }) => name === probedService)?.probe;
-      return own ?? spec.probe ?? [];
-    });
+    named("Workload", namespace, workload)
+      .map(readWorkload)
+      .flatMap((spec) => {
+        const own = spec.services?.find(({ name }) => name === probedService)?.probe;
+        return own ?? spec.probe ?? [];
+      });
   return (services) => {
     const endpoints = services.flatMap((service) => facts.endpoints.get(service) ?? []);
     const checked = checks.filter((check) =>
