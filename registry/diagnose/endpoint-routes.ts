@@ -144,13 +144,12 @@ function outsideEndpoints(
   const results = probers
     .flatMap((host) => probesOf(host)?.checked ?? [])
     .filter(({ name }) => name === check);
-  const stateOfUnprobed =
-    check === undefined
-      ? ({ state: "ready", reason: "no HealthCheck probes it" } as const)
-      : ({ state: "unknown", reason: `no prober of HealthCheck ${check} has a result` } as const);
+  const reason = check
+    ? `no prober of HealthCheck ${check} has a result`
+    : "no HealthCheck probes it";
   const views =
     results.length === 0
-      ? addresses.map((address): EndpointView => ({ service, address, ...stateOfUnprobed }))
+      ? addresses.map((address): EndpointView => ({ service, address, state: "unknown", reason }))
       : [...Map.groupBy(results, ({ address }) => address)].map(
           ([address, votes]): EndpointView => {
             const failure = votes.find(({ reason }) => reason !== undefined)?.reason;

@@ -45,6 +45,8 @@ const STALL_HISTORY_SLOTS = 6;
 const FROZEN_SLOTS_MIN = 3;
 /** After a longer pause, the clients have given up. */
 const PAUSE_SLOTS_MAX = MINUTE_MS / SLOT_MS;
+/** Agents have reconnected and reported this long after a server's start. */
+const FIRST_REPORTS_MS = 45_000;
 const NO_TRAFFIC = new Float64Array(FIELDS);
 
 interface TrackedEdge {
@@ -62,7 +64,10 @@ interface TrackedEdge {
   recoveredSlots: number;
   readonly onsets: Map<
     Finding["cause"],
-    Pick<DatedFinding, "sinceMs" | "change"> & { lastMs: number; named: string | undefined }
+    Pick<DatedFinding, "sinceMs" | "change" | "reason"> & {
+      lastMs: number;
+      named: string | undefined;
+    }
   >;
   readonly slowdowns: readonly Slowdown[];
   readonly waits: LongWaits;
@@ -88,9 +93,11 @@ export class EdgeOutages {
   readonly #changes: RecentChanges;
   readonly #edges = new Map<string, TrackedEdge>();
   #gateways: ReadonlySet<string> = new Set();
-  #firstSlotMs = Number.POSITIVE_INFINITY;
+  readonly #startedMs: number;
 
-  constructor(changes: RecentChanges) {
+  /** `startedMs` is the server's start, in Unix milliseconds. */
+  constructor(changes: RecentChanges, startedMs: number) {
+    this.#startedMs = startedMs;
     this.#changes = changes;
   }
 
@@ -102,7 +109,6 @@ export class EdgeOutages {
   *add(slot: TrafficSlot): Steps<void> {
     yield slot.edges.length;
     this.#track(slot.edges.filter(({ sum }) => hasAttempts(sum)));
-    this.#firstSlotMs = Math.min(this.#firstSlotMs, slot.startMs);
     const all = [...this.#edges.values()];
     const ingress = all.filter(({ edge }) => edge.source === INGRESS);
     this.#gateways = new Set(ingress.map(({ edge }) => edge.destination.id));
@@ -185,14 +191,16 @@ export class EdgeOutages {
     const { sinceMs, lastMs = 0 } = onsets.get("denied") ?? {};
     const onsetMs = (slotMs - lastMs <= ONSET_GAP_MS_MAX && sinceMs) || slotMs;
     const isOld =
-      slotMs - onsetMs > INTENDED_AFTER_MS || onsetMs - this.#firstSlotMs < ONSET_GAP_MS_MAX;
+      slotMs - onsetMs > INTENDED_AFTER_MS || onsetMs - this.#startedMs < FIRST_REPORTS_MS;
     return isOld || isAnonymous(edge.source);
   }
 
   /** Adds the start and the change before it. Both stay the same while the finding lasts. */
   #date({ onsets }: TrackedEdge, finding: Finding, slotMs: number): DatedFinding {
     const known = onsets.get(finding.cause);
-    const isKnown = known !== undefined && Math.abs(slotMs - known.lastMs) <= ONSET_GAP_MS_MAX;
+    // After a pause, another reason is another incident.
+    const gapMsMax = known?.reason === finding.reason ? ONSET_GAP_MS_MAX : SLOT_MS;
+    const isKnown = known !== undefined && Math.abs(slotMs - known.lastMs) <= gapMsMax;
     const sinceMs = isKnown ? known.sinceMs : slotMs - (finding.slots - 1) * SLOT_MS;
     // A report is spread over two slots, so the first may begin before the change.
     const named = this.#changes.findNamed(finding.subject, sinceMs - CHANGE_LAG_MS);
@@ -202,7 +210,13 @@ export class EdgeOutages {
     // Of several changes, the agent's reason tells which one acts.
     const cause = (isKnown ? known.named : undefined) ?? (change && named);
     if (finding.severity !== undefined || finding.slots > 1)
-      onsets.set(finding.cause, { sinceMs, change, named: cause, lastMs: slotMs });
+      onsets.set(finding.cause, {
+        sinceMs,
+        change,
+        named: cause,
+        reason: finding.reason,
+        lastMs: slotMs,
+      });
     return { ...finding, sinceMs, change: cause ?? finding.change ?? change };
   }
 

@@ -36,7 +36,10 @@ const OF_MESH: Readonly<Record<string, Texts>> = {
     "their route names a service, port or subset that does not exist (%s)",
     "correct the route, or declare its destination",
   ],
-  no_healthy_upstream: ["no endpoint is ready (%s)", "run `meshctl get endpoints %n`"],
+  no_healthy_upstream: [
+    "no endpoint is ready (%s)",
+    "run `meshctl get endpoints %n`, and `meshctl config endpoints` on %h for its subsets, DNS lookups and ejections",
+  ],
   direct_response: ["their route responds with an error", "check `directResponse` in the routes"],
   fault_filter_abort: ["their route injects a fault", "remove `fault` from the VirtualService"],
   rate_limit: ["they exceed a rate limit (%s)", "raise that limit, or slow the client"],
@@ -75,12 +78,15 @@ const MAY_BE_APP: Readonly<Record<string, Texts>> = {
   [PEER_FAULT.reason]: ["the destination's agent rejects them", "run `meshctl tap %n --failed`"],
 };
 
+const CERTIFICATE_ERROR = /^(?:expired|revoked|untrusted_\w+|wrong_\w+|no_certificate)$/;
+
 function textsOf(fault: ReportedFault): Texts | undefined {
-  const { reason, subject = "", error = "no reply", isToAgent, isToApp } = fault;
+  const { reason, subject = "", error: code = "no reply", isToAgent, isToApp } = fault;
+  const error = CERTIFICATE_ERROR.test(code) ? `certificate rejected: ${code}` : code;
   if (reason === "authorization" && isKeptOutBy(subject)) return [KEPT_OUT[subject]];
   if (reason === "no_listener")
     return [
-      `no endpoint accepts connections on port %s (${error})`,
+      `no endpoint ${code === "refused" ? "accepts connections" : "can be reached"} on port %s (${error})`,
       "run `meshctl get endpoints %n`",
     ];
   if (reason !== "connect_failure")

@@ -16,6 +16,7 @@ import {
   failing,
   type Outage,
   RISE,
+  stillFailing,
 } from "./outage-rules.ts";
 
 export interface DetectorConfig {
@@ -45,19 +46,21 @@ export class OutageDetector {
   readonly #history = new OutageHistory();
   /** The outage that the current decline is. */
   #outage: Outage | undefined;
+  #failures: Outage | undefined;
 
   constructor(config: DetectorConfig) {
     this.#config = config;
   }
 
   get outage(): Outage | undefined {
-    return failing(this.#history) ?? this.#outage;
+    return this.#failures ?? this.#outage;
   }
 
   add(slot: Outcomes, { change, isExposed, ...signs }: SlotContext): void {
     const history = this.#history;
     const { hasManyRoutes, mayPause } = this.#config;
     if (!isExposed) history.addAttempts(slot);
+    this.#failures = failing(history) ?? (this.#failures && stillFailing(history));
     const hasChange = (history.decline?.change ?? change) !== undefined;
     const rise = hasManyRoutes && hasChange ? RISE_OF_ONE_ROUTE : RISE;
     const isDeclining = slot.succeeded === 0 || badShare(slot) >= badShare(history.usual) + rise;

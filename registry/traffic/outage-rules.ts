@@ -40,6 +40,7 @@ export const RISE = 0.15;
 export const BURSTY_SILENCE_SLOTS = (3 * MINUTE_MS) / SLOT_MS;
 /** Failures must be proven to exceed this share, which is twice the tolerated background of 1 %. */
 const BACKGROUND: CallCounts = { calls: 10_000, bad: 200 };
+const LUCK_MIN = 0.02;
 /** Random arrivals leave no gap in which this many calls were expected. */
 const MISSING_CALLS_MIN = 14;
 
@@ -60,6 +61,18 @@ export function failing({
       return failuresIn(attempts, attempts.indexOf(slot) + 1);
   }
   return undefined;
+}
+
+/** While a small share of few calls fails, some slots are good by chance. They end no outage. */
+export function stillFailing({ attempts, idleSlots }: OutageHistory): Outage | undefined {
+  const sum = attempts.reduce(addOutcomes, NO_OUTCOMES);
+  const lastBad = attempts.findIndex(({ failed }) => failed > 0);
+  if (idleSlots > 0 || healthOf(sum) !== "failing") return undefined;
+  const good = attempts.slice(0, lastBad).reduce(addOutcomes, NO_OUTCOMES).succeeded;
+  const { succeeded, failed } = attempts.slice(lastBad).reduce(addOutcomes, NO_OUTCOMES);
+  if (failed >= succeeded || (succeeded / (succeeded + failed)) ** good <= LUCK_MIN)
+    return undefined;
+  return { cause: "failing", bad: sum.failed, calls: callsOf(sum), slots: attempts.length };
 }
 
 /** Counts the slots that prove the outage, and the failing slots before them. */

@@ -368,6 +368,30 @@ test("requests that their clients give up lower the success rate", async () => {
   expect(nodes.find(({ name }) => name === "shop")).toMatchObject(expected);
 });
 
+test("failures of a few quiet calls stay listed through a slot that is good by chance", async () => {
+  const mesh = await startMesh();
+  const traffic = (second: number) => (second % 20 < 10 ? http(12, 504, 3) : http(15));
+  await mesh.run(40, traffic);
+  for (let second = 0; second < 60; second += 5) {
+    await mesh.run(5, traffic(second));
+    expect(mesh.problems()).toMatchObject([{ code: "traffic_failing" }]);
+  }
+  await mesh.run(20, http(15));
+  expect(mesh.problems()).toEqual([]);
+});
+
+test("an incident with another reason does not inherit the start of the previous one", async () => {
+  const mesh = await startMesh();
+  await mesh.run(60, http(0, 500, 50));
+  await mesh.run(15, http(50));
+  const startMs = mesh.clock.wallMs();
+  await mesh.run(
+    30,
+    http(0, 503, 50).map((one) => ({ ...one, faults: [{ ...REFUSED, count: 50 }] })),
+  );
+  expect(mesh.problems()[0]?.sinceMs).toBeGreaterThan(startMs - 15_000);
+});
+
 test("failed dials end once a pool has reconnected, although it dials no more", async () => {
   const mesh = await startMesh();
   await mesh.run(120, connecting);

@@ -37,7 +37,7 @@ export interface TrafficMonitorDeps extends TaskDeps {
 
 export class TrafficMonitor {
   readonly #changes = new RecentChanges();
-  readonly outages = new EdgeOutages(this.#changes);
+  readonly outages: EdgeOutages;
   readonly #deps: TrafficMonitorDeps;
   readonly #task: PeriodicTask;
   /** The members that have reported traffic, with their consecutive polls in either state. */
@@ -51,6 +51,7 @@ export class TrafficMonitor {
 
   constructor(deps: TrafficMonitorDeps) {
     this.#deps = deps;
+    this.outages = new EdgeOutages(this.#changes, deps.clock.wallMs());
     const everyMs = () => SLOT_MS - ((deps.clock.wallMs() - MARGIN_MS) % SLOT_MS);
     this.#task = new PeriodicTask({ everyMs }, deps, () => this.#poll());
   }

@@ -10,7 +10,7 @@ export interface EndpointView {
   readonly workload?: string | undefined;
   /**
    * `unready` and `drained`: clients skip it. `down`: its host or its app does not run. `unknown`: its
-   * agent or its probers have not replied.
+   * agent or its probers have not replied, or nothing probes it.
    */
   readonly state: "ready" | "unready" | "drained" | "down" | "unknown";
   readonly reason: string;

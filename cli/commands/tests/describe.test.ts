@@ -68,7 +68,7 @@ test("get endpoints lists each endpoint's state and reason", async () => {
       endpoints: [{ address: 192.0.2.10 }, { address: 192.0.2.9 }] } }`;
   expect((await run("apply -f - --now --yes", entry)).exitCode).toBe(0);
   expect((await run("get ep old.test")).out).toMatch(
-    /^old.test +192.0.2.9 +- +ready +no HealthCheck probes it\nold.test +192.0.2.10 /m,
+    /^old.test +192.0.2.9 +- +unknown +no HealthCheck probes it\nold.test +192.0.2.10 /m,
   );
   expect(JSON.parse((await run("get endpoints/web -o json")).out)).toMatchObject([
     { service: "web.default.mesh", host: "vm1", workload: "default/web", state: "unknown" },
