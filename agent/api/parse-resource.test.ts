@@ -798,7 +798,9 @@ test("an unknown annotation of the mesh is an error that names the nearest known
   expect(annotated("ironmesh.dev/expiry")).toEqual([
     'metadata.annotations["ironmesh.dev/expiry"] is an unknown annotation; did you mean `ironmesh.dev/expires`?',
   ]);
-  expect(annotated("ironmesh.dev/owner")[0]).toContain("known are ironmesh.dev/expected-statuses, ironmesh.dev/expires");
+  expect(annotated("ironmesh.dev/owner")[0]).toContain(
+    "known are ironmesh.dev/expected-statuses, ironmesh.dev/expires",
+  );
   expect(annotated("ironmesh.dev/expires")).toEqual([]);
   expect(annotated("example.com/expiry")).toEqual([]);
 });
