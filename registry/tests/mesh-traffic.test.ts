@@ -305,6 +305,7 @@ test("a host with many large edges does not push other hosts out of a response",
     host,
     facts: { padding: "x".repeat(4_000) },
     failedResponsesSince: () => [],
+    faultsIn: () => [],
     sum: (into: Float64Array) => into.fill(1, 0, fields),
   });
   const records = [...Array(EDGES_PER_HOST_MAX).fill(edgeOf("vm1", FIELDS)), edgeOf("vm2", 1)];

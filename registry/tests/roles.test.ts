@@ -28,6 +28,7 @@ const ROUTES: { readonly [route: string]: "read" | "write" | "tap" | "admin" | "
   "GET /v1/gateways": "read",
   "GET /v1/members": "read",
   "GET /v1/graph": "read",
+  "GET /v1/endpoints": "read",
   "GET /v1/policy/suggestion": "read",
   "GET /v1/breakdown": "read",
   "GET /v1/agent-shares": "read",

@@ -91,11 +91,11 @@ const MANY_HOSTS = files("agent/membership/tests/*", "registry/quota/*");
 /** It starts a process with its own options. */
 const WORLD = files("test/simulation/world/world");
 const UNIT_TESTS = [
+  suite("registry", without(files("registry/**/*"), [...WITH_CONSUL, ...MANY_HOSTS])),
   suite(
-    "registry, cli and docs",
+    "cli and docs",
     without(
       files(
-        "registry/**/*",
         "cli/**/*",
         "test/architecture",
         "test/ansible/files",

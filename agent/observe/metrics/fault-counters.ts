@@ -3,19 +3,21 @@
 
 import { type CallFault, FAULT_SUBJECT, FAULT_WORD } from "#agent/base/statistics/call-fault.ts";
 import type { CountedOutcome } from "#agent/base/statistics/call-outcome.ts";
-import type { FamilyTable } from "./request-metrics.ts";
 import { FAULT_SERIES, type SeriesLabels } from "./series.ts";
+
+type Counter = { add(): void };
+type CounterTable = { counter(name: string, labels: SeriesLabels): Counter };
 
 const CACHED_MAX = 16;
 
 const ifMatches = (pattern: RegExp, text = ""): string => (pattern.test(text) ? text : "");
 
 export class FaultCounters {
-  readonly #table: FamilyTable;
+  readonly #table: CounterTable;
   readonly #labels: SeriesLabels;
-  readonly #counters = new Map<string, ReturnType<FamilyTable["counter"]>>();
+  readonly #counters = new Map<string, Counter>();
 
-  constructor(table: FamilyTable, labels: SeriesLabels) {
+  constructor(table: CounterTable, labels: SeriesLabels) {
     this.#table = table;
     this.#labels = labels;
   }

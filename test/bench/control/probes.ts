@@ -107,6 +107,7 @@ const ROUTES = [
   "/v1/clusters",
   "/v1/gateways",
   "/v1/grants",
+  "/v1/endpoints",
   "/v1/graph",
   "/v1/graph?by=workload",
   "/v1/hosts",

@@ -92,6 +92,7 @@ export const BY_HAND: { readonly [check: string]: string } = {
   "redirect/dry-run": "an operator must fix the reported cause",
   "server/reach": "the fault is in the server or the network; see test/e2e/hosts/check.test.ts",
   "server/ca": "test/e2e/security/own-ca.test.ts runs the remedy",
+  "server/mesh-port": "test/e2e/observability/reasons.test.ts opens the port again",
   "server/session": "clears once the errors reported before it are fixed",
   "server/token": "the remedy creates a token, which other remedies already cover",
   "server/trust": "needs a replaced CA, or another server at the same address",
