@@ -175,7 +175,7 @@ function isPoolVerified({ bounds }: ChangedSettings, tests: readonly PoolTest[])
 
 /** The open connections continue, so the traffic does not show it. */
 function exceededPool({ bounds }: ChangedSettings, tests: readonly HostPoolTest[]) {
-  const full = tests.find(({ connections }) => connections > (bounds?.connectionsMax ?? Infinity));
+  const full = tests.find(({ connections }) => connections >= (bounds?.connectionsMax ?? Infinity));
   return (
     full &&
     failure(

@@ -485,11 +485,15 @@ test("the last stage lasts until a new probe of a role has moved the traffic", (
 
 test.each([
   [
-    { connectionsMax: 10 },
+    { connectionsMax: 11 },
     { connections: 10 },
     /^promoted: .*test connection succeeded from c1,only the present load/,
   ],
-  [{ connectionsMax: 9 }, { connections: 10 }, /^all: possible harm: .*c1 has 10 open connections/],
+  [
+    { connectionsMax: 10 },
+    { connections: 10 },
+    /^all: possible harm: .*c1 has 10 open connections/,
+  ],
   [{ connectTimeoutMs: 1_000 }, { tookMs: 2 }, /^promoted/],
   [
     { connectTimeoutMs: 1_000 },
