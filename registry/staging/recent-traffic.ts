@@ -1,5 +1,5 @@
-// Reads from the traffic graph of the last hour what a few seconds of stages cannot show: who depends
-// on the changed traffic, and how slow its rare calls are. Pure.
+// Reads the last hour of the traffic graph, because a few seconds of stages show neither the callers
+// of the changed traffic nor its rare slow calls. Pure.
 
 import type { ChangedSettings, PredictedEffect } from "#agent/api/operator/prediction.ts";
 import { isBreaking } from "#agent/api/operator/prediction.ts";

@@ -173,11 +173,11 @@ export class EdgeOutages {
     const { edge, refusals } = tracked;
     const refusal = refusals.current;
     // Anyone can call a gateway, and a user sees the denial of a port-forward.
-    const isOfStrangers =
+    const isExempt =
       edge.source === INGRESS ||
       this.#gateways.has(edge.source.id) ||
       isUserPrincipal(edge.source.name);
-    if (refusal === undefined || isOfStrangers) return undefined;
+    if (refusal === undefined || isExempt) return undefined;
     if (isAnonymous(edge.source) && !refusal.isSustained) return undefined; // a port scan
     const isError = inferred?.severity === "error";
     if (isError && (inferred.cause === "failing" || refusal.severity !== "error")) return undefined;
