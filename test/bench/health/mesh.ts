@@ -266,11 +266,13 @@ export class Mesh {
       timeoutMs: START_MAX_MS,
     });
     const paths = `--state-dir ${state} --admin-socket ${state}/admin.sock --workload-api-socket ${state}/api.sock`;
+    // Without it, the frontend's REGISTRY_ONLY has no effect, and `status` rightly says so.
+    const mode = accounts.has("default/frontend") ? " --mode all" : "";
     this.spawn(
       host,
       "agent",
       AGENT,
-      `${this.files.meshctl} agent ${paths} --workers 1 --shutdown-delay 0s --drain-timeout 1s`,
+      `${this.files.meshctl} agent ${paths}${mode} --workers 1 --shutdown-delay 0s --drain-timeout 1s`,
     );
   }
 
