@@ -361,3 +361,24 @@ test("a session is replaced before a certificate of its connection ends, without
   expect(dialled.map(({ isClosed }) => isClosed)).toEqual([true, false]);
   expect(session.status.lastError).toBeUndefined();
 });
+
+test("a server of 0.1.0, which sends no welcome, gets neither faults nor peers", async () => {
+  const edges = { type: "edges", edges: [{ requests: 1, faults: [] }] };
+  const warnings = { type: "warnings", warnings: [{ code: "peer_unreachable", peers: [] }] };
+  const send = () => {
+    world.session.report(edges as never);
+    world.session.reportWarnings(warnings as never);
+    return world.last.sent.slice(-2) as unknown;
+  };
+  world.last.events.onOpen(Number.POSITIVE_INFINITY);
+  expect(JSON.stringify(send())).toBe(
+    '[{"type":"edges","edges":[{"requests":1}]},{"type":"warnings","warnings":[{"code":"peer_unreachable"}]}]',
+  );
+  await world.receive({ type: "welcome", serverVersion: "0.2.0" });
+  expect(send()).toEqual([edges, warnings]);
+  // The server is rolled back.
+  world.last.events.onClose("cut");
+  world.clock.pass(RECONNECT_BASE_MS);
+  world.last.events.onOpen(Number.POSITIVE_INFINITY);
+  expect(JSON.stringify(send())).not.toMatch(/"faults"|"peers"/);
+});
