@@ -1,7 +1,8 @@
-// Writes lines to a named pipe (fifo(7)). Opening it and updating its times may wait for the disk, so
-// call these through agent/os/process/blocking-calls.ts.
+// Writes lines to the named pipe (fifo(7)) of `nft -i`. Opening it and updating its times may wait for
+// the disk, so call these through agent/os/process/blocking-calls.ts.
 import { closeSync, constants, fstatSync, openSync, writeSync } from "node:fs";
 import { Serial } from "#agent/base/serial.ts";
+import { sendByInclude } from "./nft-include.ts";
 
 const POLL_MS = 10;
 
@@ -20,7 +21,13 @@ export async function writeToPipe(
   const fd = openPipe(path);
   if (fd === undefined) return false;
   try {
-    for (const line of lines) await writes.run(() => writeLine(fd, line, lineMsMax));
+    const write = (line: string) => writeLine(fd, line, lineMsMax);
+    let canInclude = true;
+    for (const line of lines)
+      await writes.run(async () => {
+        canInclude &&= await sendByInclude(fd, line, write);
+        if (!canInclude) await write(line);
+      });
     return true;
   } finally {
     closeSync(fd);

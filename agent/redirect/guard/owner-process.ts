@@ -3,6 +3,7 @@
 // Agents may restart or be killed, and each finds it again by the pipe's path.
 import { readdirSync, readlinkSync } from "node:fs";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { createIncludeFile, INCLUDE_FD } from "#agent/os/files/nft-include.ts";
 import { callBlocking } from "#agent/os/process/blocking-calls.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { closeListener } from "#agent/os/tcp/listening-socket.ts";
@@ -21,19 +22,20 @@ export interface GuardOwnerConfig {
 
 /**
  * nft waits with select(2), so its own descriptors must be below 1,024. These hold placeholders until
- * it starts, and the reserved sockets follow them.
+ * it starts. The file of commands and the reserved sockets follow them.
  */
 const FREED_FDS = [3, 4, 5, 6, 7, 8, 9];
 
 /**
  * Opens the pipe for reading and writing, so that it never sees end of file. The lock keeps a
  * second process from stealing commands. A killed one may hold the lock for a moment longer.
- * `systemctl kill` signals it together with the agent, so it ignores the same signals.
+ * `systemctl kill` signals it together with the agent, so it ignores the same signals. Without a
+ * home, it neither reads nor writes a history file.
  */
 const SCRIPT = `trap '' HUP USR1 USR2; umask 077; [ -p "$1" ] || mkfifo "$1" || exit
 exec 0<>"$1" || exit
 ! command -v flock || flock -w 2 0 || exit
-exec nft -i ${FREED_FDS.map((fd) => `${fd}<&-`).join(" ")}`;
+HOME=/dev/null exec nft -i ${FREED_FDS.map((fd) => `${fd}<&-`).join(" ")}`;
 /** Generous, because a booting host is busy. Traffic is redirected meanwhile. */
 const STARTS_WITHIN_MS = 10_000;
 const POLL_MS = 10;
@@ -59,6 +61,8 @@ async function spawnOwner(config: GuardOwnerConfig, runner: Runner): Promise<voi
         ];
   const { tcp = [], udp = [] } = config.ports ?? {};
   const reserved = reservePorts({ tcp: [...FREED_FDS.map(() => 0), ...tcp], udp, uid: config.uid });
+  const file = createIncludeFile();
+  if (file !== undefined) reserved.splice(INCLUDE_FD - 3, 0, file);
   try {
     await runner.detach([...asAgent, "sh", "-c", SCRIPT, "sh", config.path], reserved);
   } finally {
