@@ -28,6 +28,10 @@ jobs:
           persist-credentials: false
       # The checkout belongs to the runner's user, and the tests run git as root.
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      # It fetches Consul.
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
+        with:
+          init-shell: none
       - run: bash .ci/run
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         if: failure()

@@ -1,19 +1,23 @@
-// Tests old hardware and an old kernel, emulated by qemu. Debian 11's Linux 5.10 is the oldest
-// kernel that Debian still serves. It runs with cgroup v1 and without nft_tproxy, as a stand-in for
-// Linux 4.18.
+// Tests old hardware and an old kernel, emulated by qemu. Debian 11's Linux 5.10 runs with
+// cgroup v1 and without nft_tproxy, as a stand-in for Linux 4.18.
+
 import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { run, runOrThrow } from "#cli/demo/lab/shell.ts";
+import { isSkipped } from "#test/support/base/skip.ts";
 import { cached } from "./support/cached.ts";
+import { findMirror, needsMirror } from "./support/debian-mirror.ts";
 import { canBoot } from "./support/machine.ts";
 import { NO_DISK_TIMEOUT } from "./support/qemu.ts";
 
 const TIMEOUT_MS = 1_500_000;
 setDefaultTimeout(TIMEOUT_MS);
 const isHere =
-  process.arch === "x64" && canBoot("old hosts", ["qemu-system-x86_64", "qemu-x86_64", "mke2fs"]);
+  process.arch === "x64" &&
+  canBoot("old hosts", ["qemu-system-x86_64", "qemu-x86_64", "mke2fs"]) &&
+  !isSkipped("old hosts", needsMirror("bullseye"));
 const directory = mkdtempSync(join(tmpdir(), "im-old-"));
 afterAll(() => rmSync(directory, { recursive: true, force: true }));
 
@@ -45,7 +49,15 @@ async function boot(): Promise<Record<string, string>> {
       `--essential-hook=${divert}`,
     ];
     await runOrThrow(
-      ["mmdebstrap", "--quiet", "--variant=essential", ...include, "bullseye", draft],
+      [
+        "mmdebstrap",
+        "--quiet",
+        "--variant=essential",
+        ...include,
+        "bullseye",
+        draft,
+        `${findMirror("bullseye")}`,
+      ],
       how,
     );
   });

@@ -1,4 +1,5 @@
 // Tests access log destinations on real files and sockets, and the level of the agent's own log.
+
 import { afterAll, expect, spyOn, test } from "bun:test";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -27,6 +28,7 @@ import { freePort } from "#test/support/base/free-port.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
+import { unconfined } from "#test/support/hosts/unconfined.ts";
 import { compileDocuments } from "#test/support/mesh/document-mesh.ts";
 import { AgentLogs } from "./agent-logs.ts";
 import { type AdminSource, handleAdminRequest } from "./routes.ts";
@@ -210,7 +212,7 @@ if $programname == "ironmesh" then action(type="omfile" file="${directory}/syslo
     logs.writeAccess(text, 0, { is: "syslog", address: `tcp://127.0.0.1:${port}`, facility: 19 });
     await eventually("the refused connection", () => logs.warnings.length === 1);
     const args = ["-n", "-f", `${directory}/rsyslog.conf`, "-i", `${directory}/pid`];
-    const rsyslog = spawn("/usr/sbin/rsyslogd", args, { stdio: "ignore" });
+    const rsyslog = spawn(unconfined("/usr/sbin/rsyslogd", directory), args, { stdio: "ignore" });
     try {
       const seen = () => read("syslog").replaceAll("  ", " ").split("\n").slice(0, -1);
       await eventually("lines by TCP", () => seen().length === 2, 30_000);

@@ -1,5 +1,6 @@
 // Real agents and two config servers over one Consul send audit records to a file, to rsyslog with
 // mutual TLS, and to the OpenTelemetry Collector. IRONMESH_AUDIT_OUTAGE_SECONDS lengthens the outage.
+
 import { afterAll, beforeAll, expect } from "bun:test";
 import { type ChildProcess, execFileSync } from "node:child_process";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -10,6 +11,7 @@ import { UID } from "#test/e2e/support/ports.ts";
 import { ON_CONSUL, startConsul, startSecondServer } from "#test/e2e/support/two-servers.ts";
 import { fullTierTest, isFullTier } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { unconfined } from "#test/support/hosts/unconfined.ts";
 import { testServerPem } from "#test/support/security/test-pki.ts";
 
 const can = isFullTier && (await canRun("audit sinks"));
@@ -47,7 +49,13 @@ service: { pipelines: { logs: { receivers: [otlp], exporters: [otlp_http] } } }`
   );
   const otelcol = execFileSync("bash", ["test/peers/collector"], { encoding: "utf8" }).trim();
   collectors = [
-    ["/usr/sbin/rsyslogd", "-n", "-f", `${directory}/rsyslog.conf`, "-iNONE"],
+    [
+      unconfined("/usr/sbin/rsyslogd", directory),
+      "-n",
+      "-f",
+      `${directory}/rsyslog.conf`,
+      "-iNONE",
+    ],
     [otelcol, "--config", `${directory}/otelcol.yaml`],
   ].map((command, i) => mesh.hosts.spawn("c", command, { uid: 0, log: `collector-${i}` }));
 }

@@ -1,5 +1,6 @@
 // Applies all examples of docs/tasks/integrations.md at once, with the real Open Policy Agent, rsyslog
 // and Prometheus on host c.
+
 import { afterAll, beforeAll, expect } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -8,6 +9,7 @@ import { textOf } from "#test/docs/pages.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { fullTierTest, isFullTier } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
+import { unconfined } from "#test/support/hosts/unconfined.ts";
 
 const can = isFullTier && (await canRun("the page on integrations"));
 const test = fullTierTest(can);
@@ -53,7 +55,7 @@ beforeAll(async () => {
       ...opa,
       fileOf("rego"),
     ],
-    rsyslog: ["/usr/sbin/rsyslogd", "-n", "-iNONE", "-f", fileOf("rsyslog")],
+    rsyslog: [unconfined("/usr/sbin/rsyslogd", directory), "-n", "-iNONE", "-f", fileOf("rsyslog")],
     prometheus: [
       `${installed("test/peers/prometheus")}/prometheus`,
       `--config.file=${fileOf("yml")}`,

@@ -1,8 +1,11 @@
 // Tests that declaring a service is transparent. Every client gets the same result before and
 // after, and the program sees the same client address. Remaining differences are listed in
 // differences.txt, which should become empty. PROBES=nginx,redis runs only those programs.
+
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { isSkipped } from "#test/support/base/skip.ts";
 import { KnownDifferences } from "#test/support/hosts/known-differences.ts";
+import { needsMirror } from "#test/vm/support/debian-mirror.ts";
 import { canBoot } from "#test/vm/support/machine.ts";
 import { Company, type Outcome } from "./company.ts";
 import { probeRunsOf } from "./probe.ts";
@@ -28,7 +31,9 @@ export function probe(
 ): void {
   const all: Profile = { programs: FEW, ...profile };
   setDefaultTimeout(900_000); // the first hook may build the image
-  const isHere = canBoot(`probes of ordinary programs, ${all.name}`);
+  const isHere =
+    canBoot(`probes of ordinary programs, ${all.name}`) &&
+    !isSkipped(all.name, all.suite === "bullseye" ? needsMirror(all.suite) : undefined);
   const only = process.env["PROBES"]?.split(",");
   const programs = all.programs.filter(({ name }) => only === undefined || only.includes(name));
   const runs = probeRunsOf(programs, all.ways);

@@ -1,9 +1,11 @@
 // Builds the base image of the test machines: a small Debian, built once and stored in the user's
 // cache. Machines use it through an overlay, so it is never written afterwards.
+
 import { rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { cached } from "./cached.ts";
+import { findMirror } from "./debian-mirror.ts";
 
 export interface ImageRecipe {
   readonly name: string;
@@ -55,9 +57,13 @@ async function install(
   disabled: readonly string[],
 ): Promise<void> {
   const include = `--include=${packages.join(",")}`;
-  await runOrThrow(["mmdebstrap", "--quiet", "--variant=minbase", include, suite, draft], {
-    timeoutMs: MAKE_MAX_MS,
-  });
+  const mirror = suite === "bullseye" ? [`${findMirror(suite)}`] : [];
+  await runOrThrow(
+    ["mmdebstrap", "--quiet", "--variant=minbase", include, suite, draft, ...mirror],
+    {
+      timeoutMs: MAKE_MAX_MS,
+    },
+  );
   if (disabled.length > 0) await runOrThrow(["chroot", draft, "systemctl", "disable", ...disabled]);
   for (const unit of MASKED) symlinkSync("/dev/null", join(draft, "etc/systemd/system", unit));
   rmSync(join(draft, "etc/systemd/system/default.target"), { force: true });
