@@ -409,7 +409,7 @@ test("DestinationRule subsets have unique names and label values without wildcar
     "no wildcards",
   );
   expect(rule({ subsets: [{ name: "v1", labels: { version: 1 } }] })[0]).toBe(
-    'spec.subsets[0].labels.version must be text, not the number 1: write "1" in quotes',
+    "spec.subsets[0].labels.version must be text, not the number 1: put the value in quotes",
   );
 });
 
@@ -512,7 +512,7 @@ test("AuthorizationPolicy: no rules or an empty rule is valid, but empty lists i
     "spec.rules[0].from[0].source.principals must not be empty",
   );
   expect(policy({ rules: [{ to: [{ operation: { ports: [80] } }] }] })[0]).toContain(
-    'write "80" in quotes',
+    "put the value in quotes",
   );
   expect(policy({ rules: [{ to: [{ operation: { ports: ["http"] } }] }] })[0]).toContain("a port");
   expect(policy({ rules: [{ from: [{ source: { ipBlocks: ["10.0.0.0/33"] } }] }] })[0]).toContain(

@@ -231,7 +231,8 @@ function hint(field: z.core.$ZodRawIssue["inst"], input: unknown): string {
   const isPlain = typeof input === "number" || typeof input === "boolean";
   if (!isPlain || !(field instanceof z.core.$ZodType)) return "";
   const quoted = z.safeParse(field, String(input));
-  if (quoted.success) return `: write "${String(input)}" in quotes`;
+  // The text is gone: `1.0` and `1.10` have become 1 and 1.1.
+  if (quoted.success) return ": put the value in quotes";
   if (z.safeParse(field, `${input}s`).success) return `: write ${input}s`;
   const [reason] = quoted.error.issues;
   return reason?.code === "custom" ? `: ${reason.message}` : "";

@@ -1,4 +1,5 @@
-// Reads a file that a user names, up to a limit. It may be a pipe or a device without an end.
+// The one reader of the text that users supply. A file may be a pipe or a device without an end, so
+// each has a limit.
 import { closeSync, createReadStream, fstatSync, openSync, readFileSync, readSync } from "node:fs";
 
 /** The limit of a token, key, certificate, script or other file of settings. */
@@ -49,6 +50,22 @@ export async function readStreamText(
 const tooLarge = (name: string, bytesMax: number): Error =>
   new Error(`${name} is too large: more than ${bytesMax} bytes`);
 
-/** UTF-8, or UTF-16LE, which `>` of Windows PowerShell 5 writes. Drops the byte order mark. */
-const decodeText = (bytes: Buffer): string =>
-  new TextDecoder(bytes[0] === 0xff && bytes[1] === 0xfe ? "utf-16le" : "utf-8").decode(bytes);
+/** `>` of Windows PowerShell 5 writes UTF-16. Without a byte order mark, a text is UTF-8. */
+const UTF16: Readonly<Record<string, string>> = { fffe: "utf-16le", feff: "utf-16be" };
+const decoderFor = (start: Buffer): TextDecoder =>
+  new TextDecoder(UTF16[start.toString("hex", 0, 2)]);
+
+/**
+ * Drops the byte order mark. Invalid bytes become U+FFFD, which is harmless in a comment, and which
+ * the parsers refuse in a value.
+ */
+export const decodeText = (bytes: Buffer): string => decoderFor(bytes).decode(bytes);
+
+/** Decodes a file of any size in pieces. */
+export async function* readTextChunks(path: string): AsyncIterable<string> {
+  let decoder: TextDecoder | undefined;
+  for await (const bytes of createReadStream(path)) {
+    decoder ??= decoderFor(bytes);
+    yield decoder.decode(bytes, { stream: true });
+  }
+}

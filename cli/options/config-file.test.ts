@@ -1,15 +1,16 @@
 // Tests the option files of the agent and the server (`--config`, `--check-config`).
 import { afterAll, expect, test } from "bun:test";
-import { chmodSync, existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { chmodSync, existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ServerOptions } from "#registry/main.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { savedForms } from "#test/support/base/saved-forms.ts";
 import { parseAgentOptions } from "./agent-options.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "im-config-"));
 afterAll(() => rmSync(directory, { recursive: true }));
-const file = (text: string): string => {
+const file = (text: string | Buffer): string => {
   const path = join(directory, "some.conf");
   writeFileSync(path, text);
   return path;
@@ -173,4 +174,49 @@ test("the command line extends a list of the file, for the agent and the server"
     programs,
   });
   expect(seen).toMatchObject([{ advertise: ["b", "a"], isNewEpoch: true }]);
+});
+
+test.each([
+  ["state-dir /srv/mesh # big disk", "includes a comment"],
+  ["state-dir /srv/mesh\t;big disk", "includes a comment"],
+  ["new-epoch # once", "includes a comment"],
+  ["listen 10.0.0.5:15010 # inside", "includes a comment"],
+  ["state-dir = /srv/mesh", "begins with ="],
+  ["state-dir=/srv/mesh", "write `name value`"],
+  ["state-dir: /srv/mesh", "write `name value`"],
+  ['state-dir "/srv/mesh"', "is in quotes"],
+  ["state-dir '/srv/my mesh'", "is in quotes"],
+  ["state-dir \u201c/srv/mesh\u201d", "is in quotes"],
+  ["state-dir ~/mesh", "nothing expands"],
+  ["state-dir /srv/$NAME", "nothing expands"],
+  ["state-dir /srv/{{ name }}", "nothing expands"],
+  ["state-dir /srv/mesh \\", "runs into another option"],
+  ["state-dir /srv/mesh --log-level debug", "runs into another option"],
+  ["state-dir /srv/mesh\u200b", "invisible"],
+])("the line `%s` is refused with its number", async (line, says) => {
+  const { exitCode, err } = await meshctl(["server", "--check-config", file(`# ours\n${line}\n`)]);
+  expect([exitCode, err]).toEqual([2, expect.stringContaining("some.conf:2: ")]);
+  expect(err).toContain(says);
+});
+
+test("a directory that 0.1.0 named after a comment must be renamed first", async () => {
+  const stateDir = join(directory, "mesh # big disk");
+  mkdirSync(stateDir);
+  const { err } = await meshctl(["server", "--check-config", file(`state-dir ${stateDir}`)]);
+  expect(err).toContain(`first rename "${stateDir}"`);
+});
+
+test("each encoding and line ending gives the same values, and a guess is never made", () => {
+  const text = "# caf\u00e9\nlog-dir /var/log/caf\u00e9#1/a\nno-dns\n";
+  const read = (bytes: string | Buffer) => ({
+    ...parseAgentOptions(["--config", file(bytes)]),
+    reread: 0,
+  });
+  const clean = read(text);
+  expect(clean).toMatchObject({ logDir: "/var/log/caf\u00e9#1/a", dns: false });
+  for (const bytes of [...savedForms(text), text.replaceAll("\n", "\r")])
+    expect(read(bytes)).toEqual(clean);
+  expect(read(Buffer.from("# caf\u00e9\nno-dns", "latin1")).dns).toBe(false);
+  expect(() => read(Buffer.from(text, "latin1"))).toThrow(":2: the value of log-dir has an");
+  expect(() => read(Buffer.from("no-dns\n", "utf16le"))).toThrow(":1: the line is not text");
 });

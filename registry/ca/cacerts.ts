@@ -1,9 +1,11 @@
 // Reads a directory in the layout of Istio's `cacerts` secret, and builds the chain to its root.
 // Each error names the file, the problem and the next action.
+
 import { createPrivateKey, type KeyObject, X509Certificate } from "node:crypto";
-import { existsSync, readFileSync, statSync } from "node:fs";
+import { existsSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { readBoundedText } from "#agent/io/bounded-file.ts";
 import { sha256OfAnchor } from "#agent/io/trust-anchor.ts";
 import { certificateOf } from "#agent/pki/certificate-cache.ts";
 import { CHAIN_LENGTH_MAX } from "#agent/pki/chain-length.ts";
@@ -152,7 +154,7 @@ function readFile<T>(path: string, parse: (text: string) => Result<T, string>): 
     return err(`${path}: the file is missing: see \`meshctl ca import --help\``);
   if (!stats.isFile() || stats.size > FILE_BYTES_MAX)
     return err(`${path}: give a regular file of at most ${FILE_BYTES_MAX} bytes`);
-  const parsed = parse(readFileSync(path, "utf8"));
+  const parsed = parse(readBoundedText(path));
   return parsed.ok ? parsed : err(`${path}: ${parsed.error}`);
 }
 

@@ -200,8 +200,7 @@ function readTexts(
   }
   const texts: [string, string][] = [];
   for (const [name, text] of Object.entries(value)) {
-    if (typeof text !== "string")
-      refuse([field, name], `must be text: write "${String(text)}" in quotes`);
+    if (typeof text !== "string") refuse([field, name], "must be text: put the value in quotes");
     else if (field === "labels" && !LABEL_VALUE.test(text))
       refuse([field, name], "must be at most 63 letters, digits, -, _ and .");
     else if (name !== LAST_APPLIED) texts.push([name, text]);

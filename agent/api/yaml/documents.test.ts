@@ -104,3 +104,40 @@ test("printed resources quote the texts that Kubernetes or this reader would tak
   expect(parsed(text)).toEqual(value);
   expect(text).toContain('"on"');
 });
+
+const documentsIn = (text: string) =>
+  [...readYaml([{ location: "f", text }])].map(({ number, value, locate }) => [
+    number,
+    locate([]),
+    value,
+  ]);
+
+test("consecutive JSON objects and JSON Lines are documents, as for kubectl", () => {
+  expect(documentsIn('{"a":"}{\\"}{"}{"b":[{},{}]}\r\n\ufeff{\n  "c": 3\n}\n\n{"d":4}\n')).toEqual([
+    [1, "f:1", { a: '}{"}{' }],
+    [2, "f:1", { b: [{}, {}] }],
+    [3, "f:2", { c: 3 }],
+    [4, "f:6", { d: 4 }],
+  ]);
+  expect(parsed('k: |\n  {"a":1}{"b":2}')).toEqual({ k: '{"a":1}{"b":2}\n' });
+});
+
+test("a byte order mark may begin each document", () => {
+  expect(documentsIn("a: 1\n---\n\ufeffb: 2\n\ufeff---\nc: 3\n").map((one) => one[2])).toEqual([
+    { a: 1 },
+    { b: 2 },
+    { c: 3 },
+  ]);
+});
+
+test("a byte that was not UTF-8 is refused in a value, and ignored in a comment", () => {
+  expect(parsed("k: caf\ufffd")).toContain("save the file as UTF-8");
+  expect(parsed('k: "\\ufffd" # caf\ufffd')).toEqual({ k: "\ufffd" });
+});
+
+test("the advice for a number in place of a label does not change its digits", () => {
+  const text = rule("").replace("name: a", "name: a, labels: { version: 1.0 }");
+  expect(problemsIn(text)).toContain(
+    "f:3 error metadata.labels.version must be text: put the value in quotes",
+  );
+});

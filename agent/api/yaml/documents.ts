@@ -47,7 +47,7 @@ interface PlacedDocument extends YamlDocument {
 }
 
 /** A document's text, which may be only comments, and its first line. */
-type Source = InputFile & { readonly line: number };
+type Source = InputFile & { readonly line: number; readonly isFirst: boolean };
 
 /** `stepValuesMax` bounds a document, or an item of a List. */
 export function* readYaml(
@@ -69,7 +69,7 @@ export function* readYaml(
   }
   let [number, count] = [0, 0];
   for (const [i, source] of sources.entries()) {
-    if (source.line === 1) number = 0;
+    if (source.isFirst) number = 0;
     const document = parseDocument({ ...source, text: normalized(source.text) }, input);
     if (document === undefined) continue;
     const items = itemsOf(document.value);
@@ -117,16 +117,27 @@ export function readOneYaml(file: InputFile, valuesMax?: number): Result<YamlDoc
 /** The line break before `---` or `...`. No scalar can contain such a line. */
 const BOUNDARY = /[\r\n](?=\ufeff?(?:---|\.\.\.)(?:[ \t\r\n]|$))/g;
 
+/** A JSON string, or the gap between two objects, which valid JSON and YAML never have. */
+const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"?|\}\s*(?=\{\s*")/g;
+
+/** The offsets at which the documents end. Like kubectl, it splits consecutive JSON objects. */
+function* documentEnds(text: string): Generator<number> {
+  if (/^\s*\{\s*"/.test(text) && /\}\s*\{/.test(text) && text.search(BOUNDARY) < 0)
+    for (const { index, 0: token } of text.matchAll(JSON_TOKEN))
+      if (token.startsWith("}")) yield index + token.length;
+  for (const { index } of text.matchAll(BOUNDARY)) yield index + 1;
+  yield text.length;
+}
+
 /** The caller counts the lines of each source into `input`. */
 function* sourcesOf(files: readonly InputFile[], input: { lines: number }): Generator<Source> {
   for (const { location, text } of files) {
     let start = 0;
     input.lines = 1;
-    for (const { index } of text.matchAll(BOUNDARY)) {
-      yield { location, text: text.slice(start, index + 1), line: input.lines };
-      start = index + 1;
+    for (const end of documentEnds(text)) {
+      yield { location, text: text.slice(start, end), line: input.lines, isFirst: start === 0 };
+      start = end;
     }
-    yield { location, text: text.slice(start), line: input.lines };
   }
 }
 

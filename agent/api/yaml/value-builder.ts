@@ -75,6 +75,11 @@ export class ValueBuilder {
 
   #scalar(event: Extract<Event, { valueStart: number }>): unknown {
     const text = getScalarValue(this.#text, event);
+    if (
+      text.includes("\ufffd") &&
+      this.#text.slice(event.valueStart, event.valueEnd).includes("\ufffd")
+    )
+      throw new InvalidValue("has a character that is not UTF-8: save the file as UTF-8");
     this.#size += Math.floor(text.length / CHARS_PER_VALUE);
     const tag = event.tagStart < 0 ? "" : this.#text.slice(event.tagStart, event.tagEnd);
     if (tag === "!!binary") return Buffer.from(text, "base64").toString();

@@ -1,11 +1,13 @@
 // Reads and polls the certificate files that data threads use, and sends them the changes. A data thread then
 // never waits for the disk, and keeps the last content while the disk is paused.
+
 import { readFile, stat } from "node:fs/promises";
 import { SLACK_MS } from "#agent/base/clock.ts";
 import { codeOf, messageOf } from "#agent/base/errors.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
 import { Serial } from "#agent/base/serial.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
+import { decodeText } from "#agent/io/bounded-file.ts";
 import type { FileContent } from "#agent/io/state-files.ts";
 import {
   type FileSearch,
@@ -97,6 +99,6 @@ const versionAt = (path: string): Promise<string> =>
   );
 
 async function readWatched(path: string, version: string): Promise<WatchedFile> {
-  const text = await readFile(path, "utf8").catch((cause) => ({ error: messageOf(cause) }));
+  const text = await readFile(path).then(decodeText, (cause) => ({ error: messageOf(cause) }));
   return { path, version, text };
 }

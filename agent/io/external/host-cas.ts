@@ -1,5 +1,7 @@
 // The CAs that verify the servers outside the mesh which agents and config servers call.
+
 import { readFile } from "node:fs/promises";
+import { decodeText } from "#agent/io/bounded-file.ts";
 import { hostCaBundles } from "#agent/io/distribution.ts";
 
 /**
@@ -8,7 +10,7 @@ import { hostCaBundles } from "#agent/io/distribution.ts";
  */
 export async function readHostCas(): Promise<string> {
   for (const path of hostCaBundles()) {
-    const text = await readFile(path, "utf8").catch(() => "");
+    const text = await readFile(path).then(decodeText, () => "");
     if (text.includes("BEGIN CERTIFICATE")) return text;
   }
   return process.getBuiltinModule("node:tls").rootCertificates.join("\n");

@@ -2,7 +2,9 @@
 // stored yet takes precedence over the disk, so a full disk does not delay a renewal (ADR 95).
 // The main thread reads and polls the files for all threads, so that no data thread waits for the
 // disk (agent/control/identity/credential-watcher.ts). Only a handshake that needs a new file waits.
+
 import { readFileSync, type Stats, statSync } from "node:fs";
+import { decodeText } from "#agent/io/bounded-file.ts";
 import type { FileContent } from "#agent/io/state-files.ts";
 
 export interface WatchedFile {
@@ -85,7 +87,7 @@ export const isInMemory = (path: string): boolean => unstored.has(path) || watch
 export function readCredentialFile(path: string): string {
   const text = unstored.has(path)
     ? unstored.get(path)
-    : (watched.get(path)?.text ?? readFileSync(path, "utf8"));
+    : (watched.get(path)?.text ?? decodeText(readFileSync(path)));
   if (typeof text !== "string") throw new Error(text?.error ?? `${path} was removed`);
   return text;
 }

@@ -8,6 +8,7 @@ import { AUDIT_RECORDS_RETAINED } from "#agent/api/operator/audit.ts";
 import { EMPTY_TREE, withLines } from "#agent/audit/tree.ts";
 import { meshctl as runMeshctl } from "#test/support/base/cli-terminal.ts";
 import { isFullTier } from "#test/support/base/full-tier.ts";
+import { savedForms } from "#test/support/base/saved-forms.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
 const SIZE = 100;
@@ -34,6 +35,21 @@ beforeAll(async () => {
   await mesh.restart();
 });
 afterAll(() => mesh.close());
+
+test("a checkpoint and an export verify as Windows saves them", async () => {
+  const text = readFileSync(at("checkpoint"), "utf8") + readFileSync(at("export"), "utf8");
+  for (const bytes of savedForms(text)) {
+    writeFileSync(at("saved"), bytes);
+    const { exitCode, out } = await meshctl("auth", "audit", "verify", at("saved"));
+    expect([exitCode, out]).toEqual([0, expect.stringContaining("operators: ok")]);
+  }
+});
+
+test("a file without a checkpoint is no alarm", async () => {
+  writeFileSync(at("saved"), "something else\n");
+  const { exitCode, out, err } = await meshctl("auth", "audit", "verify", at("saved"));
+  expect([exitCode, out, err]).toEqual([1, "", expect.stringContaining("have no checkpoint")]);
+});
 
 interface Forgery {
   readonly lines: readonly string[];

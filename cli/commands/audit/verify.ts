@@ -1,6 +1,5 @@
 // Implements `meshctl auth audit checkpoint` and `meshctl auth audit verify`.
 
-import { createReadStream } from "node:fs";
 import { type Command, Option } from "commander";
 import {
   AUDIT_LOGS,
@@ -13,7 +12,7 @@ import { leafHash, type RetainedTree } from "#agent/audit/tree.ts";
 import { countDropped, downloadLog, type Evidence, verifyLog } from "#agent/audit/verify.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { SMALL_FILE_BYTES_MAX } from "#agent/io/bounded-file.ts";
+import { readTextChunks, SMALL_FILE_BYTES_MAX } from "#agent/io/bounded-file.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import {
   type AddCommand,
@@ -79,6 +78,13 @@ async function verify(
         ? cause
         : usage(`cannot read ${file}: ${messageOf(cause)}`);
     });
+  // A wrong file is no sign of tampering.
+  for (const [log, { checkpoints }] of all)
+    if (checkpoints.length === 0)
+      throw new CommandFailure(
+        `cannot verify the log ${log}: the files have no checkpoint of it`,
+        "add the unchanged output of `meshctl auth audit checkpoint`, or select another log with --log",
+      );
   const client = auditSource(clientOf(cli, options));
   const current = (await client.auditCheckpoints()).map(openCheckpoint);
   const failed: string[] = [];
@@ -106,7 +112,6 @@ function resultOf(
   { allowDropped }: VerifyOptions,
 ): Result<string, string> {
   const { checkpoints } = evidence;
-  if (checkpoints.length === 0) return err("the files have no checkpoint of this log");
   if (current === undefined) return err("the server's checkpoint is missing or invalid");
   const problem = verifyLog(log, current, evidence);
   if (problem !== undefined) return err(problem);
@@ -151,8 +156,8 @@ async function readEvidence(file: string, all: ReadonlyMap<string, Evidence>): P
 /** The file may have any size. Unlike this function, node:readline has no limit for a line. */
 async function* readLines(file: string): AsyncIterable<string> {
   let open = "";
-  for await (const chunk of createReadStream(file, "utf8")) {
-    const [first = "", ...others] = String(chunk).split("\n");
+  for await (const chunk of readTextChunks(file)) {
+    const [first = "", ...others] = chunk.split("\n");
     const lines = [open + first, ...others];
     open = lines.pop() ?? "";
     yield* lines;

@@ -1,6 +1,6 @@
 // Implements `meshctl server restore`: restores a backup, starts the server, and prints the review.
 
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
 import type { Command } from "commander";
 import {
@@ -14,7 +14,7 @@ import { writeAtomicSync } from "#agent/io/atomic-file.ts";
 import { orUsage } from "#cli/base/failure.ts";
 import type { AddCommand, CommandContext, OptionsOf } from "#cli/client/command-context.ts";
 import { examples } from "#cli/help/help.ts";
-import { optionLines, splitLines } from "#cli/options/config-file.ts";
+import { optionLines, readConfigFile, splitLines } from "#cli/options/config-file.ts";
 import { withConsulLines } from "#cli/options/consul-options.ts";
 import {
   addServerOptions,
@@ -70,8 +70,9 @@ async function restore(
   terminal.out(`CA SHA-256 ${caSha256}`);
   const stateDir = resolve(orUsage(parseOptions(SERVER_OPTIONS, typed)).stateDir);
   const isService = stateDir === SERVER_STATE_DIR;
-  const local = isService && existsSync(SERVER_CONFIG) ? readFileSync(SERVER_CONFIG, "utf8") : "";
-  const lines = mergeLines(saved, local.match(/^[ \t]*[a-z].*/gm) ?? [], optionLines(typed));
+  const local =
+    isService && existsSync(SERVER_CONFIG) ? readConfigFile(SERVER_ROWS, SERVER_CONFIG) : {};
+  const lines = mergeLines(saved, optionLines(local), optionLines(typed));
   for (const line of lines) terminal.out(`option ${line}`);
   if (dryRun) return;
   const ownLines = [...lines, `state-dir ${stateDir}`];
@@ -100,8 +101,7 @@ const nameOf = (line: string): string => line.split(/\s/)[0] ?? "";
 /** An option of a later list replaces all its earlier lines. */
 function mergeLines(...lists: readonly (readonly string[])[]): string[] {
   let merged: string[] = [];
-  for (const list of lists) {
-    const lines = list.map((line) => line.trim());
+  for (const lines of lists) {
     const isReplaced = (name: string): boolean =>
       lines.map(nameOf).includes(name) ||
       (name.startsWith("consul-") && lines.includes("registry embedded"));
