@@ -3,9 +3,9 @@
 // step, and the undo record (agent/redirect/undo-records.ts).
 import { dirname } from "node:path";
 import { signalProcess } from "#agent/os/process/builds.ts";
+import { GUARD_TABLE } from "#agent/redirect/guard/rules/table.ts";
 import { type RedirectOutcome, type RedirectToolDeps, runRedirect } from "./command.ts";
 import { isRemoved } from "./guard/removal.ts";
-import { GUARD_TABLE } from "./guard/ruleset.ts";
 import { withRedirectLock } from "./lock.ts";
 import { guardOwnerConfigOf, type RedirectSettings, WITHHELD } from "./redirect-input.ts";
 import { arm, pendingText } from "./undo-arming.ts";

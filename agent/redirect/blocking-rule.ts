@@ -4,7 +4,7 @@
 // machine, for every packet. That rule therefore has a table of its own, which exists only briefly.
 import type { Feed, Runner } from "#agent/os/process/exec.ts";
 import { SELF_TEST_PRIORITY } from "#agent/os/sys/marks.ts";
-import { priority } from "./guard/chain.ts";
+import { priority } from "#agent/redirect/guard/rules/chain.ts";
 
 const TRACE_SECONDS = 1;
 /** On a busy host, nft may need longer than one trace to start. */

@@ -42,7 +42,7 @@ const SUPERVISED_LIFETIME_MS = 4_000;
  * otherwise block every lookup of the host. A starved main thread must not reach that limit.
  */
 const STANDBY = { graceMs: 50, everyMs: 250, untilMs: 60_000 };
-/** The destination ports of the datagrams that renew and end the guard's lease (guard/dns.ts). */
+/** The destination ports of the datagrams that renew and end the guard's lease (guard/rules/dns.ts). */
 export const GUARD_LEASE_PORTS = { add: 1, delete: 2 } as const;
 const DNS_PORT = half(53);
 const TCP_AND_UDP = [Uint8Array.of(6), Uint8Array.of(17)];

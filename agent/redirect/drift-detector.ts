@@ -7,11 +7,12 @@ import { SLACK_MS, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { NftObject, NftTable, TableState } from "#agent/os/netlink/nft-socket.ts";
+import { NOTIFY_QUOTA } from "#agent/redirect/guard/rules/reject.ts";
+import { guardChains } from "#agent/redirect/guard/rules/ruleset.ts";
+import { REFUSED_SECONDS } from "#agent/redirect/guard/rules/table.ts";
 import { FIREWALL_BACKENDS } from "./backends/apply.ts";
 import { setName } from "./backends/iptables.ts";
 import type { Growth } from "./guard/apply.ts";
-import { NOTIFY_QUOTA } from "./guard/reject.ts";
-import { guardChains, REFUSED_SECONDS } from "./guard/ruleset.ts";
 import type { RedirectPlan } from "./plan/plan.ts";
 
 /** agent/os/netlink/kernel-rules.ts */

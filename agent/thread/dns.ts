@@ -16,7 +16,7 @@ import { QueryQueue, type QueryQueueDeps } from "#agent/proxy/dns/query-queue.ts
 import { DnsServer, type RealHostAt, type ResolveName } from "#agent/proxy/dns/server.ts";
 import { DnsTcpServer, forwardOverTcp } from "#agent/proxy/dns/tcp-server.ts";
 
-/** Holds half a second of queries at one sender's limit (agent/redirect/guard/dns.ts). */
+/** Holds half a second of queries at one sender's limit (agent/redirect/guard/rules/dns.ts). */
 const RECEIVE_BUFFER_BYTES = 4 << 20;
 
 export const forwardersOf = (loop: Loop, network: Network): Forwarders => ({

@@ -1,8 +1,9 @@
 // Pins the base chains and their rules, because every packet of the host pays for each one.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { applyGuarded } from "#agent/redirect/guard/apply.ts";
+import { guardCommands } from "#agent/redirect/guard/commands.ts";
 import { MeshNameCapture } from "#agent/redirect/guard/mesh-names.ts";
-import { GUARD_TABLE, guardCommands } from "#agent/redirect/guard/ruleset.ts";
+import { GUARD_TABLE } from "#agent/redirect/guard/rules/table.ts";
 import type { RedirectInput } from "#agent/redirect/plan/input.ts";
 import { AGENT_UID, canRun, HOST, Lab, PEER } from "./support/lab.ts";
 import {

@@ -4,6 +4,7 @@ import { runProgram } from "#agent/io/program.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { applyGuarded, guardedStatus, removeGuarded } from "#agent/redirect/guard/apply.ts";
 import { chooseBackend } from "#agent/redirect/guard/capabilities.ts";
+import { NO_OLDER } from "#agent/redirect/guard/commands.ts";
 import { listPortConflicts } from "#agent/redirect/guard/exemptions.ts";
 import {
   applyGuard,
@@ -11,7 +12,6 @@ import {
   guardEndpoints,
   restrictToSupported,
 } from "#agent/redirect/guard/guard.ts";
-import { NO_OLDER } from "#agent/redirect/guard/ruleset.ts";
 import { canRun, Lab, PEER } from "./support/lab.ts";
 import { BACKENDS, inputFor, planned } from "./support/redirect-plan.ts";
 

@@ -6,8 +6,8 @@ import { DNS_MARK, RESERVED_CALLER, udpMark } from "#agent/os/sys/marks.ts";
 import { FLOW_PORTS } from "#agent/os/udp/flow-ports.ts";
 import { applyRedirect, redirectStatus, updateEndpoints } from "#agent/redirect/backends/apply.ts";
 import { removeGuarded } from "#agent/redirect/guard/apply.ts";
+import { NO_OLDER } from "#agent/redirect/guard/commands.ts";
 import { applyGuard } from "#agent/redirect/guard/guard.ts";
-import { NO_OLDER } from "#agent/redirect/guard/ruleset.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {

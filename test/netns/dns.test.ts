@@ -3,8 +3,8 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { applyRedirect, redirectStatus } from "#agent/redirect/backends/apply.ts";
 import { removeGuarded } from "#agent/redirect/guard/apply.ts";
+import { NO_OLDER } from "#agent/redirect/guard/commands.ts";
 import { applyGuard } from "#agent/redirect/guard/guard.ts";
-import { NO_OLDER } from "#agent/redirect/guard/ruleset.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { expectLimitedFlood } from "./support/dns-flood.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";

@@ -1,4 +1,4 @@
-// Tests a host that marks arriving packets for a routing rule (agent/redirect/guard/foreign-marks.ts).
+// Tests a host that marks arriving packets for a routing rule (agent/redirect/guard/rules/foreign-marks.ts).
 
 import { describe, expect, onTestFinished, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";

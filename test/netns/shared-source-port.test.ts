@@ -1,4 +1,4 @@
-// Tests a client that uses one source port for two declared ports (agent/redirect/guard/early-demux.ts).
+// Tests a client that uses one source port for two declared ports (agent/redirect/guard/rules/early-demux.ts).
 import { expect, onTestFinished, test } from "bun:test";
 import { applyGuarded } from "#agent/redirect/guard/apply.ts";
 import { AGENT_UID, canRun, HOST, Lab } from "./support/lab.ts";

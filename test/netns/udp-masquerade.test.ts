@@ -1,4 +1,4 @@
-// Tests containers that send from the number of a declared UDP port (agent/redirect/guard/udp-masquerade.ts).
+// Tests containers that send from the number of a declared UDP port (agent/redirect/guard/rules/udp-masquerade.ts).
 import { describe, expect, onTestFinished, test } from "bun:test";
 import { applyGuarded } from "#agent/redirect/guard/apply.ts";
 import { CONTAINER, canRun, HOST, Lab, PEER } from "./support/lab.ts";

@@ -18,7 +18,7 @@ import { sendMarkedDatagram } from "#agent/os/udp/marked-datagram.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { ConntrackRefresh } from "#agent/redirect/conntrack-refresh.ts";
 import { DnsLease } from "#agent/redirect/dns-lease.ts";
-import { DNS_CAPTURE_CHAIN } from "#agent/redirect/guard/dns.ts";
+import { DNS_CAPTURE_CHAIN } from "#agent/redirect/guard/rules/dns.ts";
 import { RedirectReconciler, type RedirectReconcilerDeps } from "#agent/redirect/reconciler.ts";
 import { type RedirectSettings, WITHHELD } from "#agent/redirect/redirect-input.ts";
 import { ResolvedCache } from "#agent/redirect/resolved-cache.ts";

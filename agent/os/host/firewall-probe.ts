@@ -9,7 +9,7 @@
 //   the raw socket   receives it if it has passed them, at a port that no app has
 //
 // The packet carries its later addresses and ports, and the guard copies them into place
-// (agent/redirect/guard/firewall-probes.ts). Needs CAP_NET_RAW and CAP_NET_ADMIN.
+// (agent/redirect/guard/rules/firewall-probes.ts). Needs CAP_NET_RAW and CAP_NET_ADMIN.
 
 import type { ClientPath, FirewallProbe, HostFirewall } from "#agent/base/net/firewall-probe.ts";
 import { isIpv6Text } from "#agent/base/net/ip-text.ts";

@@ -81,10 +81,10 @@ export const DYNAMIC_MARK = MESH_MARK | 0x18;
 /** Set on the agent's connection to a dynamic port if it needs no APP_MARK. */
 export const DYNAMIC_APP_MARK = MESH_MARK | 0x1c;
 
-/** The guard passed this datagram to the agent (agent/redirect/guard/udp-sessions.ts). */
+/** The guard passed this datagram to the agent (agent/redirect/guard/rules/udp-sessions.ts). */
 export const SESSION_MARK = MESH_MARK | 0x20;
 
-/** A container's DNS query that a firewall would drop (agent/redirect/guard/blocked-containers.ts). */
+/** A container's DNS query that a firewall would drop (agent/redirect/guard/rules/blocked-containers.ts). */
 export const BYPASS_MARK = MESH_MARK | 0x24;
 
 /**
@@ -96,7 +96,7 @@ export const REPLY_MARK = MESH_MARK | 0x28;
 /** Their SO_PRIORITY. Unlike the mark, it survives wg-quick(8), which restores that of the request. */
 export const REPLY_PRIORITY = 0x494d_0004;
 
-/** The guard's SO_PRIORITY for a DNS query above its user's rate (agent/redirect/guard/dns.ts). */
+/** The guard's SO_PRIORITY for a DNS query above its user's rate (agent/redirect/guard/rules/dns.ts). */
 export const RATE_LIMITED_PRIORITY = 0x494d_0005;
 
 /** Set on the self-test's sockets, which the redirect then treats like a program's. */
@@ -104,7 +104,7 @@ export const SELF_TEST_MARK = MESH_MARK | 0x2c;
 
 /**
  * SO_PRIORITY of the self-test's sockets, which their packets keep while their mark changes:
- *   unchanged  the guard does not rewrite them (agent/redirect/guard/anti-spoofing.ts)
+ *   unchanged  the guard does not rewrite them (agent/redirect/guard/rules/anti-spoofing.ts)
  *   rewritten  it rewrites them as on a host with anti-spoofing rules
  *   traced     it treats them as usual, and reports their path to `nft monitor trace`
  */

@@ -45,7 +45,7 @@ export class TcpListener implements Watcher {
 
   /**
    * `port` is the listener's own port. Pass it if connections to other ports may arrive
-   * untranslated (agent/redirect/guard/tproxy.ts).
+   * untranslated (agent/redirect/guard/rules/tproxy.ts).
    */
   constructor(loop: Loop, fd: number, acceptor: TcpAcceptor, port?: number) {
     this.#loop = loop;

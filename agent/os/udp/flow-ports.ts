@@ -1,6 +1,6 @@
 // Chooses the source port at which an app sees another host's UDP flow. The guard diverts this
 // host's new datagrams to that address and port, because they may be the app's replies
-// (agent/redirect/guard/udp-replies.ts). The ports therefore lie above Linux's default
+// (agent/redirect/guard/rules/udp-replies.ts). The ports therefore lie above Linux's default
 // ip_local_port_range, from which the other host's programs get theirs.
 import type { Clock } from "#agent/base/clock.ts";
 

@@ -17,6 +17,7 @@ import {
 } from "#agent/redirect/backends/apply.ts";
 import type { EndpointChanges } from "#agent/redirect/backends/firewall-backend.ts";
 import { failIfKilled } from "#agent/redirect/backends/killed-programs.ts";
+import { DECLARED_LABEL } from "#agent/redirect/guard/rules/table.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { NO_NFT } from "./capabilities.ts";
@@ -32,7 +33,6 @@ import { listLeftoverTables, removeLeftoverTables } from "./leftover-tables.ts";
 import { olderForEndpoints, olderForPlan } from "./older-connections.ts";
 import { type GuardOwnerConfig, stopGuardOwner } from "./owner-process.ts";
 import { clearRemovedMark, markRemoved } from "./removal.ts";
-import { DECLARED_LABEL } from "./ruleset.ts";
 
 export type GuardConntrack = Pick<
   ConntrackSocket,

@@ -10,7 +10,7 @@ import { failIfKilled } from "#agent/redirect/backends/killed-programs.ts";
 import { NFT_TABLE } from "#agent/redirect/backends/nft.ts";
 import { ownersOf, type RedirectInput } from "#agent/redirect/plan/input.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
-import { guardCommands } from "./ruleset.ts";
+import { guardCommands } from "./commands.ts";
 
 /** A feature that this host lacks. */
 export interface Gap {

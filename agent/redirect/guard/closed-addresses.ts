@@ -4,8 +4,8 @@ import { closesContainers } from "#agent/policy/authz/closes-containers.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
 import { networkNamesOf } from "#agent/policy/lookup/process-selectors.ts";
+import type { ContainerAddresses } from "#agent/redirect/guard/rules/closed-containers.ts";
 import { isCidr } from "#agent/redirect/plan/input.ts";
-import type { ContainerAddresses } from "./closed-containers.ts";
 
 /** The names that Docker and podman give their bridges. They report every container there. */
 const RUNTIME_BRIDGE = /^(docker\d+|br-[0-9a-f]{12}|(cni-)?podman\d+)$/;

@@ -5,8 +5,8 @@ import { ok, type Result } from "#agent/base/result.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { failIfKilled } from "#agent/redirect/backends/killed-programs.ts";
 import { readTable } from "#agent/redirect/backends/nft-kernel.ts";
+import { GUARD_TABLE } from "#agent/redirect/guard/rules/table.ts";
 import { probeBoundSockets } from "./capabilities.ts";
-import { GUARD_TABLE } from "./ruleset.ts";
 
 /** Returns the exempted listen addresses, or undefined if this host cannot exempt any. */
 export const listPortConflicts = (

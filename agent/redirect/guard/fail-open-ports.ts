@@ -7,10 +7,10 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Feed, Runner } from "#agent/os/process/exec.ts";
 import { nftChains } from "#agent/redirect/backends/nft.ts";
 import { readTable } from "#agent/redirect/backends/nft-kernel.ts";
+import { OPENS } from "#agent/redirect/guard/rules/chain.ts";
+import { FIREWALL_PROBES } from "#agent/redirect/guard/rules/firewall-probes.ts";
+import { GUARD_PRIORITY } from "#agent/redirect/guard/rules/host-firewall.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
-import { OPENS } from "./chain.ts";
-import { FIREWALL_PROBES } from "./firewall-probes.ts";
-import { GUARD_PRIORITY } from "./host-firewall.ts";
 
 const TIMEOUT_MS = 3_000;
 const POLL_MS = 10;

@@ -9,9 +9,18 @@ import { describeFailure, describeKill } from "#agent/os/process/exec-error.ts";
 import { failIfKilled } from "#agent/redirect/backends/killed-programs.ts";
 import { hookDifferences } from "#agent/redirect/backends/nft-hooks.ts";
 import { readTable, type TableView } from "#agent/redirect/backends/nft-kernel.ts";
+import { antiSpoofingCommand } from "#agent/redirect/guard/rules/anti-spoofing.ts";
+import { type GuardForm } from "#agent/redirect/guard/rules/chain.ts";
+import {
+  type ContainerAddresses,
+  closedContainerCommands,
+} from "#agent/redirect/guard/rules/closed-containers.ts";
+import { restartGraceCommands } from "#agent/redirect/guard/rules/egress.ts";
+import { guardChains } from "#agent/redirect/guard/rules/ruleset.ts";
+import { GUARD_TABLE } from "#agent/redirect/guard/rules/table.ts";
+import { FIREWALLD } from "#agent/redirect/guard/rules/tproxy.ts";
 import type { AddressPort, RedirectInput } from "#agent/redirect/plan/input.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
-import { antiSpoofingCommand } from "./anti-spoofing.ts";
 import {
   NO_NFT,
   OWNERS_NEED,
@@ -19,21 +28,15 @@ import {
   type SupportedInput,
   withMatchableOwners,
 } from "./capabilities.ts";
-import { type ContainerAddresses, closedContainerCommands } from "./closed-containers.ts";
-import { restartGraceCommands } from "./egress.ts";
-import { type GuardOwnerConfig, isGuardOwnerAlive, sendToGuardOwner } from "./owner-process.ts";
 import {
   batchesOf,
   endpointCommands,
-  GUARD_TABLE,
-  type GuardForm,
-  guardChains,
   guardCommands,
   NO_OLDER,
   type OlderChange,
   olderCommands,
-} from "./ruleset.ts";
-import { FIREWALLD } from "./tproxy.ts";
+} from "./commands.ts";
+import { type GuardOwnerConfig, isGuardOwnerAlive, sendToGuardOwner } from "./owner-process.ts";
 
 export interface GuardResult {
   readonly hasChanged: boolean;

@@ -7,10 +7,10 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import type { KernelTable } from "#agent/os/netlink/netfilter-objects.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { NFT_TABLE } from "#agent/redirect/backends/nft.ts";
+import { GUARD_TABLE } from "#agent/redirect/guard/rules/table.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { NAME_TABLES } from "./mesh-names.ts";
 import { type GuardOwnerConfig, sendToGuardOwner } from "./owner-process.ts";
-import { GUARD_TABLE } from "./ruleset.ts";
 
 const OUR_NAME = /^ironmesh(_\w*)?$/;
 const TIMEOUT_MS = 5_000;

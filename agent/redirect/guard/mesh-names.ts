@@ -23,9 +23,9 @@ import {
 import { jhash } from "#agent/redirect/jhash.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import { hex } from "#agent/redirect/plan/rules.ts";
+import { batchesOf } from "./commands.ts";
 import { changeOwnedTable, type OwnedTableDeps } from "./owned-table.ts";
 import { isGuardOwnerAlive } from "./owner-process.ts";
-import { batchesOf } from "./ruleset.ts";
 
 const PLAIN = "ironmesh_names";
 const OWNED = "ironmesh_names_owned";

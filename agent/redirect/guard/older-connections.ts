@@ -10,10 +10,11 @@ import type { Runner } from "#agent/os/process/exec.ts";
 import { withMessage } from "#agent/os/process/exec-error.ts";
 import { nftElement } from "#agent/redirect/backends/nft.ts";
 import { readSet, readTable, type TableView } from "#agent/redirect/backends/nft-kernel.ts";
+import { CONNECTIONS_MAX } from "#agent/redirect/guard/rules/egress.ts";
+import { GUARD_TABLE } from "#agent/redirect/guard/rules/table.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import type { GuardPlan, RedirectPlan } from "#agent/redirect/plan/plan.ts";
-import { CONNECTIONS_MAX } from "./egress.ts";
-import { GUARD_TABLE, NO_OLDER, type OlderChange } from "./ruleset.ts";
+import { NO_OLDER, type OlderChange } from "./commands.ts";
 import { endOf, endsOf, isAtListener, keyOf, listSockets, type SocketLine } from "./sockets.ts";
 
 export interface OlderDeps {

@@ -7,8 +7,8 @@ import { err, ok, type Result } from "#agent/base/result.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { describeFailure, describeKill } from "#agent/os/process/exec-error.ts";
 import { probeOwners } from "./capabilities.ts";
+import { batchesOf } from "./commands.ts";
 import { type GuardOwnerConfig, isGuardOwnerAlive, sendToGuardOwner } from "./owner-process.ts";
-import { batchesOf } from "./ruleset.ts";
 
 export interface OwnedTableChange {
   /** In the family inet. */

@@ -2,7 +2,7 @@
 // runs.
 
 import type { Runner } from "#agent/os/process/exec.ts";
-import { REFUSED_SECONDS, REFUSED_SETS } from "./ruleset.ts";
+import { REFUSED_SECONDS, REFUSED_SETS } from "#agent/redirect/guard/rules/table.ts";
 
 interface Listing {
   readonly nftables: readonly {

@@ -9,8 +9,12 @@ import { ARENA_BYTES } from "#agent/os/loop/loop.ts";
 import { hostRunner } from "#agent/os/process/exec.ts";
 import { mapArena } from "#agent/os/sys/ffi.ts";
 import { openLibc } from "#agent/os/sys/libc.ts";
-import { FIREWALL_PROBES, firewallProbeChains, IS_PROBE } from "./firewall-probes.ts";
-import { GUARD_PRIORITY } from "./host-firewall.ts";
+import {
+  FIREWALL_PROBES,
+  firewallProbeChains,
+  IS_PROBE,
+} from "#agent/redirect/guard/rules/firewall-probes.ts";
+import { GUARD_PRIORITY } from "#agent/redirect/guard/rules/host-firewall.ts";
 
 const TABLE = "inet ironmesh_probes";
 /** Each probe's socket must have room for all that pass. */

@@ -3,7 +3,7 @@
 // handshake proves that address, because replies follow the host's route to that container.
 //
 // Traffic that used to be forwarded is now input, which a firewall may drop. See
-// agent/redirect/guard/blocked-containers.ts.
+// agent/redirect/guard/rules/blocked-containers.ts.
 
 import { BYPASS_MARK, CONTAINER_MARK, DNS_MARK } from "#agent/os/sys/marks.ts";
 import { holdPeerRanges, toDynamicPorts } from "./dynamic-ports.ts";

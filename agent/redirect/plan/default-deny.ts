@@ -1,5 +1,5 @@
 // Plans the ports that are closed until a Workload declares them: those of tasks, and those of
-// `--default-deny-ports`. See agent/redirect/guard/default-deny.ts for the rule.
+// `--default-deny-ports`. See agent/redirect/guard/rules/default-deny.ts for the rule.
 import { MESH_PORTS } from "#agent/api/options/agent-options.ts";
 import { isInRanges, subtractRanges } from "#agent/base/net/port-ranges.ts";
 import type { AddressPort, RedirectInput } from "./input.ts";

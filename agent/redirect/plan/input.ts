@@ -63,10 +63,10 @@ export interface Exclusions {
 export interface RedirectInput {
   /**
    * This host's firewall accepts all redirected connections, so it must be consulted before the
-   * redirect. See agent/redirect/guard/tproxy.ts.
+   * redirect. See agent/redirect/guard/rules/tproxy.ts.
    */
   readonly consultsFirewall?: boolean | undefined;
-  /** Replies may inherit other programs' marks. See agent/redirect/guard/foreign-marks.ts. */
+  /** Replies may inherit other programs' marks. See agent/redirect/guard/rules/foreign-marks.ts. */
   readonly keepsForeignMarks?: boolean | undefined;
   readonly backend: "iptables" | "nft";
   /** `default`: the variant that the `iptables` command uses on this host. */

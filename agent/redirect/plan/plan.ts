@@ -78,7 +78,7 @@ export interface Route {
 }
 
 /**
- * The parts of the plan that the guard needs besides the endpoints. agent/redirect/guard/ruleset.ts
+ * The parts of the plan that the guard needs besides the endpoints. agent/redirect/guard/rules/ruleset.ts
  * turns them into rules.
  */
 export interface GuardPlan {
@@ -101,7 +101,7 @@ export interface GuardPlan {
   readonly listenerPorts: readonly PortRange[];
   readonly containerPort: number;
   readonly dnsPort: number;
-  /** See agent/redirect/guard/tproxy.ts. */
+  /** See agent/redirect/guard/rules/tproxy.ts. */
   readonly tproxyPorts: readonly number[];
   readonly containerBridges: readonly string[];
   /** Bridges of any kind. */

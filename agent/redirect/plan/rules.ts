@@ -41,7 +41,7 @@ export type Match =
   | { readonly is: "from_ports"; readonly ports: readonly PortRange[] }
   /**
    * Conntrack says that the connection is redirected to these loopback ports. The packet itself may
-   * carry the dialled port (agent/redirect/guard/host-firewall.ts).
+   * carry the dialled port (agent/redirect/guard/rules/host-firewall.ts).
    */
   | { readonly is: "redirected_to"; readonly range: PortRange }
   /** The same without the address, which another rule must match. */

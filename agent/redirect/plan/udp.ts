@@ -149,7 +149,7 @@ function planListeners(input: RedirectInput, ports: readonly PortRange[]): Chain
   const listeners = [
     ...input.workloads.map(({ name, outboundPort }) => ({ name, port: outboundPort })),
     { name: "other processes", port: input.hostListenerPort },
-    // The guard sets this mark (agent/redirect/guard/udp-replies.ts).
+    // The guard sets this mark (agent/redirect/guard/rules/udp-replies.ts).
     ...(ports.length > 0 ? [{ name: "STRICT ports to members", port: input.inboundPort }] : []),
   ];
   const groups = [...Map.groupBy(listeners, ({ port }) => udpMark(port) & GROUP_MASK)];

@@ -6,10 +6,26 @@ import { REASSEMBLY_CHAIN } from "#agent/os/udp/loopback-mtu.ts";
 import { SYN_BIT } from "#agent/redirect/backends/nft.ts";
 import { hex, spanOf } from "#agent/redirect/plan/rules.ts";
 
+/**
+ * The forms of the guard table:
+ *   owned  belongs to the process that created it (`flags owner`, Linux 5.12), so `nft flush ruleset` does not remove it
+ *   copy   a backup in case that process dies; checks inbound connections only at their first tracked packet
+ *   plain  replaces both if the kernel or nft does not support owned tables
+ */
+export type GuardForm = "owned" | "copy" | "plain";
+
+export const ALL: readonly GuardForm[] = ["owned", "plain", "copy"];
+/** The forms with filter chains, which see every packet. */
+export const MAIN: readonly GuardForm[] = ["owned", "plain"];
+export const COPY: readonly GuardForm[] = ["copy"];
+export const OWNED: readonly GuardForm[] = ["owned"];
+
 export interface GuardChain {
   readonly name: string;
   readonly hook: string;
   readonly rules: readonly string[];
+  /** Default: all forms that have its part. */
+  readonly forms?: readonly GuardForm[];
 }
 
 /**
@@ -56,11 +72,12 @@ export const joinChains = (chains: readonly GuardChain[]): GuardChain[] =>
     .map(([name, parts]) => ({
       name,
       hook: parts[0]?.hook ?? "",
-      rules: parts.toReversed().flatMap(({ rules }) => rules),
+      rules: parts.toReversed().flatMap(({ rules }) => rules.filter(Boolean)),
     }))
     .sort((a, b) => Number(a.hook !== "") - Number(b.hook !== ""));
 
-export type MakeRule = (text: string, why: string) => string;
+/** In a form that `forms` does not list, the rule is empty, and joinChains() drops it. */
+export type MakeRule = (text: string, why: string, forms?: readonly GuardForm[]) => string;
 
 /** Matches a SYN, regardless of its other flags. */
 export const OPENS = `${SYN_BIT} tcp flags & (syn | ack) == syn`;

@@ -2,9 +2,11 @@
 import { expect, test } from "bun:test";
 import { baseIn } from "#agent/base/format/nft-listing.ts";
 import { nftText } from "#agent/redirect/backends/nft.ts";
+import { COMMAND_BYTES_MAX, guardCommands } from "#agent/redirect/guard/commands.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
-import { COMMAND_BYTES_MAX, type GuardForm, guardChains, guardCommands } from "./ruleset.ts";
+import { type GuardForm } from "./chain.ts";
+import { guardChains } from "./ruleset.ts";
 
 const planOf = (endpoints: readonly AddressPort[], tcpPorts: readonly number[]): RedirectPlan => ({
   backend: "nft",
@@ -58,7 +60,7 @@ test.each(["owned", "copy", "plain"] as const)(
       ])
       .join("\n");
     const file = Bun.file(
-      new URL(`../../../test/golden/redirect/guard-${form}.txt`, import.meta.url),
+      new URL(`../../../../test/golden/redirect/guard-${form}.txt`, import.meta.url),
     );
     if (process.env["UPDATE_GOLDEN"] === "1") await Bun.write(file, `${text}\n`);
     expect(`${text}\n`).toBe(await file.text());

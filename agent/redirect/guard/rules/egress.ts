@@ -12,6 +12,7 @@ import { hex, LOOPBACK } from "#agent/redirect/plan/rules.ts";
 import {
   connectionKey,
   type GuardChain,
+  MAIN,
   type MakeRule,
   nearSourcePorts,
   OPENS,
@@ -98,12 +99,7 @@ export const checkLocal = (rule: MakeRule): string =>
 export const checkContainers = (rule: MakeRule): string =>
   rule("iifname @bridges oifname != @bridges goto egress_containers", "");
 
-/** `labels`: this table sets UNDECLARED_LABEL and AGENT_LABEL. One table suffices. */
-export function egressChains(
-  { guard }: RedirectPlan,
-  rule: MakeRule,
-  labels: boolean,
-): GuardChain[] {
+export function egressChains({ guard }: RedirectPlan, rule: MakeRule): GuardChain[] {
   const chain = (name: string, rules: string[]): GuardChain => ({ name, hook: "", rules });
   const toMesh = (verdict: string): string[] => [
     ...toEndpoints(rule, verdict),
@@ -125,12 +121,13 @@ export function egressChains(
     rule(`delete @older_${ip} { ${connectionKey(ip)} }`, "ports reused"),
   );
   const labelLocal = rule(`oif "lo" meta skuid ${guard.agentUid} ct label set ${LOCAL_LABEL}`, "");
+  // One table suffices to set these labels.
   const labelHandshake = chain("label_handshake", [
     rule(`ct label ${LOCAL_LABEL} return`, "the address has left this host"),
     rule(`meta skuid != ${guard.agentUid} ct label set ${UNDECLARED_LABEL} return`, ""),
     rule(`meta skuid ${guard.agentUid} ct label set ${AGENT_LABEL}`, ""),
   ]);
-  const label = rule(`${SYN_BIT} ct status & dnat == 0 goto ${labelHandshake.name}`, "");
+  const label = rule(`${SYN_BIT} ct status & dnat == 0 goto ${labelHandshake.name}`, "", MAIN);
   return [
     unlistedChain(rule),
     chain("direct_local", [
@@ -145,8 +142,8 @@ export function egressChains(
       ...exceptions,
       rule("goto reject_packet", ""),
     ]),
-    ...(labels ? [labelHandshake] : []),
-    chain("egress_local", [...toMesh("goto direct_local"), ...(labels ? [label] : [])]),
+    { ...labelHandshake, forms: MAIN },
+    chain("egress_local", [...toMesh("goto direct_local"), label]),
     chain("egress_containers", toMesh("goto direct_containers")),
     chain("unlist", unlist),
     { ...SHARED.newOut, rules: [rule(`${OPENS} jump unlist`, ""), labelLocal] },
