@@ -1,7 +1,7 @@
 // The UDP flow of one local program to one destination. It keeps its endpoint while that is
 // healthy, and replies appear to come from the original destination.
 
-import type { Timer } from "#agent/base/clock.ts";
+import { assert } from "#agent/base/assert.ts";
 import { recordedCall } from "#agent/base/format/logged-call.ts";
 import type { IpFields, Path, QueuedDatagram, ReplySender } from "#agent/base/net/datagrams.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
@@ -26,6 +26,7 @@ import type { CheckedFlow } from "./endpoint-check.ts";
 import type { FlowAffinity } from "./flow-affinity.ts";
 import { FlowIdRecord } from "./flow-id.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";
+import { FlowSessions } from "./flow-sessions.ts";
 import type { Flow } from "./flow-table.ts";
 import type { OutboundSession, SessionUser } from "./outbound-session.ts";
 import { PlainSocket } from "./plain-socket.ts";
@@ -33,7 +34,7 @@ import { PreviousEndpoint } from "./previous-endpoint.ts";
 import { NORMAL_CLOSE_CODES } from "./session-messages.ts";
 import { type SessionPool, sessionKeyOf } from "./session-pool.ts";
 import { isSipMessage, SipPorts } from "./sip-ports.ts";
-import { type DropReason, memoryOf, releaseFlow, type UdpContext } from "./udp-context.ts";
+import { type DropReason, releaseFlow, type UdpContext } from "./udp-context.ts";
 
 /** A longer first datagram is not retained for another endpoint. */
 const RETAINED_BYTES_MAX = 1_500;
@@ -62,6 +63,23 @@ export interface OutboundEnds {
   readonly gatewayClient?: GatewayClient;
 }
 
+/** What a flow knows of its endpoint. It forgets all of that when it leaves the endpoint. */
+interface Selected {
+  /** A new snapshot replaces it with the same endpoint. */
+  target: Target;
+  /**
+   * `established`: the endpoint's app may have state for this flow. `dial_failed`: the same, but the
+   * last dial to its agent has failed, and an EndpointCheck decides whether the flow moves.
+   */
+  contact: "none" | "established" | "dial_failed";
+  /** True while the endpoint replaces the hash's first choice, whose agent has rejected a dial. */
+  readonly isFallback: boolean;
+  /** The only datagram that the endpoint got, until its reply. A refusal can mean no other. */
+  first: QueuedDatagram | undefined;
+  /** For an endpoint without an agent. */
+  plain: PlainSocket | undefined;
+}
+
 export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   readonly id: number;
   readonly affinity: FlowAffinity;
@@ -70,52 +88,37 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   readonly #sessions: SessionPool;
   readonly #ends: OutboundEnds;
   readonly #idRecord: FlowIdRecord;
-  /** True if the flow began in another process or thread. */
-  readonly #isContinued: boolean;
   readonly #replySender: ReplySender;
   /** Undefined unless the sender is a program of this host. */
   readonly #dontFragment: DontFragment;
   /** For replies to a container or a gateway's client. */
   readonly #toClient: { readonly dontFragment: DontFragment; readonly path: Path } | undefined;
   readonly #startMs: number;
-  readonly #queue: QueuedDatagram[] = [];
+  readonly #link: FlowSessions;
   readonly #counters: FlowCounters = { receivedBytes: 0, sentBytes: 0, received: 0, sent: 0 };
   #client: ClientView;
   #cluster: UpstreamCluster;
   #pinned: Target | undefined;
   #route: string | undefined;
-  #target: Target | undefined;
+  /**
+   * A flow is `new` until its first datagram, or `continued` if it began in another process or
+   * thread. Only the thread in which it is `active` owns its records.
+   */
+  #state: "new" | "continued" | "active" | "ended";
+  #selected: Selected | undefined;
   /** Positions of the endpoints that have failed for the current datagram. */
   #tried: readonly number[] | undefined;
-  /** True once the endpoint's app may have state for this flow. */
-  #isEstablished = false;
-  /** The only datagram that the endpoint got, until its reply. A refusal can mean no other. */
-  #first: QueuedDatagram | undefined;
   #replyMs = Number.NEGATIVE_INFINITY;
-  /** True from the end of a session until the next one has been asked to reopen the flow. */
-  #isResuming = false;
-  #resumeTimer: Timer | undefined;
-  #hasDialFailed = false;
-  /** True while the endpoint replaces the hash's first choice, whose agent has rejected a dial. */
-  #isFallback = false;
   /** The dials in a row that the peer has closed without an error. */
   #closedDials = 0;
   #family: FlowFamily | undefined;
-  #session: OutboundSession | undefined;
-  /** The previous session, usable while the next one is dialled. */
-  #before: OutboundSession | undefined;
-  #plain: PlainSocket | undefined;
   #previous: PreviousEndpoint | undefined;
   /** True while no service declares the destination, which the program may then reach directly. */
   #isUndeclared = false;
   #early: EarlyDatagrams | undefined;
   #dial: { readonly of: MeshTarget; readonly as: MeshTarget } | undefined;
-  /** False for a flow that is only restored, or that another thread has taken. */
-  #getsDatagrams = false;
-  /** Undefined before the first datagram. */
-  #isSip: boolean | undefined;
+  /** Set if a program's first datagram was a SIP message. */
   sipPorts: SipPorts | undefined;
-  isOver = false;
 
   /** The caller has already counted the flow against the agent's and the cluster's limits. */
   constructor(
@@ -127,12 +130,13 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   ) {
     this.#idRecord = new FlowIdRecord(udp, ends.affinity.key);
     this.id = sessions.newFlow(this.#idRecord.id);
-    this.#isContinued = this.id === this.#idRecord.id;
+    this.#state = this.id === this.#idRecord.id ? "continued" : "new";
     this.#idRecord.set(this.id);
     this.affinity = ends.affinity;
     sessions.flows.set(this.affinity.key, this);
     this.#udp = udp;
     this.#sessions = sessions;
+    this.#link = new FlowSessions(udp, this);
     this.#client = client;
     this.#cluster = plan.cluster;
     this.#pinned = plan.pinned;
@@ -153,12 +157,20 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     this.lastMs = this.#startMs;
   }
 
+  get isOver(): boolean {
+    return this.#state === "ended";
+  }
+
+  get #target(): Target | undefined {
+    return this.#selected?.target;
+  }
+
   get program(): OutboundEnds | undefined {
     return this.#ends.hostAddress === undefined ? undefined : this.#ends;
   }
 
   get extraIdleMs(): number {
-    if (this.#isSip !== true || this.program === undefined) return 0;
+    if (this.sipPorts === undefined) return 0;
     const { from, original } = this.#ends;
     const isOpen = this.#udp.proxy.deps.ownerOf(from, original, true) !== undefined;
     return isOpen ? SIP_IDLE_MS : 0;
@@ -181,38 +193,39 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
 
   /** Continues a flow of the previous process. */
   restore(): void {
-    if (!this.#getsDatagrams) this.#announce();
-    if (this.#target === undefined) this.#select();
-    if (this.#target === undefined) return;
-    this.#family ??= this.#countOpened(this.#target);
-    if (this.#target.dialOpaque.is === "mesh") this.#resumeLater();
-    else this.#plain ??= this.#openPlain(this.#target);
+    if (this.#state !== "active") this.#announce();
+    const selected = this.#selected ?? this.#select();
+    if (selected === undefined) return;
+    this.#family ??= this.#countOpened(selected.target);
+    if (selected.target.dialOpaque.is === "mesh") this.#resumeLater();
+    else selected.plain ??= this.#openPlain(selected.target);
   }
 
   #announce(): void {
-    this.#udp.announceFlow?.({ key: this.affinity.key, hasDatagram: this.#getsDatagrams });
+    this.#udp.announceFlow?.({ key: this.affinity.key, hasDatagram: this.#state === "active" });
   }
 
   /** The flow, its records and its source port belong to the thread that gets its datagrams. */
   onContinuedElsewhere(hasDatagram: boolean): void {
     if (hasDatagram) this.#release();
-    else if (this.#getsDatagrams) this.#announce();
+    else if (this.#state === "active") this.#announce();
   }
 
   #release(): void {
-    this.#getsDatagrams = false;
+    if (this.#state === "active") this.#state = "continued";
     this.sharePort();
-    if (this.#session?.state === "ready") this.#session.retire();
+    if (this.#link.current?.state === "ready") this.#link.current.retire();
     this.end();
   }
 
   renewRecords(): void {
-    for (const record of [this.affinity, this.#idRecord, this.#plain?.record]) record?.renew();
+    for (const record of [this.affinity, this.#idRecord, this.#selected?.plain?.record])
+      record?.renew();
   }
 
   /** Lets the next process bind the source port, if the endpoint has no agent. */
   sharePort(): void {
-    this.#plain?.sharePort();
+    this.#selected?.plain?.sharePort();
   }
 
   /** Forwards a datagram from the program or the gateway's client. */
@@ -222,23 +235,25 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
       return;
     }
     this.lastMs = this.#udp.proxy.context.nowMs();
-    if (this.#isSip === undefined) {
-      this.#isSip = isSipMessage(bytes, start, end);
-      this.#getsDatagrams = true;
-      if (this.#isContinued) this.#announce();
-    }
-    if (this.#isSip && this.program !== undefined) {
-      this.sipPorts ??= new SipPorts();
-      this.sipPorts.read(bytes, start, end);
-    }
-    if (this.#session?.isSilent === true && !this.#startCheck() && this.#hasOtherEndpoint)
+    if (this.#state !== "active") this.#activate(bytes, start, end);
+    this.sipPorts?.read(bytes, start, end);
+    if (this.#link.current?.isSilent === true && !this.#startCheck() && this.#hasOtherEndpoint)
       this.#fail();
-    if (this.#isFallback) this.#updateTarget();
-    if (this.#target === undefined) this.#select();
-    if (this.#target === undefined) this.#miss(bytes, start, end, ipFields);
-    else if (this.#target.dialOpaque.is !== "mesh")
-      this.#sendPlain(this.#target, bytes, start, end, ipFields);
-    else this.#seal(this.#fromProgram(this.#target.dialOpaque), bytes, start, end, ipFields);
+    if (this.#selected?.isFallback === true) this.#updateTarget();
+    const selected = this.#selected ?? this.#select();
+    const dial = selected?.target.dialOpaque;
+    if (selected === undefined) this.#miss(bytes, start, end, ipFields);
+    else if (dial?.is === "mesh") this.#seal(this.#fromProgram(dial), bytes, start, end, ipFields);
+    else this.#sendPlain(selected, bytes, start, end, ipFields);
+  }
+
+  #activate(first: Uint8Array, start: number, end: number): void {
+    assert(this.#state !== "ended", "an ended flow sends nothing");
+    const isContinued = this.#state === "continued";
+    this.#state = "active";
+    if (this.program !== undefined && isSipMessage(first, start, end))
+      this.sipPorts = new SipPorts();
+    if (isContinued) this.#announce();
   }
 
   #miss(bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
@@ -290,13 +305,21 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     return dial?.is === "mesh" && this.#sessions.isRejected(this.#fromProgram(dial));
   }
 
-  #select(): void {
+  #select(): Selected | undefined {
     const recorded = this.#mayMove ? this.#recorded : undefined;
-    this.#target = this.#record(recorded ?? this.#choose());
-    if (recorded === undefined) return;
-    this.#isEstablished = true;
-    this.hostsChanged();
-    this.#target ??= this.#record(this.#choose());
+    if (recorded !== undefined) {
+      this.#use(recorded, "established");
+      this.hostsChanged();
+    }
+    if (this.#selected === undefined) this.#use(this.#choose(), "none");
+    return this.#selected;
+  }
+
+  #use(target: Target | undefined, contact: Selected["contact"], isFallback = false): void {
+    assert(this.#selected === undefined, "a flow leaves its endpoint before it selects another");
+    if (target === undefined) return;
+    this.#record(target);
+    this.#selected = { target, contact, isFallback, first: undefined, plain: undefined };
   }
 
   #choose(): Target | undefined {
@@ -305,20 +328,21 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
 
   /** Returns false if the flow needs no evidence to select again. */
   #startCheck(): boolean {
-    if (this.#target?.dialOpaque.is !== "mesh" || !this.#isEstablished || !this.#mayMove)
-      return false;
-    this.#sessions.checks.add(this, this.#cluster, this.#target);
+    const { target, contact } = this.#selected ?? {};
+    if (target?.dialOpaque.is !== "mesh" || contact === "none" || !this.#mayMove) return false;
+    this.#sessions.checks.add(this, this.#cluster, target);
     return true;
   }
 
   suspects({ key }: Target): boolean {
     if (this.#target?.key !== key) return false;
     const isHostDown = isDown(this.#udp.proxy.deps.slots, this.#target.endpoint);
-    return isHostDown || this.#hasDialFailed || this.#session?.isSilent === true;
+    const hasDialFailed = this.#selected?.contact === "dial_failed";
+    return isHostDown || hasDialFailed || this.#link.current?.isSilent === true;
   }
 
   onEndpointLost(sinceMs: number): void {
-    if (this.#replyMs <= sinceMs) this.#runProtected(() => this.#failOver([...this.#queue]));
+    if (this.#replyMs <= sinceMs) this.#runProtected(() => this.#failOver([...this.#link.queued]));
   }
 
   /** Undefined unless the service hashes source addresses. */
@@ -339,12 +363,13 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   }
 
   #seal(dial: MeshTarget, bytes: Uint8Array, start: number, end: number, ipFields: IpFields): void {
-    const session = this.#join(dial);
-    const by = session?.state === "ready" ? session : this.#stillGood;
+    const session = this.#sessions.to(dial);
+    this.#link.join(session);
+    const by = session?.state === "ready" ? session : this.#link.stillGood;
     if (by === undefined) {
       const datagram = { bytes: bytes.slice(start, end), ipFields };
       if (session === undefined) this.#onDialFailed([datagram]);
-      else this.#enqueue(session, datagram);
+      else this.#link.enqueue(datagram);
     } else this.#sendOn(by, bytes, start, end, ipFields);
   }
 
@@ -362,53 +387,13 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
       this.#passed(bytes, start, end, ipFields);
   }
 
-  #join(dial: MeshTarget): OutboundSession | undefined {
-    const next = this.#sessions.to(dial);
-    if (next === this.#session) return next;
-    if (this.#session !== undefined) {
-      this.#before?.users.delete(this.id);
-      this.#before = this.#session;
-    }
-    this.#session = next;
-    next?.users.set(this.id, this);
-    if (this.#isResuming) next?.reopens.add(this.id);
-    return next;
-  }
-
-  /**
-   * The previous session's keys are used until the new ones are ready, unless they are exhausted.
-   */
-  get #stillGood(): OutboundSession | undefined {
-    return this.#before?.sendsWhileRetired === true ? this.#before : undefined;
-  }
-
-  #enqueue(session: OutboundSession, datagram: QueuedDatagram): void {
-    const { queueMax, queueBytesMax } = this.#udp.bounds;
-    if (this.#queue.length >= queueMax) this.#forgetOldest(session);
-    if (session.queuedBytes + memoryOf(datagram.bytes) > queueBytesMax) {
-      this.#drop("queue_full");
-      return;
-    }
-    this.#queue.push(datagram);
-    session.queuedBytes += memoryOf(datagram.bytes);
-  }
-
-  #forgetOldest(session: OutboundSession): void {
-    const oldest = this.#queue.shift();
-    if (oldest !== undefined) session.queuedBytes -= memoryOf(oldest.bytes);
-    this.#drop("queue_full");
-  }
-
   ready(): void {
-    const session = this.#session;
+    const session = this.#link.current;
     if (session === undefined) return;
     this.#closedDials = 0;
-    this.#isResuming = false;
     this.#reportSuccess();
-    for (const { bytes, ipFields } of this.#queue.splice(0)) {
-      session.queuedBytes -= memoryOf(bytes);
+    for (const { bytes, ipFields } of this.#link.onReady())
       this.#sendOn(session, bytes, 0, bytes.length, ipFields);
-    }
   }
 
   /** A success overrides gossip, so it needs a handshake or a reply. A dead host can be sent datagrams too. */
@@ -418,9 +403,10 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
 
   onReply(bytes: Uint8Array, start: number, end: number, ipFields: IpFields, port?: number): void {
     this.#replyMs = this.#udp.proxy.context.nowMs();
-    this.#isEstablished = true;
+    const selected = this.#selected;
+    if (selected?.contact === "none") selected.contact = "established";
+    if (selected !== undefined) selected.first = undefined;
     if (this.#counters.sent === 0) this.#reportSuccess();
-    this.#first = undefined;
     this.#tried = undefined;
     this.#dontFragment.onPeerDatagram();
     this.#deliver(bytes, start, end, ipFields, port);
@@ -450,16 +436,13 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   }
 
   lost(code: string): void {
-    if (this.#before?.state === "over") {
-      this.#before = undefined;
-      this.#resumeLater();
-    }
-    if (this.#session?.state !== "over") return;
-    const isResumable = this.#session.id !== undefined || code === "retired" || this.#isResuming;
-    this.#session = undefined;
+    const link = this.#link;
+    if (link.forgetEndedBefore()) this.#resumeLater();
+    if (link.current?.state !== "over") return;
+    const isResumable = link.forgetCurrent() || code === "retired";
     // The dial may have reached the peer's old process, whose replies still arrive.
-    if (this.#stillGood !== undefined) return;
-    const unsent = this.#queue.splice(0);
+    if (link.stillGood !== undefined) return;
+    const unsent = link.takeQueue();
     if (isResumable && unsent.length === 0)
       this.#resumeLater(code === "ECONNREFUSED" ? REFUSED_PAUSE_MS : 0);
     else if (code === "retired") this.#drop("unreachable", unsent.length);
@@ -471,26 +454,21 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
 
   /** The program may only be receiving, so no datagram need come to open the next session. */
   #resumeLater(extraMs = 0): void {
-    const { proxy, bounds } = this.#udp;
-    this.#isResuming = true;
-    this.#resumeTimer?.cancel();
-    this.#resumeTimer = proxy.deps.wheel.after(bounds.redialMs + extraMs, () =>
+    this.#link.resumeAfter(this.#udp.bounds.redialMs + extraMs, () =>
       this.#runProtected(() => this.#resume()),
     );
   }
 
   #resume(): void {
-    this.#resumeTimer = undefined;
     const dial = this.#target?.dialOpaque;
     if (dial?.is !== "mesh" || this.#sessions.isRetired) return;
-    const session = this.#join(this.#fromProgram(dial));
-    this.#isResuming = session?.state !== "ready";
+    const session = this.#sessions.to(this.#fromProgram(dial));
+    this.#link.reopenOn(session);
     if (session === undefined) this.#resumeLater();
-    else session.reopens.add(this.id);
   }
 
   #onDialFailed(unsent: readonly QueuedDatagram[]): void {
-    this.#hasDialFailed = true;
+    if (this.#selected?.contact === "established") this.#selected.contact = "dial_failed";
     if (!this.#startCheck()) this.#failOver(unsent);
     else this.#drop("unreachable", unsent.length);
   }
@@ -514,8 +492,7 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     if (next < 0 || tried.includes(next)) return false;
     this.#leave();
     this.#tried = tried;
-    this.#isFallback = this.#hash !== undefined;
-    this.#target = this.#record(targets[next]);
+    this.#use(targets[next], "none", this.#hash !== undefined);
     for (const { bytes, ipFields } of unsent) this.take(bytes, 0, bytes.length, ipFields);
     return true;
   }
@@ -528,47 +505,29 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   }
 
   #leave(): void {
-    const awaitsReplies = this.#isEstablished && !this.isOver;
-    this.#target = undefined;
-    this.#isEstablished = false;
-    this.#isFallback = false;
-    this.#isResuming = false;
-    this.#resumeTimer?.cancel();
-    this.#resumeTimer = undefined;
-    this.#hasDialFailed = false;
-    this.#first = undefined;
+    const { contact = "none", plain } = this.#selected ?? {};
+    this.#selected = undefined;
     this.#early?.stop();
     this.#early = undefined;
-    this.#session?.users.delete(this.id);
-    this.#session?.reopens.delete(this.id);
-    this.#before?.users.delete(this.id);
-    const queued = this.#queue.splice(0);
-    if (this.#session !== undefined)
-      this.#session.queuedBytes -= queued.reduce((sum, { bytes }) => sum + memoryOf(bytes), 0);
-    if (awaitsReplies) this.#awaitReplies();
-    else this.#plain?.close();
-    this.#session = undefined;
-    this.#before = undefined;
-    this.#plain = undefined;
-  }
-
-  #awaitReplies(): void {
-    const flow = { id: this.id, onReply: this.#deliver.bind(this) };
-    const sessions = [this.#session, this.#before].filter((session) => session !== undefined);
-    this.#previous?.close();
-    this.#previous = new PreviousEndpoint(this.#udp, flow, sessions, this.#plain);
+    const sessions = this.#link.leave();
+    if (contact === "none" || this.isOver) plain?.close();
+    else {
+      const flow = { id: this.id, onReply: this.#deliver.bind(this) };
+      this.#previous?.close();
+      this.#previous = new PreviousEndpoint(this.#udp, flow, sessions, plain);
+    }
   }
 
   #openPlain({ dialOpaque }: Target): PlainSocket {
     const socket: PlainSocket = new PlainSocket(this.#udp, this.id, dialOpaque, {
       onDatagram: (reply, from, to, fields) =>
         this.#runProtected(() => {
-          if (socket === this.#plain) this.onReply(reply, from, to, fields);
+          if (socket === this.#selected?.plain) this.onReply(reply, from, to, fields);
           else this.#deliver(reply, from, to, fields);
         }),
       onRefused: () => {
         this.#drop("unreachable");
-        if (socket === this.#plain) this.#runProtected(() => this.onRefused());
+        if (socket === this.#selected?.plain) this.#runProtected(() => this.onRefused());
       },
       onNotSent: (lost) => this.#drop("not_sent", lost),
     });
@@ -576,26 +535,27 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   }
 
   #sendPlain(
-    target: Target,
+    to: Selected,
     bytes: Uint8Array,
     start: number,
     end: number,
     ipFields: IpFields,
   ): void {
-    this.#plain ??= this.#openPlain(target);
-    if (this.#plain.hasFailed) {
+    to.plain ??= this.#openPlain(to.target);
+    if (to.plain.hasFailed) {
       this.#fail();
       this.#drop("unreachable");
       return;
     }
-    if (!this.#dontFragment.admits(bytes, start, end, ipFields, this.#plain)) return;
-    if (this.#plain.send(bytes, start, end, ipFields)) this.#passed(bytes, start, end, ipFields);
+    if (!this.#dontFragment.admits(bytes, start, end, ipFields, to.plain)) return;
+    if (to.plain.send(bytes, start, end, ipFields)) this.#passed(bytes, start, end, ipFields);
     else this.#drop("not_sent");
   }
 
   /** The program gets the ICMP error, as without the mesh, unless another endpoint takes the datagram. */
   onRefused(): void {
-    const refused = this.#first === undefined ? [] : [this.#first];
+    const first = this.#selected?.first;
+    const refused = first === undefined ? [] : [first];
     if (this.#move(refused) && refused.length > 0) return;
     const { original, from, gatewayClient } = this.#ends;
     if (gatewayClient === undefined) this.#udp.datagrams.refuse(original, from);
@@ -611,14 +571,15 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   }
 
   #passed(datagram: Uint8Array, start: number, end: number, ipFields: IpFields): void {
-    if (this.#target === undefined) return;
+    const selected = this.#selected;
+    if (selected === undefined) return;
     const bytes = end - start;
-    const retains = !this.#isEstablished && bytes <= RETAINED_BYTES_MAX && this.#mayMove;
-    this.#first = retains ? { bytes: datagram.slice(start, end), ipFields } : undefined;
-    if (this.#isEstablished) this.#tried = undefined;
-    this.#isEstablished ||= this.#session?.isSilent !== true;
-    this.#hasDialFailed = false;
-    this.#family ??= this.#countOpened(this.#target);
+    const isFirst = selected.contact === "none";
+    const retains = isFirst && bytes <= RETAINED_BYTES_MAX && this.#mayMove;
+    selected.first = retains ? { bytes: datagram.slice(start, end), ipFields } : undefined;
+    if (!isFirst) this.#tried = undefined;
+    if (!isFirst || this.#link.current?.isSilent !== true) selected.contact = "established";
+    this.#family ??= this.#countOpened(selected.target);
     this.#counters.received++;
     this.#counters.receivedBytes += bytes;
     this.#family.received(bytes);
@@ -651,7 +612,9 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
     this.#isUndeclared = plan === undefined;
     if (plan === undefined)
       return (
-        !gatewayClient && this.#plain !== undefined && this.#client.outboundPolicy === "allow_any"
+        !gatewayClient &&
+        this.#selected?.plain !== undefined &&
+        this.#client.outboundPolicy === "allow_any"
       );
     this.#pinned = plan.pinned;
     this.#route = plan.route;
@@ -678,16 +641,17 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   }
 
   #continueAt(target: Target | undefined): void {
-    if (target === undefined || this.#belongsElsewhere(target)) {
+    const selected = this.#selected;
+    if (target === undefined || selected === undefined || this.#belongsElsewhere(target)) {
       this.#leave();
       return;
     }
-    const [before, now] = [this.#target?.dialOpaque, target.dialOpaque];
-    this.#target = target;
-    if (before === now || before?.is !== "mesh" || now.is !== "mesh") return;
+    const [before, now] = [selected.target.dialOpaque, target.dialOpaque];
+    selected.target = target;
+    if (before === now || before.is !== "mesh" || now.is !== "mesh") return;
     // The flow's next session can bind the source port only if this one shares it.
-    if (this.#session?.state === "ready" && sessionKeyOf(before) !== sessionKeyOf(now))
-      this.#session.retire();
+    if (this.#link.current?.state === "ready" && sessionKeyOf(before) !== sessionKeyOf(now))
+      this.#link.current.retire();
   }
 
   /**
@@ -698,9 +662,9 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   #belongsElsewhere(target: Target): boolean {
     const chosen = this.#hash === undefined ? target : this.#choose();
     if (chosen === target) return false;
-    if (!this.#isFallback || chosen?.dialOpaque.is !== "mesh") return true;
+    if (this.#selected?.isFallback !== true || chosen?.dialOpaque.is !== "mesh") return true;
     const session = this.#sessions.to(this.#fromProgram(chosen.dialOpaque));
-    return session?.state === "ready" && this.#queue.length === 0;
+    return session?.state === "ready" && this.#link.queued.length === 0;
   }
 
   /** Called when a host goes down or recovers. */
@@ -715,9 +679,10 @@ export class OutboundFlow implements Flow, SessionUser, CheckedFlow {
   /** `limited` is the decision id, if a RateLimit dropped any datagrams. */
   end(limited?: string): void {
     if (this.isOver) return;
-    this.isOver = true;
+    if (this.#state === "active")
+      for (const record of [this.affinity, this.#idRecord]) record.clear();
+    this.#state = "ended";
     const target = this.#target;
-    if (this.#getsDatagrams) for (const record of [this.affinity, this.#idRecord]) record.clear();
     this.#leave();
     this.#previous?.close();
     this.#cluster.releaseConnection();
