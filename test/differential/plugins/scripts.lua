@@ -173,7 +173,7 @@ end
 -- script: body-then-call
 -- call: POST /; body: question => 200; body: answer
 local function append(handle)
-  -- Envoy needs this before the call: findings/envoy-lua-body-after-call.sh.
+  -- Envoy needs this before the call: test/findings/envoy-lua-body-after-call.sh.
   handle:body()
   local _, text = handle:httpCall("outbound|9080||ratings.default.svc.cluster.local",
     { [":method"] = "GET", [":path"] = "/", [":authority"] = "ratings" }, "", { timeout_ms = 5000 })
