@@ -5,6 +5,7 @@
 // The kernel may make the whole thread wait for a core, for milliseconds, because a busy workload
 // keeps it running. Such a thread idles briefly after it has served a light group, as BFQ does for
 // a disk. The core is then free for that group's programs, and the thread is ready for their reply.
+import { assert } from "./assert.ts";
 import { HALF_LIFE_MS, SchedulingGroup, type Task } from "./scheduling-group.ts";
 
 /** The time between two polls for events. It is long, because batches save system calls. */
@@ -245,6 +246,7 @@ export class Scheduler {
    * busier group, because output is sent only between slices.
    */
   run(): void {
+    assert(!this.#isRunning, "a task does not run the scheduler");
     this.isIdling = false;
     if (this.waiting > 0) this.#runWaiting();
     this.enter(this.root);
@@ -263,7 +265,7 @@ export class Scheduler {
       this.waiting--;
       this.enter(group);
       this.#isRunning = true;
-      this.#runTask(group.take() as Task);
+      this.#runTask(group.take());
       this.#returnToRoot();
       this.#isRunning = false;
     }

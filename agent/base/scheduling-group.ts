@@ -6,6 +6,8 @@
 // for an unknown one. A client is the network of a caller without an identity. A group's own tasks
 // compete with its children like one more child.
 
+import { assert } from "./assert.ts";
+
 /** A group's load is its used time, which halves in this interval, as in Linux's PELT. */
 export const HALF_LIFE_MS = 32;
 /** The limit of a shift, which is much cheaper than a power. No load remains after it. */
@@ -114,8 +116,9 @@ export class SchedulingGroup {
   }
 
   /** Removes the first task. The group moves behind its siblings, so that equal loads take turns. */
-  take(): Task | undefined {
+  take(): Task {
     const task = this.#tasks.shift();
+    assert(task !== undefined, "the scheduler picks a group that has a task");
     if (this.#urgentTasks > 0) this.#urgentTasks--;
     for (let group: SchedulingGroup = this; group.parent !== undefined; group = group.parent) {
       const siblings = group.parent.#runnable;

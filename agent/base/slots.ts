@@ -1,6 +1,8 @@
 // Slots: 32-bit counters in memory shared by all worker threads, for per-agent connection limits,
 // outlier counts and budgets. Slot numbers are allocated when a snapshot is compiled.
 
+import { assert } from "./assert.ts";
+
 export interface Slots {
   /** Adds and returns the new value, atomically across threads. */
   add(slot: number, delta: number): number;
@@ -73,7 +75,11 @@ export class SharedSlots implements Slots {
   }
   hold(slot: number, delta: number): number {
     const held = this.#held;
-    if (held !== undefined) held[slot] = (held[slot] as number) + delta;
+    if (held !== undefined) {
+      const count = (held[slot] as number) + delta;
+      assert(count >= 0, "a thread releases only what it holds");
+      held[slot] = count;
+    }
     return this.add(slot, delta);
   }
   read(slot: number): number {

@@ -2,6 +2,7 @@
 // stream. Its data is buffered here instead, and the peer gets credit only for delivered bytes:
 //
 //   window = credit + buffered bytes + delivered bytes whose credit was not returned yet
+import { assert } from "#agent/base/assert.ts";
 import { NO_BYTES } from "#agent/base/bytes.ts";
 import { copyBytes } from "#agent/base/copy-bytes.ts";
 import { EDIT_HEADROOM, type MeshPeer, type Scratch } from "#agent/base/net/net.ts";
@@ -81,6 +82,10 @@ export class Receiver {
 
   /** Receives up to PAYLOAD_BYTES_MAX bytes. */
   take(bytes: Uint8Array, start: number, end: number): void {
+    assert(
+      end - start <= this.credit && this.end === "none",
+      "a stream receives only within its credit",
+    );
     this.received += end - start;
     this.credit -= end - start;
     if (this.isBuffering) this.#add(bytes, start, end);
@@ -124,6 +129,7 @@ export class Receiver {
   }
 
   restore(unread: Uint8Array): void {
+    assert(this.#buffer === undefined, "only a new stream is restored");
     if (unread.length > WINDOW_BYTES) this.#startTuner().restore(unread.length);
     if (unread.length > 0) this.#add(unread, 0, unread.length);
   }

@@ -367,6 +367,7 @@ export class Resumption<Request extends ResumeStream> implements Movable {
   }
 
   #flow(): void {
+    assert(this.#state !== "flowing", "only a suspended stream flows again");
     this.#state = "flowing";
     this.#isAnnounced = false;
     this.#lostSession = undefined;
@@ -448,6 +449,7 @@ export class Resumption<Request extends ResumeStream> implements Movable {
   /** A reset of the stream does not stop the redial, because the peer's parked relay must get it. */
   #startRedial(target: MeshTarget): void {
     const stream = this.#stream;
+    assert(this.#redial === undefined, "a stream has one redial at a time");
     const link = { ...this.describe(), ...this.#offsets, type: stream.type, target };
     this.#redial = new Redial(link, stream.deps, {
       onResumed: (request) => {

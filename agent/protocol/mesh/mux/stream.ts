@@ -8,6 +8,7 @@
 // An open stream leaves its session when both directions have ended, or to continue in another
 // session (resumption.ts).
 
+import { assert } from "#agent/base/assert.ts";
 import type { PhaseDurations } from "#agent/base/format/phases.ts";
 import { type KeepaliveControl, type Liveness, MIRROR_EVERY_MS } from "#agent/base/net/liveness.ts";
 import {
@@ -377,19 +378,22 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, K
     if (this.type === "connectCheck") this.#session?.writer.postponeFlush();
   }
 
-  /** Sends as much as credit and session allow, and returns the count. The stream must be attached. */
+  /** Sends as much as credit and session allow, and returns the count. */
   sendData(bytes: Uint8Array, start: number, end: number): number {
+    assert(this.isAttached, "a stream sends data only in a session");
     const { writer, window } = this.#session as ParentSession;
     if (window.sendBytes < this.#sendBaseBytes)
       this.#release(this.#sendBaseBytes - window.sendBytes);
     this.#sendBaseBytes = window.sendBytes;
     const written = writer.writeData(this, bytes, start, Math.min(end, start + this.#sendCredit));
     this.#sendCredit -= written;
+    assert(this.#sendCredit >= 0, "a stream sends only within its credit");
     return written;
   }
 
-  /** See OutputBuffer.unackedPayloadOf(). The stream must be attached. */
+  /** See OutputBuffer.unackedPayloadOf(). */
   copyUnacked(): Uint8Array {
+    assert(this.isAttached, "only a session has unacknowledged frames");
     return (this.#session as ParentSession).writer.output.unackedPayloadOf(this.id);
   }
 
@@ -425,6 +429,7 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, K
 
   /** Continues in the place of a stream that has carried a request to resume. */
   takeOver(request: MuxStream): void {
+    assert(!this.isAttached, "a stream is in at most one session");
     const session = request.#session as ParentSession;
     this.#session = session;
     this.id = request.id;
@@ -625,6 +630,7 @@ export class MuxStream implements Stream, AgentChannel, Multiplexed, Liveness, K
   }
 
   #opened(): void {
+    assert(this.#state === "awaiting", "a stream opens once");
     this.#state = "open";
     this.mayRedial = false;
     this.handler.onOpen(this);

@@ -1,5 +1,6 @@
 // The last bytes that a stream has sent in a lost session. They count against the budget until they
 // are sent again, or until the peer reports that it has them.
+import { assert } from "#agent/base/assert.ts";
 import { concat, NO_BYTES } from "#agent/base/bytes.ts";
 import type { WindowBudget } from "#agent/base/net/window-budget.ts";
 
@@ -18,8 +19,12 @@ export class UnackedBytes {
     this.#replace(this.bytes.length === 0 ? earlier : concat([earlier, this.bytes]));
   }
 
-  /** `count` is at most the length of `bytes`. The memory is freed only at 0. */
+  /** The memory is freed only at 0. */
   keepLast(count: number): void {
+    assert(
+      count >= 0 && count <= this.bytes.length,
+      "a stream still has each byte that its peer lacks",
+    );
     if (count === 0) this.#replace(NO_BYTES);
     else this.bytes = this.bytes.subarray(this.bytes.length - count);
   }
