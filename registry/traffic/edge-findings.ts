@@ -5,6 +5,7 @@
 
 import { latencyText } from "#agent/api/operator/latency-text.ts";
 import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
+import { formatList } from "#agent/base/format/list-format.ts";
 import { countBad, describeMostFrequent } from "./edge-figures.ts";
 import { type Edge, explainNameOf } from "./edge-graph.ts";
 import { FIELD, MINUTE_MS, type ReportedFault, SLOT_MS } from "./edge-record.ts";
@@ -41,11 +42,18 @@ export interface Finding
 }
 
 const checkApp = ({ destination }: Edge): string =>
-  `check the app of ${destination.name} and the network to it, and run \`meshctl check\` on its hosts`;
+  `check the app of ${destination.name} and the network to it${destination.kind === "external" ? "" : ", and run `meshctl check` on its hosts"}`;
 
 const countText = (count: number): string => Math.max(1, Math.round(count)).toLocaleString("en-US");
 const partText = (part: number, all: number, calls: string): string =>
   `${countText(part)} of the last ${countText(all)} ${calls}`;
+
+/** Names the failing endpoints if others have no failures. */
+function onHosts({ endpointHosts }: Edge): string {
+  const failing = [...endpointHosts].flatMap(([host, hasFailed]) => (hasFailed ? host : []));
+  const isPart = failing.length > 0 && failing.length < endpointHosts.size;
+  return isPart ? `; the latest failures are only on ${formatList(failing.sort(), 3)}` : "";
+}
 
 const responseGroup = (cause: Outage["cause"]) =>
   cause === "denied" || cause === "rejected" ? cause : "failed";
@@ -58,9 +66,9 @@ export function describeOutage(edge: Edge, outage: Outage, isOfConnections: bool
   const part = partText(outage.bad, outage.calls, calls);
   const most = protocol === "http" ? describeMostFrequent(responses, responseGroup(cause)) : "";
   const texts: Record<Outage["cause"], [message: string, hint: string]> = {
-    failing: [`${part} failed${most}`, checkApp(edge)],
+    failing: [`${part} failed${most}${onHosts(edge)}`, checkApp(edge)],
     unanswered: [
-      protocol === "http" ? `${part} got no reply` : "the clients get no reply",
+      protocol === "http" ? `${part} got no reply${onHosts(edge)}` : "the clients get no reply",
       checkApp(edge),
     ],
     denied: [`${part} were denied${most}, although they succeeded before`, explain(edge)],

@@ -58,6 +58,8 @@ interface WindowSum {
   readonly sum: Float64Array;
   readonly responses: readonly FailedResponse[];
   readonly faults: readonly ReportedFault[];
+  /** The destination's records of the same calls. */
+  readonly atDestination?: readonly WindowSum[];
 }
 
 type Node = Pick<NodeView, "id" | "name" | "namespace" | "kind">;
@@ -77,6 +79,8 @@ export interface Edge {
   readonly responses: FailedResponse[];
   /** Those of both ends. */
   readonly faults: ReportedFault[];
+  /** The hosts of the endpoints that got its calls, with true for those that reported failures. */
+  readonly endpointHosts: Map<string, boolean>;
   readonly weights: { mutual_tls: number; none: number; unknown: number };
 }
 
@@ -342,6 +346,7 @@ function withFaults(
       FIELD.pathFailures,
       reported === busy ? Math.max(atSource, atDestination) : 0,
     ),
+    atDestination: reported === busy ? byDestination : [],
     faults: reported === busy ? [...reported.faults, ...faults] : reported.faults,
   }));
 }
@@ -354,7 +359,8 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
     ),
   );
   const ownFaults = new Map<string, ReportedFault[]>();
-  for (const { record, sum, responses, faults } of sums) {
+  for (const reported of sums) {
+    const { record, sum, responses, faults } = reported;
     const { source, destination, service, protocol, security } = record.facts;
     const isFromOutside = isIngress(record.facts);
     const [from, to] = isFromOutside
@@ -381,6 +387,7 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
         sum: new Float64Array(FIELDS),
         responses: [],
         faults: [],
+        endpointHosts: new Map(),
         weights,
       };
       edges.set(id, edge);
@@ -392,12 +399,19 @@ function merged(sums: readonly WindowSum[], naming: Naming): Edge[] {
     edge.servers.add(`${destination.namespace}/${destination.workload}`);
     edge.responses.push(...responses);
     edge.faults.push(...faults);
+    addEndpointHosts(edge, reported.atDestination ?? [reported]);
     // Weighted by requests and connections. An open connection that only moves bytes gets a tiny
     // weight, so that its mTLS state still shows.
     edge.weights[security] += (sum[FIELD.requests] ?? 0) + (sum[FIELD.opened] ?? 0) + 1e-6;
   }
   for (const [id, faults] of ownFaults) edges.get(id)?.faults.push(...faults);
   return [...edges.values()];
+}
+
+function addEndpointHosts({ endpointHosts }: Edge, sums: readonly WindowSum[]): void {
+  for (const { record, sum } of sums)
+    if (record.facts.reporter === "destination" && hasAttempts(sum))
+      endpointHosts.set(record.host, endpointHosts.get(record.host) || failuresOf(sum) > 0);
 }
 
 export const hasAttempts = (sum: Float64Array): boolean =>

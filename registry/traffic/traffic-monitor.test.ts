@@ -59,20 +59,18 @@ const documents = [
     ],
   }),
 ];
-const indexOf = (resources: readonly ResourceDocument[]) =>
+const indexOf = (resources: readonly ResourceDocument[], hosts = ["vm1"]) =>
   new MeshIndex(
     {
       resources: resources.map((document) => ({ revision: 1, document })),
-      hosts: [
-        {
-          name: "vm1",
-          serviceAccounts: NAMES.map((name) => `default/${name}`),
-          addresses: [],
-          areAddressesPinned: false,
-          joinedAtMs: 0,
-          memberSinceMs: 0,
-        },
-      ],
+      hosts: hosts.map((name) => ({
+        name,
+        serviceAccounts: NAMES.map((name) => `default/${name}`),
+        addresses: [],
+        areAddressesPinned: false,
+        joinedAtMs: 0,
+        memberSinceMs: 0,
+      })),
     },
     {
       services: [...NAMES, EXTERNAL].map((name) => ({
@@ -118,6 +116,7 @@ async function startMesh({ isAlone = false } = {}) {
   const problems = () => monitor.outages.incidents.map(({ problem }) => problem);
   return {
     monitor,
+    history,
     series,
     clock,
     problems,
@@ -978,4 +977,20 @@ describe("each exception of the rules has a purpose", () => {
     const { problems } = await runPhases([[70, http(50)], denied, CHANGE, denied]);
     expect(problems).toMatchObject([{ code: "traffic_denied", change: undefined }]);
   });
+});
+
+test.each([
+  [0, "; the latest failures are only on vm2"],
+  [5, "(from the app or a proxy)"],
+])("an entry names a failing replica if the other has %d failures", async (atFirst, end) => {
+  const mesh = await startMesh();
+  const moved = workloads.map((one) => ({ ...one, spec: { ...one.spec, hosts: ["vm2"] } }));
+  const atReplica = (failed: number) =>
+    http(25 - failed, 500, failed).map((one) => ({ ...one, reporter: "destination" as const }));
+  await mesh.run(30, () => {
+    const report = { format: EDGES_FORMAT, overMs: 5_000, edges: atReplica(20), omitted: 0 };
+    mesh.history.onReport("vm2", { type: "edges", ...report }, indexOf(moved, ["vm2"]));
+    return [...http(30 - atFirst, 500, 20 + atFirst), ...atReplica(atFirst)];
+  });
+  expect(mesh.problems().map(({ message }) => message.slice(-end.length))).toEqual([end]);
 });

@@ -24,7 +24,7 @@ export const BLACK_HOLE: PathFault = {
   warning: (peers, first) => ({
     code: "path_mtu_black_hole",
     message: `path MTU black hole towards ${peers} within the last hour; mesh connections use small segments, but large datagrams are lost`,
-    hint: `lower the MTU of the interface or route, or let ICMP "packet too big" pass; measure the path with tracepath ${first}`,
+    hint: `lower the MTU of the interface or route, or let ICMP "packet too big" pass; measure the path with tracepath ${first}, and look for packet loss if its MTU is right`,
   }),
 };
 
