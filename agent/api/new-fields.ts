@@ -14,6 +14,7 @@ export const NEW_FIELDS: readonly string[] = [
   "Workload.probe.httpGet.expectedStatuses",
   "Workload.services.probe.httpGet.expectedStatuses",
   "WorkloadGroup.probe.httpGet.expectedStatuses",
+  "RequestAuthentication.jwtRules.presence",
 ];
 
 /** The paths, such as `spec.http[0].timeout`, at which the document uses an entry. */

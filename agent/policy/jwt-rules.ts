@@ -15,6 +15,8 @@ export interface TokenRule extends PolicyScope, ClaimOutput {
   readonly audiences?: readonly string[] | undefined;
   readonly keys: KeySource;
   readonly from: readonly TokenLocation[];
+  /** A request needs a token that satisfies this rule, and no other may be at its locations. */
+  readonly isRequired?: true | undefined;
   /** The token is forwarded to the app. */
   readonly isForwarded?: true | undefined;
 }

@@ -38,15 +38,27 @@ export function fields<S extends z.ZodRawShape>(
   return object as unknown as Strict<S>;
 }
 
+const notSupported = (instead: string | undefined): string =>
+  instead ? `is not supported yet: ${instead}` : "is not supported yet";
+
+/** An enum that rejects Istio's other values by name, each with an alternative. */
+export const choice = <const Values extends readonly string[]>(
+  values: Values,
+  notYet: Readonly<Record<string, string>>,
+) =>
+  z.enum(values, {
+    error: ({ input }) =>
+      typeof input === "string" && Object.hasOwn(notYet, input)
+        ? `is ${input}, which ${notSupported(notYet[input])}`
+        : undefined,
+  });
+
 function unknownField(
   name: string,
   known: readonly string[],
   notYet: Readonly<Record<string, string>>,
 ): string {
-  if (Object.hasOwn(notYet, name)) {
-    const instead = notYet[name];
-    return instead ? `is not supported yet: ${instead}` : "is not supported yet";
-  }
+  if (Object.hasOwn(notYet, name)) return notSupported(notYet[name]);
   const near = suggest(name, [...known, ...Object.keys(notYet)]);
   if (near !== undefined) return `is not a field here; did you mean \`${near}\`?`;
   return `is not a field here; known are ${known.join(", ")}`;

@@ -5,6 +5,7 @@ import * as z from "zod";
 import { headerName } from "#agent/api/schema/http-fields.ts";
 import {
   across,
+  choice,
   duration,
   fields,
   list,
@@ -91,6 +92,13 @@ const jwtRule = fields(
       .optional()
       .describe("Query parameters that may hold a token."),
     fromCookies: nonEmptyList(parameterName).optional().describe("Cookies that may hold a token."),
+    presence: choice(["OPTIONAL", "REQUIRED"], {
+      PERMISSIVE: "write OPTIONAL, which rejects an invalid token",
+    })
+      .optional()
+      .describe(
+        "REQUIRED: a request without a token that satisfies this rule gets 401, whatever other tokens it has. CORS preflights and traffic other than HTTP still pass. Default OPTIONAL.",
+      ),
     outputPayloadToHeader: claimHeader
       .optional()
       .describe(
@@ -111,7 +119,13 @@ const jwtRule = fields(
         "Claims that policies treat as space-separated lists. `scope` and `permission` are always treated that way.",
       ),
   },
-  { notYet: {} },
+  {
+    notYet: {
+      outputPayloadToMetadata:
+        "policies read one token's claims; pass the others to the app with `outputClaimToHeaders`",
+      failedStatusMetadataKey: "remove it; the access log and `meshctl explain` show the reason",
+    },
+  },
 ).check(across(checkKeySource));
 
 function problemOf(find: (text: string) => string | undefined) {
@@ -163,6 +177,6 @@ export type JwtRuleSpec = NonNullable<RequestAuthenticationSpec["jwtRules"]>[num
 export const requestAuthenticationSchema = {
   spec: requestAuthenticationSpec,
   description:
-    "Lists the trusted issuers of end-user tokens (JWT). The destination host's agent enforces it on HTTP requests. A request without a token passes: use an AuthorizationPolicy to require one. An invalid token gets 401 with `www-authenticate`, and a token for another audience gets 403. CORS preflights pass. A resource in the root namespace `istio-system` applies to all namespaces.",
+    "Lists the trusted issuers of end-user tokens (JWT). The destination host's agent enforces it on HTTP requests. A request without a token passes, unless a rule has `presence: REQUIRED` or an AuthorizationPolicy requires one. An invalid token gets 401 with `www-authenticate`, and a token for another audience gets 403. CORS preflights pass. A resource in the root namespace `istio-system` applies to all namespaces.",
   example: "end-users.yaml",
 };

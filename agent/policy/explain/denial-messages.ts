@@ -122,6 +122,13 @@ const OIDC_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
  */
 const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
   [
+    "Jwt is missing",
+    {
+      reason: "the request lacks the token of a JWT rule with `presence: REQUIRED`",
+      hint: "send the token where the rule reads it: by default, in `Authorization: Bearer TOKEN`",
+    },
+  ],
+  [
     "Jwt is expired",
     {
       reason: "the end user's token has expired",

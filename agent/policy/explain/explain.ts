@@ -24,6 +24,7 @@ import type { InboundPort, RateLimit } from "#agent/policy/local-workload.ts";
 import { isStrictByAddress } from "#agent/policy/local-workload.ts";
 import { rateText } from "#agent/policy/lookup/rate-limits.ts";
 import { requiresLogin } from "#agent/policy/oidc/policy.ts";
+import { isInScope } from "#agent/policy/policy-scope.ts";
 import { barePath } from "#agent/policy/request-view.ts";
 import type { CalledWorkload, ExplainInput } from "./explain-input.ts";
 import { outcomeOf, traceRule } from "./rule-trace.ts";
@@ -66,8 +67,9 @@ function explainReading(
   const enforced = evaluateAuthorization(authorization, input);
   const withDryRuns =
     dryRun === undefined ? enforced : evaluateAuthorization({ ...dryRun, extAuthz }, input);
-  const { verdict, reason } = describeVerdict(peer, enforced, input);
-  const would = dryRun && describeVerdict(peer, withDryRuns, input);
+  const tokenDenial = peer.outcome === "denies" ? undefined : missingToken(workload, input);
+  const { verdict, reason } = tokenDenial ?? describeVerdict(peer, enforced, input);
+  const would = tokenDenial ?? (dryRun && describeVerdict(peer, withDryRuns, input));
   const dryRuns = (action: Action): EvaluatedPolicy[] => {
     const names = new Set(authorization[action].map(({ policy }) => policy));
     return withDryRuns[action].filter(({ policy }) => !names.has(policy.policy));
@@ -113,6 +115,21 @@ function explainReading(
     admit: admit.changes,
     notes,
   };
+}
+
+/** The denial of a simulated request without an end user. A recorded request may lack its claims. */
+function missingToken({ tokenRules = [] }: CalledWorkload, input: ExplainInput) {
+  const { request, destination } = input;
+  if (request === undefined || (request.user ?? input.missing) !== undefined) return undefined;
+  const rule = tokenRules.find(
+    (rule) => rule.isRequired && isInScope(rule, destination, request.authority),
+  );
+  const isPreflight =
+    request.method === "OPTIONS" &&
+    ["origin", "access-control-request-method"].every((name) => request.header(name));
+  if (rule === undefined || isPreflight) return undefined;
+  const reason = `RequestAuthentication ${rule.policy} requires a token at ${rule.path}: simulate its user with claims`;
+  return { verdict: "denied", reason } as const;
 }
 
 /** The login and the ext_authz provider that may reject a call which the policies allow. */

@@ -1,7 +1,7 @@
 // Enforces RequestAuthentication (JWT) with Istio's semantics. A request without a token passes,
-// and one with an invalid token does not. Every token at a configured location must satisfy one of
-// that location's rules. Among several valid tokens, the first by rule order identifies the end
-// user.
+// unless a rule requires one, and a request with an invalid token does not. Every token at a
+// configured location must satisfy each required rule of that location, or else one of its optional
+// rules. Among several valid tokens, the first by rule order identifies the end user.
 // https://istio.io/latest/docs/reference/config/security/request_authentication/
 import { bytesOf, NO_BYTES } from "#agent/base/bytes.ts";
 import type { TokenLocation, TokenRule } from "#agent/policy/jwt-rules.ts";
@@ -43,14 +43,23 @@ export interface TooManyTokens {
 /** Undefined: the request has no token. */
 export type Authentication = CurrentToken | RefusedToken | TokenWait | TooManyTokens | undefined;
 
-interface LocationRules extends RuleList {
+interface LocationRules {
   readonly at: TokenLocation;
+  /** A token must satisfy one rule of each list. */
+  readonly lists: readonly RuleList[];
   /** The header's token prefix, in lower case. */
   readonly prefix: Uint8Array;
   /** Without a prefix: those of other rules for this header. A line that has one is theirs to check. */
   readonly otherPrefixes: readonly Uint8Array[];
 }
 
+interface PresentedToken {
+  readonly bytes: Uint8Array;
+  readonly digest: string;
+  readonly known: VerifiedToken;
+}
+
+const NO_OUTPUTS: readonly Uint8Array[] = [];
 const OVERDUE: RefusedToken = {
   is: "refused",
   status: 401,
@@ -61,12 +70,16 @@ const TOO_MANY: TooManyTokens = { is: "too_many" };
 /** Maximum tokens per request. Further ones are not checked, so the request is rejected. */
 const TOKENS_MAX = 8;
 const MANY_IN_ONE: RefusedToken = { ...OVERDUE, reason: "more than 8 tokens in one request" };
+export const MISSING: RefusedToken = { ...OVERDUE, reason: "Jwt is missing" };
 /** Added to the slowest issuer's key timeout. A signature check that takes longer is still awaited. */
 const VERIFY_MS = 1_000;
 
 /** Finds and verifies the JWTs of requests, for one list of rules. */
 export class Authenticator {
   readonly rules: readonly TokenRule[];
+  /** After check() has returned a token: the claim headers of the other required rules. */
+  otherOutputs = NO_OUTPUTS;
+  readonly #required: readonly TokenRule[];
   readonly #locations: readonly LocationRules[];
   readonly #verifier: JwtVerifier;
   readonly #withinMs: number;
@@ -74,6 +87,8 @@ export class Authenticator {
   #found: VerifiedToken | undefined;
   #foundBytes = NO_BYTES;
   #foundDigest = "";
+  /** The first token of each required rule. */
+  readonly #presented = new Map<TokenRule, PresentedToken>();
   #refused: RefusedToken | TooManyTokens | undefined;
   #waits: Promise<void>[] = [];
   #count = 0;
@@ -85,6 +100,7 @@ export class Authenticator {
 
   constructor(rules: readonly TokenRule[], verifier: JwtVerifier) {
     this.rules = rules;
+    this.#required = rules.filter((rule) => rule.isRequired);
     this.#verifier = verifier;
     this.#locations = locationsOf(rules, verifier);
     this.#withinMs =
@@ -108,7 +124,23 @@ export class Authenticator {
     this.#usedCount = 0;
     this.#held = held;
     for (const location of this.#locations) this.#checkLocation(location, head, wallMs);
+    if (this.#required.length > 0) this.#checkRequired();
     return this.#conclude();
+  }
+
+  #checkRequired(): void {
+    const { currentToken } = this.#verifier;
+    if (this.#waits.length === 0 && this.#presented.size < this.#required.length)
+      this.#refused ??= MISSING;
+    if (this.#found !== undefined) this.#presented.delete(this.#found.rule);
+    this.otherOutputs =
+      this.#presented.size === 0
+        ? NO_OUTPUTS
+        : [...this.#presented].map(
+            ([rule, { bytes, digest, known }]) =>
+              currentToken.set(bytes, digest, rule, known.content).output,
+          );
+    this.#presented.clear();
   }
 
   #conclude(): Authentication {
@@ -160,22 +192,35 @@ export class Authenticator {
     if (start >= end) return;
     for (const other of location.otherPrefixes)
       if (start + other.length < end && isPrefixAt(bytes, start, other)) return;
-    const known = this.#checkToken(location, bytes.subarray(start, end), wallMs);
-    if (known?.is === "verified" && known.rule.isForwarded !== true) head.dropField(index);
+    if (this.#checkToken(location, bytes.subarray(start, end), wallMs)) head.dropField(index);
+  }
+
+  /** Returns true if a rule has verified the token, and keeps it from the app. */
+  #checkToken({ lists }: LocationRules, token: Uint8Array, wallMs: number): boolean {
+    if (++this.#count > TOKENS_MAX) {
+      this.#refused ??= MANY_IN_ONE;
+      return false;
+    }
+    const digest = this.#verifier.digest(token);
+    let isRemoved = false;
+    for (const list of lists) {
+      const known = this.#checkAgainst(list, token, digest, wallMs);
+      if (known?.is !== "verified") continue;
+      isRemoved ||= known.rule.isForwarded !== true;
+      if (known.rule.isRequired)
+        this.#presented.getOrInsert(known.rule, { bytes: token, digest, known });
+    }
+    return isRemoved;
   }
 
   /** Returns undefined while the token is being verified. */
-  #checkToken(
-    location: LocationRules,
+  #checkAgainst(
+    list: RuleList,
     token: Uint8Array,
+    digest: string,
     wallMs: number,
   ): TokenResult | TooManyTokens | undefined {
-    if (++this.#count > TOKENS_MAX) {
-      this.#refused ??= MANY_IN_ONE;
-      return MANY_IN_ONE;
-    }
-    const digest = this.#verifier.digest(token);
-    const known = this.#resultOf(location, token, digest, wallMs);
+    const known = this.#resultOf(list, token, digest, wallMs);
     if (known instanceof Promise) {
       this.#waits.push(known);
       return undefined;
@@ -191,19 +236,19 @@ export class Authenticator {
   }
 
   #resultOf(
-    location: LocationRules,
+    list: RuleList,
     token: Uint8Array,
     digest: string,
     wallMs: number,
   ): Verification["result"] | TooManyTokens {
-    const held = this.#held && findIn(this.#held, digest, location.owner);
+    const held = this.#held && findIn(this.#held, digest, list.owner);
     if (held?.awaitsKeys === true) return OVERDUE;
     // A rejection is final for its request, which could otherwise fetch keys without end.
     const verification =
       held !== undefined && (settled(held)?.is === "refused" || isCurrent(held, wallMs))
         ? held
-        : (this.#verifier.find(digest, location, wallMs) ??
-          this.#verifier.verify(token, digest, location, this.#caller));
+        : (this.#verifier.find(digest, list, wallMs) ??
+          this.#verifier.verify(token, digest, list, this.#caller));
     if (verification === undefined) return TOO_MANY;
     this.#used[this.#usedCount++] = verification;
     return verification.result;
@@ -215,13 +260,15 @@ export class Authenticator {
    */
   paramsToCut(head: TokenHead): readonly FoundParam[] {
     if (head.queryEnd === head.queryStart) return NO_PARAMS;
-    const found = this.#locations.flatMap(({ at, owner }) =>
+    const found = this.#locations.flatMap(({ at, lists }) =>
       at.is !== "param"
         ? []
         : paramsNamed(head.query, at.name).filter(({ token }) => {
             const digest = this.#verifier.digest(bytesOf(token));
-            const known = settled(findIn(this.verifications, digest, owner));
-            return known?.is !== "verified" || known.rule.isForwarded !== true;
+            return lists.some(({ owner }) => {
+              const known = settled(findIn(this.verifications, digest, owner));
+              return known?.is !== "verified" || known.rule.isForwarded !== true;
+            });
           }),
     );
     return found.length === 0 ? NO_PARAMS : found.sort((a, b) => b.start - a.start);
@@ -249,13 +296,16 @@ function locationsOf(rules: readonly TokenRule[], verifier: JwtVerifier): Locati
     all.flatMap(({ at }) =>
       at.is === "header" && at.name === name && at.prefix !== "" ? [bytesOf(at.prefix)] : [],
     );
-  return all.map((location) => ({
-    ...location,
-    prefix: bytesOf(location.at.is === "header" ? location.at.prefix : ""),
-    otherPrefixes:
-      location.at.is === "header" && location.at.prefix === "" ? prefixesOf(location.at.name) : [],
-    owner: verifier.newOwner(),
-  }));
+  return all.map(({ at, rules: there }) => {
+    const required = there.filter((rule) => rule.isRequired).map((rule) => [rule]);
+    const lists = required.length > 0 ? required : [there];
+    return {
+      at,
+      lists: lists.map((list) => ({ rules: list, owner: verifier.newOwner() })),
+      prefix: bytesOf(at.is === "header" ? at.prefix : ""),
+      otherPrefixes: at.is === "header" && at.prefix === "" ? prefixesOf(at.name) : [],
+    };
+  });
 }
 
 const findIn = (all: readonly Verification[], digest: string, owner: number) =>

@@ -2,7 +2,7 @@
 // and passes claims to the app in headers.
 
 import type { ReachedPort } from "#agent/policy/authz/attributes.ts";
-import { Authenticator } from "#agent/policy/jwt/authenticate.ts";
+import { Authenticator, MISSING } from "#agent/policy/jwt/authenticate.ts";
 import { JwksCache, type JwksUpdate } from "#agent/policy/jwt/jwks-cache.ts";
 import { isPreflight } from "#agent/policy/jwt/token-locations.ts";
 import type { RefusedToken } from "#agent/policy/jwt/validate.ts";
@@ -175,7 +175,9 @@ export class JwtAuthenticator {
     if (found.is === "too_many") return localReply(FAILURES.too_many_paused);
     if (found.is !== "verified") return found;
     view.token = found;
-    return appendFields(head, found.output) ? undefined : localReply(FAILURES.head_too_long);
+    let fits = appendFields(head, found.output);
+    for (const output of this.#authenticator.otherOutputs) fits &&= appendFields(head, output);
+    return fits ? undefined : localReply(FAILURES.head_too_long);
   }
 
   /** Call if the request of the last admit() pauses, for any reason. */
@@ -195,7 +197,7 @@ export class JwtAuthenticator {
    */
   recognize(view: HeadView, wallMs: number, state: FilterState): Pause | undefined {
     this.#reader ??= new Authenticator(
-      this.#authenticator.rules.map((rule) => ({ ...rule, isForwarded: true })),
+      this.#authenticator.rules.map((rule) => ({ ...rule, isForwarded: true, isRequired: undefined })),
       this.#verifier,
     );
     const found = this.#reader.check(view.head, wallMs, heldIn(state));
@@ -218,9 +220,10 @@ export class JwtAuthenticator {
 function jwtRejection({ status, reason }: RefusedToken, { head }: HeadView): LocalReply {
   const url = `http://${head.authority}${head.path}`.slice(0, REALM_CHARS_MAX);
   const realm = url.replace(/[\\"]/g, encodeURIComponent);
+  const error = reason === MISSING.reason ? "" : ', error="invalid_token"';
   return {
     ...localReply(FAILURES.unauthenticated, [
-      ["www-authenticate", `Bearer realm="${realm}", error="invalid_token"`],
+      ["www-authenticate", `Bearer realm="${realm}"${error}`],
     ]),
     status,
     details: `jwt_authn_access_denied{${reason.replaceAll(" ", "_")}}`,

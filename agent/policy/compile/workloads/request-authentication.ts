@@ -52,6 +52,7 @@ export function compileTokenRule(rule: JwtRuleSpec, policy: string, path: string
     ...(audiences === undefined ? {} : { audiences: audiences.map(bareAudience) }),
     keys: keySource(rule),
     from: locationsOf(rule),
+    ...(rule.presence === "REQUIRED" ? { isRequired: true } : {}),
     ...(forwardOriginalToken === true ? { isForwarded: true } : {}),
     ...compileClaimOutput(rule),
   };

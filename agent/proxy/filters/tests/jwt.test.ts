@@ -422,3 +422,73 @@ describe("policies", () => {
     expect(hop.isOver).toBe(false);
   });
 });
+
+describe("presence: REQUIRED", () => {
+  const OTHER = "https://scopes.example.com";
+  const scoped = () => signer.sign({ iss: OTHER, sub: "reports" });
+  const appWithRules = (...rules: JwtRule[]): Hop =>
+    appWith(
+      {},
+      { tokenRules: rulesOf(...rules.map((rule) => ({ jwks: keySetOf(signer), ...rule }))) },
+    );
+  const user: JwtRule = {
+    issuer: ISSUER,
+    presence: "REQUIRED",
+    outputClaimToHeaders: [{ header: "x-user", claim: "sub" }],
+  };
+  const scope: JwtRule = {
+    issuer: OTHER,
+    fromHeaders: [{ name: "x-scope-token" }],
+    outputClaimToHeaders: [{ header: "x-scope", claim: "sub" }],
+  };
+
+  test("rejects a request without a token, and names no error in the challenge", async () => {
+    const { status, response, app } = await request(appWithRules(user), {});
+    expect([status, app]).toEqual([401, ""]);
+    expect(response).toContain('www-authenticate: Bearer realm="http://server/a"\r\n');
+    expect(response).toContain("Jwt is missing");
+  });
+
+  test("accepts the token at any of the rule's locations, and lets a preflight pass", async () => {
+    const hop = appWithRules(user);
+    expect((await request(hop, { fields: bearer(await alice()) })).status).toBe(200);
+    const byQuery = await request(hop, { target: `/a?access_token=${await alice()}` });
+    expect([byQuery.status, byQuery.app.split(" ")[1]]).toEqual([200, "/a"]);
+    const fields = "origin: https://a.example\r\naccess-control-request-method: PUT\r\n";
+    expect((await request(hop, { method: "OPTIONS", fields })).status).toBe(200);
+    expect((await request(hop, { fields: "authorization: Basic YTpi\r\n" })).status).toBe(401);
+  });
+
+  test("is not satisfied by the token of an optional rule, at any location", async () => {
+    const fields = `x-scope-token: ${await scoped()}\r\n`;
+    expect((await request(appWithRules(user, scope), { fields })).status).toBe(401);
+    const beside = appWithRules(user, { issuer: OTHER });
+    expect((await request(beside, { fields: bearer(await scoped()) })).status).toBe(401);
+  });
+
+  test("is satisfied by a token that an earlier optional rule accepts too", async () => {
+    const hop = appWithRules({ issuer: ISSUER }, user);
+    expect((await request(hop, { fields: bearer(await alice()) })).status).toBe(200);
+  });
+
+  test("of two rules needs both tokens, and passes the claims of both to the app", async () => {
+    const hop = appWithRules(user, { ...scope, presence: "REQUIRED" });
+    const [first, second] = [bearer(await alice()), `x-scope-token: ${await scoped()}\r\n`];
+    for (const _ of ["verified", "cached"]) {
+      const { app } = await request(hop, { fields: `${first}${second}x-scope: forged\r\n` });
+      expect(app.match(/^(?:x-user|x-scope.*|authorization):.*/gim)).toEqual([
+        "x-user: alice",
+        "x-scope: reports",
+      ]);
+    }
+    expect((await request(hop, { fields: first })).status).toBe(401);
+    expect((await request(hop, { fields: second })).status).toBe(401);
+  });
+
+  test("of two rules for one header needs a token that satisfies both", async () => {
+    const hop = appWithRules(user, { issuer: ISSUER, audiences: ["shop"], presence: "REQUIRED" });
+    const statusWith = async (aud: string) =>
+      (await request(hop, { fields: bearer(await alice({ aud })) })).status;
+    expect([await statusWith("shop"), await statusWith("blog")]).toEqual([200, 403]);
+  });
+});
