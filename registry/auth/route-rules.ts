@@ -148,6 +148,7 @@ interface Filtered {
     | readonly {
         readonly type: string;
         readonly requestMirror?: { readonly backendRef: BackendRefSpec } | undefined;
+        readonly externalAuth?: { readonly backendRef: BackendRefSpec } | undefined;
       }[]
     | undefined;
 }
@@ -192,26 +193,26 @@ function parentProblem(ref: ParentRefSpec, own: NamespaceView): string | undefin
   return `must name by sectionName a listener of Gateway ${namespace}/${name} whose allowedRoutes choose namespace ${own.name}, and not all namespaces`;
 }
 
-/** Every backend reference of a route, including those of mirrors, with its path. */
+/** Every backend reference of a route, including those of filters, with its path. */
 export function* backendsOf({
   rules = [],
 }: AttachedRoute): Iterable<readonly [string, BackendRefSpec]> {
   for (const [i, rule] of rules.entries()) {
-    yield* mirrorsOf(rule, `spec.rules[${i}]`);
+    yield* filterBackends(rule, `spec.rules[${i}]`);
     for (const [j, ref] of (rule.backendRefs ?? []).entries()) {
       yield [`spec.rules[${i}].backendRefs[${j}]`, ref];
-      yield* mirrorsOf(ref, `spec.rules[${i}].backendRefs[${j}]`);
+      yield* filterBackends(ref, `spec.rules[${i}].backendRefs[${j}]`);
     }
   }
 }
 
-function* mirrorsOf(
+function* filterBackends(
   { filters = [] }: Filtered,
   path: string,
 ): Iterable<readonly [string, BackendRefSpec]> {
-  for (const [i, { requestMirror }] of filters.entries())
-    if (requestMirror !== undefined)
-      yield [`${path}.filters[${i}].requestMirror.backendRef`, requestMirror.backendRef];
+  for (const [i, filter] of filters.entries())
+    for (const name of ["requestMirror", "externalAuth"] as const)
+      if (filter[name]) yield [`${path}.filters[${i}].${name}.backendRef`, filter[name].backendRef];
 }
 
 /**

@@ -128,6 +128,7 @@ function routeSettings(snapshot: Snapshot, route: HttpRoute, hasOrigin: boolean)
   const { cors } = action;
   const common = {
     ...omit(route, "name", "matches", "action", "statPrefix", "fallback"),
+    authorizer: route.authorizer && omit(route.authorizer, "cluster", "name"),
     cors: hasOrigin ? cors : undefined,
   };
   const browser = hasOrigin
