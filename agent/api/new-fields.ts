@@ -15,6 +15,8 @@ export const NEW_FIELDS: readonly string[] = [
   "Workload.services.probe.httpGet.expectedStatuses",
   "WorkloadGroup.probe.httpGet.expectedStatuses",
   "RequestAuthentication.jwtRules.presence",
+  "HTTPRoute.rules.filters.externalAuth",
+  "HTTPRoute.rules.filters.type=ExternalAuth",
 ];
 
 /** The paths, such as `spec.http[0].timeout`, at which the document uses an entry. */

@@ -1,8 +1,11 @@
 // Snapshot types for an external authorization (ext_authz) provider.
 
 interface ExtAuthzCommon {
-  /** The provider's name in the MeshConfig. */
+  /** The provider's name in the MeshConfig, or the name of the route whose filter it is. */
   readonly name: string;
+  /** Set for a route's filter: the route's namespace, and the index into Snapshot.clusters. */
+  readonly namespace?: string | undefined;
+  readonly cluster?: number | undefined;
   /** The host name of the provider's service. */
   readonly host: string;
   readonly port: number;
@@ -19,7 +22,11 @@ interface ExtAuthzCommon {
  * (agent/api/ironmesh/mesh-config.ts), with names in lower case.
  */
 export type ExtAuthzProvider =
-  | (ExtAuthzCommon & { readonly form: "grpc" })
+  | (ExtAuthzCommon & {
+      readonly form: "grpc";
+      /** Absent: all. */
+      readonly includedHeaders?: readonly string[] | undefined;
+    })
   | (ExtAuthzCommon & {
       readonly form: "http";
       readonly pathPrefix: string;

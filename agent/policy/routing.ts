@@ -1,4 +1,5 @@
 // Snapshot types for HTTP and TCP routes: their match conditions and actions.
+import type { ExtAuthzProvider } from "./ext-authz-provider.ts";
 import type { Labels } from "./match/labels.ts";
 
 export type StringMatch =
@@ -49,6 +50,8 @@ export interface HttpRoute {
   readonly matches: readonly HttpMatch[];
   readonly action: ForwardAction | RedirectAction | DirectAction;
   readonly headers: HeaderOps;
+  /** Must allow a request before the action runs. Only a gateway's routes have one. */
+  readonly authorizer?: ExtAuthzProvider | undefined;
   /** Its requests are counted under this name. Absent: they are not counted separately. */
   readonly statPrefix?: string | undefined;
   /** From a GRPCRoute: HTTP/2 clients are routed even on a port without a declared protocol. */

@@ -208,6 +208,15 @@ export const httpRouteSpec = fields(
       .describe("Routing rules. Default: one rule that matches every request and has no backend."),
   },
   { notYet: { useDefaultGateways: "" } },
+).check(
+  // A Service's routes run in the client's agent, so a check there would protect nothing.
+  across(({ parentRefs = [], rules = [] }, report) => {
+    if (!rules.some(({ filters }) => filters?.some(({ externalAuth }) => externalAuth))) return;
+    const reason = "cannot have ExternalAuth: write an AuthorizationPolicy with `action: CUSTOM`";
+    for (const [i, { kind }] of parentRefs.entries())
+      if (kind === "Service" || kind === "ServiceEntry")
+        report(`is a ${kind}, whose routes ${reason}`, "parentRefs", i);
+  }),
 );
 export type HttpRouteSpec = z.infer<typeof httpRouteSpec>;
 

@@ -1,5 +1,5 @@
-// Schemas of Gateway API route filters: header modification, redirect, URL rewrite, mirroring and
-// CORS.
+// Schemas of Gateway API route filters: header modification, redirect, URL rewrite, mirroring,
+// CORS and external authorization.
 // https://gateway-api.sigs.k8s.io/reference/spec/#httproutefilter
 import * as z from "zod";
 import { plainHeaderValue } from "#agent/api/schema/header-text.ts";
@@ -13,6 +13,7 @@ import { backend, hostname } from "#agent/api/schema/route-refs.ts";
 import {
   across,
   atLeast,
+  choice,
   fields,
   list,
   nonEmptyList,
@@ -20,6 +21,7 @@ import {
   type Report,
   wholePercent,
 } from "#agent/api/schema/schema-parts.ts";
+import { externalAuth } from "./external-auth.ts";
 
 const headerField = fields(
   {
@@ -150,7 +152,11 @@ const FIELD_OF = {
   URLRewrite: "urlRewrite",
   RequestMirror: "requestMirror",
   CORS: "cors",
+  ExternalAuth: "externalAuth",
 } as const;
+
+const AS_PLUGIN = "write a TrafficExtension";
+const FOR_RULE = "write it for the whole rule";
 
 const headerFilters = {
   requestHeaderModifier: headerModifier.optional().describe("Edits headers of the request."),
@@ -180,7 +186,9 @@ function checkFilters(
 export const filters = list(
   fields(
     {
-      type: z.enum(Object.keys(FIELD_OF) as (keyof typeof FIELD_OF)[]).describe("Filter type."),
+      type: choice(Object.keys(FIELD_OF) as (keyof typeof FIELD_OF)[], {
+        ExtensionRef: AS_PLUGIN,
+      }).describe("Filter type."),
       ...headerFilters,
       requestRedirect: redirect.optional().describe("Responds with a redirect to another URL."),
       urlRewrite: urlRewrite
@@ -190,13 +198,13 @@ export const filters = list(
         .optional()
         .describe("Mirrors requests to another backend. May be repeated."),
       cors: cors.optional().describe("CORS policy for browser requests from other origins."),
+      externalAuth: externalAuth
+        .optional()
+        .describe(
+          "Asks an [external authorizer](../tasks/end-users.md#authorize-one-route) before the rule's other filters. If it fails or takes 10s, the client gets 403. Only for routes of a Gateway.",
+        ),
     },
-    {
-      notYet: {
-        extensionRef: "",
-        externalAuth: "use an AuthorizationPolicy with `action: CUSTOM`",
-      },
-    },
+    { notYet: { extensionRef: AS_PLUGIN } },
   ),
 ).check(across(checkFilters));
 export type FilterSpec = z.infer<typeof filters>[number];
@@ -204,15 +212,15 @@ export type FilterSpec = z.infer<typeof filters>[number];
 export const grpcFilters = list(
   fields(
     {
-      type: z
-        .enum(["RequestHeaderModifier", "ResponseHeaderModifier", "RequestMirror"])
-        .describe("Filter type."),
+      type: choice(["RequestHeaderModifier", "ResponseHeaderModifier", "RequestMirror"], {
+        ExtensionRef: AS_PLUGIN,
+      }).describe("Filter type."),
       ...headerFilters,
       requestMirror: mirror
         .optional()
         .describe("Mirrors requests to another backend. May be repeated."),
     },
-    { notYet: { extensionRef: "" } },
+    { notYet: { extensionRef: AS_PLUGIN } },
   ),
 ).check(across(checkFilters));
 
@@ -222,9 +230,15 @@ export const grpcFilters = list(
 export const backendFilters = nonEmptyList(
   fields(
     {
-      type: z
-        .enum(["RequestHeaderModifier", "ResponseHeaderModifier", "RequestRedirect", "URLRewrite"])
-        .describe("Filter type."),
+      type: choice(
+        ["RequestHeaderModifier", "ResponseHeaderModifier", "RequestRedirect", "URLRewrite"],
+        {
+          RequestMirror: FOR_RULE,
+          CORS: FOR_RULE,
+          ExternalAuth: FOR_RULE,
+          ExtensionRef: AS_PLUGIN,
+        },
+      ).describe("Filter type."),
       ...headerFilters,
       requestRedirect: redirect
         .optional()
@@ -235,8 +249,10 @@ export const backendFilters = nonEmptyList(
     },
     {
       notYet: {
-        requestMirror: "write it for the whole rule",
-        cors: "write it for the whole rule",
+        requestMirror: FOR_RULE,
+        cors: FOR_RULE,
+        externalAuth: FOR_RULE,
+        extensionRef: AS_PLUGIN,
       },
     },
   ),

@@ -9,7 +9,7 @@ export function denialMessage(code: string): DenialMessage {
   if (name !== undefined && kind === "ext_authz_too_long")
     return {
       reason: `the body is too large for the ext_authz provider ${name}, which requires the whole body`,
-      hint: "raise `maxRequestBytes` of the provider in the MeshConfig, or set `allowPartialMessage`",
+      hint: "raise `maxRequestBytes` of the provider in the MeshConfig, or set `allowPartialMessage`; in an HTTPRoute, raise `forwardBody.maxSize`",
     };
   if (name !== undefined && kind.startsWith("ext_authz_"))
     return {
@@ -17,7 +17,7 @@ export function denialMessage(code: string): DenialMessage {
       hint:
         kind === "ext_authz_denied"
           ? "ask the provider's operator: it received the client, the method, the path and the headers"
-          : "the agent's log says why; the provider's `service`, `port` and `timeout` are in the MeshConfig",
+          : "the agent's log says why; the provider's `service`, `port` and `timeout` are in the MeshConfig, or its `backendRef` is in an HTTPRoute",
     };
   const found = namedMessage(kind, name) ?? limitMessage(code) ?? DENIAL_MESSAGES.get(code);
   if (found !== undefined) return found;

@@ -3,7 +3,9 @@
 // own capabilities before compiling. Servers apply it per host, with the capabilities that the host
 // announced. ADR 40 has the reasons and the rules for new fields.
 
+import type { HttpRouteSpec } from "#agent/api/gateway-api/http-route.ts";
 import { groupOf, isKind, isKindWith, KINDS, type KindWith, kindOf } from "#agent/api/kinds.ts";
+import { newFieldsIn } from "#agent/api/new-fields.ts";
 import { targetingOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { isMapping } from "#agent/api/schema/document.ts";
@@ -18,7 +20,11 @@ import {
   closedWorkload,
   restrictsNoAccess,
 } from "./closed-policies.ts";
-import { closedDestinationRule, closedVirtualService } from "./closed-routing.ts";
+import {
+  closedDestinationRule,
+  closedVirtualService,
+  withoutExternalAuth,
+} from "./closed-routing.ts";
 import { closedServiceEntry, closedSidecar } from "./closed-services.ts";
 import { closedTokens } from "./closed-tokens.ts";
 import {
@@ -85,7 +91,15 @@ export function failClosedForm(
   noteUnknownFields(document, DOCUMENT, reader);
   noteUnknownFields(document.metadata, METADATA, reader, new FieldPath("metadata", undefined));
   const closed = closeKind(document, reader, path);
-  return reader.count === 0 ? { document, unknown: [] } : annotated(closed, reader.unknown);
+  if (reader.count > 0) return annotated(closed, reader.unknown);
+  // A route's rules are announced as a whole, so the reader cannot find a new filter.
+  const unknown =
+    capabilities.isPreviousRelease && kind === "HTTPRoute" ? newFieldsIn(document) : [];
+  if (unknown.length === 0) return { document, unknown };
+  return annotated(
+    withSpec(document, withoutExternalAuth(document.spec as HttpRouteSpec)),
+    unknown,
+  );
 }
 
 function annotated(

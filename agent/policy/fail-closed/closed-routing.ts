@@ -2,6 +2,7 @@
 // policies provide. Still, an unknown part must not send a request to a new destination, or in
 // plaintext.
 
+import type { HttpRouteSpec } from "#agent/api/gateway-api/http-route.ts";
 import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
 import type { DocumentReader, FieldPath } from "./document-reader.ts";
 
@@ -99,6 +100,17 @@ const withoutSource = (match: unknown, known: Mapping): Mapping =>
 
 const has = (value: unknown, name: string): boolean =>
   isMapping(value) && value[name] !== undefined;
+
+/**
+ * The form of an HTTPRoute for an agent without ExternalAuth, which would drop the route and let a
+ * wider one serve its requests. A rule with that filter keeps only its matches, and so gives 500.
+ */
+export function withoutExternalAuth(spec: HttpRouteSpec): HttpRouteSpec {
+  const rules = spec.rules?.map((rule) =>
+    rule.filters?.some(({ externalAuth }) => externalAuth) ? { matches: rule.matches ?? [] } : rule,
+  );
+  return { ...spec, rules };
+}
 
 const SECTIONS = ["loadBalancer", "connectionPool", "outlierDetection", "retryBudget"];
 

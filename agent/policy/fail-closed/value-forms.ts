@@ -165,6 +165,7 @@ const FILTERS = [
   "urlRewrite",
   "requestMirror",
   "cors",
+  "externalAuth",
 ];
 const isRouteRule = ({ matches, filters }: Mapping): boolean =>
   orNone(everyWith(["path", "method", "headers", "queryParams"]))(matches) &&

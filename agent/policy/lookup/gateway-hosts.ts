@@ -15,6 +15,7 @@ import { PrefixRewrites } from "./prefix-rewrites.ts";
 
 /** Matches the exact name first, then the longest wildcard. */
 class VirtualHosts implements GatewayRoutes {
+  readonly hasAuthorizers: boolean;
   readonly #rewrites = new Map<VirtualHost, PrefixRewrites>();
   readonly #byName = new HostTable<VirtualHost>();
   /** Caches the last lookup, because most clients of a gateway request the same host. */
@@ -23,6 +24,7 @@ class VirtualHosts implements GatewayRoutes {
 
   constructor(hosts: readonly VirtualHost[]) {
     for (const host of hosts) for (const name of host.names) this.#byName.set(name, host);
+    this.hasAuthorizers = hosts.some(({ routes }) => routes.some(({ authorizer }) => authorizer));
   }
 
   /** `authority`: Host or :authority as it was sent, with or without a port. */

@@ -86,7 +86,8 @@ export function routesReadPath(routes: readonly HttpRoute[]): boolean {
   const isRead =
     knownRoutes.get(routes) ??
     routes.some(
-      ({ matches, action }) =>
+      ({ matches, action, authorizer }) =>
+        authorizer !== undefined ||
         matches.some(
           ({ uri }) => uri !== undefined && (uri.is !== "prefix" || uri.value !== "/"),
         ) ||

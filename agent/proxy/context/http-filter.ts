@@ -3,6 +3,7 @@
 
 import type { OriginalDestination, Stream } from "#agent/base/net/net.ts";
 import type { Denial } from "#agent/observe/logs/denial-log.ts";
+import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
 import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 import type { HeaderField, HttpRoute } from "#agent/policy/routing.ts";
 import type { Service } from "#agent/policy/snapshot.ts";
@@ -30,8 +31,9 @@ export interface HttpFilter<State = unknown, Request = FilterRequest> {
   /**
    * Called after all filters and the router have read the request, in the same event as
    * onRequest(). Only this hook may cut bytes from the head, because a pause parses them again.
+   * A reply replaces the router's result.
    */
-  onRouted?(request: Request): void;
+  onRouted?(request: Request): LocalReply | undefined;
   /**
    * Called if this filter, a later one or the router pauses the request, in the same event as
    * onRequest(). A result from a cache must be added to `state`, because the cache may drop it.
@@ -120,6 +122,8 @@ export interface OutboundRequest extends ChainRequest {
 export interface RouteFinder {
   /** Returns the route that a request would take, without any effect. */
   routeFor(request: RequestView): HttpRoute | undefined;
+  /** Returns the authorizers that the routes demand for the current request. Only at a gateway. */
+  authorizers?(head: RequestHead): readonly ExtAuthzProvider[];
 }
 
 export type DenialReason = Pick<Denial, "cause" | "by">;

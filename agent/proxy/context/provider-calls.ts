@@ -15,6 +15,8 @@ interface Provider {
   readonly host: string;
   readonly port: number;
   readonly form: string;
+  /** Replaces the cluster of the host and port. */
+  readonly cluster?: number | undefined;
 }
 
 /**
@@ -24,15 +26,15 @@ interface Provider {
 export function connectorToProvider(
   { context }: Pick<ProxyContext, "context">,
   client: ClientView,
-  { name, host, port, form }: Provider,
+  { name, host, port, form, cluster: own }: Provider,
   retry?: ForwardPlan["retry"],
   timeoutMs?: number,
 ): ((stream: Stream) => void) | string {
   const { tables, snapshot } = client.mesh;
   const at = tables.serviceByHost(host, port);
   const found = at && snapshot.services[at.service]?.ports[at.portIndex];
-  if (found === undefined) return "its service is gone";
-  const cluster = client.cluster(tables.clusterFor(client.workload, found));
+  if ((own ?? found) === undefined) return "its service is gone";
+  const cluster = client.cluster(own ?? (found && tables.clusterFor(client.workload, found)));
   const plan = client.planFor(
     { ...plainPlan(name, cluster), retry, timeoutMs },
     host,

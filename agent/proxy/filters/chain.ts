@@ -14,7 +14,7 @@ import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { audit } from "./audit.ts";
 import { concurrencyLimit } from "./concurrency-limit.ts";
-import { extAuthz } from "./ext-authz/filter.ts";
+import { extAuthz, routeAuthz } from "./ext-authz/filter.ts";
 import { type FilterFactory, LazyFilter } from "./factory.ts";
 import { jwt, jwtSanitizer } from "./jwt.ts";
 import { logsMetadata } from "./log-metadata/formats.ts";
@@ -82,6 +82,7 @@ export const HTTP_FILTERS: FilterList = [
   quota,
   PLUGIN_PHASES.router,
   oidcRecheck,
+  routeAuthz,
   concurrencyLimit,
 ];
 

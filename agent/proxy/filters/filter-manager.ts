@@ -149,7 +149,11 @@ export abstract class FilterManager<Request extends ChainRequest> implements Cha
   finish(routed: ForwardPlan | LocalReply | Pause): ForwardPlan | LocalReply | Pause {
     const { afterRouting, byPosition } = this.chain;
     if (routed.is === "paused") this.#onPaused(byPosition.length);
-    else for (let i = 0; i < afterRouting.length; i++) afterRouting[i]?.onRouted?.(this.request);
+    else
+      for (let i = 0; i < afterRouting.length; i++) {
+        const reply = afterRouting[i]?.onRouted?.(this.request);
+        if (reply !== undefined) return this.#watched(reply);
+      }
     return routed.is === "forward" ? this.#planFrom(routed) : this.#watched(routed);
   }
 

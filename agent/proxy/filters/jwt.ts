@@ -75,7 +75,7 @@ class JwtFilter implements HttpFilter {
     return request.deny(jwtRejection(found, headView), why);
   }
 
-  onRouted({ head }: FilterRequest): void {
+  onRouted({ head }: FilterRequest): undefined {
     this.#current?.stripTokens(head);
   }
 
@@ -197,7 +197,11 @@ export class JwtAuthenticator {
    */
   recognize(view: HeadView, wallMs: number, state: FilterState): Pause | undefined {
     this.#reader ??= new Authenticator(
-      this.#authenticator.rules.map((rule) => ({ ...rule, isForwarded: true, isRequired: undefined })),
+      this.#authenticator.rules.map((rule) => ({
+        ...rule,
+        isForwarded: true,
+        isRequired: undefined,
+      })),
       this.#verifier,
     );
     const found = this.#reader.check(view.head, wallMs, heldIn(state));

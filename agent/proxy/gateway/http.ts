@@ -9,6 +9,7 @@ import type { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import { clientAddress } from "#agent/policy/authz/client-address.ts";
 import { otherPaths } from "#agent/policy/authz/readings.ts";
+import type { ExtAuthzProvider } from "#agent/policy/ext-authz-provider.ts";
 import {
   type GatewayHttp,
   type GatewayTlsServer,
@@ -21,6 +22,7 @@ import { routeIn } from "#agent/policy/lookup/match-route.ts";
 import { routesReadPath } from "#agent/policy/lookup/path-readers.ts";
 import { withTarget } from "#agent/policy/lookup/selected-requests.ts";
 import { bareHost } from "#agent/policy/match/hosts.ts";
+import { pathReadings } from "#agent/policy/match/path-readings.ts";
 import { barePath, type Caller, type RequestView } from "#agent/policy/request-view.ts";
 import type { HeaderField, HttpRoute } from "#agent/policy/routing.ts";
 import type { Tracing } from "#agent/policy/telemetry.ts";
@@ -43,7 +45,7 @@ import { OutboundFamilies } from "#agent/proxy/context/outbound-metrics.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { assignToService, workloadOf } from "#agent/proxy/context/stream-groups.ts";
 import { InboundFilters } from "#agent/proxy/filters/inbound-filters.ts";
-import { CORS_RESPONSE, withCors } from "#agent/proxy/filters/router/cors.ts";
+import { CORS_RESPONSE, preflightReply, withCors } from "#agent/proxy/filters/router/cors.ts";
 import { DelayedReply } from "#agent/proxy/filters/router/fault-delay.ts";
 import { RouteSteps } from "#agent/proxy/filters/router/routing.ts";
 import type { Exchange } from "#agent/proxy/http/exchange.ts";
@@ -298,6 +300,8 @@ const peersAt = (
   };
 };
 
+const NO_AUTHORIZERS: readonly ExtAuthzProvider[] = [];
+
 const HTTPS: HttpRoute = {
   name: "https-redirect",
   matches: [],
@@ -400,17 +404,32 @@ class GatewayRouting extends RouteSteps {
   /** An earlier route that responds with an error also blocks the other readings of its paths. */
   #blockingRoute(routes: readonly HttpRoute[], found: HttpRoute): HttpRoute | undefined {
     if (found === routes[0]) return undefined;
-    const request = this.#routed;
-    for (const { path } of otherPaths(request, this.#hosts)) {
-      const target = path + request.path.slice(barePath(request.path).length);
-      const route = routeIn(routes, {
-        ...withTarget(request, request.authority, target),
-        user: request.user,
-      });
+    for (const { path } of otherPaths(this.#routed, this.#hosts)) {
+      const route = this.#routeWithPath(routes, path);
       const isError = route?.action.is === "direct" && route.action.status >= 400;
       if (isError && routes.indexOf(route) < routes.indexOf(found)) return route;
     }
     return undefined;
+  }
+
+  #routeWithPath(routes: readonly HttpRoute[], path: string): HttpRoute | undefined {
+    const request = this.#routed;
+    const target = path + request.path.slice(barePath(request.path).length);
+    const { authority, user } = request;
+    return routeIn(routes, { ...withTarget(request, authority, target), user });
+  }
+
+  /** Includes those of the other paths that an app may read, so that no spelling avoids a check. */
+  authorizers(head: RequestHead): readonly ExtAuthzProvider[] {
+    if (!this.#hosts.hasAuthorizers) return NO_AUTHORIZERS;
+    const found = this.find();
+    if (!("action" in found) || found === HTTPS || preflightReply(found, head))
+      return NO_AUTHORIZERS;
+    const { routes = [] } = this.#hosts.find(this.request.authority) ?? {};
+    const others = pathReadings(this.request.path).map(({ path }) =>
+      this.#routeWithPath(routes, path),
+    );
+    return [...new Set([found, ...others].flatMap((route) => route?.authorizer ?? []))];
   }
 
   readsPath(): boolean {

@@ -41,6 +41,7 @@ export class Backends {
     ref: BackendRefSpec,
     path: string,
     { clientNamespace, gateway, isConsumer = false }: BackendClient,
+    isGrpc = from.kind === "GRPCRoute",
   ): number | undefined {
     const service = resolveBackend(from, ref, path, isConsumer, this.#deps);
     if (service === undefined) return undefined;
@@ -51,8 +52,13 @@ export class Backends {
       subset: undefined,
       clientNamespace,
       gateway,
-      isGrpc: from.kind === "GRPCRoute",
+      isGrpc,
     });
+  }
+
+  hostOf(cluster: number): string {
+    const { services, clusters } = this.#deps;
+    return services[clusters.clusters[cluster]?.service ?? -1]?.host ?? "";
   }
 
   /** The cluster of a rule without backends, which is the called Service itself. */

@@ -9,6 +9,7 @@ import type {
   RedirectFilterSpec,
 } from "#agent/api/gateway-api/route-filters.ts";
 import { milliseconds } from "#agent/api/schema/duration.ts";
+import { compileExternalAuth } from "#agent/policy/compile/workloads/ext-authz.ts";
 import { DEFAULT_RETRY, NO_HEADERS } from "#agent/policy/default-route.ts";
 import type {
   CorsPolicy,
@@ -57,19 +58,40 @@ export function rankedRoutes(
     const compiler = new RuleCompiler(rule, spec, `spec.rules[${i}]`, backends, at);
     const name = `${rule.namespace}/${rule.name}:${spec.name ?? i}`;
     const matches = spec.matches === undefined || spec.matches.length === 0 ? [{}] : spec.matches;
+    const authorizer = findAuthorizer(rule, i, name, backends, at);
     return matches.flatMap((one) =>
       segmentMatches(one).map((segment) => ({
         rank: rankOf(one),
         route: {
           name,
           matches: Object.keys(segment.match).length === 0 ? [] : [segment.match],
-          action: compiler.actionFor(segment),
+          action: authorizer === "unusable" ? noBackend(500) : compiler.actionFor(segment),
+          ...(typeof authorizer === "object" && { authorizer }),
           headers: compiler.headers,
           ...(rule.kind === "GRPCRoute" ? { isGrpc: true as const } : {}),
         },
       })),
     );
   });
+}
+
+/** Undefined if the rule has no ExternalAuth filter. */
+function findAuthorizer(
+  route: Route<HttpRouteSpec>,
+  rule: number,
+  name: string,
+  backends: Backends,
+  at: RouteTarget,
+): HttpRoute["authorizer"] | "unusable" {
+  const filters = route.spec.rules?.[rule]?.filters ?? [];
+  const i = filters.findIndex(({ externalAuth }) => externalAuth);
+  const spec = filters[i]?.externalAuth;
+  if (spec === undefined) return undefined;
+  const path = `spec.rules[${rule}].filters[${i}].externalAuth.backendRef`;
+  const cluster = backends.find(route, spec.backendRef, path, at, spec.protocol === "GRPC");
+  if (cluster === undefined || at.service !== undefined) return "unusable";
+  const host = backends.hostOf(cluster);
+  return compileExternalAuth(spec, { name, namespace: route.namespace, cluster, host });
 }
 
 class RuleCompiler {

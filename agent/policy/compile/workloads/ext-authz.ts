@@ -1,6 +1,7 @@
 // Compiles the ext_authz providers in the MeshConfig's extensionProviders, and resolves their
-// services.
+// services. An HTTPRoute's ExternalAuth filter compiles to a provider too.
 
+import type { ExternalAuthSpec } from "#agent/api/gateway-api/external-auth.ts";
 import type { ExtensionProviderSpec } from "#agent/api/ironmesh/mesh-config.ts";
 import { milliseconds } from "#agent/api/schema/duration.ts";
 import type { Authorization } from "#agent/policy/authorization-rules.ts";
@@ -125,6 +126,35 @@ function compileExtAuthzProvider(
   return http === undefined
     ? { ...common, form: "grpc" }
     : { ...common, form: "http", ...httpLists(http) };
+}
+
+export function compileExternalAuth(
+  { protocol, backendRef, http = {}, grpc = {}, forwardBody = {} }: ExternalAuthSpec,
+  target: Pick<ExtAuthzProvider, "name" | "namespace" | "cluster" | "host">,
+): ExtAuthzProvider {
+  const { maxSize: bytesMax } = forwardBody;
+  const common = {
+    ...target,
+    port: backendRef.port,
+    timeoutMs: TIMEOUT_MS,
+    failsOpen: false,
+    statusOnError: FORBIDDEN,
+    ...(bytesMax ? { body: { bytesMax, allowsPartial: false, isRaw: false } } : {}),
+  };
+  if (protocol === "GRPC") {
+    const includedHeaders = grpc.allowedHeaders?.length ? lower(grpc.allowedHeaders) : undefined;
+    return { ...common, form: "grpc", includedHeaders };
+  }
+  return {
+    ...common,
+    form: "http",
+    pathPrefix: http.path?.replace(/^\/?/, "/").replace(/\/$/, "") ?? "",
+    includedHeaders: lower(http.allowedHeaders),
+    added: [],
+    toUpstreamOnAllow: lower(http.allowedResponseHeaders),
+    toClientOnAllow: [],
+    toClientOnDeny: [],
+  };
 }
 
 const bodyOf = ({

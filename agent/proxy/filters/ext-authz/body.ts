@@ -14,6 +14,7 @@ export class BufferedBody implements Pause {
   readonly is = "paused";
   readonly withinMs = BODY_TIMEOUT_MS;
   readonly provider: Pick<ExtAuthzProvider, "name" | "body">;
+  readonly namespace: string | undefined;
   /** `overflow`: there is no buffer capacity for more of the body. */
   state: "receiving" | "complete" | "too_long" | "overflow" = "receiving";
   readonly #bytesMax: number;
@@ -21,8 +22,9 @@ export class BufferedBody implements Pause {
   /** One contiguous buffer, however small the received pieces are. */
   readonly #content = new ByteBuffer();
 
-  constructor(provider: Pick<ExtAuthzProvider, "name" | "body">, framing: Framing) {
+  constructor(provider: Pick<ExtAuthzProvider, "name" | "body" | "namespace">, framing: Framing) {
     this.provider = provider;
+    this.namespace = provider.namespace;
     this.#bytesMax = provider.body?.bytesMax ?? 0;
     this.#reader.begin(framing);
     this.#reader.watcher = { onContent: (bytes, start, end) => this.#append(bytes, start, end) };

@@ -234,10 +234,12 @@ function writeBefore(head: string, bytes: Uint8Array, end: number): number {
   return start;
 }
 
-/** Returns the request's checks that have ended and were not withdrawn, in their order. */
+/** Returns the request's checks for policies that have ended and were not withdrawn, in their order. */
 export function checksIn(state: FilterState): readonly ExtAuthzCheck[] {
   const checks = state.findAll(ExtAuthzCheck);
-  return checks.length === 0 ? checks : checks.filter((check) => !check.isWithdrawn);
+  return checks.length === 0
+    ? checks
+    : checks.filter((check) => !check.isWithdrawn && !check.isOfRoute);
 }
 
 /** Returns the responses of the providers that have allowed the request, by provider name. */
@@ -291,6 +293,14 @@ export class ExtAuthzCheck implements Pause {
     else this.#result = send;
   }
 
+  get namespace(): string | undefined {
+    return this.provider.namespace;
+  }
+
+  get isOfRoute(): boolean {
+    return this.provider.cluster !== undefined;
+  }
+
   get withinMs(): number {
     return this.provider.timeoutMs;
   }
@@ -317,7 +327,7 @@ export class ExtAuthzCheck implements Pause {
   }
 
   isOutdated(): boolean {
-    if (this.#result === undefined)
+    if (this.#result === undefined && !this.isOfRoute)
       this.isWithdrawn = !this.#extAuthz.isCurrent(this.#workload, this.provider);
     return this.isWithdrawn;
   }

@@ -1,6 +1,7 @@
 // External authorization (ext_authz) filter, for AuthorizationPolicies with action CUSTOM. It
 // consults each matching provider in turn, and applies their mutations to the request and to its
-// response. Each provider sees the result of the earlier ones.
+// response. Each provider sees the result of the earlier ones. A second filter, late in a gateway's
+// chain, does the same for the ExternalAuth filter of the request's HTTPRoute.
 import { assert } from "#agent/base/assert.ts";
 import type { ExtAuthzRules } from "#agent/policy/authorization-rules.ts";
 import { needsExtAuthz } from "#agent/policy/authz/authorize.ts";
@@ -25,7 +26,7 @@ import { fillFields, type RequestInfo } from "#agent/proxy/http/request/field-va
 import { type LocalReply, localReply } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import { BufferedBody, bodyFor } from "./body.ts";
-import { type Allowed, allowedIn, checksIn, type ExtAuthzCheck, ExtAuthzClient } from "./client.ts";
+import { type Allowed, allowedIn, checksIn, ExtAuthzCheck, ExtAuthzClient } from "./client.ts";
 
 /** A check is safe to repeat, so its retries count as stated. */
 const CHECK_RETRY = { ...DEFAULT_RETRY, countsResends: true } as const;
@@ -65,6 +66,11 @@ export const extAuthz: FilterFactory = {
   withoutPolicy: APPLY_MUTATIONS,
 };
 
+export const routeAuthz: FilterFactory = {
+  create: ({ selector }, _port, proxy) =>
+    selector.is === "agent" ? new RouteAuthzFilter(proxy) : undefined,
+};
+
 const extAuthzClient = perThread((proxy) => {
   const { deps, context } = proxy;
   return new ExtAuthzClient({
@@ -82,38 +88,23 @@ const extAuthzClient = perThread((proxy) => {
 
 class ExtAuthzFilter implements HttpFilter {
   readonly #rules: readonly ExtAuthzRules[];
-  readonly #proxy: ProxyContext;
-  readonly #client: ExtAuthzClient;
+  readonly #checker: Checker;
 
   constructor(rules: readonly ExtAuthzRules[], proxy: ProxyContext) {
     this.#rules = rules;
-    this.#proxy = proxy;
-    this.#client = extAuthzClient(proxy);
+    this.#checker = new Checker(proxy);
   }
 
   onRequest(request: FilterRequest): LocalReply | Pause | undefined {
     return this.#evaluateLastCheck(request) ?? this.#nextCheck(request);
   }
 
-  /** Returns undefined if the provider allowed the request, or failed and is set to fail open. */
   #evaluateLastCheck(request: FilterRequest): LocalReply | undefined {
     const check = checksIn(request.filterState).at(-1);
-    if (check === undefined) return undefined;
-    const { provider, result, isUnenforceable } = check;
     // The policy that started the check may have been removed since.
-    if (!this.#rules.some((rules) => rules.provider.name === provider.name)) return undefined;
-    if (check === request.filterState.pause) this.#client.recordResult(provider, result);
-    if (!result.ok) {
-      if (provider.failsOpen && !isUnenforceable) return undefined;
-      const failed = { ...localReply(FAILURES.ext_authz_failed), status: provider.statusOnError };
-      return request.deny(failed, { cause: "connection", by: `ext_authz_failed ${provider.name}` });
-    }
-    if (result.value.is === "allowed") return undefined;
-    const { status, body, fields } = result.value;
-    const by = `ext_authz_denied ${provider.name}`;
-    const decision = request.recordDenial({ cause: "connection", by });
-    const denied = { ...localReply(FAILURES.ext_authz_denied), status, body, decision };
-    return { ...denied, fields: [...fields, [DECISION_FIELD, decision]] };
+    if (!check || !this.#rules.some(({ provider }) => provider.name === check.provider.name))
+      return undefined;
+    return this.#checker.evaluate(check, request);
   }
 
   /** Returns undefined if no further provider must be consulted, after applying all mutations. */
@@ -129,16 +120,89 @@ class ExtAuthzFilter implements HttpFilter {
       const tooLarge = pending && applyMutations(request, pending, provider.name);
       if (tooLarge !== undefined) return tooLarge;
       if (!needsExtAuthz(rules, { caller, destination, request: view, serverName })) continue;
-      return bufferBody(provider, request) ?? this.#startCheck(provider, request);
+      return this.#checker.start(provider, request);
     }
     return pending && applyMutations(request, pending);
+  }
+}
+
+/** Applies the mutations after routing, so that they cannot select a route that was not checked. */
+class RouteAuthzFilter implements HttpFilter {
+  readonly #checker: Checker;
+  /** The current request's checks. */
+  #checks: ExtAuthzCheck[] | undefined;
+
+  constructor(proxy: ProxyContext) {
+    this.#checker = new Checker(proxy);
+  }
+
+  onRequest(request: FilterRequest): LocalReply | Pause | undefined {
+    this.#checks = undefined;
+    const providers = request.router?.authorizers?.(request.head);
+    if (!providers?.length) return undefined;
+    for (const provider of providers) {
+      // A result counts only if the route's filter has not changed during the pause.
+      const check = request.filterState
+        .findAll(ExtAuthzCheck)
+        .find(
+          (made) =>
+            made.provider === provider || settingsOf(made.provider) === settingsOf(provider),
+        );
+      if (check === undefined) return this.#checker.start(provider, request);
+      const denial = this.#checker.evaluate(check, request);
+      if (denial !== undefined) return denial;
+      this.#checks = [...(this.#checks ?? []), check];
+    }
+    return undefined;
+  }
+
+  onRouted(request: FilterRequest): LocalReply | undefined {
+    return this.#checks && applyMutations(request, allowedIn(this.#checks));
+  }
+}
+
+/** A cluster's index belongs to one snapshot. */
+const settingsOf = (provider: ExtAuthzProvider): string =>
+  JSON.stringify({ ...provider, cluster: 0 });
+
+/** Starts the checks of both filters, and turns their results into replies. */
+class Checker {
+  readonly #proxy: ProxyContext;
+  readonly #client: ExtAuthzClient;
+
+  constructor(proxy: ProxyContext) {
+    this.#proxy = proxy;
+    this.#client = extAuthzClient(proxy);
+  }
+
+  /** Returns undefined if the provider allowed the request, or failed and is set to fail open. */
+  evaluate(check: ExtAuthzCheck, request: FilterRequest): LocalReply | undefined {
+    const { provider, result, isUnenforceable } = check;
+    if (check === request.filterState.pause) this.#client.recordResult(provider, result);
+    if (!result.ok) {
+      if (provider.failsOpen && !isUnenforceable) return undefined;
+      const failed = { ...localReply(FAILURES.ext_authz_failed), status: provider.statusOnError };
+      return request.deny(failed, { cause: "connection", by: `ext_authz_failed ${provider.name}` });
+    }
+    if (result.value.is === "allowed") return undefined;
+    const { status, body, fields } = result.value;
+    const by = `ext_authz_denied ${provider.name}`;
+    const decision = request.recordDenial({ cause: "connection", by });
+    const denied = { ...localReply(FAILURES.ext_authz_denied), status, body, decision };
+    return { ...denied, fields: [...fields, [DECISION_FIELD, decision]] };
+  }
+
+  start(provider: ExtAuthzProvider, request: FilterRequest): LocalReply | Pause {
+    return bufferBody(provider, request) ?? this.#startCheck(provider, request);
   }
 
   #startCheck(provider: ExtAuthzProvider, request: FilterRequest): ExtAuthzCheck {
     const { head, caller, filterState } = request;
     const { at, workload, reached } = request.inbound;
     const wanted = bodyFor(provider, filterState.pause);
-    const fields = fieldsOf(head, writtenFields(request));
+    const all = fieldsOf(head, writtenFields(request));
+    const only = provider.form === "grpc" ? provider.includedHeaders : undefined;
+    const fields = only ? all.filter(({ name }) => only.includes(name)) : all;
     const check = {
       head,
       target: head.target,
