@@ -173,10 +173,10 @@ export interface RetryPolicy {
   readonly statusCodes: readonly number[];
   readonly backoffBaseMs: number;
   /**
-   * Also retries the 503 of a destination's agent whose app refused or reset the connection. Absent:
-   * that is a status like any other, as between Istio's sidecars.
+   * Retries the 503 of a destination's agent if its app refused the connection, and never if the app
+   * reset it. Absent: that is a status like any other, as between Istio's sidecars.
    */
-  readonly retriesAppFailures?: true | undefined;
+  readonly retriesAppRefusals?: true | undefined;
   /** A retry may go to an endpoint that already failed. */
   readonly mayRepeat?: true | undefined;
   /** Retries go to more distant localities if the near endpoints keep failing. */
@@ -186,6 +186,8 @@ export type RetryCondition =
   | "5xx"
   | "gateway-error"
   | "reset"
+  /** Only for HTTPRoutes. Envoy has no such condition. */
+  | "per-try-timeout"
   | "connect-failure"
   | "refused-stream"
   | "retriable-4xx"

@@ -52,14 +52,14 @@ export interface FailedResponse {
 
 export type RetryRules = Pick<
   RetryPolicy,
-  "attempts" | "on" | "statusCodes" | "countsResends" | "retriesAppFailures"
+  "attempts" | "on" | "statusCodes" | "countsResends" | "retriesAppRefusals"
 >;
 
 export function retriesFault(policy: RetryRules, cause: AttemptFailure | FailedResponse): boolean {
   if (typeof cause === "string") return retriesFailure(policy, cause);
   const { status, grpcStatus, isLimited, appFailure } = cause;
   if (isLimited) return policy.on.includes("envoy-ratelimited");
-  if (appFailure !== undefined && policy.retriesAppFailures === true) return true;
+  if (appFailure !== undefined && policy.retriesAppRefusals) return appFailure === "refused";
   // The default policy must not repeat a call that an app may have run before it crashed.
   if (appFailure === "reset" && policy.countsResends !== true) return false;
   return retriesStatus(policy, status) || retriesGrpcStatus(policy, grpcStatus);
@@ -69,6 +69,7 @@ export function retriesFailure(policy: RetryRules, failure: AttemptFailure): boo
   for (const condition of policy.on) {
     if (condition === "5xx" || condition === "gateway-error") return true;
     if (condition === "reset") return true;
+    if (condition === "per-try-timeout" && failure === "per_try_timeout") return true;
     if (condition === "connect-failure" && failure === "connect_failure") return true;
     if (condition === "reset-before-request" && failure === "connect_failure") return true;
     if (condition === "refused-stream" && failure === "refused") return true;

@@ -113,7 +113,7 @@ const timeouts = fields({
 );
 
 const retry = fields({
-  attempts: atLeast(0).optional().describe("Maximum number of retries. Default 2."),
+  attempts: atLeast(0).optional().describe("Maximum number of retries. Default 1."),
   codes: list(
     z.int().refine((code) => code >= 400 && code <= 599, { error: "must be from 400 to 599" }),
   )
@@ -182,7 +182,7 @@ const rule = fields(
     retry: retry
       .optional()
       .describe(
-        "Retries a request of any method after a failed connect, a reset, an expired `timeouts.backendRequest` or one of `codes`. Default: two retries, only for requests that cannot have reached an app.",
+        "Retries a request of any method after a failed connect, an expired `timeouts.backendRequest` or one of `codes`, but not after a reset. Default: two retries, only for requests that cannot have reached an app.",
       ),
   },
   {

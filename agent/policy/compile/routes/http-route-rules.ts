@@ -195,9 +195,8 @@ class RuleCompiler {
 }
 
 /**
- * GEP-1731: a `retry` stanza also retries connection errors, which Envoy's condition `reset` covers:
- * a disconnect, a reset and an expired `backendRequest`. GEP-1742: that timeout lasts until the
- * response is complete.
+ * GEP-1731: a `retry` stanza also retries an expired `backendRequest`, but not a reset, after which
+ * the app may have processed the request. GEP-1742: that timeout lasts until the response is complete.
  */
 function retryOf(
   spec: HttpRouteRuleSpec["retry"],
@@ -208,16 +207,16 @@ function retryOf(
       ? DEFAULT_RETRY
       : { ...DEFAULT_RETRY, perTryTimeoutMs, perTryCoversBody: true };
   if (spec === undefined) return base;
-  const { attempts = DEFAULT_RETRY.attempts, codes: statusCodes = [], backoff } = spec;
+  const { attempts = 1, codes: statusCodes = [], backoff } = spec;
   return {
     ...base,
     attempts,
-    ...(spec.attempts ? { countsResends: true } : {}),
-    retriesAppFailures: true,
+    ...(attempts > 0 ? { countsResends: true } : {}),
+    retriesAppRefusals: true,
     statusCodes,
     on: [
       ...DEFAULT_RETRY.on,
-      "reset",
+      "per-try-timeout",
       ...(statusCodes.length > 0 ? ["retriable-status-codes" as const] : []),
     ],
     // `backoff` is a minimum, and jitter shortens a wait by up to half.

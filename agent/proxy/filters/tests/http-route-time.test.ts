@@ -174,7 +174,7 @@ test("HTTPRouteRetry: only the listed statuses are retried, up to the given atte
   expect(tries("/slow?status=500")).toBe(1);
 });
 
-test("a retry stanza also retries a reset and an expired backendRequest, and no other rule does", () => {
+test("a retry stanza also retries an expired backendRequest, but never a reset", () => {
   const at = (prefix: string, more: string) => `matches: [{ ${path(prefix)} }], ${to("v1")}${more}`;
   const SHORT = ", timeouts: { backendRequest: 100ms }";
   const world = expectResponses(
@@ -183,6 +183,7 @@ test("a retry stanza also retries a reset and an expired backendRequest, and no 
         at("/retried", `${SHORT}, retry: { attempts: 2 }`),
         at("/limited", ", timeouts: { request: 150ms, backendRequest: 100ms }, retry: {}"),
         at("/plain", SHORT),
+        at("/listed", ", retry: { codes: [503] }"),
       ),
     [],
   );
@@ -195,9 +196,10 @@ test("a retry stanza also retries a reset and an expired backendRequest, and no 
   expect(outcome("/limited?delay=1000")).toBe("504 after 2");
   expect(outcome("/plain?delay=1000")).toBe("504 after 1");
   expect(outcome("/plain?reset")).toBe("503 after 1");
-  expect(outcome("/retried?reset")).toBe("503 after 3");
-  // The app's own 503 is no reset, also directly after one.
-  expect(outcome("/plain?reset")).toBe("503 after 1");
+  expect(outcome("/retried?reset")).toBe("503 after 1");
+  expect(outcome("/listed?reset")).toBe("503 after 1");
+  // The app's own 503 is no reset, also directly after one. `attempts` defaults to 1.
+  expect(outcome("/listed?status=503")).toBe("503 after 2");
   expect(outcome("/retried?status=503")).toBe("503 after 1");
 });
 
