@@ -517,7 +517,7 @@ const TABLE = {
   GRPCRoute: { ...ROUTE, versions: ALPHA_ROUTE_VERSIONS, plural: "grpcroutes" },
   TCPRoute: { ...ROUTE, versions: ALPHA_ROUTE_VERSIONS, plural: "tcproutes" },
   TLSRoute: { ...ROUTE, versions: ALPHA_ROUTE_VERSIONS, plural: "tlsroutes" },
-  UDPRoute: { ...ROUTE, versions: ["v1alpha2"], plural: "udproutes" },
+  UDPRoute: { ...ROUTE, versions: ["v1", "v1alpha2"], plural: "udproutes" },
   BackendTLSPolicy: {
     group: GATEWAY_API.group,
     versions: ["v1", "v1alpha3"],

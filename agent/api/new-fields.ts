@@ -4,7 +4,7 @@ import { isKind, kindOf } from "./kinds.ts";
 import { isMapping, type ResourceDocument } from "./schema/document.ts";
 
 /**
- * Each entry is `KIND`, `KIND.FIELD.FIELD` or `KIND.FIELD=VALUE`, at any depth. A list's items share
+ * Each entry is `KIND`, `KIND@VERSION`, `KIND.FIELD.FIELD` or `KIND.FIELD=VALUE`, at any depth. A list's items share
  * its path, and `*` stands for the keys of a map. A test of the formats fails if an entry is missing.
  * The list becomes empty again after each release.
  */
@@ -17,11 +17,14 @@ export const NEW_FIELDS: readonly string[] = [
   "RequestAuthentication.jwtRules.presence",
   "HTTPRoute.rules.filters.externalAuth",
   "HTTPRoute.rules.filters.type=ExternalAuth",
+  "UDPRoute@v1",
 ];
 
 /** The paths, such as `spec.http[0].timeout`, at which the document uses an entry. */
 export function newFieldsIn(document: ResourceDocument, entries = NEW_FIELDS): string[] {
   return entries.flatMap((entry) => {
+    if (entry === `${kindOf(document)}@${document.apiVersion.split("/").at(-1)}`)
+      return "apiVersion";
     const [path = "", word] = entry.split("=", 2);
     const [kind = "", ...names] = path.split(".");
     if (!isKind(kind) || kind !== kindOf(document)) return [];
