@@ -26,16 +26,21 @@ export const externalAuth = fields({
       .optional()
       .describe("Prefix added to the path of the check request."),
     allowedHeaders: list(exactName)
+      .max(64)
       .optional()
       .describe("Request headers to send, besides `host` and `authorization`."),
     allowedResponseHeaders: list(copiedName)
+      .max(64)
       .optional()
       .describe("Headers of the authorizer's response that replace the client's. Default: none."),
   })
     .optional()
     .describe("Settings for the protocol HTTP."),
   grpc: fields({
-    allowedHeaders: list(exactName).optional().describe("Request headers to send. Default: all."),
+    allowedHeaders: list(exactName)
+      .max(64)
+      .optional()
+      .describe("Request headers to send. Default: all."),
   })
     .optional()
     .describe("Settings for the protocol GRPC."),

@@ -6,7 +6,7 @@ import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
 import { hostOf } from "#test/support/policy/guarded-host.ts";
 import { failClosedForm } from "./closed-form.ts";
 import { Capabilities } from "./document-reader.ts";
-import { ENFORCED } from "./enforced-fields.ts";
+import { ENFORCED, PREVIOUS_FIELD_SET } from "./enforced-fields.ts";
 
 const at = (
   kind: string,
@@ -445,7 +445,7 @@ test("a RequestAuthentication with an unknown part denies all callers of its wor
     });
   expect(of({ fromHeaders: [{ name: "x-jwt" }] }).unknown).toEqual([]);
   for (const [rule, path] of [
-    [{ presence: "REQUIRED" }, "spec.jwtRules[0].presence"],
+    [{ presence: "SOMETIMES" }, "spec.jwtRules[0].presence"],
     [{ fromHeaders: [{ name: "a", encoding: "x" }] }, "spec.jwtRules[0].fromHeaders[0].encoding"],
   ] as const) {
     const { document, unknown } = of(rule);
@@ -586,4 +586,17 @@ test("a RateLimit whose external service an agent cannot call allows one request
     expect(failClosedForm(document, lacking(fields))?.document?.spec).toEqual({
       limits: [{ name: "unknown-external", requests: 1, per: "24h", burst: 1 }],
     });
+});
+
+test("an agent of the previous release denies everything instead of ignoring a required token", () => {
+  const older = new Capabilities([
+    ...ENFORCED.filter((one) => one.includes("/")),
+    PREVIOUS_FIELD_SET,
+  ]);
+  const selector = { matchLabels: { app: "a" } };
+  const spec = { selector, jwtRules: [{ issuer: "https://id.example", presence: "REQUIRED" }] };
+  expect(failClosedForm(at("RequestAuthentication", spec), older)).toMatchObject({
+    document: { kind: "AuthorizationPolicy", spec: { selector, action: "DENY", rules: EVERYBODY } },
+    unknown: ["spec.jwtRules[0].presence"],
+  });
 });

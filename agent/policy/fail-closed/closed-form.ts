@@ -3,7 +3,6 @@
 // own capabilities before compiling. Servers apply it per host, with the capabilities that the host
 // announced. ADR 40 has the reasons and the rules for new fields.
 
-import type { HttpRouteSpec } from "#agent/api/gateway-api/http-route.ts";
 import { groupOf, isKind, isKindWith, KINDS, type KindWith, kindOf } from "#agent/api/kinds.ts";
 import { newFieldsIn } from "#agent/api/new-fields.ts";
 import { targetingOf, titleOf } from "#agent/api/resource.ts";
@@ -20,11 +19,7 @@ import {
   closedWorkload,
   restrictsNoAccess,
 } from "./closed-policies.ts";
-import {
-  closedDestinationRule,
-  closedVirtualService,
-  withoutExternalAuth,
-} from "./closed-routing.ts";
+import { closedDestinationRule, closedVirtualService, withoutAuth } from "./closed-routing.ts";
 import { closedServiceEntry, closedSidecar } from "./closed-services.ts";
 import { closedTokens } from "./closed-tokens.ts";
 import {
@@ -93,13 +88,9 @@ export function failClosedForm(
   const closed = closeKind(document, reader, path);
   if (reader.count > 0) return annotated(closed, reader.unknown);
   // A route's rules are announced as a whole, so the reader cannot find a new filter.
-  const unknown =
-    capabilities.isPreviousRelease && kind === "HTTPRoute" ? newFieldsIn(document) : [];
-  if (unknown.length === 0) return { document, unknown };
-  return annotated(
-    withSpec(document, withoutExternalAuth(document.spec as HttpRouteSpec)),
-    unknown,
-  );
+  const isOlderRoute = capabilities.isPreviousRelease && kind === "HTTPRoute";
+  const unknown = isOlderRoute ? newFieldsIn(document) : [];
+  return unknown.length === 0 ? { document, unknown } : annotated(withoutAuth(document), unknown);
 }
 
 function annotated(

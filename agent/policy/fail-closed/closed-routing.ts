@@ -3,7 +3,7 @@
 // plaintext.
 
 import type { HttpRouteSpec } from "#agent/api/gateway-api/http-route.ts";
-import { isMapping, type Mapping } from "#agent/api/schema/document.ts";
+import { isMapping, type Mapping, type ResourceDocument } from "#agent/api/schema/document.ts";
 import type { DocumentReader, FieldPath } from "./document-reader.ts";
 
 /**
@@ -105,11 +105,12 @@ const has = (value: unknown, name: string): boolean =>
  * The form of an HTTPRoute for an agent without ExternalAuth, which would drop the route and let a
  * wider one serve its requests. A rule with that filter keeps only its matches, and so gives 500.
  */
-export function withoutExternalAuth(spec: HttpRouteSpec): HttpRouteSpec {
+export function withoutAuth(route: ResourceDocument): ResourceDocument {
+  const spec = route.spec as HttpRouteSpec;
   const rules = spec.rules?.map((rule) =>
     rule.filters?.some(({ externalAuth }) => externalAuth) ? { matches: rule.matches ?? [] } : rule,
   );
-  return { ...spec, rules };
+  return { ...route, spec: { ...spec, rules } };
 }
 
 const SECTIONS = ["loadBalancer", "connectionPool", "outlierDetection", "retryBudget"];

@@ -239,7 +239,7 @@ export function checksIn(state: FilterState): readonly ExtAuthzCheck[] {
   const checks = state.findAll(ExtAuthzCheck);
   return checks.length === 0
     ? checks
-    : checks.filter((check) => !check.isWithdrawn && !check.isOfRoute);
+    : checks.filter((check) => !check.isWithdrawn && check.namespace === undefined);
 }
 
 /** Returns the responses of the providers that have allowed the request, by provider name. */
@@ -254,6 +254,8 @@ export class ExtAuthzCheck implements Pause {
   readonly is = "paused";
   readonly phase = "plugins";
   readonly provider: ExtAuthzProvider;
+  /** Set only for a route's filter. */
+  readonly namespace: string | undefined;
   /** Their header edits count towards the same limit. */
   readonly #earlier: readonly ExtAuthzCheck[];
   #send: ((call: ProviderCall) => void) | undefined;
@@ -285,20 +287,13 @@ export class ExtAuthzCheck implements Pause {
     extAuthz: ExtAuthzClient,
   ) {
     this.provider = about.provider;
+    this.namespace = about.provider.namespace;
     this.#earlier = about.earlier;
     this.#isHead = about.isHead;
     this.#workload = about.workload;
     this.#extAuthz = extAuthz;
     if (typeof send === "function") this.#send = send;
     else this.#result = send;
-  }
-
-  get namespace(): string | undefined {
-    return this.provider.namespace;
-  }
-
-  get isOfRoute(): boolean {
-    return this.provider.cluster !== undefined;
   }
 
   get withinMs(): number {
@@ -327,7 +322,7 @@ export class ExtAuthzCheck implements Pause {
   }
 
   isOutdated(): boolean {
-    if (this.#result === undefined && !this.isOfRoute)
+    if (this.#result === undefined && this.namespace === undefined)
       this.isWithdrawn = !this.#extAuthz.isCurrent(this.#workload, this.provider);
     return this.isWithdrawn;
   }

@@ -68,7 +68,7 @@ export const extAuthz: FilterFactory = {
 
 export const routeAuthz: FilterFactory = {
   create: ({ selector }, _port, proxy) =>
-    selector.is === "agent" ? new RouteAuthzFilter(proxy) : undefined,
+    selector.is === "agent" ? new RouteAuthzFilter([], proxy) : undefined,
 };
 
 const extAuthzClient = perThread((proxy) => {
@@ -88,95 +88,25 @@ const extAuthzClient = perThread((proxy) => {
 
 class ExtAuthzFilter implements HttpFilter {
   readonly #rules: readonly ExtAuthzRules[];
-  readonly #checker: Checker;
-
-  constructor(rules: readonly ExtAuthzRules[], proxy: ProxyContext) {
-    this.#rules = rules;
-    this.#checker = new Checker(proxy);
-  }
-
-  onRequest(request: FilterRequest): LocalReply | Pause | undefined {
-    return this.#evaluateLastCheck(request) ?? this.#nextCheck(request);
-  }
-
-  #evaluateLastCheck(request: FilterRequest): LocalReply | undefined {
-    const check = checksIn(request.filterState).at(-1);
-    // The policy that started the check may have been removed since.
-    if (!check || !this.#rules.some(({ provider }) => provider.name === check.provider.name))
-      return undefined;
-    return this.#checker.evaluate(check, request);
-  }
-
-  /** Returns undefined if no further provider must be consulted, after applying all mutations. */
-  #nextCheck(request: FilterRequest): LocalReply | Pause | undefined {
-    const { caller, filterState, view } = request;
-    const { reached: destination, serverName } = request.inbound;
-    const checks = checksIn(filterState);
-    const pending = filterState.pause && allowedIn(checks);
-    for (const rules of this.#rules) {
-      const { provider } = rules;
-      // A later check implies nothing about this provider, because policies may have changed.
-      if (checks.some((check) => check.provider.name === provider.name)) continue;
-      const tooLarge = pending && applyMutations(request, pending, provider.name);
-      if (tooLarge !== undefined) return tooLarge;
-      if (!needsExtAuthz(rules, { caller, destination, request: view, serverName })) continue;
-      return this.#checker.start(provider, request);
-    }
-    return pending && applyMutations(request, pending);
-  }
-}
-
-/** Applies the mutations after routing, so that they cannot select a route that was not checked. */
-class RouteAuthzFilter implements HttpFilter {
-  readonly #checker: Checker;
-  /** The current request's checks. */
-  #checks: ExtAuthzCheck[] | undefined;
-
-  constructor(proxy: ProxyContext) {
-    this.#checker = new Checker(proxy);
-  }
-
-  onRequest(request: FilterRequest): LocalReply | Pause | undefined {
-    this.#checks = undefined;
-    const providers = request.router?.authorizers?.(request.head);
-    if (!providers?.length) return undefined;
-    for (const provider of providers) {
-      // A result counts only if the route's filter has not changed during the pause.
-      const check = request.filterState
-        .findAll(ExtAuthzCheck)
-        .find(
-          (made) =>
-            made.provider === provider || settingsOf(made.provider) === settingsOf(provider),
-        );
-      if (check === undefined) return this.#checker.start(provider, request);
-      const denial = this.#checker.evaluate(check, request);
-      if (denial !== undefined) return denial;
-      this.#checks = [...(this.#checks ?? []), check];
-    }
-    return undefined;
-  }
-
-  onRouted(request: FilterRequest): LocalReply | undefined {
-    return this.#checks && applyMutations(request, allowedIn(this.#checks));
-  }
-}
-
-/** A cluster's index belongs to one snapshot. */
-const settingsOf = (provider: ExtAuthzProvider): string =>
-  JSON.stringify({ ...provider, cluster: 0 });
-
-/** Starts the checks of both filters, and turns their results into replies. */
-class Checker {
   readonly #proxy: ProxyContext;
   readonly #client: ExtAuthzClient;
 
-  constructor(proxy: ProxyContext) {
+  constructor(rules: readonly ExtAuthzRules[], proxy: ProxyContext) {
+    this.#rules = rules;
     this.#proxy = proxy;
     this.#client = extAuthzClient(proxy);
   }
 
+  onRequest(request: FilterRequest): LocalReply | Pause | undefined {
+    const last = checksIn(request.filterState).at(-1);
+    // The policy that started the check may have been removed since.
+    const isNeeded =
+      last && this.#rules.some((rules) => rules.provider.name === last.provider.name);
+    return (isNeeded ? this.evaluate(last, request) : undefined) ?? this.#nextCheck(request);
+  }
+
   /** Returns undefined if the provider allowed the request, or failed and is set to fail open. */
-  evaluate(check: ExtAuthzCheck, request: FilterRequest): LocalReply | undefined {
+  protected evaluate(check: ExtAuthzCheck, request: FilterRequest): LocalReply | undefined {
     const { provider, result, isUnenforceable } = check;
     if (check === request.filterState.pause) this.#client.recordResult(provider, result);
     if (!result.ok) {
@@ -192,11 +122,25 @@ class Checker {
     return { ...denied, fields: [...fields, [DECISION_FIELD, decision]] };
   }
 
-  start(provider: ExtAuthzProvider, request: FilterRequest): LocalReply | Pause {
-    return bufferBody(provider, request) ?? this.#startCheck(provider, request);
+  /** Returns undefined if no further provider must be consulted, after applying all mutations. */
+  #nextCheck(request: FilterRequest): LocalReply | Pause | undefined {
+    const { caller, filterState, view } = request;
+    const { reached: destination, serverName } = request.inbound;
+    const checks = checksIn(filterState);
+    const pending = filterState.pause && allowedIn(checks);
+    for (const rules of this.#rules) {
+      const { provider } = rules;
+      // A later check implies nothing about this provider, because policies may have changed.
+      if (checks.some((check) => check.provider.name === provider.name)) continue;
+      const tooLarge = pending && applyMutations(request, pending, provider.name);
+      if (tooLarge !== undefined) return tooLarge;
+      if (!needsExtAuthz(rules, { caller, destination, request: view, serverName })) continue;
+      return bufferBody(provider, request) ?? this.startCheck(provider, request);
+    }
+    return pending && applyMutations(request, pending);
   }
 
-  #startCheck(provider: ExtAuthzProvider, request: FilterRequest): ExtAuthzCheck {
+  protected startCheck(provider: ExtAuthzProvider, request: FilterRequest): ExtAuthzCheck {
     const { head, caller, filterState } = request;
     const { at, workload, reached } = request.inbound;
     const wanted = bodyFor(provider, filterState.pause);
@@ -259,6 +203,33 @@ class Checker {
     );
   }
 }
+
+/** Applies the mutations after routing, so that they cannot select a route that was not checked. */
+class RouteAuthzFilter extends ExtAuthzFilter {
+  /** Those of the current request. */
+  #checks: ExtAuthzCheck[] | undefined;
+
+  override onRequest(request: FilterRequest): LocalReply | Pause | undefined {
+    this.#checks = undefined;
+    for (const provider of request.router?.authorizers?.(request.head) ?? []) {
+      const checks = request.filterState.findAll(ExtAuthzCheck);
+      const check = checks.find((made) => isSame(made.provider, provider));
+      if (!check) return bufferBody(provider, request) ?? this.startCheck(provider, request);
+      const denial = this.evaluate(check, request);
+      if (denial !== undefined) return denial;
+      this.#checks = [...(this.#checks ?? []), check];
+    }
+    return undefined;
+  }
+
+  onRouted(request: FilterRequest): LocalReply | undefined {
+    return this.#checks && applyMutations(request, allowedIn(this.#checks));
+  }
+}
+
+/** A route's filter may change during a pause. A cluster's index belongs to one snapshot. */
+const isSame = (a: ExtAuthzProvider, b: ExtAuthzProvider): boolean =>
+  a === b || JSON.stringify({ ...a, cluster: 0 }) === JSON.stringify({ ...b, cluster: 0 });
 
 /** Buffers the request body if the provider needs it. Returns undefined once the check can be sent. */
 function bufferBody(

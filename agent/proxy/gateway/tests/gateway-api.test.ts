@@ -134,6 +134,23 @@ describe("HTTPRoute rules match requests", () => {
     );
   });
 
+  test("HTTPRouteRuleOrder: of equal rules the first wins, also without a usable backend", () => {
+    const [a, b] = ["{ name: a, value: A }", "{ name: b, value: B }"];
+    expectResponses(
+      gateway(HTTP) +
+        rules(
+          `matches: [{ headers: [${b}, ${a}] }], ${to("v1")}`,
+          `matches: [{ headers: [${a}, ${b}] }], ${to("v2")}`,
+          `matches: [{ ${path("/lost", "Exact")} }], ${to("absent")}`,
+          `matches: [{ ${path("/lost", "Exact")} }], ${to("v2")}`,
+        ),
+      [
+        ["GET /; host: a; a: A; b: B", "200 v1"],
+        ["GET /lost; host: a", "500"],
+      ],
+    );
+  });
+
   test("a regular expression ranks before the catch-all rule", () => {
     expectResponses(
       gateway(HTTP) +
@@ -222,6 +239,30 @@ describe("hosts", () => {
       `HTTPRoute default/s5: spec.hostnames has no host in common with Gateway default/public: ${hosts.join(", ")}`,
     ]);
   });
+
+  test.each([
+    ["abc.example.com", "*.example.com"],
+    ["*.example.com", "*.com"],
+  ])(
+    "HTTPRouteMultipleRoutesAttachmentSameHostnameIntersection: %s precedes the longer path of %s, which gets the rest",
+    (narrow, wide) => {
+      const of = (hosts: string, match: string, app: string) =>
+        `{ ${TO_GATEWAY}, hostnames: [${hosts}], rules: [{ matches: [{ ${match} }], ${to(app)} }] }`;
+      expectResponses(
+        gateway(`[{ name: http, port: 80, protocol: HTTP, hostname: "${narrow}" }]`) +
+          route(of("", path("/path/prefix/longer"), "v3"), "name: a") +
+          route(of(`"${wide}"`, path("/path/prefix"), "v1"), "name: b") +
+          route(
+            of(`"${narrow}"`, `${path("/path")}, headers: [{ name: a, value: A }]`, "v2"),
+            "name: c",
+          ),
+        [
+          ["GET /path/prefix/longer; host: abc.example.com; a: A", "200 v2"],
+          ["GET /path/prefix/longer; host: abc.example.com", "200 v1"],
+        ],
+      );
+    },
+  );
 
   test("GatewayHTTPListenerIsolation: a request belongs only to the most specific listener", () => {
     const hosts = ["", "*.example.com", "*.foo.example.com", "abc.foo.example.com"];
