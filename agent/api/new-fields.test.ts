@@ -27,3 +27,14 @@ test("an entry covers its inner fields and values, but no field with a longer na
   const fields = ["A.port", "A.port.name", "A.port=1", "A.ports", "A"];
   expect(fields.filter((field) => isNewField(field, ["A.port"]))).toEqual(fields.slice(0, 3));
 });
+
+test("a new version is found only in documents that have it", () => {
+  const udpRoute = (version: string) => ({
+    apiVersion: `gateway.networking.k8s.io/${version}`,
+    kind: "UDPRoute",
+    metadata,
+    spec: {},
+  });
+  expect(newFieldsIn(udpRoute("v1"), ["UDPRoute@v1"])).toEqual(["apiVersion"]);
+  expect(newFieldsIn(udpRoute("v1alpha2"), ["UDPRoute@v1"])).toEqual([]);
+});

@@ -18,6 +18,10 @@ export const NEW_FIELDS: readonly string[] = [
   "HTTPRoute.rules.filters.externalAuth",
   "HTTPRoute.rules.filters.type=ExternalAuth",
   "UDPRoute@v1",
+  "Gateway.servers.tls.alpnProtocols",
+  "Sidecar.ingress.tls.alpnProtocols",
+  "DestinationRule.trafficPolicy.portLevelSettings.retryBudget",
+  "DestinationRule.subsets.trafficPolicy.portLevelSettings.retryBudget",
 ];
 
 /** The paths, such as `spec.http[0].timeout`, at which the document uses an entry. */

@@ -30,6 +30,20 @@ export const REVIEWS: readonly Review[] = [
       "It is in NEW_FIELDS, so a resource with it needs this release on every server and on its hosts.",
   },
   {
+    paths: [
+      "resource(RequestAuthentication).jwtRules?[].presence?",
+      "resource(HTTPRoute).rules?[].filters?[].externalAuth?",
+      "resource(HTTPRoute).rules?[].filters?[].type",
+      "resource(Gateway).servers[].tls?.alpnProtocols?",
+      "resource(Sidecar).ingress?[].tls?.alpnProtocols?",
+      "resource(DestinationRule).trafficPolicy?.portLevelSettings?[].retryBudget?",
+      "resource(DestinationRule).subsets?[].trafficPolicy?.portLevelSettings?[].retryBudget?",
+      "resource(UDPRoute)",
+    ],
+    olderPeer:
+      "They are in NEW_FIELDS, so they need this release on every server. An agent of 0.1.0 gets a fail-closed form.",
+  },
+  {
     paths: ["session(to agent)(type=welcome)"],
     olderPeer: "A server sends it only if the agent's hello has the feature `welcome`.",
   },

@@ -182,6 +182,7 @@ const outlierDetection = fields(
   },
   {
     named: "OutlierDetection",
+    notYet: { failurePercentageThreshold: "write a lower `consecutive5xxErrors`" },
   },
 ).check(
   across((given, report) => {
@@ -189,24 +190,6 @@ const outlierDetection = fields(
       report("needs `splitExternalLocalOriginErrors: true`", "consecutiveLocalOriginFailures");
   }),
 );
-
-const policySections = {
-  loadBalancer: loadBalancer.optional().describe("Load-balancing settings."),
-  connectionPool: connectionPool
-    .optional()
-    .describe("Connection and request limits, per agent across all threads."),
-  outlierDetection: outlierDetection
-    .optional()
-    .describe("Ejection of failing endpoints. Default: off. `{}` enables it with the defaults."),
-  tls: clientTls.optional().describe("TLS settings for connections to endpoints."),
-};
-
-const portPolicy = fields({
-  port: fields({
-    number: port.meta({ refersTo: "servicePort" }).describe("Port of the service."),
-  }).describe("The port that these settings apply to."),
-  ...policySections,
-}).check(hasSetting("port"));
 
 const retryBudget = fields(
   {
@@ -224,6 +207,34 @@ const retryBudget = fields(
   },
   { named: "RetryBudget" },
 );
+
+const policySections = {
+  loadBalancer: loadBalancer.optional().describe("Load-balancing settings."),
+  connectionPool: connectionPool
+    .optional()
+    .describe("Connection and request limits, per agent across all threads."),
+  outlierDetection: outlierDetection
+    .optional()
+    .describe("Ejection of failing endpoints. Default: off. `{}` enables it with the defaults."),
+  tls: clientTls.optional().describe("TLS settings for connections to endpoints."),
+  retryBudget: retryBudget
+    .optional()
+    .describe(
+      "Limits active retries to all endpoints together, per agent, so that retries do not amplify an outage. Default: `{}`, unless `maxRetries` is set.",
+    ),
+};
+
+const notYet = { compression: "agents do not `decompress`; let the client send Accept-Encoding" };
+
+const portPolicy = fields(
+  {
+    port: fields({
+      number: port.meta({ refersTo: "servicePort" }).describe("Port of the service."),
+    }).describe("The port that these settings apply to."),
+    ...policySections,
+  },
+  { notYet },
+).check(hasSetting("port"));
 
 const tunnel = fields(
   {
@@ -262,11 +273,6 @@ const trafficPolicy = fields(
       .describe(
         "Sends the client's address to endpoints with the PROXY protocol, before any TLS handshake. The endpoints must expect it. Each request then uses its own connection.",
       ),
-    retryBudget: retryBudget
-      .optional()
-      .describe(
-        "Limits active retries to all endpoints together, per agent, so that retries do not amplify an outage. Cannot be set per port. Default: `{}`, unless `maxRetries` is set.",
-      ),
     portLevelSettings: list(portPolicy)
       .check(
         across((ports, report) => {
@@ -282,7 +288,7 @@ const trafficPolicy = fields(
         "Replaces the whole policy for individual ports. Sections that a port omits use their defaults and are not inherited.",
       ),
   },
-  { named: "TrafficPolicy" },
+  { named: "TrafficPolicy", notYet },
 ).check(
   hasSetting(),
   across((policy, report) => {

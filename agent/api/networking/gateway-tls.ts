@@ -65,10 +65,13 @@ const tlsShape = {
     .describe("PEM file with the server certificate, on the serving hosts."),
   privateKey: file.optional().describe("PEM file with the private key."),
   tlsCertificates: nonEmptyList(
-    fields({
-      serverCertificate: file.describe("Certificate file."),
-      privateKey: file.describe("Private key file."),
-    }),
+    fields(
+      {
+        serverCertificate: file.describe("Certificate file."),
+        privateKey: file.describe("Private key file."),
+      },
+      { notYet: { caCertificates: "write it beside `tlsCertificates`" } },
+    ),
   )
     .max(4)
     .optional()
@@ -118,18 +121,29 @@ const tlsShape = {
     .describe(
       "Cipher suites for TLS 1.2 and older, by OpenSSL's or IANA's names. An item can hold several, separated by colons. Unsupported suites are skipped with a warning, if others remain. The suites of TLS 1.3 are always enabled. Default: ECDHE with AES-GCM or ChaCha20. See docs/reference/gateways.md, Cipher suites.",
     ),
+  alpnProtocols: nonEmptyList(
+    z.string().regex(/^[!-+\--~]{1,255}$/, "must be one name, such as h2"),
+  )
+    .max(16)
+    .optional()
+    .describe(
+      "Protocols that the agent offers by ALPN when it terminates TLS, the preferred one first. `[http/1.1]` keeps clients from choosing HTTP/2. Default: `h2`, `http/1.1` and `http/1.0` for HTTPS, and none for TLS.",
+    ),
 };
 const tlsFields = fields(tlsShape, {
   notYet: {
     ecdhCurves:
       "remove it, because the curves are fixed (docs/reference/gateways.md, Cipher suites)",
+    signatureAlgorithms: "remove it, because the algorithms are fixed",
   },
 });
 
-export const gatewayTls = tlsFields.check(across(checkTls), across(checkUnusedCa));
+export const gatewayTls = tlsFields.check(across(checkTls), across(checkUnused));
 
-function checkUnusedCa(given: GatewayTlsSpec, report: Report): void {
+function checkUnused(given: GatewayTlsSpec, report: Report): void {
   const { mode, caCertificates, caCrl, credentialName, credentialNames } = given;
+  if (given.alpnProtocols !== undefined && /PASSTHROUGH|ISTIO/.test(mode ?? "PASSTHROUGH"))
+    report("needs the mode SIMPLE, MUTUAL or OPTIONAL_MUTUAL", "alpnProtocols");
   if (mode === "ISTIO_MUTUAL" && caCertificates !== undefined)
     report("must not be set for ISTIO_MUTUAL: the mesh has its own CA", "caCertificates");
   if (mode === "SIMPLE" && caCrl !== undefined && (credentialName ?? credentialNames) === undefined)

@@ -13,22 +13,21 @@ export function trafficPolicyWarnings(
   path: FieldPath,
   policy: TrafficPolicySpec | undefined,
 ): Warning[] {
-  const { retryBudget, connectionPool, portLevelSettings = [] } = policy ?? {};
-  return [
-    ...warningIf(retryBudget !== undefined && connectionPool?.http?.maxRetries !== undefined, [
-      [...path, "connectionPool", "http", "maxRetries"],
-      "is not used: retryBudget takes precedence",
-    ]),
-    ...unusedErrors(path, policy),
-    ...unusedFailover(path, policy),
-    ...unusedTls(path, policy),
-    ...portLevelSettings.flatMap((one, i) => [
-      ...unusedErrors([...path, "portLevelSettings", i], one),
-      ...unusedFailover([...path, "portLevelSettings", i], one),
-      ...unusedTls([...path, "portLevelSettings", i], one),
-    ]),
-  ];
+  const ports = policy?.portLevelSettings ?? [];
+  return [unusedRetries, unusedErrors, unusedFailover, unusedTls].flatMap((find) => [
+    ...find(path, policy),
+    ...ports.flatMap((one, i) => find([...path, "portLevelSettings", i], one)),
+  ]);
 }
+
+const unusedRetries = (
+  path: FieldPath,
+  { retryBudget, connectionPool }: Pick<TrafficPolicySpec, "retryBudget" | "connectionPool"> = {},
+): Warning[] =>
+  warningIf(retryBudget !== undefined && connectionPool?.http?.maxRetries !== undefined, [
+    [...path, "connectionPool", "http", "maxRetries"],
+    "is not used: retryBudget takes precedence",
+  ]);
 
 function unusedFailover(
   path: FieldPath,

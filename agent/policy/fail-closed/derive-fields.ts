@@ -56,7 +56,7 @@ const OVERRIDES: readonly (readonly [path: RegExp, form: FieldForm])[] = [
   [/^ListenerPolicy\.maxRequestHeadersSize$/, "sizeLimit"],
   [/\.exportTo$/, "list"],
   [/Policy\.(portLevelSettings\.)?(loadBalancer|connectionPool|outlierDetection)$/, "mapping"],
-  [/\.trafficPolicy\.(retryBudget|tunnel|proxyProtocol)$/, "mapping"],
+  [/\.trafficPolicy\.((portLevelSettings\.)?retryBudget|tunnel|proxyProtocol)$/, "mapping"],
   [/^VirtualService\.http\.match\.(uri|scheme|method|authority)$/, "match"],
   [/^VirtualService\.http\.match\.(headers|withoutHeaders|queryParams)$/, "matches"],
   [/^VirtualService\.\w+\.route$/, "destinations"],

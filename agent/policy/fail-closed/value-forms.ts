@@ -97,6 +97,7 @@ const GATEWAY_TLS = [
   "minProtocolVersion",
   "maxProtocolVersion",
   "cipherSuites",
+  "alpnProtocols",
 ];
 const GATEWAY_TLS_MODES = [
   undefined,

@@ -845,3 +845,16 @@ test("a gateway ends an external client's unfinished head after 10 s", () => {
   world.mesh.clock.pass(10_100);
   expect(client?.text).toStartWith("HTTP/1.1 408 ");
 });
+
+test("a server's alpnProtocols replace the default list, for HTTPS and for TLS", () => {
+  const server = (number: number, protocol: string, alpn: string) =>
+    `{ port: { number: ${number}, name: p${number}, protocol: ${protocol} }, hosts: ["*"], tls: { mode: SIMPLE, credentialName: a, alpnProtocols: [${alpn}] } }`;
+  const world = new GatewayMesh(`
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: { name: public }
+spec: { servers: [${server(443, "HTTPS", "http/1.1")}, ${server(8883, "TLS", "mqtt")}] }
+`);
+  for (const port of [443, 8_883]) world.response("GET /; host: a", port, "a.example");
+  expect(world.hellos.map(({ terms }) => terms.alpn)).toEqual([["http/1.1"], ["mqtt"]]);
+});

@@ -42,17 +42,18 @@ spec:
     - name: reviews
       ports: [{ port: 9080, protocol: HTTP }]
 ---
-# The whole service's budget holds for its subsets and ports, but for the subset that has its own.
+# A port's budget replaces the service's, and holds for the subsets that have none of their own.
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
 metadata: { name: reviews, namespace: default }
 spec:
   host: reviews
   trafficPolicy:
-    retryBudget: { percent: 12.5 }
+    retryBudget: { percent: 50 }
     portLevelSettings:
       - port: { number: 9080 }
         connectionPool: { http: { http2MaxRequests: 100 } }
+        retryBudget: { percent: 12.5 }
   subsets:
     - name: v1
       labels: { version: v1 }

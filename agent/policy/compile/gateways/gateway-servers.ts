@@ -234,7 +234,7 @@ export function tlsSettingsOf(spec: GatewayTlsSpec, isForHttp: boolean): TlsSett
     minVersion: VERSIONS[minProtocolVersion] ?? "TLSv1.2",
     maxVersion: VERSIONS[maxProtocolVersion] ?? "TLSv1.3",
     ...(ciphers.length === 0 ? {} : { ciphers }),
-    alpn: isForHttp ? ["h2", "http/1.1", "http/1.0"] : [],
+    alpn: spec.alpnProtocols ?? (isForHttp ? ["h2", "http/1.1", "http/1.0"] : []),
   };
 }
 

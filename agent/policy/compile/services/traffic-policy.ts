@@ -19,7 +19,10 @@ import type { MergedRule, Subset } from "./destination-rules.ts";
 
 type PortPolicy = NonNullable<TrafficPolicySpec["portLevelSettings"]>[number];
 /** The sections that are overridden as a whole. */
-type Sections = Pick<PortPolicy, "loadBalancer" | "connectionPool" | "outlierDetection" | "tls">;
+type Sections = Pick<
+  PortPolicy,
+  "loadBalancer" | "connectionPool" | "outlierDetection" | "tls" | "retryBudget"
+>;
 export interface ClusterPolicy {
   readonly balancer: Cluster["balancer"];
   /** Optional cluster fields. */
@@ -61,10 +64,7 @@ export function policyOf(
     },
     passesThrough: sections.loadBalancer?.simple === "PASSTHROUGH",
     limits: {
-      ...limitsOf(
-        sections,
-        subset?.trafficPolicy?.retryBudget ?? rule?.policy?.retryBudget, // The budget cannot be set per port.
-      ),
+      ...limitsOf(sections),
       // The next request may come from another client.
       ...(preamble?.is === "proxy_header" ? { maxRequestsPerConnection: 1 } : {}),
     },
@@ -106,6 +106,7 @@ function subsetSections(
       connectionPool: policy.connectionPool ?? top.connectionPool,
       outlierDetection: policy.outlierDetection ?? top.outlierDetection,
       tls: policy.tls ?? top.tls,
+      retryBudget: policy.retryBudget ?? top.retryBudget,
     }
   );
 }
@@ -221,7 +222,7 @@ export function appPoolOf(
     idleTimeoutMs,
     retryBudget: _,
     ...limits
-  } = limitsOf({ connectionPool }, undefined);
+  } = limitsOf({ connectionPool });
   const hasIdleTimeout = http?.idleTimeout !== undefined || tcp?.idleTimeout !== undefined;
   return {
     limits: {
@@ -250,10 +251,7 @@ export const DEFAULT_LIMITS: ClusterLimits = {
   idleTimeoutMs: 3_600_000,
 };
 
-function limitsOf(
-  { connectionPool }: Sections,
-  budget: TrafficPolicySpec["retryBudget"],
-): ClusterLimits {
+function limitsOf({ connectionPool, retryBudget: budget }: Sections): ClusterLimits {
   if (connectionPool === undefined && budget === undefined) return DEFAULT_LIMITS;
   const { tcp, http } = connectionPool ?? {};
   return {

@@ -137,6 +137,15 @@ const CASES: readonly Case[] = [
     24,
   ],
   [
+    "portLevelSettings.retryBudget",
+    "{ portLevelSettings: [{ port: { number: 80 }, retryBudget: { percent: 50 } }] }",
+    // A port with settings of its own has the default budget.
+    "{ retryBudget: { percent: 50 }, portLevelSettings: [{ port: { number: 80 }, loadBalancer: { simple: RANDOM } }] }",
+    (policy) => triesOf(new ExternalApp(policy, 1, RETRIES)),
+    30,
+    24,
+  ],
+  [
     "retryBudget.minRetryConcurrency",
     "{ retryBudget: { percent: 0, minRetryConcurrency: 7 } }",
     "{ retryBudget: { percent: 0 } }",
