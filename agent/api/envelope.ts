@@ -79,6 +79,15 @@ function titleOf(kind: unknown, metadata: unknown): string | undefined {
   return `${kind} ${typeof namespace === "string" ? namespace : implied}/${name}`;
 }
 
+/** The kinds of Istio and the Gateway API that are rejected by name, each with its alternative. */
+const NOT_YET = new Map([
+  ["InboundTrafficPolicy", "write a Compression of ironmesh.dev/v1"],
+  ["XBackend", "write a ServiceEntry"],
+  ["XBackendTrafficPolicy", "write a DestinationRule"],
+  ["XMesh", "write the MeshConfig"],
+  ["XTelemetryPolicy", "write a Telemetry"],
+]);
+
 function findKind(apiVersion: string, kind: string, findings: Finding[]): Kind | undefined {
   const group = groupOf(apiVersion);
   const refuse = (path: string, reason: string): undefined => {
@@ -91,6 +100,8 @@ function findKind(apiVersion: string, kind: string, findings: Finding[]): Kind |
     const wanted = `must be ${apiVersionsOf(known).join(" or ")}`;
     return refuse("apiVersion", KINDS[known].group === group ? wanted : `${wanted} for a ${kind}`);
   }
+  const instead = NOT_YET.get(kind);
+  if (instead !== undefined) return refuse("kind", `${kind} is not supported yet: ${instead}`);
   // The other kinds of the core group are Kubernetes' own.
   const ours = KIND_NAMES.filter((name) => group !== "" && KINDS[name].group === group);
   if (ours.length > 0) {

@@ -162,18 +162,21 @@ function checkWasm(spec: WasmSpec, report: Report): void {
       report(`is named twice: \`${name}\``, "vmConfig", "env", i, "name");
 }
 
-const trafficExtensionSpec = fields({
-  ...placement,
-  wasm: wasm.check(across(checkWasm)).optional().describe("A proxy-wasm module."),
-  lua: fields({
-    inlineCode: nonEmpty
-      .max(...atMost(SCRIPT_CHARS_MAX))
-      .describe("A script that defines `envoy_on_request`, `envoy_on_response` or both."),
-    failStrategy: failStrategy("FAIL_RELOAD. Istio lacks this field"),
-  })
-    .optional()
-    .describe("A Lua script with Envoy's stream API."),
-}).check(
+const trafficExtensionSpec = fields(
+  {
+    ...placement,
+    wasm: wasm.check(across(checkWasm)).optional().describe("A proxy-wasm module."),
+    lua: fields({
+      inlineCode: nonEmpty
+        .max(...atMost(SCRIPT_CHARS_MAX))
+        .describe("A script that defines `envoy_on_request`, `envoy_on_response` or both."),
+      failStrategy: failStrategy("FAIL_RELOAD. Istio lacks this field"),
+    })
+      .optional()
+      .describe("A Lua script with Envoy's stream API."),
+  },
+  { notYet: { dynamicModule: "agents load no native code; write `wasm` or `lua`" } },
+).check(
   across((spec, report) => {
     checkSelectorOrTargets(spec, report);
     if ((spec.wasm === undefined) === (spec.lua === undefined))

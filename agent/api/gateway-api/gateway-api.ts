@@ -70,25 +70,30 @@ const allowedRoutes = fields({
 });
 
 const PROTOCOLS = ["HTTP", "HTTPS", "TLS", "TCP", "UDP"] as const;
-const listener = fields({
-  name: resourceName.describe("Listener name, which routes refer to as `sectionName`."),
-  hostname: hostname
-    .optional()
-    .describe(
-      "Host that clients may request, or `*.x` for all subdomains of x. A request goes to the listener with the most specific match. Default: every host.",
+const listener = fields(
+  {
+    name: resourceName.describe("Listener name, which routes refer to as `sectionName`."),
+    hostname: hostname
+      .optional()
+      .describe(
+        "Host that clients may request, or `*.x` for all subdomains of x. A request goes to the listener with the most specific match. Default: every host.",
+      ),
+    port: gatewayPort.describe(
+      "Port on which the agent listens. Ports below 1024 do not need root.",
     ),
-  port: gatewayPort.describe("Port on which the agent listens. Ports below 1024 do not need root."),
-  protocol: z
-    .enum(PROTOCOLS, {
-      error: ({ input }) =>
-        input === "HBONE"
-          ? "is HBONE, the protocol of Istio's ambient waypoints: leave this Gateway out, because the agents on the apps' hosts replace waypoints"
-          : undefined,
-    })
-    .describe("Client protocol. HTTP and HTTPS accept both HTTP/1.1 and HTTP/2."),
-  tls: listenerTls.optional().describe("TLS settings for the protocols HTTPS and TLS."),
-  allowedRoutes: allowedRoutes.optional().describe("Which routes may be attached."),
-});
+    protocol: z
+      .enum(PROTOCOLS, {
+        error: ({ input }) =>
+          input === "HBONE"
+            ? "is HBONE, the protocol of Istio's ambient waypoints: leave this Gateway out, because the agents on the apps' hosts replace waypoints"
+            : undefined,
+      })
+      .describe("Client protocol. HTTP and HTTPS accept both HTTP/1.1 and HTTP/2."),
+    tls: listenerTls.optional().describe("TLS settings for the protocols HTTPS and TLS."),
+    allowedRoutes: allowedRoutes.optional().describe("Which routes may be attached."),
+  },
+  { notYet: { filters: "write an AuthorizationPolicy with `action: CUSTOM`" } },
+);
 
 function checkListeners(all: ListenerSpec[], report: Report): void {
   const isRepeated = repeats();
@@ -159,17 +164,20 @@ export const listenersSpec = fields(
       .optional()
       .describe("Selects the hosts that serve the Gateway."),
     addresses: list(
-      fields({
-        type: z
-          .literal("Hostname", {
-            error:
-              "must be `Hostname`, which means a service: the IP addresses are those of the hosts that serve the Gateway",
-          })
-          .describe("Must be `Hostname`."),
-        value: resourceName.describe(
-          "A service, as `NAME`, `NAME.NAMESPACE` or `NAME.NAMESPACE.svc.cluster.local`.",
-        ),
-      }),
+      fields(
+        {
+          type: z
+            .literal("Hostname", {
+              error:
+                "must be `Hostname`, which means a service: the IP addresses are those of the hosts that serve the Gateway",
+            })
+            .describe("Must be `Hostname`."),
+          value: resourceName.describe(
+            "A service, as `NAME`, `NAME.NAMESPACE` or `NAME.NAMESPACE.svc.cluster.local`.",
+          ),
+        },
+        { notYet: { routability: "remove it; the addresses are those of the gateway's hosts" } },
+      ),
     )
       .optional()
       .describe(

@@ -9,6 +9,7 @@ import { parseDuration } from "#agent/api/schema/duration.ts";
 import { headerFormat } from "#agent/api/schema/header-text.ts";
 import {
   across,
+  choice,
   duration,
   fields,
   list,
@@ -78,6 +79,7 @@ const extAuthzFields = {
     .describe("Includes the request body in the check. Default: no body is sent."),
 };
 
+const NO_CACHE = { clearRouteCache: "remove it; routes always see the changed headers" };
 const BY_OTLP = "write `opentelemetry`, with a collector that forwards to it";
 
 const extensionProvider = fields(
@@ -85,7 +87,7 @@ const extensionProvider = fields(
     name: nonEmpty.describe(
       "The name by which an AuthorizationPolicy, a RateLimit or a Telemetry refers to it.",
     ),
-    envoyExtAuthzGrpc: fields(extAuthzFields)
+    envoyExtAuthzGrpc: fields(extAuthzFields, { notYet: NO_CACHE })
       .optional()
       .describe(
         "An external authorization provider that implements Envoy's gRPC ext_authz API, such as Open Policy Agent. Its port must have the protocol GRPC or HTTP2.",
@@ -128,7 +130,7 @@ const extensionProvider = fields(
             "Headers of the provider's response to return to the client when the request is denied. `www-authenticate` and `location` are always returned. Default: all.",
           ),
       },
-      { notYet: { includeHeadersInCheck: "write includeRequestHeadersInCheck" } },
+      { notYet: { ...NO_CACHE, includeHeadersInCheck: "write includeRequestHeadersInCheck" } },
     )
       .optional()
       .describe(
@@ -152,6 +154,8 @@ const extensionProvider = fields(
       skywalking: BY_OTLP,
       stackdriver: BY_OTLP,
       lightstep: BY_OTLP,
+      opencensus: BY_OTLP,
+      sds: "store certificates with `meshctl resource secret create`",
       envoyHttpAls: "write `envoyOtelAls`",
       envoyTcpAls: "write `envoyOtelAls`",
     },
@@ -172,15 +176,23 @@ function addedHeaders(headers: Record<string, string>, report: Report): void {
   }
 }
 
+/** Gives several unsupported fields one alternative. */
+const instead = (advice: string, names: string): Record<string, string> =>
+  Object.fromEntries(names.split(/\s+/).map((name) => [name, advice]));
+
 export const meshConfigSpec = fields(
   {
-    outboundTrafficPolicy: fields({
-      mode: z
-        .enum(["ALLOW_ANY", "REGISTRY_ONLY"]) // Required, because in Istio `{}` means REGISTRY_ONLY while an absent field means ALLOW_ANY.
-        .describe(
+    outboundTrafficPolicy: fields(
+      {
+        // Required, because in Istio `{}` means REGISTRY_ONLY while an absent field means ALLOW_ANY.
+        mode: choice(["ALLOW_ANY", "REGISTRY_ONLY"], {
+          ALLOW_ANY_DYNAMIC_DNS: "write a ServiceEntry with `resolution: DYNAMIC_DNS`",
+        }).describe(
           "ALLOW_ANY: requests to hosts unknown to the mesh pass through unchanged. REGISTRY_ONLY: they are denied, on agents with `--mode all`.",
         ),
-    })
+      },
+      { notYet: { tls: "write `tls` into a DestinationRule for a ServiceEntry" } },
+    )
       .optional()
       .describe(
         "Handling of traffic to destinations that are not mesh services. Default: the config server's `--outbound-policy`.",
@@ -282,10 +294,24 @@ export const meshConfigSpec = fields(
       trustDomain: "start the config server with `--trust-domain`",
       trustDomainAliases: "",
       rootNamespace: "it is istio-system",
-      localityLbSetting: "",
       meshMTLS: "remove it; agents always use TLS 1.3, with fixed cipher suites and curves",
       tlsDefaults:
         "write cipherSuites and minProtocolVersion into each Gateway; the curves are fixed",
+      ...instead(
+        "set it in each DestinationRule, VirtualService, ServiceEntry or Sidecar",
+        `defaultTrafficPolicy localityLbSetting zoneAwareLbSetting h2UpgradePolicy enableAutoMtls
+        verifyCertificateAtClient defaultHttpRetryPolicy defaultServiceExportTo inboundTrafficPolicy
+        defaultVirtualServiceExportTo defaultDestinationRuleExportTo serviceEntryVisibility`,
+      ),
+      ...instead(
+        "remove it; it configures istiod or Envoy, and the mesh runs neither",
+        `ca caCertificates certificates certSignerNamespaceMap configSources discoverySelectors
+        serviceSettings serviceScopeConfigs ingressClass ingressService ingressControllerMode
+        ingressSelector proxyListenPort proxyInboundListenPort proxyHttpPort hboneIdleTimeout
+        protocolDetectionTimeout dnsRefreshRate inboundClusterStatName outboundClusterStatName
+        enablePrometheusMerge enableEnvoyAccessLogService disableEnvoyListenerLog
+        defaultInboundHttpRetryPolicy`,
+      ),
     },
   },
 ).check(

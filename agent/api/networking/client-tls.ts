@@ -89,6 +89,7 @@ const tlsFields = fields(
   },
   {
     named: "ClientTls",
+    notYet: { caCertCredentialName: "store the CAs as `ca.crt` of `credentialName`" },
   },
 );
 

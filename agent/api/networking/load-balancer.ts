@@ -241,7 +241,7 @@ export const loadBalancer = fields(
       ),
     warmupDurationSecs: duration.optional().describe("The older name of `warmup.duration`."),
   },
-  { named: "LoadBalancer" },
+  { named: "LoadBalancer", notYet: { backendUtilization: "write `simple: LEAST_REQUEST`" } },
 ).check(
   across((given, report) => {
     if (given.localityLbSetting !== undefined && given.zoneAwareLbSetting !== undefined)
