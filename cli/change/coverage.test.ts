@@ -87,6 +87,8 @@ const MESH = {
     `${select("wiki")}, limits: [{name: a, requests: 1, per: 1s}]`,
   ),
   tokens: tokens("shop"),
+  vault: app("vault"),
+  required: tokens("vault").replace("issuer: b", "issuer: b, presence: REQUIRED"),
   strict: security("PeerAuthentication", "istio-system/default", "mtls: {mode: STRICT}"),
   mode: security("PeerAuthentication", "team/default", "mtls: {mode: UNSET}"),
   config: own("MeshConfig", "istio-system/mesh", "outboundTrafficPolicy: {mode: REGISTRY_ONLY}"),
@@ -139,6 +141,12 @@ const BY_WRITER: [...Edit, loss: string][] = [
 
 test.each<[...Edit, loss: string]>([
   ...BY_WRITER,
+  [
+    "required",
+    "REQUIRED",
+    "OPTIONAL",
+    "the requirement of a token from port 80 of workload team/vault",
+  ],
   ["siteLogin", "wiki.test", "wkii.test", `${LOGIN} port 80 of workload edge/edge`],
   ["siteLogin", "hosts:", "notPaths: [/a], hosts:", LOGIN],
   ["siteLogin", "hosts:", 'ports: ["443"], hosts:', LOGIN],

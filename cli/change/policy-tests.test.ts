@@ -139,6 +139,19 @@ test("an ALLOW case behind a login fails, unless it assumes the login", async ()
   expect(await run({ path: "/admin", assume: ["LOGIN"] })).toMatchObject({ exitCode: 0 });
 });
 
+test("an ALLOW case without claims fails where a JWT rule requires its token", async () => {
+  const tokens = {
+    ...resource("RequestAuthentication", "users", "default", {
+      jwtRules: [{ issuer: "https://id.example", presence: "REQUIRED" }],
+    }),
+    apiVersion: "security.istio.io/v1",
+  };
+  const run = (more: object) => offline(readers, tokens, testOf("default", { ...SHOP, ...more }));
+  expect(await run({})).toMatchObject(ending(1, "default/users requires a token"));
+  expect(await run({ expect: "DENY" })).toMatchObject({ exitCode: 0 });
+  expect(await run({ claims: { iss: "https://id.example" } })).toMatchObject({ exitCode: 0 });
+});
+
 test("a stored test blocks apply, a staged apply, delete, prune and undo, even with --yes", async () => {
   const { version } = await repo.stored();
   expect(await repo.admin("diff -f -", input(typo))).toMatchObject({ ...BLOCKED, exitCode: 2 });

@@ -13,6 +13,7 @@ import { WRITABLE_KINDS } from "./writer-rules.ts";
  */
 const REVIEWED = `
 abort accessLogging action add address aggression allowCredentials allowHeaders allowMethods allowOrigin allowOrigins
+allowedHeaders allowedResponseHeaders alpnProtocols
 assume attempts attributes audiences authority backendRef backendRefs backendRequest backoff baseEjectionTime bind body
 budgetInterval burst by bytes caCertCredentialName caCertCredentialNames caCertificateRefs caCertificates caCrl
 captureMode cases cipherSuites claim clientCertificate closeConnectionsWhenUnready codes command connectTimeout connectionPool consecutive5xxErrors
@@ -20,9 +21,9 @@ consecutiveErrors consecutiveGatewayErrors consecutiveLocalOriginFailures consis
 credentialName credentialNames customTags defaultEndpoint defaultValue delay delegate denialHeaders denominator derivePort descriptors destination
 destinationSubnets directResponse disableSpanReporting disabled distribute domain dryRun duration egress enableIstioTags enabled encodings
 entries environment exact exec expect expectedStatuses
-export exportTo exposeHeaders expression external externalTracesPerSecond
+export exportTo exposeHeaders expression external externalAuth externalTracesPerSecond
 failover failoverPriority failureMode failureThreshold fault filter filters
-fixedDelay forwardOriginalToken fraction from fromCookies fromHeaders fromParams gateways group grpc grpcStatus grpcWeb
+fixedDelay forwardBody forwardOriginalToken fraction from fromCookies fromHeaders fromParams gateways group grpc grpcStatus grpcWeb
 h2UpgradePolicy header headers headless host hostname hostnames hosts http http1MaxPendingRequests http2KeepAlive
 http2MaxRequests httpCookie httpGet httpHeaderName httpHeaders httpQueryParameterName httpStatus httpsRedirect identity
 idleTimeout ignoreUriCase inboundConnectionPool ingress initialDelaySeconds insecureSkipVerify interceptErrors interval ipBlocks issuer
@@ -34,7 +35,7 @@ mirror_percent mirrors mode mtls name namespace namespaces notHosts notIpBlocks 
 notPorts notPrincipals notRemoteIpBlocks notRequestPrincipals notServiceAccounts notTrustDomains notValues number
 numerator operation outbound outboundTrafficPolicy outlierDetection outlierDetectionHttpErrorCodes outputClaimToHeaders
 outputPayloadToHeader overrides pages parentRefs path paths per perTryTimeout percent percentage periodSeconds port
-portLevelMtls portLevelSettings ports prefix prefixRewrite principals privateKey probe probes protocol provider providers
+portLevelMtls portLevelSettings ports prefix prefixRewrite presence principals privateKey probe probes protocol provider providers
 proxyProtocol queryParams queue randomSamplingPercentage redirect redirectCode regex remoteIpBlocks remove
 replaceFullPath replacePrefixMatch reportingInterval request requestBodyTimeout requestHeaderModifier requestHeadersTimeout requestMirror requestPrincipals
 requestRedirect requests response responseHeader responseHeaderModifier responseHeaders retries retry retryBudget retryIgnorePreviousHosts retryOn

@@ -234,6 +234,11 @@ const CASES: readonly (readonly [Kind, string, string?])[] = [
     `{parentRefs: [${OWN_PARENT}], rules: [{filters: [{type: RequestMirror, requestMirror: {backendRef: {name: pay.bank, port: 80}}}]}]}`,
     "spec.rules[0].filters[0].requestMirror.backendRef",
   ],
+  [
+    "HTTPRoute",
+    `{rules: [{filters: [{type: ExternalAuth, externalAuth: {protocol: HTTP, backendRef: {name: pay.bank, port: 80}}}]}]}`,
+    "spec.rules[0].filters[0].externalAuth.backendRef",
+  ],
   ["Rollout", "{from: {host: web, subset: a}, to: {host: web, subset: b}}"],
   ["Rollout", "{from: {host: pay.bank.mesh}, to: {host: web}}", "spec.from.host"],
   ["Rollout", "{from: {host: web}, to: {host: pay.bank.mesh}}", "spec.to.host"],

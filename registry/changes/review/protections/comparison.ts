@@ -147,7 +147,10 @@ export function admitsAnyone(mesh: MeshCoverage, traffic: Traffic, gateway?: Ent
     isOperation(clause) ||
     clause.isNegated ||
     (gateway !== undefined && isIdentity(clause) && clause.patterns.some(mayMatch));
-  const checks = protections.filter(({ is }) => is === "login" || is === "CUSTOM");
+  const checks = protections.filter(
+    ({ is, requiresToken }) =>
+      is === "login" || is === "CUSTOM" || (requiresToken && !isOpaque(entry)),
+  );
   return (
     !verifiesClients(entry.server?.spec.tls) &&
     (gateway !== undefined || mesh.mtlsAt(entry) !== "strict") &&
@@ -175,6 +178,8 @@ function coverageOf(mesh: MeshCoverage, traffic: Traffic, how: Comparison, count
   const locations = protections.flatMap(({ tokenLocations = [] }) => tokenLocations);
   if (locations.length > 0 && !isOpaque(entry) && !how.writableNamespaces)
     coverage.set("a check of its JWT rules", [[clauseOf("locations", locations), withoutToken]]);
+  if (protections.some(({ requiresToken }) => requiresToken) && !isOpaque(entry))
+    coverage.set("the requirement of a token", ALL);
   const contextOf = (policy: Protection, set: RequestSet): Clause[] => [
     ...(policy.context ?? []),
     ...(policy.allowsBearerTokens || set.some((one) => one.isNegated && needsUser(one))

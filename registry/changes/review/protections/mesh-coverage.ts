@@ -94,6 +94,7 @@ export interface Protection extends Policy {
   /** The issuers, keys and audiences whose tokens it accepts, as patterns. */
   readonly issuers?: readonly string[];
   readonly tokenLocations?: readonly string[];
+  readonly requiresToken?: boolean;
   /** The settings of a plug-in that decides access, as text. */
   readonly accessCode?: string | undefined;
   /** It acts on the requests to an app, and so misses a connection that is not parsed as HTTP. */
@@ -502,7 +503,8 @@ function protectionsIn(sources: Sources): Protection[] {
         return audiences.map((audience) => source + audience);
       });
       const tokenLocations = all.flatMap(({ from }) => from.map((one) => JSON.stringify(one)));
-      return { ...policy, is: "filter", rules, issuers, tokenLocations };
+      const requiresToken = all.some(({ isRequired }) => isRequired);
+      return { ...policy, is: "filter", rules, issuers, tokenLocations, requiresToken };
     }),
     ...sources.BodyLimit.map((policy) => filter(policy, true)),
     ...sources.RateLimit.map((policy) =>
