@@ -24,8 +24,7 @@ interface ExtAuthzCommon {
 export type ExtAuthzProvider =
   | (ExtAuthzCommon & {
       readonly form: "grpc";
-      /** Absent: all. */
-      readonly includedHeaders?: readonly string[] | undefined;
+      readonly onlyHeaders?: readonly string[] | undefined;
     })
   | (ExtAuthzCommon & {
       readonly form: "http";

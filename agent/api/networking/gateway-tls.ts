@@ -127,7 +127,7 @@ const tlsShape = {
     .max(16)
     .optional()
     .describe(
-      "Protocols that the agent offers by ALPN when it terminates TLS, the preferred one first. `[http/1.1]` keeps clients from choosing HTTP/2. Default: `h2`, `http/1.1` and `http/1.0` for HTTPS, and none for TLS.",
+      "Protocols that the agent offers by ALPN when it terminates TLS, the preferred one first. `[http/1.1]` keeps clients from choosing HTTP/2. Default: `[h2, http/1.1, http/1.0]` for HTTPS, and none for TLS.",
     ),
 };
 const tlsFields = fields(tlsShape, {

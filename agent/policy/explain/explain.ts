@@ -128,7 +128,7 @@ function missingToken({ tokenRules = [] }: CalledWorkload, input: ExplainInput) 
     request.method === "OPTIONS" &&
     ["origin", "access-control-request-method"].every((name) => request.header(name));
   if (rule === undefined || isPreflight) return undefined;
-  const reason = `RequestAuthentication ${rule.policy} requires a token at ${rule.path}: simulate its user with claims`;
+  const reason = `RequestAuthentication ${rule.policy} requires a token at ${rule.path}, and the request has none`;
   return { verdict: "denied", reason } as const;
 }
 

@@ -142,8 +142,8 @@ export function compileExternalAuth(
     ...(bytesMax ? { body: { bytesMax, allowsPartial: false, isRaw: false } } : {}),
   };
   if (protocol === "GRPC") {
-    const includedHeaders = grpc.allowedHeaders?.length ? lower(grpc.allowedHeaders) : undefined;
-    return { ...common, form: "grpc", includedHeaders };
+    const onlyHeaders = grpc.allowedHeaders?.length ? lower(grpc.allowedHeaders) : undefined;
+    return { ...common, form: "grpc", onlyHeaders };
   }
   return {
     ...common,

@@ -145,7 +145,7 @@ class ExtAuthzFilter implements HttpFilter {
     const { at, workload, reached } = request.inbound;
     const wanted = bodyFor(provider, filterState.pause);
     const all = fieldsOf(head, writtenFields(request));
-    const only = provider.form === "grpc" ? provider.includedHeaders : undefined;
+    const only = provider.form === "grpc" ? provider.onlyHeaders : undefined;
     const fields = only ? all.filter(({ name }) => only.includes(name)) : all;
     const check = {
       head,
