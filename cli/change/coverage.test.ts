@@ -251,7 +251,7 @@ test("status lists open ports and protections that were confirmed to select noth
   const office = expect.stringMatching(
     /istio-system\/office: .* no token is verified at team\/api/,
   );
-  expect(await notices()).toEqual([office, open("shop"), open("wiki")]);
+  expect(await notices()).toEqual([office, open("shop"), open("vault"), open("wiki")]);
   const typo = await repo.admin("apply -f - --yes", edited("siteLogin", "wiki.test", "wkii.test"));
   expect(typo.err).toContain("protects nothing there: wkii.test");
   await repo.admin("apply -f - --yes", edited("appLogin", "app: crm", "app: cmr"));
@@ -262,7 +262,7 @@ test("status lists open ports and protections that were confirmed to select noth
     "OIDCAuthentication team/crm: selects no workload (app=cmr, with a port), so it protects nothing there",
     expect.stringMatching(/^OIDCAuthentication edge\/wiki: names hosts .*: wkii.test$/),
     office,
-    ...["crm", "shop", "wiki"].map(open),
+    ...["crm", "shop", "vault", "wiki"].map(open),
   ]);
   await repo.admin("apply -f - --yes", edited("api", "HTTP", "HTTP, whileAgentIsDown: OPEN"));
   expect(await notices()).toContainEqual(expect.stringMatching(/team\/api: .* port 80 .* down/));

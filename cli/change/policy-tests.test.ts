@@ -139,7 +139,7 @@ test("an ALLOW case behind a login fails, unless it assumes the login", async ()
   expect(await run({ path: "/admin", assume: ["LOGIN"] })).toMatchObject({ exitCode: 0 });
 });
 
-test("an ALLOW case without claims fails where a JWT rule requires its token", async () => {
+test("an ALLOW case fails where a JWT rule requires its token", async () => {
   const tokens = {
     ...resource("RequestAuthentication", "users", "default", {
       jwtRules: [{ issuer: "https://id.example", presence: "REQUIRED" }],
@@ -149,7 +149,8 @@ test("an ALLOW case without claims fails where a JWT rule requires its token", a
   const run = (more: object) => offline(readers, tokens, testOf("default", { ...SHOP, ...more }));
   expect(await run({})).toMatchObject(ending(1, "default/users requires a token"));
   expect(await run({ expect: "DENY" })).toMatchObject({ exitCode: 0 });
-  expect(await run({ claims: { iss: "https://id.example" } })).toMatchObject({ exitCode: 0 });
+  const headers = { origin: "https://a.example", "access-control-request-method": "PUT" };
+  expect(await run({ method: "OPTIONS", headers })).toMatchObject({ exitCode: 0 });
 });
 
 test("a stored test blocks apply, a staged apply, delete, prune and undo, even with --yes", async () => {

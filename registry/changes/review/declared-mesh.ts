@@ -21,6 +21,7 @@ const ACCESS_KINDS = [
   ...WORKLOAD_KINDS,
   "AuthorizationPolicy",
   "PeerAuthentication",
+  "RequestAuthentication",
   "OIDCAuthentication",
   "ServiceEntry",
   "MeshConfig",
