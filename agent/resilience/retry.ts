@@ -65,16 +65,12 @@ export function retriesFault(policy: RetryRules, cause: AttemptFailure | FailedR
   return retriesStatus(policy, status) || retriesGrpcStatus(policy, grpcStatus);
 }
 
-export function retriesFailure(policy: RetryRules, failure: AttemptFailure): boolean {
-  for (const condition of policy.on) {
-    if (condition === "5xx" || condition === "gateway-error") return true;
-    if (condition === "reset") return true;
-    if (condition === "per-try-timeout" && failure === "per_try_timeout") return true;
-    if (condition === "connect-failure" && failure === "connect_failure") return true;
-    if (condition === "reset-before-request" && failure === "connect_failure") return true;
-    if (condition === "refused-stream" && failure === "refused") return true;
-  }
-  return false;
+export function retriesFailure({ on }: RetryRules, failure: AttemptFailure): boolean {
+  if (on.includes("5xx") || on.includes("gateway-error") || on.includes("reset")) return true;
+  if (failure === "refused") return on.includes("refused-stream");
+  if (failure === "per_try_timeout") return on.includes("per-try-timeout");
+  if (failure === "reset") return false;
+  return on.includes("connect-failure") || on.includes("reset-before-request");
 }
 
 export function retriesStatus(policy: RetryRules, status: number): boolean {

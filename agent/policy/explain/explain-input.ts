@@ -14,7 +14,14 @@ import { barePath } from "#agent/policy/request-view.ts";
 /** The called workload, as compiled. */
 export type CalledWorkload = Pick<
   LocalWorkload,
-  "name" | "namespace" | "identity" | "labels" | "authorization" | "rateLimits" | "oidc" | "tokenRules"
+  | "name"
+  | "namespace"
+  | "identity"
+  | "labels"
+  | "authorization"
+  | "rateLimits"
+  | "oidc"
+  | "tokenRules"
 >;
 
 export interface ExplainInput extends PartialCall {

@@ -59,7 +59,6 @@ interface PresentedToken {
   readonly known: VerifiedToken;
 }
 
-const NO_OUTPUTS: readonly Uint8Array[] = [];
 const OVERDUE: RefusedToken = {
   is: "refused",
   status: 401,
@@ -78,7 +77,7 @@ const VERIFY_MS = 1_000;
 export class Authenticator {
   readonly rules: readonly TokenRule[];
   /** After check() has returned a token: the claim headers of the other required rules. */
-  otherOutputs = NO_OUTPUTS;
+  otherOutputs: readonly Uint8Array[] = [];
   readonly #required: readonly TokenRule[];
   readonly #locations: readonly LocationRules[];
   readonly #verifier: JwtVerifier;
@@ -133,13 +132,11 @@ export class Authenticator {
     if (this.#waits.length === 0 && this.#presented.size < this.#required.length)
       this.#refused ??= MISSING;
     if (this.#found !== undefined) this.#presented.delete(this.#found.rule);
-    this.otherOutputs =
-      this.#presented.size === 0
-        ? NO_OUTPUTS
-        : [...this.#presented].map(
-            ([rule, { bytes, digest, known }]) =>
-              currentToken.set(bytes, digest, rule, known.content).output,
-          );
+    this.otherOutputs = Array.from(
+      this.#presented,
+      ([rule, { bytes, digest, known }]) =>
+        currentToken.set(bytes, digest, rule, known.content).output,
+    );
     this.#presented.clear();
   }
 

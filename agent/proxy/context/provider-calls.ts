@@ -33,8 +33,9 @@ export function connectorToProvider(
   const { tables, snapshot } = client.mesh;
   const at = tables.serviceByHost(host, port);
   const found = at && snapshot.services[at.service]?.ports[at.portIndex];
-  if ((own ?? found) === undefined) return "its service is gone";
-  const cluster = client.cluster(own ?? (found && tables.clusterFor(client.workload, found)));
+  const index = own ?? (found && tables.clusterFor(client.workload, found));
+  if (index === undefined) return "its service is gone";
+  const cluster = client.cluster(index);
   const plan = client.planFor(
     { ...plainPlan(name, cluster), retry, timeoutMs },
     host,

@@ -159,7 +159,8 @@ describe("the check", () => {
 });
 
 describe("the authorizer's headers", () => {
-  const ALLOWS = "HTTP/1.1 200 OK\r\nx-user: ann\r\nx-hop: 1\r\nx-other: 1\r\nconnection: x-hop\r\n";
+  const ALLOWS =
+    "HTTP/1.1 200 OK\r\nx-user: ann\r\nx-hop: 1\r\nx-other: 1\r\nconnection: x-hop\r\n";
   const copying = (names: string) =>
     guarded(auth(`, http: { allowedResponseHeaders: [${names}] }`, "name: gate, port: 80"));
   const copied = (names: string) => {
@@ -175,7 +176,9 @@ describe("the authorizer's headers", () => {
 
   test("do not select another rule", () => {
     const byUser = `matches: [{ ${path("/admin")}, headers: [{ name: x-user, value: ann }] }], ${to("v3")}`;
-    expect(outcome(withGate(rules(byUser, copying("x-user")), ALLOWS), "GET /admin")).toBe("200 v1");
+    expect(outcome(withGate(rules(byUser, copying("x-user")), ALLOWS), "GET /admin")).toBe(
+      "200 v1",
+    );
   });
 });
 
@@ -193,7 +196,9 @@ describe("the rule fails closed", () => {
 
   test("on an agent of the previous release, although a wider route matches", () => {
     const wider = route(`{ ${TO_GATEWAY}, rules: [{ ${to("v1")} }] }`, "name: wider");
-    const world = meshWith(rules(guarded(auth()), `matches: [{ method: PUT }], ${to("v3")}`) + wider);
+    const world = meshWith(
+      rules(guarded(auth()), `matches: [{ method: PUT }], ${to("v3")}`) + wider,
+    );
     const older = new Capabilities(ANNOUNCED.filter((entry) => entry !== OWN_FIELD_SET));
     const forms = world.resources.map((resource) => failClosedForm(resource, older));
     expect(forms.flatMap(({ unknown }) => unknown)).toContain(
