@@ -181,12 +181,12 @@ describe.skipIf(!can)("a gateway with a BodyLimit and an ErrorPage", () => {
     expect(await curlGateway(mesh, "http://shop.test/down/own")).toBe("own 503");
   });
 
-  test("three retries outlast three resets, but not four", async () => {
+  test("an HTTPRoute resends a GET once after a pooled connection, and retries no reset", async () => {
     // One connection keeps the requests on one thread, whose pool the first one fills.
-    const targets = ["count", "resets/3", "resets/4"].map(
+    const targets = ["count", "resets/1", "resets/2"].map(
       (target) => `http://${ADDRESS.a}/${target}`,
     );
-    expect(await run("curl", "-sS", ...targets)).toBe("0\n4 requests\n<title>sorry</title>");
+    expect(await run("curl", "-sS", ...targets)).toBe("0\n2 requests\n<title>sorry</title>");
   });
 
   test("a ListenerPolicy admits large headers at both agents, and closes an idle connection", async () => {

@@ -33,6 +33,23 @@ export const rules = (...all: readonly string[]): string =>
 export const path = (value: string, type = "PathPrefix"): string =>
   `path: { type: ${type}, value: "${value}" }`;
 
+/** Istio's Gateway and VirtualService for `web` on port 80, because no HTTPRoute retries a reset. */
+export const retryingResets = (attempts: number): string => `
+apiVersion: networking.istio.io/v1
+kind: Gateway
+metadata: { name: public }
+spec: { servers: [{ port: { number: 80, name: http, protocol: HTTP }, hosts: ["*"] }] }
+---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: { name: web }
+spec:
+  hosts: ["*"]
+  gateways: [public]
+  http: [{ route: [{ destination: { host: web } }], retries: { attempts: ${attempts}, retryOn: gateway-error } }]
+---
+`;
+
 /** Pairs of a request and the expected summary of its response. */
 export type Rows = readonly (readonly [string, string])[];
 

@@ -6,7 +6,7 @@ import type { Stream } from "#agent/base/net/net.ts";
 import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";
 import { sampleSize } from "#test/support/base/full-tier.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
-import { gateway, HTTP, policy, rules, to } from "#test/support/gateway/gateway-api-yaml.ts";
+import { policy, retryingResets } from "#test/support/gateway/gateway-api-yaml.ts";
 import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";
 import { decompress } from "#test/support/http/decompress.ts";
 import { turnsUntil } from "#test/support/plugins/harness.ts";
@@ -90,7 +90,6 @@ class Traffic {
     const network = { splits: this.#pick([true, false]), windowBytes: this.#pick([2_048, 65_536]) };
     const sharesConnections = this.#pick([true, false]);
     this.world = new GatewayMesh("", [], {}, { seed, network, sharesConnections });
-    const route = rules(`${to("web")}, retry: { attempts: 2, codes: [503] }`);
     const policies = POLICIES.map(([kind, fields]) =>
       policy(
         kind,
@@ -98,7 +97,7 @@ class Traffic {
         this.#pick([undefined, "name: web", "name: all, namespace: istio-system"]),
       ),
     );
-    this.world.use(new GatewayMesh(gateway(HTTP) + route + policies.join("")).resources);
+    this.world.use(new GatewayMesh(retryingResets(2) + policies.join("")).resources);
     this.world.mesh.server.network.listen(8_080, (stream) => this.#serve(stream));
   }
 

@@ -1,6 +1,12 @@
 // Tests how often an app receives a request, with pooled connections at either agent.
 import { describe, expect, test } from "bun:test";
-import { gateway, HTTP, rules, to } from "#test/support/gateway/gateway-api-yaml.ts";
+import {
+  gateway,
+  HTTP,
+  retryingResets,
+  rules,
+  to,
+} from "#test/support/gateway/gateway-api-yaml.ts";
 import { GatewayMesh } from "#test/support/gateway/gateway-mesh.ts";
 
 const PLAINTEXT = `
@@ -29,7 +35,7 @@ describe.each([
   test.each([1, 2, 3])(
     "gets one request and %d more, with any number of pooled connections",
     (attempts) => {
-      const world = worldWith(`retry: { attempts: ${attempts} }`);
+      const world = new GatewayMesh(retryingResets(attempts) + more);
       const counts = ["GET", "POST"].flatMap((method) =>
         [0, 1, 2, 8].map((pooled) => received(world, pooled, method)),
       );
@@ -37,7 +43,7 @@ describe.each([
     },
   );
 
-  test.each(["", "retry: { attempts: 0 }"])(
+  test.each(["", "retry: { attempts: 0 }", "retry: { attempts: 3 }"])(
     "gets a GET again after a pooled connection, with %j",
     (retry) => {
       const world = worldWith(retry);
