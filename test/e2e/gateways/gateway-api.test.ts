@@ -60,7 +60,7 @@ spec:
 ).replace(
   "name: public",
   "name: public, sectionName: raw",
-)}${route("UDPRoute", "rules: [{ backendRefs: [{ name: names, port: 53 }] }]").replace("/v1", "/v1alpha2")}
+)}${route("UDPRoute", "rules: [{ backendRefs: [{ name: names, port: 53 }] }]")}
 `;
 
 /** Only the gateway's mesh identity may connect to the apps. */
