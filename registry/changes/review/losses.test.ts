@@ -402,3 +402,37 @@ test.each([
 ])("from %p to %p, %d names lose client certificates", async (before, after, count) => {
   expect(await lost(listeners(before), listeners(after))).toHaveLength(count);
 });
+
+describe("an HTTPRoute's ExternalAuth filter", () => {
+  const resource = (kind: string, spec: string) =>
+    `{apiVersion: gateway.networking.k8s.io/v1, kind: ${kind}, metadata: {name: public}, spec: {${spec}}}`;
+  const gateway = resource(
+    "Gateway",
+    "gatewayClassName: ironmesh, listeners: [{name: http, port: 80, protocol: HTTP}]",
+  );
+  const filter = (name: string) =>
+    `{type: ExternalAuth, externalAuth: {protocol: HTTP, backendRef: {name: ${name}, port: 80}}}`;
+  const rule = (path: string, authorizer?: string) =>
+    `{matches: [{path: {value: ${path}}}], ${authorizer ? `filters: [${filter(authorizer)}], ` : ""}backendRefs: [{name: db, port: 80}]}`;
+  const mesh = (rules: string[]) => [
+    DB,
+    GATEWAY_WORKLOAD,
+    gateway,
+    resource("HTTPRoute", `parentRefs: [{name: public}], rules: [${rules}]`),
+  ];
+  const checked = rule("/admin", "auth");
+
+  test.each([
+    ["it is removed", [rule("/"), rule("/admin")], true],
+    ["its rule is removed, and a wider one remains", [rule("/")], true],
+    ["it covers fewer paths", [rule("/"), rule("/admin/users", "auth")], true],
+    ["a new rule takes some of its paths", [rule("/"), checked, rule("/admin/x")], true],
+    ["it asks another service", [rule("/"), rule("/admin", "other")], true],
+    ["it moves to the wider rule", [rule("/", "auth")], false],
+    ["another rule is added", [rule("/"), checked, rule("/shop")], false],
+    ["its paths get no route", [rule("/shop")], false],
+  ])("when %s", async (_, after, isLost) => {
+    const losses = await lost(mesh([rule("/"), checked]), mesh(after));
+    expect(losses.some((one) => one.startsWith("an ExternalAuth filter"))).toBe(isLost);
+  });
+});

@@ -31,6 +31,8 @@ interface Forwarding {
   /** Empty: the gateway responds by itself. */
   readonly service: string;
   readonly servicePort: number | undefined;
+  /** The service of its ExternalAuth filter. */
+  readonly authorizer?: string | undefined;
 }
 
 export interface GatewayRoute extends Forwarding {
@@ -45,7 +47,7 @@ export const ANY_PATH = "/*";
 const ROUTE_KINDS = ["HTTPRoute", "GRPCRoute", "TCPRoute", "TLSRoute", "UDPRoute"] as const;
 type AttachedSpec = SpecOfKind[(typeof ROUTE_KINDS)[number]];
 type VirtualService = Sources["VirtualService"][number];
-type Backend = Pick<Forwarding, "service" | "servicePort">;
+type Backend = Pick<Forwarding, "service" | "servicePort" | "authorizer">;
 type Paths = Pick<Forwarding, "path" | "appPath" | "regex">;
 const UNCHANGED: Paths = { path: ANY_PATH, appPath: ANY_PATH };
 
@@ -172,6 +174,8 @@ export class GatewayRoutes {
       const allFilters = [...filters, ...backendRefs.flatMap((ref) => ref.filters ?? [])];
       const mirrors = filters.flatMap(({ requestMirror }) => requestMirror?.backendRef ?? []);
       const rewrite = allFilters.find(({ urlRewrite }) => urlRewrite?.path)?.urlRewrite?.path;
+      const asked = filters.find(({ externalAuth }) => externalAuth)?.externalAuth?.backendRef;
+      const authorizer = asked && this.#hosts.resolve(asked.name, asked.namespace ?? namespace);
       const paths = (matches?.length ? matches : [{}]).flatMap(({ path: match }) => {
         const { type = "PathPrefix", value = "/" } = match ?? {};
         const prefix = type === "PathPrefix" ? value : "/";
@@ -185,6 +189,7 @@ export class GatewayRoutes {
         [...backendRefs, ...mirrors].map((ref) => ({
           service: this.#hosts.resolve(ref.name, ref.namespace ?? namespace),
           servicePort: ref.port,
+          authorizer,
         })),
       );
     });

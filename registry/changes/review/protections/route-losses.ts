@@ -48,8 +48,37 @@ export async function routeLosses(how: Comparison): Promise<LostProtection[]> {
       found.push(...firstRouteLosses(route, listener, how));
     }
   }
+  for (const route of old.values().filter(({ authorizer }) => authorizer)) {
+    await yieldIfDue();
+    found.push(...authorizerLosses(route, old, now, how));
+  }
   return found;
 }
+
+type Routes = ReadonlyMap<string, GatewayRoute>;
+
+/** Finds the routes that take requests from an ExternalAuth filter: a wider one that remains, or a new one. */
+function authorizerLosses(checked: GatewayRoute, old: Routes, now: Routes, how: Comparison) {
+  how.after.work.spend(now.size * MATCH_WORK);
+  const covers = (a: GatewayRoute, b: GatewayRoute) =>
+    contains(a.host, b.host) && contains(a.path, b.path);
+  const overlaps = (a: string, b: string) => contains(a, b) || contains(b, a);
+  const near = [...now].filter(
+    ([, { entry, host, path }]) =>
+      listenerOf(entry) === listenerOf(checked.entry) &&
+      overlaps(host, checked.host) &&
+      overlaps(path, checked.path),
+  );
+  const isKept = near.some(
+    ([, route]) => route.authorizer === checked.authorizer && covers(route, checked),
+  );
+  return near
+    .filter(([, { service, authorizer }]) => service !== "" && authorizer !== checked.authorizer)
+    .filter(([key, route]) => !isKept || (covers(checked, route) && !old.has(key)))
+    .map(([, route]) => ({ subject: placeOf(route), protection: "an ExternalAuth filter" }));
+}
+
+const listenerOf = (entry: EntryPoint): string => `${entry.workload.title} ${keyOf(entry)}`;
 
 const placeOf = ({ title, host, entry, service }: GatewayRoute): string =>
   `the route of ${title} from ${host}:${entry.port} to ${service}`;
@@ -69,7 +98,7 @@ function firstRouteLosses(route: GatewayRoute, entry: EntryPoint, how: Compariso
 /** A first route lends the gateway's identity to anonymous clients that the app may have rejected. */
 function publicationLosses(route: GatewayRoute, earlier: readonly GatewayRoute[], how: Comparison) {
   const { before, after } = how;
-  if (earlier.length > 0 || how.writableNamespaces) return [];
+  if (earlier.length > 0 || route.authorizer || how.writableNamespaces) return [];
   const at = (entry: EntryPoint): Traffic => ({ ...allAt(entry), path: route.appPath, entry });
   const isLost =
     admitsAnyone(after, route) &&
@@ -87,10 +116,11 @@ async function routesIn(mesh: MeshCoverage): Promise<Map<string, GatewayRoute>> 
   const yieldIfDue = timeSlices();
   for (const entry of listenersIn(mesh)) {
     await yieldIfDue();
-    const listener = `${entry.workload.title} ${keyOf(entry)}`;
+    const listener = listenerOf(entry);
     for (const route of mesh.routes.at(entry)) {
-      const { host, path, appPath, regex, service, servicePort } = route;
-      routes.set([listener, host, path, appPath, regex, service, servicePort].join(" "), route);
+      const { host, path, appPath, regex, service, servicePort, authorizer } = route;
+      const key = [listener, host, path, appPath, regex, service, servicePort, authorizer];
+      routes.set(key.join(" "), route);
     }
   }
   return routes;
