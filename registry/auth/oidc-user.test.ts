@@ -5,10 +5,11 @@ import { boundRoles, userFromClaims } from "./oidc-user.ts";
 
 test("an email address counts only if the provider has verified it", () => {
   const email = "Ann@Example.com";
-  expect(userFromClaims({ sub: "1", email, email_verified: true }, "groups")).toEqual({
-    name: "oidc:ann@example.com",
-    subjects: ["sub:1", "email:ann@example.com"],
-  });
+  for (const email_verified of [true, "true"])
+    expect(userFromClaims({ sub: "1", email, email_verified }, "groups")).toEqual({
+      name: "oidc:ann@example.com",
+      subjects: ["sub:1", "email:ann@example.com"],
+    });
   for (const email_verified of [false, undefined, "false", 1]) {
     const person = userFromClaims({ sub: "2", email, email_verified }, "groups");
     expect(person.subjects).toEqual(["sub:2"]);

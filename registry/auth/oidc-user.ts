@@ -29,11 +29,12 @@ export function userFromClaims(
   claims: Mapping & { readonly sub: string },
   groupsClaim: string,
 ): OidcUser {
-  const { sub, email, email_verified: isVerified, preferred_username: username } = claims;
+  const { sub, email, email_verified: verified, preferred_username: username } = claims;
+  const isVerified = verified === true || verified === "true"; // Cognito's UserInfo has a string
   // ASCII only: lower-casing other characters could merge two addresses (the Kelvin sign becomes
   // `k`).
   const address =
-    isVerified === true && typeof email === "string" && /^[\x21-\x7e]+$/.test(email)
+    isVerified && typeof email === "string" && /^[\x21-\x7e]+$/.test(email)
       ? email.toLowerCase()
       : undefined;
   const groups = [claimAt(claims, groupsClaim)].flat().filter((one) => typeof one === "string");
