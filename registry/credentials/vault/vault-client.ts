@@ -27,14 +27,19 @@ export class VaultRejection extends Error {}
 export type VaultRequest = <T>(path: string, shape: z.ZodType<T>, body?: object) => Promise<T>;
 
 export class VaultClient {
-  /** The lifetime that the token file's token received at its last renewal. */
-  tokenTtlMs = Infinity;
+  /** The token file's token at its last renewal. Near its maximum TTL, each lease is shorter. */
+  #lease = { ttlMs: Infinity, endMs: Infinity };
   readonly #config: VaultConfig;
   readonly #signal: AbortSignal | undefined;
 
   constructor(config: VaultConfig, signal?: AbortSignal) {
     this.#config = config;
     this.#signal = signal;
+  }
+
+  /** The lifetime that the token last received. Infinity once it has expired: no renewal is urgent. */
+  get tokenTtlMs(): number {
+    return performance.now() < this.#lease.endMs ? this.#lease.ttlMs : Infinity;
   }
 
   /** Renews the token, or logs in with AppRole for the duration of `use`. */
@@ -45,7 +50,8 @@ export class VaultClient {
       const request = this.#requestWith(credential);
       const { data } = await request("auth/token/lookup-self", lookupShape);
       const renewed = data.renewable && (await request("auth/token/renew-self", renewalShape, {}));
-      this.tokenTtlMs = renewed ? 1_000 * renewed.auth.lease_duration : Infinity;
+      const ttlMs = renewed ? 1_000 * renewed.auth.lease_duration : Infinity;
+      this.#lease = { ttlMs, endMs: performance.now() + ttlMs };
       return use(request);
     }
     const login = { role_id: appRole.roleId, secret_id: credential };

@@ -169,6 +169,19 @@ describe.skipIf(!can)("a server with Vault", () => {
     expect(await check()).toMatchObject(HEALTHY);
   });
 
+  test("returns to the normal interval once a token has passed its maximum TTL", async () => {
+    const { check } = await open();
+    const { auth } = await vault.request<{ auth: { client_token: string } }>(
+      "POST",
+      "auth/token/create",
+      { policies: ["ironmesh"], explicit_max_ttl: "6s" },
+    );
+    setCredential(auth.client_token);
+    expect((await check()).afterMs).toBeLessThanOrEqual(2_000);
+    await Bun.sleep(7_000);
+    expect(await check()).toEqual({ ...warned("write a valid credential"), afterMs: 300_000 });
+  });
+
   test("leaves no AppRole token behind, and reports a wrong secret ID", async () => {
     setCredential(login.secretId);
     const before = await keysOf("auth/token/accessors");
