@@ -1,5 +1,5 @@
 // Exponential back-off with equal jitter
-// (AWS Architecture Blog 2015, "Exponential Backoff And Jitter").
+// (AWS Architecture Blog 2015, "Exponential Backoff And Jitter"), and the wait that a server asks for.
 import type { Random } from "./clock.ts";
 
 export class Backoff {
@@ -25,4 +25,11 @@ export class Backoff {
   reset(): void {
     this.#attempt = 0;
   }
+}
+
+/** The wait in a Retry-After field, which has seconds or a date (RFC 9110 10.2.3). 0 if it has none. */
+export function retryAfterMs(field: string | undefined, wallMs: number): number {
+  const text = field ?? "";
+  const ms = /^\d+$/.test(text) ? 1_000 * Number(text) : Date.parse(text) - wallMs;
+  return ms > 0 ? ms : 0;
 }

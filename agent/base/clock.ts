@@ -33,8 +33,21 @@ export interface Timers {
   after(afterMs: number, task: () => void, slackMs?: number): Timer;
 }
 
-export const sleep = (timers: Timers, ms: number): Promise<void> =>
-  new Promise((resolve) => timers.after(ms, resolve));
+/** Resolves after `ms`, or as soon as `signal` aborts. */
+export function sleep(timers: Timers, ms: number, signal?: AbortSignal): Promise<void> {
+  if (signal?.aborted) return Promise.resolve();
+  return new Promise((resolve) => {
+    const end = (): void => {
+      timer.cancel();
+      resolve();
+    };
+    const timer = timers.after(ms, () => {
+      signal?.removeEventListener("abort", end);
+      resolve();
+    });
+    signal?.addEventListener("abort", end, { once: true });
+  });
+}
 
 /** Settles like `work`, or resolves to undefined after `ms`. The work is not cancelled. */
 export function within<T>(timers: Timers, ms: number, work: Promise<T>): Promise<T | undefined> {

@@ -1,6 +1,7 @@
 // Orders one certificate by ACME (RFC 8555) with the HTTP-01 challenge. The acme-client package
 // implements the protocol; the caller publishes the challenge responses.
 import type { Authorization } from "acme-client";
+import { retryAfterMs } from "#agent/base/backoff.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { CHALLENGE_TOKEN } from "#agent/base/net/acme-challenge.ts";
 import { Serial } from "#agent/base/serial.ts";
@@ -171,14 +172,8 @@ function withServer<T>({ roots }: AcmeServer, use: (acme: Package) => Promise<T>
     } catch (error) {
       if (error instanceof AcmeFailure || error instanceof TypeError) throw error;
       const text = messageOf(error);
-      throw new AcmeFailure(text, waitOf(retryAfter));
+      const waitMs = Math.min(retryAfterMs(retryAfter, Date.now()), RETRY_AFTER_MAX_MS);
+      throw new AcmeFailure(text, waitMs || undefined);
     }
   });
-}
-
-/** Parses Retry-After, which is seconds or a date (RFC 9110 10.2.3). */
-function waitOf(text: string | undefined): number | undefined {
-  if (text === undefined) return undefined;
-  const ms = /^\d+$/.test(text) ? Number(text) * 1_000 : Date.parse(text) - Date.now();
-  return ms > 0 ? Math.min(ms, RETRY_AFTER_MAX_MS) : undefined;
 }

@@ -2,8 +2,10 @@
 // (https://developer.hashicorp.com/nomad/api-docs#blocking-queries). Namespaces are named
 // explicitly, because `namespace=*` silently omits those that the token may not read, while a named
 // one returns 403.
+
 import * as z from "zod";
 import { durationMs } from "#agent/api/schema/duration.ts";
+import { sleep } from "#agent/base/clock.ts";
 import { forEachConcurrently } from "#agent/base/for-each-concurrently.ts";
 import { CGROUP_ROOT } from "./cgroup-roots.ts";
 import {
@@ -19,14 +21,7 @@ import {
   type Stub,
 } from "./nomad-allocation.ts";
 import { PlatformClient, readCredential, SILENCE_DEFAULT_MS } from "./platform-client.ts";
-import {
-  type Part,
-  pause,
-  type Sink,
-  type Source,
-  type SourceDeps,
-  SourceFailure,
-} from "./source.ts";
+import { type Part, type Sink, type Source, type SourceDeps, SourceFailure } from "./source.ts";
 import type { NomadConfig } from "./sources-file.ts";
 import { partOfTasks, storedTasks } from "./task-services.ts";
 
@@ -96,18 +91,18 @@ export class NomadSource implements Source {
     report();
     const watches = [...indexes].map(async ([namespace, first]) => {
       for (let index = first; !signal.aborted; report()) {
-        await pause(timers, QUERY_GAP_MS, signal);
+        await sleep(timers, QUERY_GAP_MS, signal);
         const next = await this.#list(server, namespace, index, signal);
         index = next < index ? 0 : Math.max(next, 1); // a restored Nomad starts at a lower index
       }
     });
     const checks = async (): Promise<void> => {
-      for (; !signal.aborted; await pause(timers, durationMs(healthInterval), signal))
+      for (; !signal.aborted; await sleep(timers, durationMs(healthInterval), signal))
         if (await this.#readChecks(server, this.#all, signal)) report();
     };
     const nodes = async (): Promise<void> => {
       for (let index = 0; !signal.aborted; report()) {
-        await pause(timers, NODES_GAP_MS, signal);
+        await sleep(timers, NODES_GAP_MS, signal);
         const next = await this.#readNodes(server, signal, index);
         index = next < index ? 0 : next;
       }

@@ -11,13 +11,13 @@ import {
 import type { SourceStatus } from "#agent/api/operator/operator-api.ts";
 import { readTaskWorkload } from "#agent/api/resource.ts";
 import { Backoff } from "#agent/base/backoff.ts";
-import type { Timer } from "#agent/base/clock.ts";
+import { sleep, type Timer } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { Problem, Result } from "#agent/base/result.ts";
 import { selectsTask } from "#registry/catalog/task-selection.ts";
 import type { DiscoveredChange, MeshState } from "#registry/store/store.ts";
 import { changeOfPart, changeSince, type PartChange, storedPart } from "./part-change.ts";
-import { type Part, pause, RETRY, type Source, type SourceDeps } from "./source.ts";
+import { type Part, RETRY, type Source, type SourceDeps } from "./source.ts";
 import { WriteFence } from "./write-fence.ts";
 
 /**
@@ -138,7 +138,7 @@ export class SourceRunner {
       // Reset the backoff only after a long run. Otherwise a platform that fails after each full
       // listing would be listed four times a second.
       if (clock.nowMs() - startedMs > RETRY.maxMs) this.#backoff.reset();
-      await pause(timers, this.#backoff.nextMs(), this.#stop.signal);
+      await sleep(timers, this.#backoff.nextMs(), this.#stop.signal);
     }
   }
 

@@ -1,7 +1,7 @@
 // The interface of a discovery source, which connects the mesh to a platform. A source only reads
 // its platform; SourceRunner (runner.ts) stores its reports.
 import type { DiscoveredService, DiscoveredTask } from "#agent/api/operator/discovered.ts";
-import type { Random, Timers } from "#agent/base/clock.ts";
+import type { Random } from "#agent/base/clock.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 
 /** The delays before a platform is read again after a failure. */
@@ -65,18 +65,4 @@ export class SourceFailure extends Error {
     this.hint = hint;
     this.status = status;
   }
-}
-
-/** Resolves after `ms`, or as soon as `signal` aborts. */
-export function pause(timers: Timers, ms: number, signal: AbortSignal): Promise<void> {
-  if (signal.aborted) return Promise.resolve();
-  return new Promise((resolve) => {
-    const end = (): void => {
-      timer.cancel();
-      signal.removeEventListener("abort", end);
-      resolve();
-    };
-    const timer = timers.after(ms, end);
-    signal.addEventListener("abort", end);
-  });
 }

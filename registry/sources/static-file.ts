@@ -1,6 +1,7 @@
 // Discovery source that reads services from a file on the server, for inventories that another
 // program writes. The file is polled, which also handles renames and swapped symlinks. A missing,
 // empty or invalid file changes nothing; `services: []` removes all services.
+
 import * as z from "zod";
 import type { DiscoveredService } from "#agent/api/operator/discovered.ts";
 import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
@@ -16,7 +17,8 @@ import {
   portProtocolName,
   repeats,
 } from "#agent/api/schema/schema-parts.ts";
-import { pause, type Source, type SourceDeps } from "./source.ts";
+import { sleep } from "#agent/base/clock.ts";
+import { type Source, type SourceDeps } from "./source.ts";
 import { parseYamlFile, readBounded } from "./yaml-file.ts";
 
 /**
@@ -76,7 +78,7 @@ export const fileSource = (
   async run(sink, signal) {
     let last: string | undefined;
     let reported: string | undefined;
-    for (; !signal.aborted; await pause(timers, READ_EVERY_MS, signal)) {
+    for (; !signal.aborted; await sleep(timers, READ_EVERY_MS, signal)) {
       const before = last;
       last = readBounded(path);
       if (last !== before || last === reported) continue;

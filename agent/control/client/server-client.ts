@@ -2,6 +2,7 @@
 // and failures are returned as values.
 
 import type { ApiError } from "#agent/api/session/session.ts";
+import { retryAfterMs } from "#agent/base/backoff.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { tryParseJson } from "#agent/base/format/json.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
@@ -103,10 +104,9 @@ export async function postJson(
   }
 }
 
-/** Parses Retry-After (RFC 9110 10.2.3). Our servers send seconds. */
 function tooSoon(retryAfter: string | undefined): RequestFailure {
-  const requested = /^\d{1,9}$/.test(retryAfter ?? "") ? Number(retryAfter) : RETRY_AFTER_SECONDS;
-  const seconds = Math.min(RETRY_AFTER_SECONDS_MAX, Math.max(1, requested));
+  const requested = Math.ceil(retryAfterMs(retryAfter, Date.now()) / 1_000) || RETRY_AFTER_SECONDS;
+  const seconds = Math.min(RETRY_AFTER_SECONDS_MAX, requested);
   const reason = `the server is rate limiting this host: retrying in ${seconds} s`;
   return { is: "too_soon", reason, retryAfterMs: seconds * 1_000 };
 }

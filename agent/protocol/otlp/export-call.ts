@@ -1,5 +1,6 @@
 // Encodes an OTLP export request as HTTP/1.1 and interprets its response. The data plane converts
 // it to HTTP/2 if the port requires that. https://opentelemetry.io/docs/specs/otlp/
+import { retryAfterMs } from "#agent/base/backoff.ts";
 import { bytesOf, concat } from "#agent/base/bytes.ts";
 import { EDIT_HEADROOM } from "#agent/base/net/net.ts";
 import { type Reply, readReply } from "#agent/protocol/ext-authz/reply.ts";
@@ -101,11 +102,7 @@ export function readExportOutcome(
     return { is: "accepted", rejected: (form === "json" ? rejectedInJson : rejectedIn)(content) };
   const reason = `HTTP status ${status}`;
   if (!RETRIED_STATUSES.includes(status)) return { is: "refused", reason };
-  const retryAfter = head.joined("retry-after") ?? "";
-  const afterMs = /^\d+$/.test(retryAfter)
-    ? 1000 * Number(retryAfter)
-    : Date.parse(retryAfter) - wallMs;
-  return { is: "retry", reason, afterMs: afterMs > 0 ? afterMs : 0 };
+  return { is: "retry", reason, afterMs: retryAfterMs(head.joined("retry-after"), wallMs) };
 }
 
 function grpcOutcome({ head, content, grpcStatus }: Reply): ExportOutcome {

@@ -1,6 +1,8 @@
 // Lists the Kubernetes objects at one URL, then watches them from the list's resourceVersion. See
 // https://kubernetes.io/docs/reference/using-api/api-concepts/#efficient-detection-of-changes
+
 import * as z from "zod";
+import { sleep } from "#agent/base/clock.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
 import {
   type PlatformClient,
@@ -8,7 +10,7 @@ import {
   SILENCE_DEFAULT_MS,
 } from "#registry/sources/platform-client.ts";
 import { readLines } from "#registry/sources/records.ts";
-import { pause, type SourceDeps, SourceFailure } from "#registry/sources/source.ts";
+import { type SourceDeps, SourceFailure } from "#registry/sources/source.ts";
 import type { ClusterBudget } from "./cluster-budget.ts";
 
 const PAGE_SIZE = 500;
@@ -171,10 +173,10 @@ export class Collection<T> {
   /** Resumes each watch that ends. Lists again when the API server no longer has the version. */
   async watch(onChange: () => void): Promise<void> {
     const { timers, signal } = this.#deps;
-    for (; !signal.aborted; await pause(timers, WATCH_GAP_MS, signal)) {
+    for (; !signal.aborted; await sleep(timers, WATCH_GAP_MS, signal)) {
       const version = this.#version;
       try {
-        if (version === undefined) await pause(timers, CRD_POLL_MS, signal);
+        if (version === undefined) await sleep(timers, CRD_POLL_MS, signal);
         else {
           await this.#watchOnce(version, onChange);
           continue;

@@ -1,7 +1,7 @@
 // Tests that a pod's change takes the incremental path from the source to the push, with the result
 // of a full build.
 import { expect, spyOn, test } from "bun:test";
-import { SeededRandom } from "#agent/base/clock.ts";
+import { SeededRandom, sleep } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { type CompiledVersion, compileVersion } from "#agent/control/config/version-compiler.ts";
 import { compile } from "#agent/policy/compile/compile.ts";
@@ -11,7 +11,7 @@ import { wholeSnapshot } from "#agent/policy/lookup/snapshot-parts.ts";
 import { Drains } from "#registry/catalog/drained.ts";
 import { changeOfPart } from "#registry/sources/part-change.ts";
 import { SourceRunner } from "#registry/sources/runner.ts";
-import { pause, type Sink } from "#registry/sources/source.ts";
+import type { Sink } from "#registry/sources/source.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
 import {
   AMBIENT,
@@ -34,7 +34,7 @@ async function serverFor(cluster: ClusterObjects) {
   let sink: Sink | undefined;
   const run = (given: Sink, signal: AbortSignal) => {
     sink = given;
-    return pause(clock, 1e9, signal);
+    return sleep(clock, 1e9, signal);
   };
   const deps = { clock, timers: clock, log: SILENT_LOG, random: new SeededRandom(1) };
   new SourceRunner(

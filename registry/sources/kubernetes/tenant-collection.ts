@@ -1,7 +1,9 @@
 // A collection that retries by itself. A tenant can delete its namespace or the mesh's Role there,
 // or exceed a limit, and that must not stop the discovery of other namespaces.
+
 import { Backoff } from "#agent/base/backoff.ts";
-import { pause, RETRY, type SourceDeps } from "#registry/sources/source.ts";
+import { sleep } from "#agent/base/clock.ts";
+import { RETRY, type SourceDeps } from "#registry/sources/source.ts";
 import type { Collection } from "./collection.ts";
 
 type Followed = Pick<Collection<unknown>, "list" | "watch" | "notes">;
@@ -39,7 +41,7 @@ export class TenantCollection implements Followed {
         this.failure = await this.#collection.watch(onChange).catch((cause: unknown) => cause);
         if (clock.nowMs() - startedMs > RETRY.maxMs) backoff.reset();
       } else {
-        await pause(timers, backoff.nextMs(), signal);
+        await sleep(timers, backoff.nextMs(), signal);
         await this.list();
         if (this.failure !== undefined) continue;
       }

@@ -2,6 +2,7 @@
 // v1 (https://mesos.apache.org/documentation/latest/operator-http-api/). Each subscription starts
 // with a complete snapshot.
 
+import { sleep } from "#agent/base/clock.ts";
 import { CGROUP_ROOT } from "#registry/sources/cgroup-roots.ts";
 import {
   type Call,
@@ -14,7 +15,6 @@ import {
 } from "#registry/sources/platform-client.ts";
 import { readRecords } from "#registry/sources/records.ts";
 import {
-  pause,
   type Sink,
   type Source,
   type SourceDeps,
@@ -102,7 +102,7 @@ export class MesosSource implements Source {
           report();
         }
         // The response lists all executors. The pause limits it to a quarter of a master's time.
-        await pause(timers, EXECUTORS_GAP_MS + 3 * (clock.nowMs() - startedMs), signal);
+        await sleep(timers, EXECUTORS_GAP_MS + 3 * (clock.nowMs() - startedMs), signal);
       }
     } while (!signal.aborted && !cluster.needsSnapshot);
   }
