@@ -2,7 +2,9 @@
 // or a stalled journald, and the watchdog would then kill the agent. O_NONBLOCK would affect other
 // processes that share the descriptor. So each write follows a poll(2) and fits the space that
 // POLLOUT guarantees. poll(2) says nothing about a regular file, so the thread pool writes to one.
+
 import { fstatSync, writeFile, writeSync } from "node:fs";
+import { Backoff } from "#agent/base/backoff.ts";
 import type { LineWriter } from "#agent/base/log.ts";
 import { mapArena, openLibrary } from "#agent/os/sys/ffi.ts";
 import { isBun } from "#agent/os/sys/runtime.ts";
@@ -12,7 +14,7 @@ const PIPE_BUF = 4_096;
 const POLLOUT = 4;
 const LINE_FEED = 10;
 /** The pause doubles while the reader consumes nothing. */
-const PAUSE_MS_MAX = 256;
+const PAUSE = { baseMs: 1, maxMs: 256 };
 
 let canWrite: ((fd: number) => boolean) | undefined;
 
@@ -27,14 +29,17 @@ function openPoll(): (fd: number) => boolean {
 
 export function standardStream(fd: 1 | 2): LineWriter {
   if (fstatSync(fd).isFile()) return { write: (lines) => writeInPool(fd, lines) };
-  const write = (bytes: Buffer, pauseMs: number): Promise<void> | undefined => {
+  const write = (bytes: Buffer, stall?: Backoff): Promise<void> | undefined => {
     const rest = writeSome(fd, bytes);
     if (rest instanceof Error) return Promise.reject(rest);
     if (rest.length === 0) return undefined;
-    const nextMs = rest.length < bytes.length ? 1 : Math.min(2 * pauseMs, PAUSE_MS_MAX);
-    return new Promise((resolve) => setTimeout(() => resolve(write(rest, nextMs)), nextMs));
+    const backoff =
+      stall !== undefined && rest.length === bytes.length ? stall : new Backoff(PAUSE);
+    return new Promise((resolve) =>
+      setTimeout(() => resolve(write(rest, backoff)), backoff.nextMs()),
+    );
   };
-  return { write: (lines) => write(lines, 1) };
+  return { write: (lines) => write(lines) };
 }
 
 type DenoStreams = Record<"stdout" | "stderr", { write(bytes: Uint8Array): Promise<number> }>;

@@ -1,10 +1,12 @@
 // Sends log lines to syslog: RFC 5424 over UDP (RFC 5426) or TCP (octet counting, RFC 6587 3.4.1),
 // or the BSD format on a local socket.
+
 import { createSocket, type Socket as DatagramSocket } from "node:dgram";
 import { lookup } from "node:dns/promises";
 import { once } from "node:events";
 import { connect, type Socket } from "node:net";
 import { hostname } from "node:os";
+import { Backoff } from "#agent/base/backoff.ts";
 import { formatTime } from "#agent/base/format/time-format.ts";
 import type { LineWriter } from "#agent/base/log.ts";
 import { type Arena, errnoReader, mapArena } from "#agent/os/sys/ffi.ts";
@@ -156,12 +158,14 @@ function localWriter(path: string, priority: string): LineWriter {
       const now = new Date();
       const local = new Date(now.getTime() - now.getTimezoneOffset() * 60_000);
       const header = `${priority}${formatTime("%b %e %T", local)} ${APP_NAME}[${process.pid}]: `;
+      const backoff = new Backoff({ baseMs: 1, maxMs: STALL_MS });
       try {
         for (const message of prefixed(header, lines)) {
           let failure = send(fd, message);
-          for (let pauseMs = 1; failure === EAGAIN && pauseMs < STALL_MS / 2; pauseMs *= 2) {
+          for (backoff.reset(); failure === EAGAIN; failure = send(fd, message)) {
+            const pauseMs = backoff.nextMs();
+            if (pauseMs >= STALL_MS / 2) break;
             await new Promise((resolve) => setTimeout(resolve, pauseMs));
-            failure = send(fd, message);
           }
           if (failure !== 0) throw new Error(`cannot send to ${path}: ${errnoName(failure)}`);
         }

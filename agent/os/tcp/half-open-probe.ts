@@ -1,6 +1,7 @@
 // Finds out whether a server listens, without a connection that it could accept. As HAProxy's
 // `check` does, it answers the SYN-ACK with a reset. Servers such as MariaDB would otherwise count
 // each probe as an aborted login, and block the host. It needs no event loop of ours.
+import { Backoff } from "#agent/base/backoff.ts";
 import { isIpv6Text } from "#agent/base/net/ip-text.ts";
 import { SOCKADDR_BYTES, writeSockaddr } from "#agent/os/loop/address.ts";
 import { resetShared } from "#agent/os/loop/shared-socket.ts";
@@ -9,7 +10,7 @@ import * as C from "#agent/os/sys/libc.ts";
 import { PROBE_BIT } from "#agent/os/sys/marks.ts";
 
 /** The kernel delays the handshake's last ACK for 200 ms, and the reset must come first. */
-const POLL_MS_MAX = 32;
+const POLL = { baseMs: 1, maxMs: 32 };
 const [LENGTH_AT, VALUE_AT] = [32, 48];
 let memory: Arena | undefined;
 
@@ -35,13 +36,13 @@ export async function probeHalfOpen(
     const length = writeSockaddr(bytes, 0, address, port);
     if (libc.connect(fd, base, length) !== 0 && errno() !== C.EINPROGRESS)
       return C.errnoName(errno());
-    for (let waitMs = 1; !signal.aborted; waitMs = Math.min(2 * waitMs, POLL_MS_MAX)) {
+    for (const backoff = new Backoff(POLL); !signal.aborted; ) {
       words[LENGTH_AT >> 2] = SOCKADDR_BYTES;
       if (libc.getpeername(fd, base, base + LENGTH_AT) === 0) return undefined;
       libc.getsockopt(fd, C.SOL_SOCKET, C.SO_ERROR, base + VALUE_AT, base + LENGTH_AT);
       const code = words[VALUE_AT >> 2] ?? 0;
       if (code !== 0) return C.errnoName(code);
-      await new Promise((resolve) => setTimeout(resolve, waitMs));
+      await new Promise((resolve) => setTimeout(resolve, backoff.nextMs()));
     }
     return "ETIMEDOUT";
   } finally {

@@ -1,10 +1,12 @@
 // An accepted Unix connection on the main thread, as a Stream.
+
 import type { Socket } from "node:net";
+import { Backoff } from "#agent/base/backoff.ts";
 import type { Stream, StreamHandler } from "#agent/base/net/net.ts";
 import type { UnixPeer } from "./unix-peer.ts";
 
 /** The first poll for the proof of the pid follows after 1 ms. The delay doubles up to this. */
-const POLL_MAX_MS = 128;
+const POLL = { baseMs: 1, maxMs: 128 };
 const UNPROVEN_BYTES_MAX = 131_072;
 const CHUNK_BYTES = 4_096;
 
@@ -34,11 +36,11 @@ export class UnixStream implements Stream {
    */
   start(pace: (deliver: () => void) => number): void {
     this.#pace = pace;
-    this.#prove(1);
+    this.#prove(new Backoff(POLL));
   }
 
   /** Polls, because the runtime reports no readiness, and its reads drop the sender. */
-  #prove(delayMs: number): void {
+  #prove(backoff: Backoff): void {
     const bytes = this.#socket.destroyed ? undefined : this.peer.receive();
     if (bytes === undefined || this.#unread.length > UNPROVEN_BYTES_MAX) {
       this.abort();
@@ -46,7 +48,7 @@ export class UnixStream implements Stream {
     }
     this.#unread = Buffer.concat([this.#unread, bytes]);
     if (!this.peer.isProven) {
-      this.#timer = setTimeout(() => this.#prove(Math.min(2 * delayMs, POLL_MAX_MS)), delayMs);
+      this.#timer = setTimeout(() => this.#prove(backoff), backoff.nextMs());
       return;
     }
     this.#socket.on("data", (more: Buffer) => {

@@ -2,6 +2,7 @@
 // automatically.
 
 import type { LiveView } from "#agent/api/session/edges.ts";
+import { Backoff } from "#agent/base/backoff.ts";
 
 export interface Session {
   readonly operator: string;
@@ -75,8 +76,7 @@ export interface LiveEvents {
   onLoggedOut(): void;
 }
 
-const RETRY_MIN_MS = 500;
-const RETRY_MAX_MS = 10_000;
+const RETRY = { baseMs: 500, maxMs: 10_000 };
 /** The server pushes at least every ten seconds. A socket that is silent this long is dead, for example after a laptop slept. */
 const SILENCE_MAX_MS = 30_000;
 const LOGGED_OUT = 4401;
@@ -86,7 +86,8 @@ export class LiveConnection {
   readonly #events: LiveEvents;
   #subscription: { readonly window: number; readonly resting: boolean };
   #socket: WebSocket | undefined;
-  #retryMs = RETRY_MIN_MS;
+  /** Undefined: the last socket has received a message, or none has failed. */
+  #backoff: Backoff | undefined;
   #isClosed = false;
 
   constructor({ csrf }: Session, windowSeconds: number, events: LiveEvents) {
@@ -126,13 +127,13 @@ export class LiveConnection {
       socket.close();
       if (this.#isClosed) return;
       if (code === LOGGED_OUT) this.#events.onLoggedOut();
-      else this.#reconnect(this.#retryMs > RETRY_MIN_MS);
+      else this.#reconnect(this.#backoff !== undefined);
     };
     let silence = setTimeout(end, SILENCE_MAX_MS);
     const onMessage = ({ data }: MessageEvent): void => {
       clearTimeout(silence);
       silence = setTimeout(end, SILENCE_MAX_MS);
-      this.#retryMs = RETRY_MIN_MS;
+      this.#backoff = undefined;
       this.#events.onView(JSON.parse(String(data)) as LiveView);
     };
     socket.addEventListener("message", onMessage, { signal });
@@ -145,8 +146,8 @@ export class LiveConnection {
    */
   #reconnect(isBlocked = false): void {
     this.#events.onLost(isBlocked);
+    this.#backoff ??= new Backoff(RETRY);
     setTimeout(() => {
-      this.#retryMs = Math.min(RETRY_MAX_MS, this.#retryMs * 2);
       session().then(
         (found) => {
           if (this.#isClosed) return;
@@ -159,6 +160,6 @@ export class LiveConnection {
         },
         () => this.#isClosed || this.#reconnect(),
       );
-    }, this.#retryMs);
+    }, this.#backoff.nextMs());
   }
 }
