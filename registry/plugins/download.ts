@@ -1,6 +1,7 @@
 // Downloads one URL within a size limit and a deadline. It follows redirects, which release pages
 // and OCI registries use for their content.
 import { type HttpResponse, httpRequest, proxyNoteOf, targetOf } from "#agent/io/http-client.ts";
+import { Throttle } from "#agent/io/throttle.ts";
 
 /** For one module with all its requests. It is shorter than the CLI's timeout for `apply`. */
 export const FETCH_TIMEOUT_MS = 25_000;
@@ -22,10 +23,10 @@ export async function download(
 ): Promise<HttpResponse> {
   let url = first;
   for (let count = 0; count <= REDIRECTS_MAX; count++) {
-    const response = await httpRequest(
-      { ...targetOf(url, tls), headers: url.origin === first.origin ? headers : {}, signal },
-      { timeoutMs: FETCH_TIMEOUT_MS, bytesMax },
-    );
+    const own = url.origin === first.origin ? headers : {};
+    const request = { ...targetOf(url, tls), headers: own, signal };
+    const send = () => httpRequest(request, { timeoutMs: FETCH_TIMEOUT_MS, bytesMax });
+    const response = await new Throttle(FETCH_TIMEOUT_MS).send(send, signal);
     const { location } = response.headers;
     if (location === undefined || !REDIRECTS.includes(response.status)) return response;
     url = new URL(location, url);

@@ -12,12 +12,15 @@ import {
   httpRequest,
   targetOf,
 } from "#agent/io/http-client.ts";
+import { Throttle } from "#agent/io/throttle.ts";
 import { CONSUL_OPTIONS, type ConsulAccess, type SettingNames, socketPathOf } from "./access.ts";
 import type { ConsulTls } from "./credentials.ts";
 import { type Attempt, connectionFailure } from "./failure.ts";
 
 /** Consul accepts 200 connections from one address, and a server has three clients. */
 const SOCKETS_MAX = 64;
+/** Short, because a session must be renewed within its TTL. */
+const PAUSE_MS_MAX = 1_000;
 
 export interface ConsulConfig extends Pick<ConsulAccess, "url" | "login" | "serverName"> {
   /** Default: the server's options. */
@@ -41,6 +44,7 @@ interface Pool {
 
 export class ConsulHttp {
   readonly #config: ConsulConfig;
+  readonly #throttle = new Throttle(PAUSE_MS_MAX);
   /** The current pool is last. The others close after their last request. */
   #pools: readonly Pool[] = [];
 
@@ -64,7 +68,10 @@ export class ConsulHttp {
     pool.requests++;
     try {
       const sent = { ...request, headers, peer: pool.peer, keepAlive: pool.agent };
-      const { body, ...head } = await httpRequest(sent, limits);
+      const { body, ...head } = await this.#throttle.send(
+        () => httpRequest(sent, limits),
+        sent.signal,
+      );
       return { ...head, text: body.toString("utf8"), attempt };
     } catch (cause) {
       throw connectionFailure(cause, attempt);
