@@ -14,6 +14,7 @@ import { senderOf } from "#agent/audit/export/sinks.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { ConsulHttp } from "#agent/io/consul/http.ts";
 import { type ClientTls, httpRequest, targetOf } from "#agent/io/http-client.ts";
+import { Throttle } from "#agent/io/throttle.ts";
 import { fetchKeys } from "#agent/pki/fetch-keys.ts";
 import { providerFetch } from "#agent/pki/oidc/provider-fetch.ts";
 import { termsOf } from "#registry/credentials/acme-order.ts";
@@ -106,7 +107,7 @@ const CALLS: Record<string, (url: string) => Promise<boolean>> = {
     const send = senderOf(
       sink,
       { logDir: "", source: "server" },
-      { signal, credentials: () => undefined },
+      { signal, credentials: () => undefined, throttle: new Throttle(0) },
     );
     return (await send([RECORD])) === 0;
   },

@@ -8,10 +8,15 @@ import { type AddressInfo, connect, createServer, type Server } from "node:net";
 import { tmpdir } from "node:os";
 import { createServer as createTlsServer, type TLSSocket } from "node:tls";
 import type { AuditSinkSpec } from "#agent/api/telemetry/audit-sinks.ts";
+import { Throttle } from "#agent/io/throttle.ts";
 import { testServerPem } from "#test/support/security/test-pki.ts";
 import { senderOf } from "./sinks.ts";
 
-const deps = { credentials: () => undefined, signal: new AbortController().signal };
+const deps = {
+  credentials: () => undefined,
+  signal: new AbortController().signal,
+  throttle: new Throttle(0),
+};
 const send = (sink: Omit<AuditSinkSpec, "name">, logDir = "") =>
   senderOf(
     { name: "a", ...sink },
