@@ -1,7 +1,10 @@
 // Tests the Consul client against a real Consul with ACLs and TLS.
 
 import { expect } from "bun:test";
+import { once } from "node:events";
 import { chmodSync, copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ConsulAccess } from "#agent/io/consul/access.ts";
@@ -37,6 +40,22 @@ beforeAll(async () => {
 afterAll(async () => {
   await consul.stop();
   rmSync(directory, { recursive: true });
+});
+
+test("an idle blocking query ends before the write timeout of Consul 1.22.4, 30 s", async () => {
+  const response = Promise.withResolvers<string>();
+  const server = createServer(({ url = "" }, reply) => {
+    response.resolve(url);
+    reply.end("[]");
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const client = new ConsulClient({ url });
+  await client.getKey("a", { index: 1, signal: new AbortController().signal });
+  client.close();
+  server.close();
+  const wait = new URL(await response.promise, url).searchParams.get("wait") ?? "";
+  expect(Number.parseInt(wait, 10) * (1 + 1 / 16)).toBeLessThan(28);
 });
 
 const as = (token?: string) =>

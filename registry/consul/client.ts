@@ -9,8 +9,11 @@ import { type Endpoint, encodeRequest } from "./package.ts";
  * first and reports the same failure.
  */
 export const REQUEST_TIMEOUT_MS = 5_000;
-/** Wait time of a blocking query. Consul adds up to a sixteenth as jitter. */
-export const BLOCKING_WAIT_MS = 30_000;
+/**
+ * Wait time of a blocking query. Consul adds up to a sixteenth as jitter. The sum stays below 30 s,
+ * the write timeout of Consul 1.22.4 and of many proxies.
+ */
+export const BLOCKING_WAIT_MS = 25_000;
 const BLOCKING_TIMEOUT_MS = BLOCKING_WAIT_MS * (1 + 1 / 16) + REQUEST_TIMEOUT_MS;
 /** Limit on operations per transaction. */
 export const TRANSACTION_OPERATIONS_MAX = 64;

@@ -2,18 +2,17 @@
 // a failure and when it goes backwards. A query with an index beyond the server's would miss
 // changes for its whole wait. See https://developer.hashicorp.com/consul/api-docs/features/blocking
 import { Backoff } from "#agent/base/backoff.ts";
-import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
+import type { Random } from "#agent/base/clock.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { Blocking, Indexed } from "./client.ts";
 
-const RETRY_BASE_MS = 200;
-/** Maximum backoff, and so the delay before a recovered Consul is noticed. */
-const RETRY_MAX_MS = 2_000;
+/** The maximum is also the delay before a recovered Consul is noticed. */
+const RETRY = { baseMs: 200, maxMs: 2_000 };
 /** Polling interval when a response has no index to block on. */
 const UNINDEXED_INTERVAL_MS = 1_000;
 
-export interface WatchDeps {
-  readonly clock: Clock;
-  readonly timers: Timers;
+export interface WatchDeps extends RuntimeDeps {
   readonly random: Random;
 }
 
@@ -35,62 +34,38 @@ export interface Watched<T> {
 
 /** Starts a watch, which runs until the returned function is called. */
 export function watch<T>(watched: Watched<T>, deps: WatchDeps): () => void {
-  const one = new Watch(watched, deps);
-  void one.poll();
-  return () => one.stop();
-}
-
-class Watch<T> {
-  readonly #watched: Watched<T>;
-  readonly #deps: WatchDeps;
-  readonly #backoff: Backoff;
-  #index = 0;
-  /**
-   * A snapshot restore ends a blocking query with the earlier value and an unchanged index. So a
-   * query without a change is followed by one that does not block.
-   */
-  #isRecheckDue = false;
-  #isStopped = false;
-  #cancel = new AbortController();
-  #timer: Timer | undefined;
-
-  constructor(watched: Watched<T>, deps: WatchDeps) {
-    this.#watched = watched;
-    this.#deps = deps;
-    this.#backoff = new Backoff({ baseMs: RETRY_BASE_MS, maxMs: RETRY_MAX_MS }, deps.random);
-  }
-
-  async poll(): Promise<void> {
-    const waitMs = await this.#once().catch((cause: unknown) => {
-      this.#index = 0;
-      if (!this.#isStopped)
-        this.#watched.onFailure(cause instanceof Error ? cause : new Error(String(cause)));
-      return this.#backoff.nextMs();
-    });
-    if (this.#isStopped) return;
-    this.#timer = this.#deps.timers.after(Math.max(0, waitMs), () => void this.poll());
-  }
-
-  stop(): void {
-    this.#isStopped = true;
-    this.#timer?.cancel();
-    this.#cancel.abort();
-  }
-
-  /** Runs one query and resolves with the delay before the next. */
-  async #once(): Promise<number> {
-    const { clock } = this.#deps;
-    const startedMs = clock.nowMs();
-    this.#cancel = new AbortController();
-    const index = this.#isRecheckDue ? 0 : this.#index;
-    const response = await this.#watched.read({ index, signal: this.#cancel.signal });
-    if (this.#isStopped) return 0;
-    const next = response.index ?? 0;
-    this.#isRecheckDue = index > 0 && next === index;
-    if (next !== this.#index || next === 0) await this.#watched.onValue(response.value);
-    this.#index = next < this.#index ? 0 : next;
-    this.#backoff.reset();
-    const intervalMs = next === 0 ? UNINDEXED_INTERVAL_MS : this.#watched.intervalMinMs;
-    return startedMs + intervalMs - clock.nowMs();
-  }
+  const { clock, random } = deps;
+  const backoff = new Backoff(RETRY, random);
+  let cancel = new AbortController();
+  let lastIndex = 0;
+  // A snapshot restore ends a blocking query with the earlier value and an unchanged index. So a
+  // query without a change is followed by one that does not block.
+  let isRecheckDue = false;
+  /** Resolves with the delay before the next query. */
+  const query = async (): Promise<number> => {
+    const [startedMs, index] = [clock.nowMs(), isRecheckDue ? 0 : lastIndex];
+    cancel = new AbortController();
+    const { value, index: next = 0 } = await watched.read({ index, signal: cancel.signal });
+    if (task.isStopped) return 0;
+    isRecheckDue = index > 0 && next === index;
+    if (next !== lastIndex || next === 0) await watched.onValue(value);
+    lastIndex = next < lastIndex ? 0 : next;
+    backoff.reset();
+    const intervalMs = next === 0 ? UNINDEXED_INTERVAL_MS : watched.intervalMinMs;
+    return Math.max(0, startedMs + intervalMs - clock.nowMs());
+  };
+  const fail = (cause: unknown): number => {
+    lastIndex = 0;
+    if (!task.isStopped)
+      watched.onFailure(cause instanceof Error ? cause : new Error(String(cause)));
+    return backoff.nextMs();
+  };
+  const task: PeriodicTask = new PeriodicTask({}, deps, async () =>
+    task.schedule(await query().catch(fail)),
+  );
+  void task.request();
+  return () => {
+    task.stop();
+    cancel.abort();
+  };
 }
