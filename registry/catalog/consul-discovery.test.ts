@@ -37,6 +37,8 @@ test("a service that Consul stops listing loses its instances at once, and its n
 });
 
 const instance = (address: string, changes: Partial<Instance> = {}): Instance => ({
+  node: "n",
+  id: address,
   address,
   ports: [80],
   meta: {},
@@ -113,7 +115,7 @@ test("each of an instance's Ports is a service port, and port 80 leads to the de
     const Service = { ID: "api", Address: "", Meta: { protocol: "http" }, Port, Ports };
     const client = new ConsulClient({ url: "http://consul.test" });
     client.request = async () => ({
-      value: [{ Node: { Address: "10.0.0.1" }, Service, Checks: [] }],
+      value: [{ Node: { Node: "n", Address: "10.0.0.1" }, Service, Checks: [] }],
       index: 1,
     });
     const found = serviceOf("api", await new ConsulCatalogApi(client).instances("api"));

@@ -16,13 +16,16 @@ import type { ConsulCatalogApi } from "#registry/consul/catalog-api.ts";
 import type { Blocking, Indexed } from "#registry/consul/client.ts";
 import { type WatchDeps, watch } from "#registry/consul/watch.ts";
 import { isDialable, serviceOf, withOnly } from "./consul-instances.ts";
+import { ConsulReads } from "./consul-reads.ts";
 
 /** A service that Consul no longer lists keeps its name and ports for this long. */
 export const FORGET_AFTER_MS = 600_000;
 /** The excess is dropped, and logged. */
 export const DISCOVERED_SERVICES_MAX = 2_000;
-/** Minimum interval between two reads of all services. */
+/** Minimum interval between two refreshes that one watch causes. */
 export const REFRESH_INTERVAL_MS = 1_000;
+/** A change of the token's policy moves no index, so cached reads expire. */
+const CACHE_MS_MAX = 300_000;
 const CONCURRENT_READS = 8;
 /** Meta key that marks every node and service that the mesh registers. */
 export const MESH_META_KEY = "ironmesh";
@@ -66,14 +69,16 @@ class Discovery {
   readonly #deps: DiscoveryDeps;
   readonly #missingSinceMs = new Map<string, number>();
   readonly #serial = new Serial();
+  readonly #reads: ConsulReads;
   #lastError: string | undefined;
 
   constructor(deps: DiscoveryDeps) {
     this.#deps = deps;
+    this.#reads = new ConsulReads(deps.api);
   }
 
   /**
-   * Rereads all services, one refresh at a time. Rejects, and changes nothing, if Consul is
+   * Rereads the changed services, one refresh at a time. Rejects, and changes nothing, if Consul is
    * unavailable or its response is filtered.
    */
   refresh(): Promise<void> {
@@ -92,10 +97,15 @@ class Discovery {
 
   async #refresh(): Promise<void> {
     const { api, clock, log } = this.#deps;
-    const names = (await api.services()).value;
+    const { value: names, index = clock.nowMs() } = await api.services();
     if (!names.includes(CANARY)) throw new FilteredResponseError();
+    // A token that may not read nodes gets every service without instances.
+    const readsNodes = async () => (await api.instances(CANARY)).length > 0;
+    const couldReadNodes = await readsNodes();
+    const [reads, period] = [this.#reads, Math.floor(clock.nowMs() / CACHE_MS_MAX)];
+    await reads.dropOutdated(`${index} ${(await api.anyNode()).index} ${couldReadNodes} ${period}`);
     const valid = names.filter((name) => !IGNORED_NAMES.includes(name) && NAME.test(name));
-    const wanted = (await withoutMeshServices(api, valid)).sort();
+    const wanted = (await withoutMeshServices(reads, valid)).sort();
     if (wanted.length > DISCOVERED_SERVICES_MAX)
       log.warn("too many services in Consul; ignoring the excess", {
         services: wanted.length,
@@ -104,12 +114,9 @@ class Discovery {
     const seen = new Map<string, DiscoveredService>();
     const before = new Map((await this.#deps.known()).map((one) => [one.name, one]));
     const notes: string[] = [];
-    // A token that may not read nodes gets every service without instances.
-    const readsNodes = async () => before.size === 0 || (await api.instances(CANARY)).length > 0;
-    const couldReadNodes = await readsNodes();
     const withinLimit = wanted.slice(0, DISCOVERED_SERVICES_MAX);
     await forEachConcurrently(CONCURRENT_READS, withinLimit, async (name) => {
-      const service = await readService(api, name, before.get(name)).catch((cause: unknown) => {
+      const service = await readService(reads, name, before.get(name)).catch((cause: unknown) => {
         if (!(cause instanceof ConsulFailure && cause.hasResponse && cause.is !== "unreachable"))
           throw cause;
         notes.push(`service ${name} keeps its last instances: ${cause.message}`);
@@ -140,8 +147,8 @@ class Discovery {
 }
 
 /** Undefined: the service has only the mesh's own registrations. */
-async function readService(api: ConsulCatalogApi, name: string, previous?: DiscoveredService) {
-  const instances = (await api.instances(name)).filter(
+async function readService(reads: ConsulReads, name: string, previous?: DiscoveredService) {
+  const instances = (await reads.instances(name)).filter(
     ({ meta }) => meta[MESH_META_KEY] === undefined,
   );
   if (instances.length === 0) return undefined;
@@ -152,16 +159,16 @@ async function readService(api: ConsulCatalogApi, name: string, previous?: Disco
  * Filters out services that only the mesh has published, if that takes fewer requests than reading
  * them all. Otherwise every catalog change would reread thousands of the mesh's own services.
  */
-async function withoutMeshServices(api: ConsulCatalogApi, names: string[]): Promise<string[]> {
+async function withoutMeshServices(reads: ConsulReads, names: string[]): Promise<string[]> {
   if (names.length <= CONCURRENT_READS) return names;
-  const nodes = await api.nodes(`${MESH_META_KEY} not in Meta`);
+  const nodes = await reads.nodes(`${MESH_META_KEY} not in Meta`);
   if (nodes.length >= names.length) return names;
   const found = new Set<string>();
   await forEachConcurrently(
     CONCURRENT_READS,
     nodes.map(({ node }) => node),
     async (node) => {
-      for (const { service } of await api.servicesOn(node)) found.add(service);
+      for (const { service } of await reads.servicesOn(node)) found.add(service);
     },
   );
   return names.filter((name) => found.has(name));

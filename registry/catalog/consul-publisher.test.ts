@@ -121,7 +121,7 @@ fullTierTest()(
       });
       expect(await found.promise).toMatchObject([{ name: "service-3" }]);
       stop();
-      expect([...new Set(reads.mock.calls.flat())]).toEqual(["service-3"]);
+      expect([...new Set(reads.mock.calls.flat())]).toEqual(["consul", "service-3"]);
     } finally {
       consul.close();
       await running.stop();

@@ -8,6 +8,9 @@ import type { Endpoint } from "./package.ts";
 
 /** One service instance, with the combined status of its own and its node's checks. */
 export interface Instance {
+  readonly node: string;
+  /** Unique on its node. */
+  readonly id: string;
   /** The IP address or host name that Consul's DNS gives, IPv4 if it has both. Not validated. */
   readonly address: string;
   /** The default port comes first. Empty: it has no port, or only a unix socket. */
@@ -52,14 +55,22 @@ const serviceShape = z.object({
   Meta: metaShape,
   Weights: z.object({ Passing: z.number(), Warning: z.number() }).nullish(),
 });
+const checkShape = z.object({
+  Node: z.string(),
+  CheckID: z.string(),
+  /** Empty: the check belongs to the node. */
+  ServiceID: z.string().default(""),
+  Status: z.string(),
+});
+export type Check = z.infer<typeof checkShape>;
 const instanceShape = z.object({
-  Node: z.object({ Address: z.string(), TaggedAddresses: metaShape }),
+  Node: z.object({ Node: z.string(), Address: z.string(), TaggedAddresses: metaShape }),
   Service: serviceShape.extend({
     TaggedAddresses: z.record(z.string(), z.object({ Address: z.string() })).nullish(),
     // Since 1.22: https://developer.hashicorp.com/consul/api-docs/agent/service#ports
     Ports: z.array(z.object({ Port: z.number(), Default: z.boolean().nullish() })).nullish(),
   }),
-  Checks: z.array(z.object({ CheckID: z.string(), Status: z.string() })),
+  Checks: z.array(checkShape),
 });
 const nodeShape = z.array(z.object({ Node: z.string(), Address: z.string(), Meta: metaShape }));
 const nodeServicesShape = z
@@ -67,7 +78,6 @@ const nodeServicesShape = z
     Services: z.record(z.string(), serviceShape.extend({ Service: z.string() })),
   })
   .nullish();
-const checksShape = z.array(z.object({ Node: z.string(), Status: z.string() }));
 
 /** The ids of the critical checks by which Consul implements maintenance mode. */
 const MAINTENANCE_CHECK = /^(_node_maintenance$|_service_maintenance:)/;
@@ -119,7 +129,7 @@ export class ConsulCatalogApi {
    * Blocking query that returns when a node is added, removed or readdressed. The service and check
    * queries miss those changes.
    */
-  async anyNode(blocking: Blocking): Promise<Indexed<unknown>> {
+  async anyNode(blocking?: Blocking): Promise<Indexed<unknown>> {
     const query = { filter: 'Node == "ironmesh-none"' };
     return this.#read({ action: "watch nodes", endpoint: listNodes(query), blocking }, z.unknown());
   }
@@ -140,12 +150,13 @@ export class ConsulCatalogApi {
 
   /** The status of this check, by node. */
   async statusesOf(checkId: string): Promise<ReadonlyMap<string, string>> {
-    const query = { filter: `CheckID == ${JSON.stringify(checkId)}` };
-    const response = await this.#read(
-      { action: "read checks", endpoint: listChecks(query) },
-      checksShape,
-    );
-    return new Map(response.value.map(({ Node, Status }) => [Node, Status]));
+    const checks = await this.checks(`CheckID == ${JSON.stringify(checkId)}`);
+    return new Map(checks.map(({ Node, Status }) => [Node, Status]));
+  }
+
+  async checks(filter: string): Promise<readonly Check[]> {
+    const request = { action: "read checks", endpoint: listChecks({ filter }) };
+    return (await this.#read(request, z.array(checkShape))).value;
   }
 
   async servicesOn(node: string): Promise<readonly ServiceRegistration[]> {
@@ -225,23 +236,30 @@ export class ConsulCatalogApi {
   }
 }
 
-function instanceOf({ Node, Service, Checks }: z.infer<typeof instanceShape>): Instance {
-  const states = Checks.map(({ Status }) => Status);
+/** Combines the checks of an instance and of its node. Passing ones make no difference. */
+export function healthOf(checks: readonly Check[]): Pick<Instance, "status" | "isInMaintenance"> {
+  const states = checks.map(({ Status }) => Status);
   const status = states.every((one) => one === "passing")
     ? "passing"
     : states.every((one) => one === "passing" || one === "warning")
       ? "warning"
       : "critical";
+  return { status, isInMaintenance: checks.some(({ CheckID }) => MAINTENANCE_CHECK.test(CheckID)) };
+}
+
+function instanceOf({ Node, Service, Checks }: z.infer<typeof instanceShape>): Instance {
+  const health = healthOf(Checks);
   const { Passing = 1, Warning = 1 } = Service.Weights ?? {};
   return {
+    node: Node.Node,
+    id: Service.ID,
     address:
       addressOf(Service.Address, (tag) => Service.TaggedAddresses?.[tag]?.Address) ||
       addressOf(Node.Address, (tag) => Node.TaggedAddresses?.[tag]),
     ports: portsOf(Service),
     meta: Service.Meta ?? {},
-    weight: status === "warning" ? Warning : Passing,
-    status,
-    isInMaintenance: Checks.some(({ CheckID }) => MAINTENANCE_CHECK.test(CheckID)),
+    weight: health.status === "warning" ? Warning : Passing,
+    ...health,
   };
 }
 

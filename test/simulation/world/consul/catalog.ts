@@ -148,6 +148,7 @@ function matcher(filter: string | undefined): (row: Partial<Node & Check>) => bo
   if (filter === undefined) return () => true;
   const [, absent] = /^(\w+) not in Meta$/.exec(filter) ?? [];
   if (absent !== undefined) return ({ Meta }) => Meta?.[absent] === undefined;
+  if (filter === 'Status != "passing"') return ({ Status }) => Status !== "passing";
   const [, field, value] =
     /^(Node|CheckID) == "([\w-]*)"$/.exec(filter) ?? unsupported(`the filter ${filter}`);
   return (row) => (field === "Node" ? row.Node : row.CheckID) === value;
