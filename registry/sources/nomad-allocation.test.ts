@@ -11,7 +11,9 @@ function found(stub: object = {}, group: object = {}, isHealthy?: boolean) {
     ClientStatus: "running",
     TaskStates: { t: { State: "running" } },
   };
-  const [parsed] = allocationStubs.parse([{ ID, NodeID: "n", JobVersion: 0, ...running, ...stub }]);
+  const [parsed] = allocationStubs.parse([
+    { ID, Namespace: "default", NodeID: "n", JobVersion: 0, ...running, ...stub },
+  ]);
   const detail = allocationDetail.parse({
     Namespace: "Shop",
     TaskGroup: "g",

@@ -26,6 +26,7 @@ const meta = mapOf(z.string());
 export const allocationStubs = listOf(
   z.object({
     ID: z.guid(),
+    Namespace: z.string(),
     NodeID: z.string(),
     JobVersion: z.number(),
     DesiredStatus: z.string(),

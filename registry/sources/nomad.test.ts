@@ -10,7 +10,13 @@ import { NomadSource } from "./nomad.ts";
 import type { Part } from "./source.ts";
 
 const [GOOD, BAD] = ["a", "b"].map((digit) => `${digit}dccd0aa-9672-280a-e08a-e9378aec29f1`);
-const RUNNING = { NodeID: "n", JobVersion: 0, DesiredStatus: "run", ClientStatus: "running" };
+const RUNNING = {
+  Namespace: "default",
+  NodeID: "n",
+  JobVersion: 0,
+  DesiredStatus: "run",
+  ClientStatus: "running",
+};
 const detailOf = (group: object) => ({
   Namespace: "default",
   TaskGroup: "g",

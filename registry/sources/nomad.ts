@@ -1,8 +1,7 @@
-// Discovery source for Nomad. Watches allocations with one blocking query per namespace
-// (https://developer.hashicorp.com/nomad/api-docs#blocking-queries). Namespaces are named
-// explicitly, because `namespace=*` silently omits those that the token may not read, while a named
-// one returns 403.
-
+// Discovery source for Nomad. Watches the allocations of all namespaces with one blocking query
+// (https://developer.hashicorp.com/nomad/api-docs#blocking-queries), because Nomad allows a client
+// 100 connections. `namespace=*` silently omits a namespace that the token may not read, so one
+// without allocations is also read by its name, which returns 403.
 import * as z from "zod";
 import { durationMs } from "#agent/api/schema/duration.ts";
 import { sleep } from "#agent/base/clock.ts";
@@ -20,7 +19,12 @@ import {
   nodeStubs,
   type Stub,
 } from "./nomad-allocation.ts";
-import { PlatformClient, readCredential, SILENCE_DEFAULT_MS } from "./platform-client.ts";
+import {
+  type Call,
+  PlatformClient,
+  readCredential,
+  SILENCE_DEFAULT_MS,
+} from "./platform-client.ts";
 import { type Part, type Sink, type Source, type SourceDeps, SourceFailure } from "./source.ts";
 import type { NomadConfig } from "./sources-file.ts";
 import { partOfTasks, storedTasks } from "./task-services.ts";
@@ -29,7 +33,10 @@ const CONCURRENT_READS = 8;
 const QUERY_GAP_MS = 250;
 /** The list of nodes is large, and changes with each node's status. */
 const NODES_GAP_MS = 5_000;
-const WAIT_MS = 60_000;
+/** With Nomad's jitter it stays below 30 s, a common timeout of proxies. */
+const WAIT_MS = 25_000;
+/** How long a namespace counts as empty before it is read by its name again. */
+const EMPTY_FOR_MS = 60_000;
 /** An unresponsive node must not delay the other nodes' checks for long. */
 const CHECKS_SILENCE_MS = 3_000;
 /** `unknown`: its node is disconnected, and it may still run. */
@@ -58,8 +65,10 @@ export class NomadSource implements Source {
   readonly #client: PlatformClient;
   /** Each attempt uses the next server. */
   #attempts = 0;
-  /** By namespace, then by id. It outlives an attempt, so that a reconnect does not fetch every job again. */
-  readonly #allocations = new Map<string, ReadonlyMap<string, Allocation>>();
+  /** By id. It outlives an attempt, so that a reconnect does not fetch every job again. */
+  #allocations: ReadonlyMap<string, Allocation> | undefined;
+  /** When each namespace without allocations was last read by its name. */
+  readonly #emptyAtMs = new Map<string, number>();
   /** Check results, by allocation. */
   readonly #health = new Map<string, boolean>();
   #nodes = new Map<string, NodeStub>();
@@ -81,21 +90,20 @@ export class NomadSource implements Source {
   }
 
   async run(sink: Sink, signal: AbortSignal): Promise<void> {
-    const { addresses, namespaces = ["default"], healthInterval = "5s" } = this.#config;
+    const { addresses, healthInterval = "5s" } = this.#config;
     const { timers } = this.#deps;
     const server = addresses[this.#attempts++ % addresses.length] ?? "";
     const report = (): void => sink.changed((stored) => this.#part(stored));
-    const indexes = new Map<string, number>();
     await this.#readNodes(server, signal);
-    for (const one of namespaces) indexes.set(one, await this.#list(server, one, 0, signal));
+    const first = await this.#list(server, 0, signal);
     report();
-    const watches = [...indexes].map(async ([namespace, first]) => {
+    const allocations = async (): Promise<void> => {
       for (let index = first; !signal.aborted; report()) {
         await sleep(timers, QUERY_GAP_MS, signal);
-        const next = await this.#list(server, namespace, index, signal);
+        const next = await this.#list(server, index, signal);
         index = next < index ? 0 : Math.max(next, 1); // a restored Nomad starts at a lower index
       }
-    });
+    };
     const checks = async (): Promise<void> => {
       for (; !signal.aborted; await sleep(timers, durationMs(healthInterval), signal))
         if (await this.#readChecks(server, this.#all, signal)) report();
@@ -107,11 +115,11 @@ export class NomadSource implements Source {
         index = next < index ? 0 : next;
       }
     };
-    await Promise.all([...watches, checks(), nodes()]);
+    await Promise.all([allocations(), checks(), nodes()]);
   }
 
   get #all(): Allocation[] {
-    return [...this.#allocations.values()].flatMap((byId) => [...byId.values()]);
+    return [...(this.#allocations?.values() ?? [])];
   }
 
   /** Like #list(). A node must be known before its first task, so that its ports are closed by then. */
@@ -123,16 +131,11 @@ export class NomadSource implements Source {
   }
 
   /** Waits for a change beyond `index`. Resolves to the new index. */
-  async #list(server: string, namespace: string, index: number, signal: AbortSignal) {
-    const query = `namespace=${namespace}&index=${index}&wait=${WAIT_MS}ms`;
-    const { value, headers } = await this.#client.json(
-      new URL(`/v1/allocations?${query}`, server),
-      blocking(index, signal),
-      allocationStubs,
-    );
-    const alive = value.filter(({ ClientStatus }) => ALIVE.includes(ClientStatus));
+  async #list(server: string, index: number, signal: AbortSignal): Promise<number> {
+    const { stubs, next } = await this.#readStubs(server, index, signal);
+    const alive = stubs.filter(({ ClientStatus }) => ALIVE.includes(ClientStatus));
     if (alive.some(({ NodeID }) => !this.#nodes.has(NodeID))) await this.#readNodes(server, signal);
-    const before = this.#allocations.get(namespace);
+    const before = this.#allocations;
     const now = new Map<string, Allocation>();
     await forEachConcurrently(CONCURRENT_READS, alive, async (stub) => {
       const known = before?.get(stub.ID);
@@ -141,7 +144,7 @@ export class NomadSource implements Source {
         known?.stub.JobVersion === stub.JobVersion &&
         known.stub.ClientStatus === stub.ClientStatus &&
         known.failure === undefined;
-      const url = new URL(`/v1/allocation/${stub.ID}?namespace=${namespace}`, server);
+      const url = new URL(`/v1/allocation/${stub.ID}?namespace=${stub.Namespace}`, server);
       const read = isCurrent ? known : await this.#readDetail(url, known, signal);
       if (read !== undefined) now.set(stub.ID, { ...read, stub });
     });
@@ -154,9 +157,33 @@ export class NomadSource implements Source {
         !before.get(stub.ID)?.stub.DeploymentStatus?.Healthy,
     );
     await this.#readChecks(server, replacements, signal);
-    this.#allocations.set(namespace, now);
+    this.#allocations = now;
     for (const id of before?.keys() ?? []) if (!now.has(id)) this.#health.delete(id);
-    return Number(headers["x-nomad-index"]) || 0;
+    return next;
+  }
+
+  async #readStubs(server: string, index: number, signal: AbortSignal) {
+    const { namespaces = ["default"] } = this.#config;
+    const { clock } = this.#deps;
+    const read = (query: Record<string, string>, call: Call) => {
+      const url = new URL(`/v1/allocations?${new URLSearchParams(query)}`, server);
+      return this.#client.json(url, call, allocationStubs);
+    };
+    const filter = `Namespace matches "^(${namespaces.join("|")})$"`;
+    const { value, headers } = await read(
+      { namespace: "*", filter, index: `${index}`, wait: `${WAIT_MS}ms` },
+      blocking(index, signal),
+    );
+    const listed = Map.groupBy(value, ({ Namespace }) => Namespace);
+    await forEachConcurrently(CONCURRENT_READS, namespaces, async (namespace) => {
+      if (listed.has(namespace)) return void this.#emptyAtMs.delete(namespace);
+      if (clock.nowMs() - (this.#emptyAtMs.get(namespace) ?? -Infinity) < EMPTY_FOR_MS) return;
+      const named = (await read({ namespace }, { signal })).value;
+      listed.set(namespace, named);
+      if (named.length === 0) this.#emptyAtMs.set(namespace, clock.nowMs());
+    });
+    const stubs = namespaces.flatMap((namespace) => listed.get(namespace) ?? []);
+    return { stubs, next: Number(headers["x-nomad-index"]) || 0 };
   }
 
   /**
