@@ -13,6 +13,7 @@ import {
   readBody,
   targetOf,
 } from "#agent/io/http-client.ts";
+import { Throttle } from "#agent/io/throttle.ts";
 import { SourceFailure } from "./source.ts";
 import { readBounded } from "./yaml-file.ts";
 
@@ -21,6 +22,7 @@ import { readBounded } from "./yaml-file.ts";
  */
 export const RESPONSE_BYTES_MAX = 268_435_456;
 export const SILENCE_DEFAULT_MS = 30_000;
+const RETRY_AFTER_MS_MAX = 60_000;
 
 export interface ClientConfig {
   /** PEM, instead of `caFile`. */
@@ -43,6 +45,8 @@ export interface Call {
   /** Default: POST with a body, otherwise GET. */
   readonly method?: "PUT" | "PATCH" | "DELETE";
   readonly contentType?: string;
+  /** A connection that breaks after the response's head ends the body like an orderly close. */
+  readonly isResumable?: true;
   /** Idle timeout. Evaluated again after each chunk. */
   silenceMs?(): number;
 }
@@ -58,6 +62,7 @@ export interface PlatformResponse {
 export class PlatformClient {
   readonly #config: ClientConfig;
   readonly #timers: Timers;
+  readonly #throttle = new Throttle(RETRY_AFTER_MS_MAX);
 
   constructor(config: ClientConfig, timers: Timers) {
     this.#config = config;
@@ -66,7 +71,7 @@ export class PlatformClient {
 
   /** Resolves with a response of status 200, 201 or 307. Rejects with a SourceFailure otherwise. */
   async open(url: URL, call: Call): Promise<PlatformResponse> {
-    const response = await this.#send(url, call);
+    const response = await this.#throttle.send(() => this.#send(url, call), call.signal);
     const { status } = response;
     if (status === 200 || status === 201 || status === 307) return response;
     response.close();
@@ -89,7 +94,7 @@ export class PlatformClient {
 
   async #send(
     url: URL,
-    { signal, silenceMs = () => SILENCE_DEFAULT_MS, ...content }: Call,
+    { signal, silenceMs = () => SILENCE_DEFAULT_MS, isResumable, ...content }: Call,
   ): Promise<PlatformResponse> {
     const request = this.#requestFor(url, content);
     const end = new AbortController();
@@ -120,7 +125,7 @@ export class PlatformClient {
           watch();
         }
       } catch (cause) {
-        fail(cause);
+        if (!isResumable || end.signal.aborted) fail(cause);
       } finally {
         close();
       }

@@ -1,4 +1,4 @@
-// Tests the limits on what an API server can make a config server hold.
+// Tests the limits on what an API server can make a config server hold, and when it lists again.
 import { expect, onTestFinished, test } from "bun:test";
 import { createServer, type RequestListener } from "node:http";
 import type { AddressInfo } from "node:net";
@@ -48,6 +48,24 @@ test("the lists and watches of a cluster share one limit, which counts invalid o
   expect(await first.watch(() => undefined).catch(String)).toContain("the cluster has too many");
   await first.list();
   expect(budget.weightLeft).toBe(0);
+});
+
+test("a watch that is cut or rate limited resumes from its version, without a new list", async () => {
+  const bookmark = { type: "BOOKMARK", object: { metadata: { resourceVersion: "2" } } };
+  const requests: (string | null)[] = [];
+  const { follow } = await clusterWith(({ url = "" }, response) => {
+    const count = requests.push(new URL(url, "http://api").searchParams.get("resourceVersion"));
+    if (count === 1) response.end(pageOf([]));
+    else if (count > 2) response.writeHead(count === 3 ? 429 : 500, { "retry-after": "1" }).end();
+    else {
+      response.write(`${JSON.stringify(bookmark)}\n{"type":`);
+      setTimeout(() => response.destroy(), 200);
+    }
+  });
+  const collection = follow();
+  await collection.list();
+  expect(await collection.watch(() => undefined).catch(String)).toContain("answered 500");
+  expect(requests).toEqual([null, "1", "2", "2"]);
 });
 
 test("a cluster runs four lists at a time, also after failures", async () => {

@@ -198,7 +198,8 @@ export class Collection<T> {
       timeoutSeconds: `${WATCH_SECONDS}`,
     });
     const silenceMs = () => WATCH_SECONDS * 1_000 + SILENCE_DEFAULT_MS;
-    const { chunks } = await client.open(url, { signal, silenceMs });
+    // A load balancer may cut a quiet watch, which must not cause a new list.
+    const { chunks } = await client.open(url, { signal, silenceMs, isResumable: true });
     for await (const line of readLines(chunks, EVENT_BYTES_MAX)) {
       const { type, object } = parseResponse(url, line, event);
       if (type === "ERROR")
