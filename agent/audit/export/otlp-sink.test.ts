@@ -48,6 +48,15 @@ test("a request that is too large is split, and loses nothing", async () => {
   expect([refused, accepted.length]).toEqual([0, 100]);
 });
 
+test("the test record has a source of its own, so that it does not outdate Loki's stream", async () => {
+  const bodies: string[] = [];
+  await sendOtlp(linesOf(1), "host/a", async (body) => {
+    const status = bodies.push(Buffer.from(body).toString("latin1")) === 1 ? 400 : 204;
+    return { status, headers: {}, body: Buffer.alloc(0) };
+  });
+  expect(bodies.map((body) => body.includes("host/a/probe"))).toEqual([false, true]);
+});
+
 test.each([400, 401, 404, 413, 429, 500])(
   "a collector that responds to everything with %d causes no loss",
   async (status) => {

@@ -27,19 +27,21 @@ export async function sendOtlp(
   source: string,
   post: (body: Uint8Array) => Promise<HttpResponse>,
 ): Promise<number> {
-  let isWorking = false;
-  const request = async (records: readonly LogRecord[], ...refusals: number[]) => {
-    const response = await post(writeLogsRequest(records, source));
-    if (response.status < 300) isWorking = true;
-    else if (!refusals.includes(response.status)) throw new Error(`HTTP status ${response.status}`);
-    return response;
+  let probed: Promise<void> | undefined;
+  /** A collector that refuses even an empty, current record is misconfigured, so nothing is dropped. */
+  const probe = async (): Promise<void> => {
+    const record = { line: "", id: "", event: "probe", timeMs: Date.now() };
+    // In the source's own stream, a current record would make Loki refuse the backlog.
+    const { status } = await post(writeLogsRequest([record], `${source}/probe`));
+    if (status >= 300) throw new Error(`HTTP status ${status}`);
   };
   const send = async (records: readonly LogRecord[]): Promise<number> => {
     if (records.length === 0) return 0;
-    const { status, body } = await request(records, BAD_REQUEST, TOO_LARGE);
+    const { status, body } = await post(writeLogsRequest(records, source));
     if (status < 300) return Math.min(records.length, rejectedIn(body));
-    // A collector that refuses even an empty, current record is misconfigured, so nothing is dropped.
-    if (!isWorking) await request([{ line: "", id: "", event: "probe", timeMs: Date.now() }]);
+    if (status !== BAD_REQUEST && status !== TOO_LARGE) throw new Error(`HTTP status ${status}`);
+    probed ??= probe();
+    await probed;
     if (records.length === 1) return 1;
     const sorted = records.toSorted((a, b) => a.timeMs - b.timeMs);
     const refusedEnds = (await send(sorted.splice(0, 1))) + (await send(sorted.splice(-1)));
