@@ -18,7 +18,7 @@ import {
   repeats,
 } from "#agent/api/schema/schema-parts.ts";
 import { sleep } from "#agent/base/clock.ts";
-import { type Source, type SourceDeps } from "./source.ts";
+import type { Source, SourceDeps } from "./source.ts";
 import { parseYamlFile, readBounded } from "./yaml-file.ts";
 
 /**
