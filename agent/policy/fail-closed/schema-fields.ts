@@ -72,9 +72,9 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     loadBalancer: "mapping",
     connectionPool: "mapping",
     outlierDetection: "mapping",
+    retryBudget: "mapping",
     tunnel: "mapping",
     proxyProtocol: "mapping",
-    retryBudget: "mapping",
   },
   "DestinationRule.trafficPolicy.tls": {
     mode: ["DISABLE","SIMPLE","MUTUAL","ISTIO_MUTUAL"],
@@ -94,6 +94,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     loadBalancer: "mapping",
     connectionPool: "mapping",
     outlierDetection: "mapping",
+    retryBudget: "mapping",
   },
   "DestinationRule.trafficPolicy.portLevelSettings.tls": {
     mode: ["DISABLE","SIMPLE","MUTUAL","ISTIO_MUTUAL"],
@@ -114,9 +115,9 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     loadBalancer: "mapping",
     connectionPool: "mapping",
     outlierDetection: "mapping",
+    retryBudget: "mapping",
     tunnel: "mapping",
     proxyProtocol: "mapping",
-    retryBudget: "mapping",
   },
   "DestinationRule.subsets.trafficPolicy.tls": {
     mode: ["DISABLE","SIMPLE","MUTUAL","ISTIO_MUTUAL"],
@@ -136,6 +137,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     loadBalancer: "mapping",
     connectionPool: "mapping",
     outlierDetection: "mapping",
+    retryBudget: "mapping",
   },
   "DestinationRule.subsets.trafficPolicy.portLevelSettings.tls": {
     mode: ["DISABLE","SIMPLE","MUTUAL","ISTIO_MUTUAL"],
@@ -222,6 +224,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     minProtocolVersion: ["TLS_AUTO","TLSV1_0","TLSV1_1","TLSV1_2","TLSV1_3"],
     maxProtocolVersion: ["TLS_AUTO","TLSV1_0","TLSV1_1","TLSV1_2","TLSV1_3"],
     cipherSuites: "list",
+    alpnProtocols: "texts",
   },
   "Sidecar.ingress.tls.tlsCertificates": {
     serverCertificate: "text",
@@ -278,6 +281,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     jwks_uri: "text",
     fromParams: "texts",
     fromCookies: "texts",
+    presence: ["OPTIONAL","REQUIRED"],
     outputPayloadToHeader: "text",
     forwardOriginalToken: "boolean",
     timeout: "time",
