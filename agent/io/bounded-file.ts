@@ -51,7 +51,10 @@ const tooLarge = (name: string, bytesMax: number): Error =>
   new Error(`${name} is too large: more than ${bytesMax} bytes`);
 
 /** `>` of Windows PowerShell 5 writes UTF-16. Without a byte order mark, a text is UTF-8. */
-const UTF16: Readonly<Record<string, string>> = { fffe: "utf-16le", feff: "utf-16be" };
+const UTF16: Readonly<Record<string, "utf-16le" | "utf-16be">> = {
+  fffe: "utf-16le",
+  feff: "utf-16be",
+};
 const decoderFor = (start: Buffer): TextDecoder =>
   new TextDecoder(UTF16[start.toString("hex", 0, 2)]);
 

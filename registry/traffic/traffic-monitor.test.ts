@@ -988,7 +988,12 @@ test.each([
   const atReplica = (failed: number) =>
     http(25 - failed, 500, failed).map((one) => ({ ...one, reporter: "destination" as const }));
   await mesh.run(30, () => {
-    const report = { format: EDGES_FORMAT, overMs: 5_000, edges: atReplica(20), omitted: 0 };
+    const report = {
+      format: EDGES_FORMAT,
+      overMs: 5_000,
+      edges: atReplica(20),
+      omitted: 0,
+    } as const;
     mesh.history.onReport("vm2", { type: "edges", ...report }, indexOf(moved, ["vm2"]));
     return [...http(30 - atFirst, 500, 20 + atFirst), ...atReplica(atFirst)];
   });

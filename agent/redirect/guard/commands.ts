@@ -5,8 +5,7 @@ import { hookDifferences } from "#agent/redirect/backends/nft-hooks.ts";
 import { type TableView, unplannedSets } from "#agent/redirect/backends/nft-kernel.ts";
 import { antiSpoofingSets } from "#agent/redirect/guard/rules/anti-spoofing.ts";
 import { blockedContainerSets } from "#agent/redirect/guard/rules/blocked-containers.ts";
-import type { GuardForm } from "#agent/redirect/guard/rules/chain.ts";
-import { type GuardChain } from "#agent/redirect/guard/rules/chain.ts";
+import type { GuardChain, GuardForm } from "#agent/redirect/guard/rules/chain.ts";
 import {
   closedContainerSets,
   keptContainers,

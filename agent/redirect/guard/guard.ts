@@ -10,7 +10,7 @@ import { failIfKilled } from "#agent/redirect/backends/killed-programs.ts";
 import { hookDifferences } from "#agent/redirect/backends/nft-hooks.ts";
 import { readTable, type TableView } from "#agent/redirect/backends/nft-kernel.ts";
 import { antiSpoofingCommand } from "#agent/redirect/guard/rules/anti-spoofing.ts";
-import { type GuardForm } from "#agent/redirect/guard/rules/chain.ts";
+import type { GuardForm } from "#agent/redirect/guard/rules/chain.ts";
 import {
   type ContainerAddresses,
   closedContainerCommands,

@@ -78,13 +78,7 @@ async function verify(
         ? cause
         : usage(`cannot read ${file}: ${messageOf(cause)}`);
     });
-  // A wrong file is no sign of tampering.
-  for (const [log, { checkpoints }] of all)
-    if (checkpoints.length === 0)
-      throw new CommandFailure(
-        `cannot verify the log ${log}: the files have no checkpoint of it`,
-        "add the unchanged output of `meshctl auth audit checkpoint`, or select another log with --log",
-      );
+  requireCheckpoints(all);
   const client = auditSource(clientOf(cli, options));
   const current = (await client.auditCheckpoints()).map(openCheckpoint);
   const failed: string[] = [];
@@ -103,6 +97,16 @@ async function verify(
       `the audit log failed verification: ${failed.join(", ")}`,
       "preserve these files, and see /usr/share/doc/ironmesh/docs/tasks/audit.md#if-verification-fails",
     );
+}
+
+/** A wrong file is no sign of tampering. */
+function requireCheckpoints(all: ReadonlyMap<string, Evidence>): void {
+  for (const [log, { checkpoints }] of all)
+    if (checkpoints.length === 0)
+      throw new CommandFailure(
+        `cannot verify the log ${log}: the files have no checkpoint of it`,
+        "add the unchanged output of `meshctl auth audit checkpoint`, or select another log with --log",
+      );
 }
 
 function resultOf(

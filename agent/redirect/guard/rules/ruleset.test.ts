@@ -5,7 +5,7 @@ import { nftText } from "#agent/redirect/backends/nft.ts";
 import { COMMAND_BYTES_MAX, guardCommands } from "#agent/redirect/guard/commands.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
-import { type GuardForm } from "./chain.ts";
+import type { GuardForm } from "./chain.ts";
 import { guardChains } from "./ruleset.ts";
 
 const planOf = (endpoints: readonly AddressPort[], tcpPorts: readonly number[]): RedirectPlan => ({

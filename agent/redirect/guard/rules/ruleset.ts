@@ -32,7 +32,6 @@ import {
   type MakeRule,
   OPENS,
   OWNED,
-  priority,
   SHARED,
   selectedChains,
 } from "./chain.ts";
