@@ -90,7 +90,8 @@ test("data that waits for a slice counts as unread, as does the rest of a chunk"
   });
   stream.setOpen();
   stream.received(new Uint8Array(RECEIVE_BYTES + 1));
-  while (stream.hasUnread) await new Promise((resolve) => setImmediate(resolve));
+  while (stream.hasUnread || waiting.hasUnread)
+    await new Promise((resolve) => setImmediate(resolve));
   expect([waiting.hasUnread, afterParts.at(-2), afterParts.at(-1)]).toEqual([false, true, false]);
 });
 
