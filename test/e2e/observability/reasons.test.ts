@@ -143,6 +143,8 @@ describe.if(can)("status gives the reason", () => {
   });
 
   test("for a worker that runs as another user, and has never succeeded", async () => {
+    // The server takes refusals in its first 45 s for old ones, which are only a warning.
+    await Bun.sleep(50_000);
     using _ = repeat(UID.unmanaged, dial("raw", 9_000), get("http://limited/status/200"));
     for (const place of ["default/raw", "default/limited"]) {
       const { message, hint } = await untilListed({
