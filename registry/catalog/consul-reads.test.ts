@@ -15,6 +15,10 @@ const SERVICES = 100;
 /** Each service has an instance on node a and one on node b. Service 0 also has one on node c. */
 async function discovery(config = {}) {
   const consul = await TestConsul.start({ config });
+  // Within seconds of its start, Consul's agent updates its own node, which empties the cache.
+  await eventually("Consul has synced its node", async () =>
+    JSON.stringify(await consul.request("GET", "/v1/catalog/nodes")).includes("lan_ipv4"),
+  );
   const [admin, client] = [new ConsulClient(consul.access), new ConsulClient(consul.access)];
   const put = (path: string, body: object) =>
     admin.request({ action: "", rule: "", endpoint: (api) => api._put({ path, body }) });

@@ -10,9 +10,9 @@ const SECRET_LIKE =
   /secret|token|passw|key|credential|header|cookie|bearer|env(?!oy)|body|inline|jwk|metadata|param|args|command/i;
 /** These fields hold names, paths of files or settings. A new field belongs here, or in SECRET_FIELD of redact.ts. */
 const PUBLIC = `
-allowBearerTokens allowCredentials allowHeaders authorizationParams bufferedBody
+allowBearerTokens allowCredentials allowHeaders allowedHeaders allowedResponseHeaders authorizationParams bufferedBody
 caCertCredentialName caCertCredentialNames cookie credentialName credentialNames
-environment exposeHeaders forwardOriginalToken fromCookies fromHeaders fromParams header headersToDownstreamOnAllow
+environment exposeHeaders forwardBody forwardOriginalToken fromCookies fromHeaders fromParams header headersToDownstreamOnAllow
 headersToDownstreamOnDeny headersToUpstreamOnAllow httpCookie httpHeaderName httpQueryParameterName imagePullSecret
 includeRequestBodyInCheck includeRequestHeadersInCheck jwksUri jwks_uri key maxRequestHeadersSize metadata outputClaimToHeaders
 outputPayloadToHeader privateKey requestBodyTimeout requestHeadersTimeout requestMetadata responseHeader responseHeaders

@@ -258,7 +258,7 @@ function cases(): readonly Case[] {
 
 /** Fields that only appear in logs, or that agent/proxy/gateway/gateway.test.ts covers. */
 const ELSEWHERE = [
-  ...["selector", "servers.name", "servers.port.targetPort"],
+  ...["selector", "servers.name", "servers.port.targetPort", "servers.tls.alpnProtocols"],
   "servers.defaultEndpoint", // Not used.
 ];
 
