@@ -1,6 +1,8 @@
 // Tests the error rates of canary analysis by simulation with fixed seeds. The full tier uses more
 // seeds.
+
 import { describe, expect, test } from "bun:test";
+import { isFullTier } from "#test/support/base/full-tier.ts";
 import { stoppedAfter, type Version } from "#test/support/policy/canary-traffic.ts";
 import {
   evaluateCanary,
@@ -10,7 +12,7 @@ import {
   latencyQuantile,
 } from "./canary-analysis.ts";
 
-const SEEDS = process.env["IRONMESH_TIER"] === "full" ? 300 : 15;
+const SEEDS = isFullTier ? 300 : 15;
 const seeds = Array.from({ length: SEEDS }, (_, i) => i + 1);
 const GOOD: Version = { fails: 0.001, medianMs: 20, spread: 0.5 };
 

@@ -1,11 +1,13 @@
 // Tests the Consul import: edge cases of intentions, the list of losses, input formats, and the
 // comparison with a config server.
+
 import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import fc from "fast-check";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
 import {
   authorizerOf,
   CALLS,
@@ -17,7 +19,6 @@ import {
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 import { parseHcl } from "./consul/hcl.ts";
 
-const isFull = process.env["IRONMESH_TIER"] === "full";
 const directory = mkdtempSync(join(tmpdir(), "ironmesh-import-"));
 afterAll(() => rmSync(directory, { recursive: true }));
 
@@ -86,7 +87,7 @@ test("the first matching permission wins, then the default; an approximation onl
       expect(wrong).toEqual([]);
     },
   );
-  await fc.assert(property, { numRuns: isFull ? 2_000 : 25 });
+  await fc.assert(property, { numRuns: isFullTier ? 2_000 : 25 });
 });
 
 test("a permission that two earlier ones cover together gives no rule", async () => {
@@ -361,7 +362,7 @@ test("the HCL parser returns a result for any text", () => {
   expect(parseHcl(`a = ${"[".repeat(100_000)}`).ok).toBe(false);
 });
 
-if (isFull)
+if (isFullTier)
   test("the config server accepts the import, and --server finds stale policies and mismatched Workloads", async () => {
     const mesh = await ReportingMesh.start();
     try {

@@ -1,11 +1,13 @@
 // Tests the systemd units and the other files that the executable, the packages and Ansible
 // install.
+
 import { afterAll, expect, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { LOG_DIR } from "#agent/api/session/admin.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
 import {
   AGENT_CONFIG,
   AGENT_CONFIG_TEXT,
@@ -19,8 +21,7 @@ import {
 const UNITS = readdirSync("systemd").filter((name) => name.endsWith(".service"));
 const textOf = (name: string): string => readFileSync(join("systemd", name), "utf8");
 /** Only the full tier's setup installs systemd. */
-const analyzesUnits =
-  process.env["IRONMESH_TIER"] === "full" || Bun.which("systemd-analyze") !== null;
+const analyzesUnits = isFullTier || Bun.which("systemd-analyze") !== null;
 const root = mkdtempSync(join(tmpdir(), "im-units-"));
 afterAll(() => rmSync(root, { recursive: true }));
 

@@ -1,4 +1,5 @@
 // Compares `explain`, which compiles only a part of a host's configuration, with a compile of all of it.
+
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { compileWorkloadsOf } from "#agent/policy/compile/compile.ts";
@@ -7,13 +8,14 @@ import type { Directory } from "#agent/policy/explain/directory.ts";
 import { explainQuery } from "#agent/policy/explain/query.ts";
 import { type Candidate, SLOTS_MAX } from "#registry/changes/compile-hosts.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
 import { documentOf, PushedMesh } from "#test/support/server/pushed-mesh.ts";
 import { meshDirectory } from "./explain-mesh.ts";
 
 const [NET, SEC, OWN] = ["networking.istio.io/v1", "security.istio.io/v1", "ironmesh.dev/v1"];
 const API = "gateway.networking.k8s.io";
 const APPS = ["shop/cart", "shop/pay", "bank/cart", "bank/auth"];
-const RUNS = process.env["IRONMESH_TIER"] === "full" ? 100 : 10;
+const RUNS = isFullTier ? 100 : 10;
 
 const workload = (ref: string, i: number) => {
   const name = ref.split("/")[1];

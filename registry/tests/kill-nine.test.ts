@@ -7,15 +7,14 @@ import { Agent } from "node:https";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ApplyResponse, ListResponse } from "#agent/api/operator/operator-api.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { fullTierTest, isFullTier } from "#test/support/base/full-tier.ts";
 import { spawnServer } from "#test/support/server/config-server-child.ts";
 import { apiRequest, type ServerAddress } from "#test/support/server/config-server-client.ts";
 import { TestConsul } from "#test/support/server/consul.ts";
 
 /** Each apply crosses real sockets and is synced to disk. Applies on Consul take longer. */
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const APPLIES = { embedded: isFull ? 1_000 : 60, consul: 300 };
-const KILLS = isFull ? 4 : 2;
+const APPLIES = { embedded: isFullTier ? 1_000 : 60, consul: 300 };
+const KILLS = isFullTier ? 4 : 2;
 const RESOURCES = 40;
 const AT_ONCE = 4;
 

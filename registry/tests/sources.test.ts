@@ -1,5 +1,6 @@
 // Tests a real config server that watches a file and stub Mesos masters, through outages and
 // restarts.
+
 import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -9,6 +10,7 @@ import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { readSources } from "#registry/main.ts";
 import { type Registry, startRegistry } from "#registry/registry.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { apiRequest } from "#test/support/server/config-server-client.ts";
 import { TestConsul } from "#test/support/server/consul.ts";
@@ -125,7 +127,7 @@ test("a source that is no longer configured stays until the operator forgets it"
   ]);
 });
 
-if (process.env["IRONMESH_TIER"] === "full")
+if (isFullTier)
   test("a Consul that is not the registry is a source beside the others", async () => {
     const consul = await TestConsul.start();
     try {

@@ -58,7 +58,7 @@ beforeAll(async () => {
   const built = await runOrThrow(["bash", "test/peers/collector", "jaeger"], {
     timeoutMs: BUILD_MAX_MS,
   });
-  mesh = await Mesh.up([], ["--workers", "2", "--access-log", "off"]);
+  mesh = await Mesh.up({ agentArgs: ["--workers", "2", "--access-log", "off"] });
   const { publicDir: files, directory } = mesh.hosts;
   const jaeger = [files.copy(built.trim(), "jaeger"), "--collector.otlp.grpc.host-port=:4317"];
   mesh.hosts.spawn("c", jaeger, { uid: UID.outside, log: "jaeger" });

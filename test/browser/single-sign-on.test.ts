@@ -78,7 +78,7 @@ const storeSecret = (secret: string): Promise<string> =>
 
 if (can)
   beforeAll(async () => {
-    mesh = await Mesh.up([], [], [], undefined, async (_, early) => early.useDeno("b"));
+    mesh = await Mesh.up({ underDeno: ["b"] });
     for (const host of ["a", "b"]) {
       await mesh.meshctl("host", "grant", "add", host, "istio-system/edge");
       await writeCredential(

@@ -27,15 +27,17 @@ for (let i = 0; i <= ${RESUMPTIONS}; i++) {
 
 if (deno !== undefined && (await canRun("resumed sessions under Deno")))
   test("each thread either resumes a session or does a full handshake, and rejects none", async () => {
-    const mesh = await Mesh.up([], [], [], undefined, async ({ directory }, early) => {
-      const nameConstraints = `permitted;DNS:example.com,permitted;IP:${ADDRESS.c}/255.255.255.255`;
-      const issuer = opensslCa(directory, opensslCa(directory, undefined), {
-        extensions: { nameConstraints },
-      });
-      const state = early.stateOf("server");
-      await early.meshctl("ca", "import", issuer, "--state-dir", state);
-      execFileSync("chown", ["-R", `${UID.server}:${UID.server}`, state]);
-      early.useDeno("b");
+    const mesh = await Mesh.up({
+      prepare: async ({ directory }, early) => {
+        const nameConstraints = `permitted;DNS:example.com,permitted;IP:${ADDRESS.c}/255.255.255.255`;
+        const issuer = opensslCa(directory, opensslCa(directory, undefined), {
+          extensions: { nameConstraints },
+        });
+        const state = early.stateOf("server");
+        await early.meshctl("ca", "import", issuer, "--state-dir", state);
+        execFileSync("chown", ["-R", `${UID.server}:${UID.server}`, state]);
+        early.useDeno("b");
+      },
     });
     try {
       await eventually(

@@ -1,9 +1,11 @@
 // Tests that the agent compares and replaces cgroup rules without listing them. To print a rule
 // whose cgroup is gone, nft searches all of /sys/fs/cgroup.
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdirSync, rmdirSync, statSync } from "node:fs";
 import { cgroupRoot } from "#agent/os/host/slice.ts";
 import { hostRunner } from "#agent/os/process/exec.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
 import type { Job, Outcome } from "./support/cgroup-rules-job.ts";
 import { canRun, Lab, PEER } from "./support/lab.ts";
 import { BACKENDS, inputFor, planned } from "./support/redirect-plan.ts";
@@ -79,7 +81,7 @@ describe.skipIf(!canRun("rules for cgroups") || lacks !== undefined)("rules for 
     ]);
   });
 
-  if (process.env["IRONMESH_TIER"] === "full")
+  if (isFullTier)
     test("do not hide a dormant table or a changed base chain", async () => {
       await nft("add chain inet ironmesh nat_output { policy drop; }");
       await nft("add table inet ironmesh { flags dormant; }");

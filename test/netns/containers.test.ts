@@ -13,7 +13,7 @@ import { applyGuard } from "#agent/redirect/guard/guard.ts";
 import { MeshNameCapture } from "#agent/redirect/guard/mesh-names.ts";
 import { findBlockedContainers } from "#agent/redirect/guard/rules/blocked-containers.ts";
 import { GUARD_TABLE } from "#agent/redirect/guard/rules/table.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { fullTierTest, isFullTier, withRepeats } from "#test/support/base/full-tier.ts";
 import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 import { service } from "#test/support/mesh/mesh-fixture.ts";
 import { expectLimitedFlood } from "./support/dns-flood.ts";
@@ -40,12 +40,11 @@ const GUARDS = [
   { name: "nft", backend: BACKENDS[2], flush: "nft delete table inet ironmesh" },
   { name: "iptables", backend: BACKENDS[0], flush: "iptables-nft -t nat -F" },
 ];
-const isFull = process.env["IRONMESH_TIER"] === "full";
 
 describe.skipIf(!canRun("containers"))("containers", () => {
-  for (const backend of isFull ? BACKENDS : BACKENDS.slice(-1))
+  for (const backend of withRepeats(...BACKENDS.toReversed()))
     describe(backend.name, () => suite(backend));
-  if (isFull)
+  if (isFullTier)
     test.each(GUARDS)(
       "a virtual IP leads to no port of the host while the redirect is gone, by $name",
       async (guard) => {

@@ -1,5 +1,6 @@
 // Tests the UDP redirect on a real kernel: which listener each datagram reaches, which traffic is
 // left alone, and that removal leaves nothing behind.
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { hostRunner } from "#agent/os/process/exec.ts";
 import { DNS_MARK, RESERVED_CALLER, udpMark } from "#agent/os/sys/marks.ts";
@@ -9,6 +10,7 @@ import { removeGuarded } from "#agent/redirect/guard/apply.ts";
 import { NO_OLDER } from "#agent/redirect/guard/commands.ts";
 import { applyGuard } from "#agent/redirect/guard/guard.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   BACKENDS,
@@ -35,12 +37,10 @@ const ENDPOINTS: readonly AddressPort[] = [
   [PEER.ip6, APP, "udp"],
 ];
 
-const isFull = process.env["IRONMESH_TIER"] === "full";
-
 describe.skipIf(!canRun("redirect of datagrams"))("UDP redirect", () => {
   // The fast tier runs only nft, whose TPROXY needs an extra rule.
-  for (const backend of BACKENDS)
-    if (isFull || backend.name === "nft") describe(backend.name, () => suite(backend));
+  for (const backend of withRepeats(...BACKENDS.toReversed()))
+    describe(backend.name, () => suite(backend));
 });
 
 function suite(backend: Backend): void {

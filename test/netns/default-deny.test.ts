@@ -21,7 +21,7 @@ const dial = (actor: Actor, address: string, port: number): Promise<unknown> =>
 const datagram = (actor: Actor, address: string, port: number): Promise<string> =>
   actor.send<string>({ act: "datagram", address, port, text: "echo" });
 
-const can = process.env["IRONMESH_TIER"] === "full" && canRun("default-deny ports");
+const can = canRun("default-deny ports");
 
 if (can)
   describe("default-deny ports", () => {

@@ -13,7 +13,7 @@ import {
   VIP4,
 } from "./support/redirect-plan.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && canRun("egress");
+const can = canRun("egress");
 /** The agent's user applies the rules here, and only root can use legacy iptables. */
 const backends = can ? BACKENDS.filter(({ variant }) => variant !== "legacy") : [];
 const [PORT, LATER_PORT, COUNTING_PORT] = [7_000, 7_001, 7_002];

@@ -5,7 +5,7 @@ import { applyGuarded, guardedStatus } from "#agent/redirect/guard/apply.ts";
 import { type Actor, AGENT_UID, canRun, HOST, Lab } from "./support/lab.ts";
 import { APP_PORT, BACKENDS, planned, REVIEWS_UID } from "./support/redirect-plan.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && canRun("hooks of nft tables");
+const can = canRun("hooks of nft tables");
 const REDIRECT = "inet ironmesh";
 const COPY = "inet ironmesh_guard_copy";
 

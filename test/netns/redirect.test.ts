@@ -9,7 +9,7 @@ import {
   updateEndpoints,
 } from "#agent/redirect/backends/apply.ts";
 import { applyGuarded, guardedStatus, removeGuarded } from "#agent/redirect/guard/apply.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { type Actor, AGENT_UID, canRun, eventually, HOST, Lab, PEER } from "./support/lab.ts";
 import {
   APP_PORT,
@@ -26,8 +26,8 @@ import {
 type Seen = Record<string, number>;
 
 describe.skipIf(!canRun("redirect"))("redirect", () => {
-  for (const backend of BACKENDS)
-    if (isFullTier || backend.variant !== "legacy") describe(backend.name, () => suite(backend));
+  for (const backend of [BACKENDS[0], ...withRepeats(BACKENDS[2], BACKENDS[1])])
+    describe(backend.name, () => suite(backend));
 });
 
 function suite(backend: Backend): void {

@@ -13,7 +13,7 @@ import { service } from "#test/support/mesh/mesh-fixture.ts";
 import { canRun, HOST, Lab, PEER } from "./support/lab.ts";
 import { APP_PORT, BACKENDS, type Backend, planned, REVIEWS_UID } from "./support/redirect-plan.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && canRun("saved firewall");
+const can = canRun("saved firewall");
 const TIMEOUT_MS = 180_000;
 const [OPEN_PORT, CLOSED_PORT] = [4_444, 4_445];
 const [, UNIT_ARGS] =

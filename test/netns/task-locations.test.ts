@@ -1,12 +1,13 @@
 // Tests, with the real kernel and nft, how tasks are located by cgroup and network namespace on
 // hosts that cannot identify all of them.
+
 import { expect } from "bun:test";
 import { hostRunner } from "#agent/os/process/exec.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { canRun } from "./support/lab.ts";
 import { BACKENDS, inputFor, supportedInput } from "./support/redirect-plan.ts";
 
-const test = fullTierTest(canRun("places of tasks"));
+const test = testIf(canRun("places of tasks"));
 /** Runs each program in new namespaces, after `setUp`. */
 const hostAfter = (setUp: string) =>
   hostRunner(["unshare", "-mn", "sh", "-ec", `${setUp}; exec "$@"`, "sh"]);

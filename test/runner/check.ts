@@ -1,16 +1,11 @@
 // `npm run check [-- BASE]`: checks the changes since BASE (default: HEAD).
-import { execFileSync } from "node:child_process";
 import { existsSync } from "node:fs";
+import { changesSince } from "./changed-paths.ts";
 import { Runner } from "./runner.ts";
 import { changeStage } from "./tiers.ts";
 
-const git = (...args: string[]): string => execFileSync("git", args, { encoding: "utf8" });
-const base = git("merge-base", "HEAD", process.argv[2] ?? "HEAD").trim();
-const changed = (
-  git("diff", "--name-only", base) + git("ls-files", "--others", "--exclude-standard")
-)
-  .split("\n")
-  .filter(existsSync);
+const { base, paths } = changesSince(process.argv[2] ?? "HEAD");
+const changed = paths.filter(existsSync);
 if (changed.length === 0) {
   console.error("no file has changed: to check your commits, run `npm run check -- main`");
   process.exit(1);

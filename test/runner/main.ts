@@ -1,18 +1,43 @@
-// Runs one tier of tests: `main.ts fast|full|large [PATTERN]`. `.ci/test` prepares the machine and the environment first.
+// Runs one tier of tests: `main.ts fast|full|large|changed [PATTERN] [--list] [--record] [--since REVISION]`.
+// `.ci/test` prepares the machine and the environment first.
 // The last line of the output is `N passed, N failed`.
 import { spawnSync } from "node:child_process";
 import { release } from "node:os";
+import { parseArgs } from "node:util";
 import { addSystemPaths } from "#cli/demo/parts/system-programs.ts";
-import { Runner } from "./runner.ts";
-import { BUILD, TIERS } from "./tiers.ts";
+import { changesSince } from "./changed-paths.ts";
+import { Runner, type Stage } from "./runner.ts";
+import { BUILD, changedRepeats, TIERS } from "./tiers.ts";
+import { recordTimes } from "./times.ts";
 
-const [tier = "fast", pattern = ""] = process.argv.slice(2);
+const { values: options, positionals } = parseArgs({
+  allowPositionals: true,
+  options: {
+    since: { type: "string", default: "main" },
+    list: { type: "boolean" },
+    record: { type: "boolean" },
+  },
+});
+const [tier = "fast", pattern = ""] = positionals;
 const isFast = tier === "fast";
-const stages = TIERS[tier as keyof typeof TIERS]().map((stage) =>
+const all =
+  tier === "changed"
+    ? changedRepeats(changesSince(options.since).paths)
+    : TIERS[tier as keyof typeof TIERS]();
+const stages = all.map((stage) =>
   stage.map((queue) => ({ ...queue, jobs: queue.jobs.filter(({ name }) => name.match(pattern)) })),
 );
-if (stages.flat().every(({ jobs }) => jobs.length === 0)) {
-  console.error(`no job of the ${tier} tier matches '${pattern}': test/runner/tiers.ts lists them`);
+const jobsOf = (some: readonly Stage[]) => some.flat().flatMap(({ jobs }) => jobs);
+if (options.list) {
+  for (const { name } of jobsOf(stages)) console.log(name);
+  process.exit(0);
+}
+if (tier === "changed" && jobsOf(all).length === 0) {
+  console.log(`no repeat covers the changes since ${options.since}\n0 passed, 0 failed`);
+  process.exit(0);
+}
+if (jobsOf(stages).length === 0) {
+  console.error(`no job of the ${tier} tier matches '${pattern}': --list prints them all`);
   process.exit(1);
 }
 
@@ -30,6 +55,10 @@ const runner = new Runner(
   console.log,
 );
 const { passed, failed } = await runner.run([isFast ? BUILD.bun : BUILD.bunAndDeno, ...stages]);
+if (options.record) {
+  const name = tier === "changed" ? "large" : (tier as keyof typeof TIERS);
+  recordTimes(name, jobsOf(TIERS[name]()), runner.times);
+}
 
 const commit = spawnSync("git", ["rev-parse", "--short", "HEAD"], {
   encoding: "utf8",

@@ -1,6 +1,4 @@
 // Runs jobs as child processes, and prints their progress, their failures and a summary.
-import { spawn } from "node:child_process";
-import { once } from "node:events";
 import { closeSync, mkdirSync, openSync, readFileSync, rmSync } from "node:fs";
 import { cpus } from "node:os";
 import { join } from "node:path";
@@ -22,6 +20,12 @@ export interface Queue {
 
 /** Queues that run at the same time. A stage starts when the previous one has ended. */
 export type Stage = readonly Queue[];
+
+export interface JobTime {
+  readonly seconds: number;
+  /** Of the job and of each process that it has waited for. */
+  readonly cpuSeconds: number;
+}
 
 export interface RunnerConfig {
   readonly testTimeoutMs: number;
@@ -56,6 +60,8 @@ const excerpt = (log: string): string =>
     .join("\n");
 
 export class Runner {
+  /** Of the jobs that passed, by name. */
+  readonly times: Record<string, JobTime> = {};
   readonly #config: RunnerConfig;
   readonly #print: (line: string) => void;
   readonly #idleCores: () => Promise<number>;
@@ -105,29 +111,30 @@ export class Runner {
       "--reporter=junit",
       `--reporter-outfile=${this.#path(job, "xml")}`,
     ];
-    const [file = "", ...args] =
+    const command =
       "command" in job ? job.command : [process.execPath, "test", ...flags, ...job.tests];
     // A file, because a process that a test leaves behind would keep a pipe open.
     const log = openSync(this.#path(job, "log"), "a");
-    const child = spawn(file, args, {
+    const signal = AbortSignal.timeout(jobTimeoutMs);
+    const child = Bun.spawn([...command], {
       stdio: ["ignore", log, log],
       env: { ...process.env, ...job.env },
-      timeout: jobTimeoutMs,
+      signal,
       killSignal: "SIGKILL",
     });
     closeSync(log);
     this.#running.add(job);
-    const [code, signal] = await once(child, "exit");
+    const code = await child.exited;
     this.#running.delete(job);
     this.#finishedJobs += 1;
-    this.#record(
-      job,
-      child.killed ? "timeout" : (code ?? signal),
-      Math.round((performance.now() - startMs) / 1000),
-    );
+    this.#record(job, signal.aborted ? "timeout" : (child.signalCode ?? code), {
+      seconds: Math.round((performance.now() - startMs) / 1000),
+      cpuSeconds: Math.round(Number(child.resourceUsage()?.cpuTime.total) / 1e6),
+    });
   }
 
-  #record(job: Job, exit: number | string, seconds: number): void {
+  #record(job: Job, exit: number | string, time: JobTime): void {
+    const took = `${time.seconds} s, CPU ${time.cpuSeconds} s`;
     const { name } = job;
     const path = this.#path(job, "log");
     const log = readFileSync(path, "utf8");
@@ -140,15 +147,18 @@ export class Runner {
     if (exit !== 0 || report === undefined) {
       if (!report?.some(({ outcome }) => outcome === "failed"))
         this.#results.push({ name, outcome: "failed" });
-      this.#print(`FAIL  ${name} (${seconds} s, exit: ${exit}, log: ${path})`);
+      this.#print(`FAIL  ${name} (${took}, exit: ${exit}, log: ${path})`);
       this.#print(excerpt(log));
-    } else if ("command" in job) {
+      return;
+    }
+    this.times[name] = time;
+    if ("command" in job) {
       this.#results.push({ name, outcome: "passed" });
-      this.#print(`ok    ${name} (${seconds} s)`);
+      this.#print(`ok    ${name} (${took})`);
     } else {
       const passed = report.filter(({ outcome }) => outcome === "passed").length;
       const skipped = passed < report.length ? `, ${report.length - passed} skipped` : "";
-      this.#print(`ok    ${name}: ${passed} tests${skipped} (${seconds} s)`);
+      this.#print(`ok    ${name}: ${passed} tests${skipped} (${took})`);
     }
   }
 

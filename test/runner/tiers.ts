@@ -1,32 +1,20 @@
 // The jobs of each tier, and their order.
-import { globSync } from "node:fs";
-import type { Job, Queue, Stage } from "./runner.ts";
-
-const queue = (concurrency: number, jobs: readonly Job[]): Queue => ({ concurrency, jobs });
-
-/** Test files, in the order of the patterns. A pattern omits `.test.ts`. Throws if one matches nothing. */
-function files(...patterns: readonly string[]): string[] {
-  const found = patterns.flatMap((pattern) => {
-    const matches = globSync(`${pattern}.test.ts`).sort();
-    if (matches.length === 0)
-      throw new Error(`no test file matches ${pattern}: correct test/runner/tiers.ts`);
-    return matches;
-  });
-  return [...new Set(found)];
-}
-
-const without = (paths: readonly string[], excluded: readonly string[]): string[] =>
-  paths.filter((path) => !excluded.includes(path));
-/** The files share one process, so each module loads once. */
-const suite = (name: string, paths: readonly string[]): Job => ({
-  name,
-  tests: paths.map((path) => `./${path}`),
-});
-const eachFile = (paths: readonly string[]): Job[] => paths.map((path) => suite(path, [path]));
-const tool = (name: string, line: string): Job => ({
-  name,
-  command: ["sh", "-c", `node_modules/.bin/${line}`],
-});
+// The fast tier covers each feature once. The full tier adds all tests on hosts, with one runtime and
+// one backend. The large tier has the repeats (repeats.ts), and the large counts.
+import {
+  eachFile,
+  files,
+  queue,
+  shortProcesses,
+  shortRun,
+  simulated,
+  suite,
+  tool,
+  without,
+} from "./jobs.ts";
+import { LARGE_TIER_ONLY, repeatedFiles } from "./repeats.ts";
+import type { Job, Stage } from "./runner.ts";
+import { longestFirst } from "./times.ts";
 
 const EXECUTABLE = tool("build dist/meshctl", "bun build.ts");
 const DENO_SCRIPT = tool("build dist/meshctl-deno", "bun build.ts --runtime deno");
@@ -34,43 +22,6 @@ export const BUILD = {
   bun: [queue(1, [EXECUTABLE])],
   bunAndDeno: [queue(1, [EXECUTABLE, DENO_SCRIPT])],
 };
-
-const LINT: Job = { name: "lint", command: ["npm", "run", "--silent", "lint"] };
-
-/** Most code of a short test runs too briefly to repay the optimizing compilers or frequent collections. */
-const SHORT_RUN_ENV = {
-  BUN_JSC_thresholdForOptimizeAfterWarmUp: "10000",
-  BUN_JSC_thresholdForOptimizeAfterLongWarmUp: "10000",
-  BUN_JSC_thresholdForOptimizeSoon: "10000",
-  BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "1000000",
-  // The jobs already use the cores, so helper threads only add work.
-  BUN_JSC_useConcurrentJIT: "0",
-  BUN_JSC_useConcurrentGC: "0",
-  BUN_JSC_useWarmUpMarkedBlocks: "0",
-  BUN_JSC_numberOfGCMarkers: "1",
-  BUN_JSC_smallHeapSize: `${2 ** 28}`,
-  BUN_JSC_largeHeapSize: `${2 ** 28}`,
-  BUN_GC_TIMER_DISABLE: "1",
-  // Each Wasm instance beyond this number forces a full collection. The default is 8.
-  BUN_JSC_maxNumWasmFastMemories: "1000",
-  MIMALLOC_PURGE_DELAY: "10000",
-};
-const shortRun = (job: Job): Job => ({ ...job, env: { ...SHORT_RUN_ENV, ...job.env } });
-
-/** Simulations repeat the same code often enough to repay the first optimizing compiler early. */
-const SIMULATION_ENV = {
-  BUN_JSC_thresholdForOptimizeAfterWarmUp: "2000",
-  BUN_JSC_thresholdForOptimizeAfterLongWarmUp: "2000",
-  BUN_JSC_thresholdForOptimizeSoon: "2000",
-};
-const simulated = (job: Job): Job => ({ ...job, env: SIMULATION_ENV });
-
-/** Tests on hosts start hundreds of processes that run most code once. */
-const SHORT_PROCESS_ENV = {
-  ...SHORT_RUN_ENV,
-  BUN_JSC_thresholdForJITAfterWarmUp: "3000",
-};
-const shortProcesses = (job: Job): Job => ({ ...job, env: SHORT_PROCESS_ENV });
 
 /** These mostly wait for Consul or for a server in its own process. */
 const WITH_CONSUL = files(
@@ -126,12 +77,6 @@ const RUN_ALONE = [...LOST_SERVERS, ...ISTIO_DISRUPTIONS, ...DEMO_CHECK, ...ALL_
 const DEMOS = files("test/e2e/demo/*");
 /** It runs the whole fast tier four times, with its demo. */
 const FRESH_MACHINES = files("test/vm/fresh-machine");
-/** They repeat other tests on more kinds of hosts and pods, and each takes minutes. */
-const MORE_HOSTS = files(
-  "test/e2e/istio/{maintenance,pod-calls,two-servers,waypoint-changes}",
-  "test/vm/{selinux,operations,drain,ansible-consul,ansible-dnf,ansible-mesos,ansible-vault}",
-  "test/vm/probes/profiles/{adopted,debian-11,debian-13,docker-adopted,ipv6-only,nftables,own-resolver}",
-);
 
 function fast(): Stage[] {
   // A sample, the longest first. The full tier runs all tests on hosts, so a new file adds no time here.
@@ -180,32 +125,59 @@ const WITH_PRODUCTION_OPTIONS = files(
   "test/e2e/traffic/{bytes,peers,peers-http}",
 );
 
-function full(): Stage[] {
+/** One job for each file. */
+function hostJobs(paths: readonly string[]): Job[] {
   const short = without(files("test/e2e/*/*", "test/netns/*"), WITH_PRODUCTION_OPTIONS);
-  const jobsOf = (paths: readonly string[]): Job[] =>
-    eachFile(paths).map((job) => (short.includes(job.name) ? shortProcesses(job) : job));
-  const elsewhere = [...RUN_ALONE, ...DEMOS, ...FRESH_MACHINES, ...MORE_HOSTS];
-  const long = files(
-    "test/vm/{ansible,packages,canary,previous-release}",
-    "test/vm/**/*",
-    "test/soak/soak",
-    "test/deno/**/*",
-    "test/e2e/{faults,istio,platforms,vault}/*",
+  return eachFile(paths).map((job) => (short.includes(job.name) ? shortProcesses(job) : job));
+}
+
+/** Most tests on hosts wait, so more of them start while a core is idle. */
+function stagesOnHosts(
+  tier: string,
+  paths: readonly string[],
+  others: readonly Job[] = [],
+): Stage[] {
+  const jobs = [...hostJobs(without(paths, RUN_ALONE)), ...others];
+  return [
+    [queue(1, hostJobs(paths.filter((path) => RUN_ALONE.includes(path))))],
+    [{ ...queue(2, longestFirst(tier, jobs)), concurrencyMax: 7 }],
+  ];
+}
+
+function full(): Stage[] {
+  const all = files(
+    "test/{ansible/collection,soak/soak}",
+    "test/{browser,deno,differential,e2e,netns,vm}/**/*",
   );
-  const others = files("test/ansible/collection", "test/browser/*", "test/e2e/*/*", "test/netns/*");
-  // The longest come first, so that none runs alone at the end.
-  const jobs = [
-    shortProcesses(suite("the demo", without(DEMOS, RUN_ALONE))),
-    ...jobsOf(without(long, elsewhere)),
-    suite("the same calls through Envoy", files("test/differential/**/*")),
+  const demos = without(DEMOS, [...RUN_ALONE, ...LARGE_TIER_ONLY]);
+  return stagesOnHosts("full", without(all, [...LARGE_TIER_ONLY, ...demos, ...FRESH_MACHINES]), [
+    shortProcesses(suite("the demo", demos)),
     ...[...UNIT_TESTS, CONSUL_TESTS].map(shortRun),
     ...eachFile(WORLD),
-    LINT,
     RUNTIME_TESTS,
-    ...jobsOf(without(others, [...long, ...elsewhere])),
-  ];
-  return [[queue(1, jobsOf(RUN_ALONE))], [{ ...queue(2, jobs), concurrencyMax: 7 }]];
+  ]);
 }
+
+/** The full tier runs a sample of each of these. */
+const LARGE_COUNTS = {
+  GOSSIP_SEEDS: "100",
+  GOSSIP_LARGE_SEEDS: "3",
+  INCREMENTAL_SEEDS: "40",
+  STALLED_READERS: "10000",
+  FUZZ_SECONDS: "600",
+  API_SERVER_OUTAGE_SECONDS: "600",
+  IRONMESH_SOAK_SECONDS: "1800",
+  REAL_AGENTS: "60",
+  PORT_FUZZ_SECONDS: "300",
+  POWER_LOSSES: "20",
+  FAULT_SEEDS: "20",
+  TWIN_FAULTS: "long",
+  DIFFERENTIAL_CASES: "20000",
+  PRECEDENCE_SETS: "400",
+  VALIDATION_MUTATIONS: "100000",
+};
+const withLargeCounts = (paths: readonly string[]): Job[] =>
+  eachFile(paths).map((job) => ({ ...job, env: LARGE_COUNTS }));
 
 function large(): Stage[] {
   const cpuBound = files(
@@ -220,14 +192,23 @@ function large(): Stage[] {
     "test/soak/soak",
     "test/e2e/security/port-access-fuzz",
   );
+  const [, ...repeats] = stagesOnHosts(
+    "large",
+    without(repeatedFiles(), [...cpuBound, ...onHosts]),
+  );
   return [
-    [queue(1, eachFile(RUN_ALONE))],
-    [queue(1, eachFile(cpuBound)), queue(2, eachFile([...onHosts, ...MORE_HOSTS]))],
+    [queue(1, withLargeCounts(RUN_ALONE))],
+    ...repeats,
+    [queue(1, withLargeCounts(cpuBound)), queue(2, withLargeCounts(onHosts))],
     [queue(1, eachFile(FRESH_MACHINES))],
   ];
 }
 
 export const TIERS = { fast, full, large };
+
+/** The stages of `npm run test:changed`: the repeats that cover these paths. */
+export const changedRepeats = (paths: readonly string[]): Stage[] =>
+  stagesOnHosts("large", repeatedFiles(paths));
 
 /** A command, because Bun writes no report if no test imports a file that changed since `base`. */
 function onlyAffected(job: Job, base: string): Job {
@@ -246,7 +227,7 @@ export function changeStage(changed: readonly string[], base: string): Stage {
     "node_modules/.bin/biome check --skip=project --skip=types --diagnostic-level=error --no-errors-on-unmatched";
   const hasPage = changed.some((path) => path.startsWith("registry/dashboard/page/"));
   const jobs = [
-    tool("types", "tsc"),
+    tool("types, with those of the tests", "tsc -p test"),
     ...(hasPage ? [tool("the dashboard's types", "tsc -p registry/dashboard/page")] : []),
     { name: "format and lint", command: [...biome.split(" "), ...changed] },
     suite("imports and docs", files("test/architecture", "test/docs/documents")),

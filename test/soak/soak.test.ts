@@ -1,7 +1,7 @@
 // Soak test: moderate mixed traffic through two real agents, including careless and
 // hostile clients. The agents' memory and descriptors must stay flat, every response must be right,
-// and the descriptors must be released at the end. Runs in the full tier, or whenever
-// IRONMESH_SOAK_SECONDS sets a duration. `npm run test:large` runs it for half an hour.
+// and the descriptors must be released at the end. IRONMESH_SOAK_SECONDS sets the duration.
+// `npm run test:large` runs it for half an hour.
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
@@ -9,8 +9,7 @@ import { PATIENCE } from "#test/support/base/patience.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { SoakOutcome } from "./soak-load.ts";
 
-const secondsFromEnv = process.env["IRONMESH_SOAK_SECONDS"];
-const SECONDS = Number(secondsFromEnv ?? 120);
+const SECONDS = Number(process.env["IRONMESH_SOAK_SECONDS"] ?? 120);
 const RATE = Number(process.env["IRONMESH_SOAK_RATE"] ?? 300);
 /**
  * The share of the run that is ignored as warm-up, because first-time loading, compiling and
@@ -53,78 +52,74 @@ function window(samples: readonly Sample[], from: number, to: number): Sample {
   return { rss: median(part.map((one) => one.rss)), fds: median(part.map((one) => one.fds)) };
 }
 
-if (process.env["IRONMESH_TIER"] === "full" || secondsFromEnv !== undefined) {
-  setDefaultTimeout((SECONDS * PATIENCE + 600) * 1_000);
-  const can = await canRun("the soak");
-  let mesh: Mesh;
+setDefaultTimeout((SECONDS * PATIENCE + 600) * 1_000);
+const can = await canRun("the soak");
+let mesh: Mesh;
 
-  beforeAll(async () => {
-    if (can) mesh = await Mesh.up();
-  });
-  afterAll(() => mesh?.down());
+beforeAll(async () => {
+  if (can) mesh = await Mesh.up();
+});
+afterAll(() => mesh?.down());
 
-  describe.skipIf(!can)(`${SECONDS} s of traffic`, () => {
-    test("leave memory and descriptors flat, with no wrong response", async () => {
-      const job = {
-        host: (await mesh.vipOf("web.default.mesh")).vip4,
-        port: 80,
-        echoHost: (await mesh.vipOf("raw.default.mesh")).vip4,
-        echoPort: 9000,
-        seconds: SECONDS,
-        rate: RATE,
-      };
-      await mesh.apply(POOLS);
-      for (const host of HOSTS) await mesh.logErrorsOnly(host);
-      const sampleOf = (host: Member): Sample => ({
-        rss: mesh.rssOf(host),
-        fds: mesh.descriptorsOf(host),
-      });
-      const before = { a: sampleOf("a"), b: sampleOf("b") };
-      const samples = { a: [] as Sample[], b: [] as Sample[] };
-      const sampling = setInterval(
-        () => {
-          for (const host of HOSTS) samples[host].push(sampleOf(host));
-        },
-        Math.max(250, SECONDS),
-      );
-      const source = new URL("./soak-load.ts", import.meta.url).pathname;
-      const command = ["node", await mesh.hosts.nodeProgram(source), JSON.stringify(job)];
-      const ran = await mesh.hosts.run(
-        "a",
-        command,
-        { uid: UID.client },
-        (SECONDS * PATIENCE + 120) * 1_000,
-      );
-      clearInterval(sampling);
-      if (ran.code !== 0) throw new Error(`the load: ${ran.stderr}`);
-      const outcome = JSON.parse(ran.stdout) as SoakOutcome;
-      console.log("soak:", JSON.stringify(outcome.done));
-      for (const host of HOSTS) {
-        const first = window(samples[host], WARM_SHARE, WARM_SHARE + 0.2);
-        const last = window(samples[host], 0.8, 1);
-        const mb = (bytes: number): string => (bytes / 1e6).toFixed(1);
-        const course = samples[host].filter(
-          (_, nth, all) => nth % Math.ceil(all.length / 20) === 0,
-        );
-        console.log(`agent ${host}: RSS ${course.map(({ rss }) => mb(rss)).join(" ")} MB`);
-        console.log(
-          `agent ${host}: RSS ${mb(before[host].rss)} MB idle, ${mb(first.rss)} then ${mb(last.rss)} MB; descriptors ${before[host].fds} idle, ${first.fds} then ${last.fds}`,
-        );
-        expect(last.rss / first.rss).toBeLessThan(GROWTH_MAX);
-        expect(last.fds / first.fds).toBeLessThan(GROWTH_MAX);
-        const threads = (await mesh.status(host))?.workers ?? 0;
-        const kept = before[host].fds + KEPT_MAX + KEPT_PER_THREAD * threads;
-        await eventually(
-          `agent ${host} has its descriptors back`,
-          () => mesh.descriptorsOf(host) <= kept,
-          POOLS_END_MS,
-        );
-        expect(await mesh.metric(host, "ironmesh_internal_errors_total")).toBe(0);
-      }
-      expect(outcome.wrong).toEqual([]);
-      expect(outcome.wrongs).toBe(0);
-      const done = Object.values(outcome.done).reduce((sum, count) => sum + count, 0);
-      expect(done).toBe(SECONDS * RATE);
+describe.skipIf(!can)(`${SECONDS} s of traffic`, () => {
+  test("leave memory and descriptors flat, with no wrong response", async () => {
+    const job = {
+      host: (await mesh.vipOf("web.default.mesh")).vip4,
+      port: 80,
+      echoHost: (await mesh.vipOf("raw.default.mesh")).vip4,
+      echoPort: 9000,
+      seconds: SECONDS,
+      rate: RATE,
+    };
+    await mesh.apply(POOLS);
+    for (const host of HOSTS) await mesh.logErrorsOnly(host);
+    const sampleOf = (host: Member): Sample => ({
+      rss: mesh.rssOf(host),
+      fds: mesh.descriptorsOf(host),
     });
+    const before = { a: sampleOf("a"), b: sampleOf("b") };
+    const samples = { a: [] as Sample[], b: [] as Sample[] };
+    const sampling = setInterval(
+      () => {
+        for (const host of HOSTS) samples[host].push(sampleOf(host));
+      },
+      Math.max(250, SECONDS),
+    );
+    const source = new URL("./soak-load.ts", import.meta.url).pathname;
+    const command = ["node", await mesh.hosts.nodeProgram(source), JSON.stringify(job)];
+    const ran = await mesh.hosts.run(
+      "a",
+      command,
+      { uid: UID.client },
+      (SECONDS * PATIENCE + 120) * 1_000,
+    );
+    clearInterval(sampling);
+    if (ran.code !== 0) throw new Error(`the load: ${ran.stderr}`);
+    const outcome = JSON.parse(ran.stdout) as SoakOutcome;
+    console.log("soak:", JSON.stringify(outcome.done));
+    for (const host of HOSTS) {
+      const first = window(samples[host], WARM_SHARE, WARM_SHARE + 0.2);
+      const last = window(samples[host], 0.8, 1);
+      const mb = (bytes: number): string => (bytes / 1e6).toFixed(1);
+      const course = samples[host].filter((_, nth, all) => nth % Math.ceil(all.length / 20) === 0);
+      console.log(`agent ${host}: RSS ${course.map(({ rss }) => mb(rss)).join(" ")} MB`);
+      console.log(
+        `agent ${host}: RSS ${mb(before[host].rss)} MB idle, ${mb(first.rss)} then ${mb(last.rss)} MB; descriptors ${before[host].fds} idle, ${first.fds} then ${last.fds}`,
+      );
+      expect(last.rss / first.rss).toBeLessThan(GROWTH_MAX);
+      expect(last.fds / first.fds).toBeLessThan(GROWTH_MAX);
+      const threads = (await mesh.status(host))?.workers ?? 0;
+      const kept = before[host].fds + KEPT_MAX + KEPT_PER_THREAD * threads;
+      await eventually(
+        `agent ${host} has its descriptors back`,
+        () => mesh.descriptorsOf(host) <= kept,
+        POOLS_END_MS,
+      );
+      expect(await mesh.metric(host, "ironmesh_internal_errors_total")).toBe(0);
+    }
+    expect(outcome.wrong).toEqual([]);
+    expect(outcome.wrongs).toBe(0);
+    const done = Object.values(outcome.done).reduce((sum, count) => sum + count, 0);
+    expect(done).toBe(SECONDS * RATE);
   });
-}
+});

@@ -2,15 +2,14 @@
 // GOSSIP_LARGE_SEEDS select other runs. All 100 large runs take an hour on one core.
 import { expect, spyOn, test } from "bun:test";
 import { decodePacket, encodePacket } from "#agent/membership/codec.ts";
-import { fullTierTest, sampleSize } from "#test/support/base/full-tier.ts";
+import { fullTierTest, isFullTier, sampleSize } from "#test/support/base/full-tier.ts";
 import {
   type PoolConfig,
   type SimulatedNode,
   SimulatedPool,
 } from "#test/support/network/gossip-pool.ts";
 
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const SEEDS = Number(process.env["GOSSIP_SEEDS"] ?? (isFull ? 2 : 0));
+const SEEDS = Number(process.env["GOSSIP_SEEDS"] ?? (isFullTier ? 2 : 0));
 const MEMBERS = Number(process.env["GOSSIP_MEMBERS"] ?? 200);
 /** The number of seeds that run with LARGE members. Each takes about half a minute. */
 const LARGE_SEEDS = Number(process.env["GOSSIP_LARGE_SEEDS"] ?? 0);

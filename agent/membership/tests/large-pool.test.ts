@@ -1,15 +1,16 @@
 // Tests gossip pools of more than DENSE_POOL_MAX members, up to 10,000, in virtual time. Every
 // member runs the agents' real code. Only encryption is skipped, and its overhead is still counted
 // in bytes.
+
 import { expect, test } from "bun:test";
 import { encodePacket } from "#agent/membership/codec.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
 import {
   type PoolConfig,
   type SimulatedNode,
   SimulatedPool,
 } from "#test/support/network/gossip-pool.ts";
 
-const isFull = process.env["IRONMESH_TIER"] === "full";
 const SEED = Number(process.env["SEED"] ?? 1);
 
 /** Returns a pool whose initial exchanges have ended. */
@@ -67,7 +68,7 @@ function deathsIn(pool: SimulatedPool, observers: readonly SimulatedNode[], usua
   return { oneMs, threeMs, bytes };
 }
 
-if (isFull)
+if (isFullTier)
   test("10,000 members with 1 % starved and 2 % loss detect a death within 8 s, without false accusations or more bytes per member", () => {
     const six = poolOf(6);
     six.clock.pass(10_000);
@@ -139,7 +140,7 @@ test("a host that takes over a dead host's name starts clean", () => {
   expect(pool.nodes[1]?.views.find(({ name }) => name === victim.name)?.status).toBe("unknown");
 });
 
-if (isFull) {
+if (isFullTier) {
   test("a join and a removal each second hardly raise a large pool's packet rate", () => {
     const pool = poolOf(600);
     const rest = costOf(pool, 5_000);

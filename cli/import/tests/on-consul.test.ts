@@ -1,4 +1,5 @@
 // The import against a real Consul: its intention check, its discovery chain, its HCL parser, its ACLs and its TLS.
+
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -6,6 +7,7 @@ import { join } from "node:path";
 import fc from "fast-check";
 import type { VirtualServiceSpec } from "#agent/api/networking/virtual-service.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import {
   authorizerOf,
@@ -16,7 +18,6 @@ import {
 import { testServerPem } from "#test/support/security/test-pki.ts";
 import { consulExecutable, TestConsul } from "#test/support/server/consul.ts";
 
-const isFull = process.env["IRONMESH_TIER"] === "full"; // Two Consul servers cost 5 s of CPU.
 const RUNS = 150;
 let directory: string;
 const file = (name: string, text: string): string => {
@@ -27,7 +28,7 @@ const file = (name: string, text: string): string => {
 let open: TestConsul;
 let guarded: TestConsul;
 beforeAll(async () => {
-  if (!isFull) return;
+  if (!isFullTier) return;
   directory = mkdtempSync(join(tmpdir(), "ironmesh-import-"));
   const { certificatePem, keyPem } = await testServerPem(["consul.test"]);
   const tls = { certificate: file("tls.crt", certificatePem), key: file("tls.key", keyPem) };
@@ -38,7 +39,7 @@ beforeAll(async () => {
   ]);
 });
 afterAll(async () => {
-  if (!isFull) return;
+  if (!isFullTier) return;
   await Promise.all([open.stop(), guarded.stop()]);
   rmSync(directory, { recursive: true });
 });
@@ -49,7 +50,7 @@ const envOf = (consul: TestConsul) => ({
 });
 const PAIRS = SERVICES.flatMap((source) => SERVICES.map((to) => [source, to] as const));
 
-test.each(isFull ? ["allow", "deny"] : [])(
+test.each(isFullTier ? ["allow", "deny"] : [])(
   "with the default %s, generated intentions decide as Consul's intention check does",
   async (verdict) => {
     const consul = verdict === "allow" ? open : guarded;
@@ -83,7 +84,7 @@ test.each(isFull ? ["allow", "deny"] : [])(
   },
 );
 
-if (isFull)
+if (isFullTier)
   test("a token that may hide intentions is reported, and a missing or wrong one stops the import", async () => {
     const rules = 'service "web" { policy = "read" } agent_prefix "" { policy = "read" }';
     const probe = 'service_prefix "ironmesh-import" { policy = "read" }';
@@ -109,7 +110,7 @@ if (isFull)
     expect(lie.err).toContain("this Consul denies by default");
   });
 
-if (isFull)
+if (isFullTier)
   test("TLS is verified according to Consul's environment variables, and the token may be in a file", async () => {
     const env = {
       CONSUL_HTTP_ADDR: guarded.httpsUrl.replace("https://", ""),
@@ -189,7 +190,7 @@ function routesIn({ StartNode, Nodes, Targets }: Chain): string[][] {
   return routes.map(({ NextNode }) => targets(NextNode));
 }
 
-if (isFull)
+if (isFullTier)
   test("route targets match Consul's discovery chain, imported from its API or from files", async () => {
     for (const entry of CHAIN) await open.request("PUT", "/v1/config", entry);
     const hcl = file("shop.hcl", SPLITTER);
@@ -216,7 +217,7 @@ if (isFull)
     }
   });
 
-if (isFull)
+if (isFullTier)
   test("a service with a sidecar needs an identity, and its upstreams on localhost are listed", async () => {
     const upstreams = [{ DestinationName: "db", LocalBindPort: 9191 }];
     await open.request("PUT", "/v1/catalog/register", {
@@ -236,7 +237,7 @@ if (isFull)
     expect(admits(undefined, "plain")).toBe(true);
   });
 
-if (isFull)
+if (isFullTier)
   test("a sidecar with a custom listener fails closed, and an upstream in another datacenter is listed as a loss", async () => {
     const Upstreams = [{ DestinationName: "db", Datacenter: "far", LocalBindPort: 9192 }];
     const Config = { envoy_public_listener_json: "{}" };
@@ -255,7 +256,7 @@ if (isFull)
     expect(lost).toEqual(expect.arrayContaining(["refuses sidecar/pay", "refuses service/pay"]));
   });
 
-if (isFull)
+if (isFullTier)
   test("every setting of a sidecar's registration is listed", async () => {
     const Config = { limits: { max_connections: 5 }, connect_timeout_ms: 100, envoy_odd: "x" };
     await open.request("PUT", "/v1/agent/service/register", {

@@ -9,6 +9,7 @@ import { buildCatalog } from "#registry/catalog/embedded.ts";
 import { findExportedServices } from "#registry/model/exported-services.ts";
 import { MeshIndex } from "#registry/model/mesh-index.ts";
 import { SourceFailure } from "#registry/sources/source.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { type SimulatedNode, SimulatedPool } from "#test/support/network/gossip-pool.ts";
 import type { ClusterApi, Lease } from "./cluster-api.ts";
@@ -336,7 +337,7 @@ test("a service's only host leaves once it is known to be dead, and returns", as
 });
 
 // Gossip has other timeouts above 32 and above 256 members.
-const HOST_COUNTS = process.env["IRONMESH_TIER"] === "full" ? [2, 3, 32, 255, 300] : [2, 3, 32];
+const HOST_COUNTS = isFullTier ? [2, 3, 32, 255, 300] : [2, 3, 32];
 
 test.each(HOST_COUNTS)(
   "a service's only host leaves within 10 s of its power loss, among %d hosts",

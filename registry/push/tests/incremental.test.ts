@@ -27,9 +27,9 @@ import { HostReplay } from "#registry/replay/host-replay.ts";
 import { replayedPart } from "#registry/replay/replayed-part.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";
 import { keyOf, type Store } from "#registry/store/store.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
 import { documentOf, fillerOf, PushedAgent, PushedMesh } from "#test/support/server/pushed-mesh.ts";
 
-const isFullTier = process.env["IRONMESH_TIER"] === "full";
 const SEEDS = Number(process.env["INCREMENTAL_SEEDS"] ?? (isFullTier ? 3 : 1));
 const FIRST_SEED = Number(process.env["SEED"] ?? 1);
 const STEPS = isFullTier ? 80 : 30;

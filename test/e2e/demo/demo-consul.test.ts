@@ -6,8 +6,7 @@ import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "#test/support/bas
 import { consulExecutable } from "#test/support/server/consul.ts";
 
 const WITHIN_MS = 900_000;
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const OUTAGE_SECONDS = isFull ? "60" : "1";
+const OUTAGE_SECONDS = "60";
 setDefaultTimeout(WITHIN_MS + 10_000);
 const cannotRun = isSkipped("the demo on Consul", NEEDS_PRIVILEGES ?? NEEDS_EXECUTABLE);
 
@@ -19,7 +18,7 @@ const run = (env: Record<string, string>, ...more: readonly string[]) =>
   });
 
 // Full tier only. The fast tier covers a real Consul in the tests of registry/.
-const story = isFull ? test.skipIf(cannotRun) : () => {};
+const story = test.skipIf(cannotRun);
 story("step 12 of the demo's check passes on a real Consul, and leaves nothing behind", () => {
   const { status, stdout, stderr } = run(
     { IRONMESH_CONSUL: consulExecutable() },

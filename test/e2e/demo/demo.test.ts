@@ -1,16 +1,17 @@
 // Runs `npm start -- --check` with the built executable. The test's output lists each step's result.
+
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { spawnSync } from "node:child_process";
 import { STEP_NUMBERS } from "#test/demo/checks/run-checks.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
 import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 
 const CHECK = "test/demo/main.ts";
 const TIMEOUT_MS = 1_500_000;
-const isFull = process.env["IRONMESH_TIER"] === "full";
 /** The fast tier runs the first five steps, except the 4,400 pages of step 3. Step 12 has a test of its own. */
-const STEPS = STEP_NUMBERS.filter((n) => (isFull ? n !== 12 : n <= 5 && n !== 3));
+const STEPS = STEP_NUMBERS.filter((n) => (isFullTier ? n !== 12 : n <= 5 && n !== 3));
 /** In the full tier, three of the five agents and the server run under Deno. */
-const RUNTIME = isFull ? "mixed" : "bun";
+const RUNTIME = isFullTier ? "mixed" : "bun";
 /** About 9 s each. */
 const POWER_LOSSES = process.env["POWER_LOSSES"] ?? "3";
 setDefaultTimeout(TIMEOUT_MS + 10_000);
@@ -27,7 +28,7 @@ test.skipIf(cannotRun)(
         STEPS.join(),
         "--runtime",
         RUNTIME,
-        ...(isFull ? ["--hang-ups", "10000", "--power-losses", POWER_LOSSES] : []),
+        ...(isFullTier ? ["--hang-ups", "10000", "--power-losses", POWER_LOSSES] : []),
       ],
       {
         encoding: "utf8",
@@ -37,7 +38,7 @@ test.skipIf(cannotRun)(
     console.log(stdout, stderr);
     expect(status).toBe(0);
     expect(stdout.match(/^ok [0-9]+ /gm)).toHaveLength(STEPS.length);
-    if (isFull) expect(stdout).toContain(` ms of ${POWER_LOSSES}`);
+    if (isFullTier) expect(stdout).toContain(` ms of ${POWER_LOSSES}`);
     const left = spawnSync("ls", ["/run/netns", "/etc/netns", "/run"], { encoding: "utf8" }).stdout;
     expect(left).not.toMatch(/im-demo|ironmesh-demo/);
   },

@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { until } from "#cli/demo/lab/until.ts";
 import { IS_ROOTLESS } from "#cli/demo/parts/privileges.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { fullTierTest, isFullTier } from "#test/support/base/full-tier.ts";
 
 const TIMEOUT_MS = 900_000;
 setDefaultTimeout(TIMEOUT_MS + 10_000);
@@ -40,15 +40,14 @@ const demoProcesses = (): readonly string[] =>
   });
 
 // The full tier adds the canary's 4,000 pages, the restarts and the certificate rotation.
-const isFull = process.env["IRONMESH_TIER"] === "full";
 
 test("the check holds without privileges, names the steps that it skips, and leaves nothing behind", () => {
-  const { status, stdout, stderr } = check(...(isFull ? [] : ["--part", "2,5,6"]));
+  const { status, stdout, stderr } = check(...(isFullTier ? [] : ["--part", "2,5,6"]));
   console.log(stdout, stderr);
   expect(status).toBe(0);
   expect(stdout).toContain("It does not separate local users");
   expect(stdout).toMatch(/^skipped 6, which needs .+: it disconnects/m);
-  expect(stdout.match(/^ok \d+ /gm)).toHaveLength(isFull ? 12 : 2);
+  expect(stdout.match(/^ok \d+ /gm)).toHaveLength(isFullTier ? 12 : 2);
   expect(readdirSync(directory)).toEqual([]);
   expect(demoProcesses()).toEqual([]);
 });

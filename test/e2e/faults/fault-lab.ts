@@ -77,19 +77,17 @@ export class FaultLab {
     certificateSeconds = 30,
     denoHost?: Member,
   ): Promise<FaultLab> {
-    const mesh = await Mesh.up(
-      [],
-      ["--redirect", backend, "--drain-timeout", "2s"],
-      ["--certificate-lifetime", `${certificateSeconds}s`],
-      undefined,
-      async ({ directory }) => {
+    const mesh = await Mesh.up({
+      agentArgs: ["--redirect", backend, "--drain-timeout", "2s"],
+      serverArgs: ["--certificate-lifetime", `${certificateSeconds}s`],
+      prepare: async ({ directory }) => {
         for (const host of MEMBERS) {
           const state = `${directory}/state-agent-${host}`;
           mkdirSync(state);
           await runOrThrow(["mount", "-t", "tmpfs", "-o", "size=8m,mode=700", "im-state", state]);
         }
       },
-    );
+    });
     const lab = new FaultLab(mesh);
     await mesh.apply(RESOURCES);
     if (denoHost !== undefined) mesh.useDeno(denoHost);

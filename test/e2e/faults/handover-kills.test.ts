@@ -7,7 +7,6 @@ import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
 import { isAgent, SupervisedAgent } from "#test/e2e/support/supervised-agent.ts";
 import { timed } from "#test/e2e/support/timed.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 
@@ -43,11 +42,14 @@ const echo = (client: Remote): Promise<string[]> =>
     CONNECTIONS,
   );
 
-timed(isFullTier && (await canRun("kills during a handover")), "relays survive", () => {
+timed(await canRun("kills during a handover"), "relays survive", () => {
   let mesh: Mesh;
   const agents = new Map<Member, SupervisedAgent>();
   beforeAll(async () => {
-    mesh = await Mesh.up(["--redirect", "iptables"], ["--workers", "2"]);
+    mesh = await Mesh.up({
+      agentArgsOnA: ["--redirect", "iptables"],
+      agentArgs: ["--workers", "2"],
+    });
     for (const host of MEMBERS) agents.set(host, await SupervisedAgent.start(mesh, host));
     await mesh.apply(PERMISSIVE);
   }, LIMIT_MS);

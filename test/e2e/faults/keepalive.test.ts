@@ -4,7 +4,6 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { BACKEND, PEERS, UID } from "#test/e2e/support/ports.ts";
 import { timed } from "#test/e2e/support/timed.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
 import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 import { startPostgres } from "./twin-lab.ts";
@@ -90,9 +89,9 @@ const LEGS = [
 ] as const;
 const openLegs = () => Promise.all(LEGS.map(([from, to, port]) => idleConnection(from, to, port)));
 
-timed(isFullTier && (await canRun("keepalive")), "keepalive", () => {
+timed(await canRun("keepalive"), "keepalive", () => {
   beforeAll(async () => {
-    mesh = await Mesh.up(["--mode", "all"]);
+    mesh = await Mesh.up({ agentArgsOnA: ["--mode", "all"] });
     ({ env } = await PeerPrograms.unpack(mesh.hosts, undefined, /^(lib|postgresql)/));
     const listen = `net.createServer((socket) => socket.on("error", () => {})).listen(${BACKEND.echo})`;
     mesh.hosts.spawn("c", ["node", "-e", listen], { uid: UID.outside, log: "outside" });

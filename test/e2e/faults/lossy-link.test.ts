@@ -9,7 +9,7 @@ import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { impairLink } from "#test/support/hosts/impaired-link.ts";
 import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("lossy link"));
+const can = await canRun("lossy link");
 
 const LIMIT_MS = 170_000;
 /** Spans many gossip probes, some of which the link drops. */
@@ -42,12 +42,14 @@ async function packetsOf(host: "a" | "b", direction: "rx" | "tx"): Promise<numbe
 }
 
 async function start(impairment: Parameters<typeof impairLink>[2]): Promise<void> {
-  mesh = await Mesh.up([], [], [], undefined, async (hosts) => {
-    const endOf = (host: "a" | "b") => ({
-      namespace: hosts.namespaceOf(host),
-      address: ADDRESS[host],
-    });
-    await impairLink(hosts.directory, [endOf("a"), endOf("b")], impairment);
+  mesh = await Mesh.up({
+    prepare: async (hosts) => {
+      const endOf = (host: "a" | "b") => ({
+        namespace: hosts.namespaceOf(host),
+        address: ADDRESS[host],
+      });
+      await impairLink(hosts.directory, [endOf("a"), endOf("b")], impairment);
+    },
   });
   ({ env } = await PeerPrograms.unpack(mesh.hosts, undefined, /^(lib|redis|nghttp2)/));
   const redis = ["redis-server", "--protected-mode", "no", "--save", ""];

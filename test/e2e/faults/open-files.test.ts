@@ -1,8 +1,10 @@
 // Tests agents whose limit of open files is far below their connection limit.
+
 import { expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const OPEN_FILES_MAX = 600;
@@ -10,12 +12,10 @@ const OPEN_FILES_MAX = 600;
 const HOLD_MS = 12_000;
 
 if (await canRun("the limit of open files"))
-  test.each(["Bun", "Deno"])(
+  test.each(withRepeats("Bun", "Deno"))(
     "under %s, an agent survives more connections than it can open",
     async (runtime) => {
-      const mesh = await Mesh.up([], [], [], undefined, async (_, early) => {
-        if (runtime === "Deno") early.useDeno("a");
-      });
+      const mesh = await Mesh.up({ underDeno: runtime === "Deno" ? ["a"] : [] });
       try {
         // The successor inherits the limit.
         const old = await mesh.untilServing("a");

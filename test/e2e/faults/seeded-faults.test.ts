@@ -2,12 +2,13 @@
 // (schedule.ts). FAULT_SEEDS sets the number of seeds (2 in the full tier), and SEED the first.
 // A seed repeats its schedule, but not the kernel's timing. FAULT_LOGS names a directory that
 // keeps the logs of a failed seed. Each seed also runs beside hosts without agents: `-t twin`.
+
 import { afterAll, beforeAll, expect } from "bun:test";
 import { cpSync, mkdirSync, readdirSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { timed } from "#test/e2e/support/timed.ts";
 import { WireCapture } from "#test/e2e/support/wire-capture.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { type CallRecord, PROTOCOLS } from "./checksums.ts";
 import { FaultLab } from "./fault-lab.ts";
@@ -21,8 +22,8 @@ const TWIN_FAULTS_PER_TARGET = 3;
 const RECOVERY_MAX_MS = 60_000;
 /** The mesh has recovered once each lane has passed this many calls in a row, over two connections. */
 const PASSES_IN_A_ROW = 32;
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("seeded faults"));
-const test = fullTierTest(can);
+const can = await canRun("seeded faults");
+const test = testIf(can);
 
 const lanesOf = (lab: FaultLab) => [
   ...Map.groupBy(lab.callsOf("allowed"), ({ lane }) => lane).values(),

@@ -7,7 +7,6 @@ import { Mesh } from "#test/e2e/support/mesh.ts";
 import { peerWorkload } from "#test/e2e/support/peer-servers.ts";
 import { PEERS, UID } from "#test/e2e/support/ports.ts";
 import { timed } from "#test/e2e/support/timed.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const READERS = Number(process.env["STALLED_READERS"] ?? 2_000);
@@ -16,7 +15,7 @@ const LIMIT_MS = 400_000;
 /** All namespaces share the machine's TCP memory, which the programs alone would exhaust. */
 const SMALL_BUFFERS = ["net.ipv4.tcp_rmem=4096 32768 262144", "net.ipv4.tcp_wmem=4096 16384 65536"];
 
-timed(isFullTier && (await canRun("stalled readers")), `${READERS} stalled readers`, () => {
+timed(await canRun("stalled readers"), `${READERS} stalled readers`, () => {
   let mesh: Mesh;
   let readers: ChildProcess;
   const growthMb = { a: 0, b: 0 };
@@ -35,9 +34,12 @@ timed(isFullTier && (await canRun("stalled readers")), `${READERS} stalled reade
   }
 
   beforeAll(async () => {
-    mesh = await Mesh.up([], ["--access-log", "errors"], [], undefined, async (hosts) => {
-      for (const host of MEMBERS)
-        await hosts.run(host, ["sysctl", "-qw", ...SMALL_BUFFERS], { uid: 0 });
+    mesh = await Mesh.up({
+      agentArgs: ["--access-log", "errors"],
+      prepare: async (hosts) => {
+        for (const host of MEMBERS)
+          await hosts.run(host, ["sysctl", "-qw", ...SMALL_BUFFERS], { uid: 0 });
+      },
     });
     const { hosts } = mesh;
     const program = await hosts.nodeProgram(

@@ -5,7 +5,6 @@ import { Mesh } from "#test/e2e/support/mesh.ts";
 import { peerWorkload } from "#test/e2e/support/peer-servers.ts";
 import { PEERS, UID } from "#test/e2e/support/ports.ts";
 import { timed } from "#test/e2e/support/timed.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const READERS = Number(process.env["STALLED_READERS"] ?? 1_500);
@@ -20,7 +19,7 @@ const CASES = [
   ["HTTP2", "PUT", 1],
 ] as const;
 
-timed(isFullTier && (await canRun("stalled requests")), `${READERS} stalled requests`, () => {
+timed(await canRun("stalled requests"), `${READERS} stalled requests`, () => {
   let mesh: Mesh;
   afterEach(() => mesh?.down(), LIMIT_MS);
 
@@ -48,10 +47,13 @@ timed(isFullTier && (await canRun("stalled requests")), `${READERS} stalled requ
     test(
       `${protocol} ${method}, ${streams} per connection, fit 256 MB, block no other and lose no byte`,
       async () => {
-        mesh = await Mesh.up([], ["--access-log", "errors"], [], undefined, async (hosts) => {
-          // A few HTTP/2 connections need no limit, and keep their speed.
-          for (const host of streams === 1 ? MEMBERS : [])
-            await hosts.run(host, ["sysctl", "-qw", ...SMALL_BUFFERS], { uid: 0 });
+        mesh = await Mesh.up({
+          agentArgs: ["--access-log", "errors"],
+          prepare: async (hosts) => {
+            // A few HTTP/2 connections need no limit, and keep their speed.
+            for (const host of streams === 1 ? MEMBERS : [])
+              await hosts.run(host, ["sysctl", "-qw", ...SMALL_BUFFERS], { uid: 0 });
+          },
         });
         const { hosts } = mesh;
         const program = await hosts.nodeProgram(

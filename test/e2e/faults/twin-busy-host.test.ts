@@ -7,7 +7,6 @@ import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
 import { timed } from "#test/e2e/support/timed.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
 import { isSkipped, NEEDS_EXECUTABLE } from "#test/support/base/skip.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { NEEDS_DISK_CGROUPS, SlowDisk } from "./slow-disk.ts";
@@ -78,8 +77,7 @@ kind: Workload
 metadata: { name: adopted }
 spec: { hosts: [b], serviceAccount: backend, process: { uid: ${UID.secureOne} } }`;
 
-const canTest =
-  isFullTier && (await canRun(SUITE)) && !isSkipped(SUITE, NEEDS_EXECUTABLE ?? NEEDS_DISK_CGROUPS);
+const canTest = (await canRun(SUITE)) && !isSkipped(SUITE, NEEDS_EXECUTABLE ?? NEEDS_DISK_CGROUPS);
 
 timed(canTest, "on a busy host, the mesh keeps what its twin keeps", () => {
   let mesh: Mesh;

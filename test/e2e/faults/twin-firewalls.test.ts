@@ -6,7 +6,6 @@ import { addContainer } from "#test/e2e/support/container.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
 import { timed } from "#test/e2e/support/timed.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
 import {
   ADDRESS,
   ADDRESS6,
@@ -154,7 +153,7 @@ async function untilEqual(poll: () => Promise<unknown>, wanted: unknown): Promis
   );
 }
 
-timed(isFullTier && (await canRun("twin-firewalls")), "other programs' rules", () => {
+timed(await canRun("twin-firewalls"), "other programs' rules", () => {
   let mesh: Mesh;
   let bare: Hosts;
   let peers: PeerPrograms;
@@ -175,7 +174,10 @@ timed(isFullTier && (await canRun("twin-firewalls")), "other programs' rules", (
 
   beforeAll(async () => {
     [mesh, bare] = await Promise.all([
-      Mesh.up(["--redirect", "nft"], ["--redirect", "iptables", "--workers", "1"]),
+      Mesh.up({
+        agentArgsOnA: ["--redirect", "nft"],
+        agentArgs: ["--redirect", "iptables", "--workers", "1"],
+      }),
       Hosts.up(),
     ]);
     peers = await PeerPrograms.unpack(bare, "firewalls");

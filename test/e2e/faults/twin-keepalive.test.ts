@@ -7,7 +7,6 @@ import { GATEWAY_WORKLOAD, gatewayMesh } from "#test/e2e/support/gateway-mesh.ts
 import type { Mesh } from "#test/e2e/support/mesh.ts";
 import { PEERS, UID } from "#test/e2e/support/ports.ts";
 import { timed } from "#test/e2e/support/timed.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually, type HostName, Hosts } from "#test/support/hosts/hosts.ts";
 import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 import { dropping } from "./network-faults.ts";
@@ -110,7 +109,7 @@ const linesOf = (hosts: Hosts, log: string): string[] =>
 const isolated = (hosts: Hosts, during: () => Promise<void>) =>
   dropping(hosts, "a", 100, () => dropping(hosts, "b", 100, during));
 
-timed(isFullTier && (await canRun("twin keepalive")), "a program's own keepalive decides", () => {
+timed(await canRun("twin keepalive"), "a program's own keepalive decides", () => {
   let mesh: Mesh;
   let bare: Hosts;
   let env: PeerPrograms["env"];

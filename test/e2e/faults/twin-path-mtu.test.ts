@@ -7,11 +7,10 @@ import { addContainer } from "#test/e2e/support/container.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
 import { timed } from "#test/e2e/support/timed.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
 import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 
-const can = isFullTier && (await canRun("fragments at the path MTU"));
+const can = await canRun("fragments at the path MTU");
 const MTU = 1_460;
 const ECHO = { undeclared: 7001, declared: 7002 };
 const QUIC = { undeclared: 4433, declared: 4434 };
@@ -100,7 +99,7 @@ for (const { name, at, ip, vip, fitting } of FAMILIES)
     const forgetPaths = () => onMembers(`${ip} route flush cache; nft '${COUNTER}'; sleep 1.1`);
 
     beforeAll(async () => {
-      mesh = await Mesh.up([], [], [], at);
+      mesh = await Mesh.up({ addresses: at });
       const home = mesh.stateOf("home");
       env = { ...(await PeerPrograms.unpack(mesh.hosts, "quic")).env, HOME: home };
       mkdirSync(home);

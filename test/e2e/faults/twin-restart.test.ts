@@ -7,7 +7,6 @@ import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
 import { SupervisedAgent } from "#test/e2e/support/supervised-agent.ts";
 import { timed } from "#test/e2e/support/timed.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 import { TwinLab } from "./twin-lab.ts";
@@ -80,21 +79,19 @@ const echo = (client: Remote): Promise<string> =>
     BACKEND.echo,
   );
 
-timed(isFullTier && (await canRun("twin restarts")), "an absent agent", () => {
+timed(await canRun("twin restarts"), "an absent agent", () => {
   let mesh: Mesh;
   let twin: TwinLab;
   const agents = new Map<Member, SupervisedAgent>();
   beforeAll(async () => {
-    mesh = await Mesh.up(
-      ["--redirect", "iptables"],
-      ["--workers", "2"],
-      [],
-      undefined,
-      async (hosts) => {
+    mesh = await Mesh.up({
+      agentArgsOnA: ["--redirect", "iptables"],
+      agentArgs: ["--workers", "2"],
+      prepare: async (hosts) => {
         for (const host of MEMBERS)
           appendFileSync(`/etc/netns/${hosts.namespaceOf(host)}/resolv.conf`, `search ${SEARCH}\n`);
       },
-    );
+    });
     await serveNamesOverTcp(mesh.world);
     for (const host of MEMBERS) agents.set(host, await SupervisedAgent.start(mesh, host));
     await mesh.apply(PERMISSIVE);

@@ -6,7 +6,6 @@ import { chownSync, mkdirSync, writeFileSync } from "node:fs";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
 import { timed } from "#test/e2e/support/timed.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
 import { nameUsers, PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 
@@ -58,7 +57,7 @@ with Client("dask.corp.test:8786") as client:
     client.retire_workers()
 `;
 
-timed(isFullTier && (await canRun("virtual IPs")), "a virtual IP and the real address", () => {
+timed(await canRun("virtual IPs"), "a virtual IP and the real address", () => {
   let mesh: Mesh;
   let programs: PeerPrograms;
   let dnsmasq: ChildProcess;
@@ -106,30 +105,35 @@ timed(isFullTier && (await canRun("virtual IPs")), "a virtual IP and the real ad
   }
 
   beforeAll(async () => {
-    await Mesh.up([], [], [], undefined, async (hosts, starting) => {
-      mesh = starting;
-      programs = await PeerPrograms.unpack(hosts, "kerberos");
-      nameUsers(hosts, { alice: UID.client });
-      home = mesh.stateOf("home");
-      mkdirSync(home);
-      chownSync(home, UID.client, UID.client);
-      writeFileSync(`/etc/netns/${hosts.namespaceOf("a")}/resolv.conf`, `nameserver ${RESOLVER}\n`);
-      await sh(`ip addr add ${RESOLVER}/24 dev eth0; ip addr add ${OTHER.c}/24 dev eth0`, 0, "c");
-      await sh(
-        `ip addr add ${OTHER.a}/24 dev eth0; ip route add default via ${OTHER.c}
+    await Mesh.up({
+      prepare: async (hosts, starting) => {
+        mesh = starting;
+        programs = await PeerPrograms.unpack(hosts, "kerberos");
+        nameUsers(hosts, { alice: UID.client });
+        home = mesh.stateOf("home");
+        mkdirSync(home);
+        chownSync(home, UID.client, UID.client);
+        writeFileSync(
+          `/etc/netns/${hosts.namespaceOf("a")}/resolv.conf`,
+          `nameserver ${RESOLVER}\n`,
+        );
+        await sh(`ip addr add ${RESOLVER}/24 dev eth0; ip addr add ${OTHER.c}/24 dev eth0`, 0, "c");
+        await sh(
+          `ip addr add ${OTHER.a}/24 dev eth0; ip route add default via ${OTHER.c}
          ip addr del ${ADDRESS.a}/24 dev eth0; ip addr add ${ADDRESS.a}/24 dev eth0`,
-        0,
-      );
-      for (const address of PAIR) await sh(`ip addr add ${address}/24 dev eth0`, 0, "c");
-      const aliases = ["db", "web", "dask", "api", "secret", "files"].map(
-        (name) => `${name}.corp.test`,
-      );
-      const options = `-d -C /dev/null -R -h -z -a ${RESOLVER} --local=/#/
+          0,
+        );
+        for (const address of PAIR) await sh(`ip addr add ${address}/24 dev eth0`, 0, "c");
+        const aliases = ["db", "web", "dask", "api", "secret", "files"].map(
+          (name) => `${name}.corp.test`,
+        );
+        const options = `-d -C /dev/null -R -h -z -a ${RESOLVER} --local=/#/
         --host-record=machine.corp.test,${ADDRESS.c},${ADDRESS6.c}
         --host-record=pg1.corp.test,${ADDRESS.c},${ADDRESS6.c} --host-record=other.corp.test,${OTHER.c}
         ${PAIR.map((address) => `--host-record=pair.corp.test,${address}`).join(" ")}
         --cname=primary.corp.test,pg1.corp.test --cname=${aliases},primary.corp.test`;
-      dnsmasq = hosts.spawn("c", ["dnsmasq", ...options.split(/\s+/)], { ...as(0), log: "dns" });
+        dnsmasq = hosts.spawn("c", ["dnsmasq", ...options.split(/\s+/)], { ...as(0), log: "dns" });
+      },
     });
     await startNginx(
       "c",

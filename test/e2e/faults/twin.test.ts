@@ -4,7 +4,6 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import { timed } from "#test/e2e/support/timed.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
 import { canRun } from "#test/support/hosts/hosts.ts";
 import { busyFlows, clearResets, NETWORK_FAULTS, resetFlow } from "./network-faults.ts";
 import { TwinLab } from "./twin-lab.ts";
@@ -28,7 +27,7 @@ const LONG: readonly Case[] = [
 const LIMIT_MS = 600_000;
 const MESH_PORT = 15_008;
 
-timed(isFullTier && (await canRun("twin")), "the mesh keeps what its twin keeps", () => {
+timed(await canRun("twin"), "the mesh keeps what its twin keeps", () => {
   let mesh: Mesh;
   let twin: TwinLab;
   beforeAll(async () => {

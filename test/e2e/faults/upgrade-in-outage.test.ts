@@ -1,21 +1,22 @@
 // An agent is upgraded while its peer cannot learn of that, and still uses a session of the old process.
+
 import { afterAll, expect } from "bun:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { isRunning } from "#agent/io/host-files.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
-import { fullTierTest, isFullTier } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { dropping } from "./network-faults.ts";
 
-const test = fullTierTest(isFullTier && (await canRun("an upgrade in an outage")));
+const test = testIf(await canRun("an upgrade in an outage"));
 const UPLOAD =
   "POST /echo HTTP/1.1\r\nhost: web\r\ntransfer-encoding: chunked\r\n\r\n4\r\nbody\r\n";
 let mesh: Mesh;
 afterAll(() => mesh?.down());
 
 test("a POST on a session without streams is served, and then the old process exits", async () => {
-  mesh = await Mesh.up([], ["--workers", "1"]);
+  mesh = await Mesh.up({ agentArgs: ["--workers", "1"] });
   const client = await mesh.remote("a", UID.client);
   const { vip4 } = await mesh.vipOf("web.default.mesh");
   const { pid } = await mesh.untilServing("b");

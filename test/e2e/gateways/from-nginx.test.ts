@@ -25,7 +25,7 @@ const pathOf = (file: string): string => `${mesh.hosts.directory}/${file}`;
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up(["--access-log", "off"]);
+  mesh = await Mesh.up({ agentArgsOnA: ["--access-log", "off"] });
   await writeSiteCertificate(mesh, HOST);
   const app = [process.execPath, new URL("../programs/site-app.ts", import.meta.url).pathname];
   for (const host of ["a", "c"] as const) {

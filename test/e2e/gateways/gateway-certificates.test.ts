@@ -15,7 +15,6 @@ import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { type TestCa, testCa, testLeaf } from "#test/support/security/test-pki.ts";
 
 const can = await canRun("gateway certificates");
-const isFull = process.env["IRONMESH_TIER"] === "full"; // Pebble is installed there
 const HOST = "shop.example.com";
 const GATEWAY = `${GATEWAY_WORKLOAD}apiVersion: networking.istio.io/v1
 kind: Gateway
@@ -213,8 +212,7 @@ async function startPebble(lifetimeSeconds = 86_400): Promise<string> {
   return `https://${ADDRESS.c}:14000/dir`;
 }
 
-const fullTierTest: typeof test | (() => void) = can && isFull ? test : () => {};
-fullTierTest(
+test.skipIf(!can)(
   "a certificate is ordered by ACME, for the hosts of the Gateway, once an operator agrees to the terms",
   async () => {
     await mesh.kill("server");

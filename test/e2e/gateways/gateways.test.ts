@@ -16,8 +16,6 @@ import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 
 const can = await canRun("gateways");
 /** Third-party programs are installed only in the full tier. */
-const fullTierTest: typeof test | (() => void) =
-  process.env["IRONMESH_TIER"] === "full" ? test : () => {};
 const CONFLICT_PORT = 8_888;
 const EXTERNAL_PORT = 7_100;
 const GATEWAY = `${GATEWAY_WORKLOAD}apiVersion: networking.istio.io/v1
@@ -273,7 +271,7 @@ describe.skipIf(!can)("an agent at the edge", () => {
     }
   });
 
-  fullTierTest("completes the handshake of a client that needs 6 s for it", async () => {
+  test("completes the handshake of a client that needs 6 s for it", async () => {
     const program = `
       const tcp = require("node:net").connect(443, "${ADDRESS.a}");
       const socket = new (require("node:stream").Duplex)({
@@ -289,7 +287,7 @@ describe.skipIf(!can)("an agent at the edge", () => {
     expect(stdout).toStartWith("HTTP/1.1 201 ");
   });
 
-  fullTierTest("responds to all 4,000 HTTP/2 requests from h2load", async () => {
+  test("responds to all 4,000 HTTP/2 requests from h2load", async () => {
     const { env } = await PeerPrograms.unpack(mesh.hosts, undefined, /^(lib|nghttp2)/);
     const size = ["-n", "4000", "-c", "8", "-m", "50", "--connect-to", ADDRESS.a];
     const target = ["https://shop.example.com/status/201"];

@@ -1,10 +1,9 @@
 // Tests the shutdown of one of two gateways behind HAProxy. Hosts a and b are gateways, and c runs
 // HAProxy, the clients and the app.
-import { expect } from "bun:test";
+import { expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { OUTSIDE, UID } from "#test/e2e/support/ports.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const PORT = 8_000;
@@ -50,10 +49,10 @@ listen edge
   server b ${ADDRESS.b}:80
 `;
 
-fullTierTest(await canRun("gateways behind a load balancer"))(
+test.skipIf(!(await canRun("gateways behind a load balancer")))(
   "a gateway that gets SIGTERM leaves HAProxy's rotation without a failed request",
   async () => {
-    const mesh = await Mesh.up([], ["--metrics", "0.0.0.0:15020"]);
+    const mesh = await Mesh.up({ agentArgs: ["--metrics", "0.0.0.0:15020"] });
     try {
       for (const host of ["a", "b"])
         await mesh.meshctl("host", "grant", "add", host, "default/edge");

@@ -7,9 +7,7 @@ import { BACKEND, UID } from "#test/e2e/support/ports.ts";
 import { PUBLIC, SITE_ADDRESS, Sites } from "#test/e2e/support/sites.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const can = isFull && (await canRun("sites"));
-const fullTierTest: typeof test | (() => void) = can ? test : () => {};
+const can = await canRun("sites");
 
 const gateway = (host: "g1" | "g2"): string => `
 apiVersion: ironmesh.dev/v1
@@ -96,7 +94,7 @@ async function sendRequests(count: number, pause = 0): Promise<Reply[]> {
 }
 
 describe("a host in another network", () => {
-  fullTierTest("is reachable only through a gateway, and its policies apply", async () => {
+  test.skipIf(!can)("is reachable only through a gateway, and its policies apply", async () => {
     const replies = await sendRequests(30);
     expect(replies.map(({ status }) => status)).toEqual(replies.map(() => "200"));
     expect(new Set(replies.map(({ by }) => by))).toEqual(new Set(["b1", "b2"]));
@@ -123,14 +121,14 @@ describe("a host in another network", () => {
     );
   });
 
-  fullTierTest("also receives TCP connections through a gateway", async () => {
+  test.skipIf(!can)("also receives TCP connections through a gateway", async () => {
     const program = `const s = require("node:net").connect(9000, "web", () => s.end("said"));
       let all = ""; s.on("data", (d) => { all += d; }); s.on("close", () => console.log(all));`;
     const { stdout } = await sites.run("a", ["node", "-e", program], { uid: UID.client });
     expect(stdout).toMatch(/^b[12] said\n$/);
   });
 
-  fullTierTest("is the only target that a forged server name can reach", async () => {
+  test.skipIf(!can)("is the only target that a forged server name can reach", async () => {
     const target = { service: "web", workload: "app", namespace: "default", port: BACKEND.http };
     const hello = async (name: string): Promise<string> => {
       const way = ["-connect", `${PUBLIC.g1}:15443`, "-servername", name, "-alpn", "h2"];
@@ -156,7 +154,7 @@ describe("a host in another network", () => {
       ]);
   });
 
-  fullTierTest("is reached through another gateway when one gateway fails", async () => {
+  test.skipIf(!can)("is reached through another gateway when one gateway fails", async () => {
     const pending = sendRequests(60, 0.1);
     await sites.cable("g1", "out");
     const replies = await pending;
@@ -164,7 +162,7 @@ describe("a host in another network", () => {
     await sites.cable("g1", "in");
   });
 
-  fullTierTest(
+  test.skipIf(!can)(
     "gets no requests during an outage, which its open connections survive",
     async () => {
       const back = `${sites.directory}/back`;
@@ -199,7 +197,7 @@ describe("a host in another network", () => {
   );
 });
 
-fullTierTest(
+test.skipIf(!can)(
   "cross-network connections survive upgrades of the client's agent, the gateways and the app's agent",
   async () => {
     const stop = `${sites.directory}/stop`;

@@ -72,7 +72,7 @@ describe.skipIf(!can)("a gateway with a BodyLimit and an ErrorPage", () => {
   }
 
   beforeAll(async () => {
-    mesh = await Mesh.up([], [], [], undefined, async (_, early) => early.useDeno("b"));
+    mesh = await Mesh.up({ underDeno: ["b"] });
     await mesh.meshctl("host", "grant", "add", "a", "default/edge");
     grpcPeer = await mesh.hosts.nodeProgram(`${PROGRAMS}/grpc-peer.ts`);
     mesh.hosts.spawn("b", ["node", grpcPeer, "serve", `${PEERS.grpc}`], {

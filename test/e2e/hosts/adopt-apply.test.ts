@@ -7,13 +7,13 @@ import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { PATIENCE } from "#test/support/base/patience.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { ADDRESS, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
 
 setDefaultTimeout(300_000);
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("adopt --apply"));
-const test = fullTierTest(can);
+const can = await canRun("adopt --apply");
+const test = testIf(can);
 const [APPS, SHOP, TWIN] = [7400, 7500, 7600];
 const SECOND = ADDRESS.b.replace(/\d+$/, "22");
 /** An address of host c that b reaches through a dedicated route. */

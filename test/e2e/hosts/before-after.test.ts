@@ -123,38 +123,41 @@ let before: ReadonlyMap<string, string>;
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up([], [], ["--advertise", ADDRESS6.c], undefined, async (hosts) => {
-    await runOrThrow([
-      "ip",
-      "-n",
-      hosts.namespaceOf("b"),
-      "addr",
-      "add",
-      `${SECOND}/24`,
-      "dev",
-      "eth0",
-    ]);
-    container = await addContainer(hosts, "b");
-    await container.publish(PUBLISHED);
-    const app = await hosts.nodeProgram(
-      new URL("../programs/callers-app.ts", import.meta.url).pathname,
-    );
-    const command = ["node", app, ...Object.values(PORTS).map(String)];
-    hosts.spawn("b", command, { uid: UID.datagrams, log: "callers-app" });
-    for (const [uid, address] of [
-      [UID.datagrams, ADDRESS.b],
-      [UID.backend, SECOND],
-    ] as const) {
-      const result = `require("node:net").createServer((socket) => socket.on("error", () => {}).end("${address}")).listen(${SHARED}, "${address}")`;
-      hosts.spawn("b", ["node", "-e", result], { uid, log: `at-${address}` });
-    }
-    const echoAddressScript = `require("node:net").createServer((socket) => socket.on("error", () => {}).end(socket.remoteAddress)).listen(${OF_ROOT})`;
-    hosts.spawn("b", ["node", "-e", echoAddressScript], { uid: 0, log: "of-root" });
-    await eventually("the app responds", async () => {
-      const query = await hosts.run("b", ["bash", "-c", WAYS.http("127.0.0.1")], { uid: 0 });
-      return query.code === 0;
-    });
-    before = await probe(hosts);
+  mesh = await Mesh.up({
+    serverArgs: ["--advertise", ADDRESS6.c],
+    prepare: async (hosts) => {
+      await runOrThrow([
+        "ip",
+        "-n",
+        hosts.namespaceOf("b"),
+        "addr",
+        "add",
+        `${SECOND}/24`,
+        "dev",
+        "eth0",
+      ]);
+      container = await addContainer(hosts, "b");
+      await container.publish(PUBLISHED);
+      const app = await hosts.nodeProgram(
+        new URL("../programs/callers-app.ts", import.meta.url).pathname,
+      );
+      const command = ["node", app, ...Object.values(PORTS).map(String)];
+      hosts.spawn("b", command, { uid: UID.datagrams, log: "callers-app" });
+      for (const [uid, address] of [
+        [UID.datagrams, ADDRESS.b],
+        [UID.backend, SECOND],
+      ] as const) {
+        const result = `require("node:net").createServer((socket) => socket.on("error", () => {}).end("${address}")).listen(${SHARED}, "${address}")`;
+        hosts.spawn("b", ["node", "-e", result], { uid, log: `at-${address}` });
+      }
+      const echoAddressScript = `require("node:net").createServer((socket) => socket.on("error", () => {}).end(socket.remoteAddress)).listen(${OF_ROOT})`;
+      hosts.spawn("b", ["node", "-e", echoAddressScript], { uid: 0, log: "of-root" });
+      await eventually("the app responds", async () => {
+        const query = await hosts.run("b", ["bash", "-c", WAYS.http("127.0.0.1")], { uid: 0 });
+        return query.code === 0;
+      });
+      before = await probe(hosts);
+    },
   });
   await mesh.apply(SERVICE);
 });

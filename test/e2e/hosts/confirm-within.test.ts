@@ -4,12 +4,12 @@ import { afterAll, beforeAll, expect } from "bun:test";
 import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { untilAddressesProven } from "#test/e2e/support/platforms.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { PATIENCE } from "#test/support/base/patience.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("confirm-within"));
-const test = fullTierTest(can);
+const can = await canRun("confirm-within");
+const test = testIf(can);
 /** A loaded machine needs longer to start the watchdog and to apply the rules. */
 const WITHIN = `${4 + PATIENCE * 2}s`;
 

@@ -1,13 +1,15 @@
 // Tests containers on mesh hosts, simulated by a bridge, a network namespace and the container
 // runtime's rules.
+
 import { afterAll, beforeAll, describe, expect, onTestFinished, test } from "bun:test";
 import { addContainer, type Container } from "#test/e2e/support/container.ts";
 import { talk } from "#test/e2e/support/echo-client.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { BACKEND, CLOSED_PORT, UID } from "#test/e2e/support/ports.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("containers"));
+const can = await canRun("containers");
 const GATEWAY = "172.17.0.1";
 const SHOP = 7100;
 const PUBLISHED = 7200;
@@ -113,7 +115,7 @@ async function requestAsSidecar(mesh: Mesh): Promise<string> {
   return (await mesh.hosts.run("c", ["node"], { uid: UID.outside, input })).stdout;
 }
 
-for (const backend of can ? ["iptables", "nft"] : [])
+for (const backend of can ? withRepeats("iptables", "nft") : [])
   describe(`containers with the ${backend} redirect`, () => {
     let mesh: Mesh;
     let container: Container;
@@ -121,13 +123,16 @@ for (const backend of can ? ["iptables", "nft"] : [])
       (await mesh.accessOf("b", path)).downstream_peer_identity;
 
     beforeAll(async () => {
-      mesh = await Mesh.up([], ["--redirect", backend], [], undefined, async (hosts) => {
-        container = await addContainer(hosts, "a");
-        const app = await hosts.nodeProgram(
-          new URL("../programs/callers-app.ts", import.meta.url).pathname,
-        );
-        const command = ["node", app, ...[SHOP, SHOP + 1, SHOP + 2].map(String)];
-        hosts.spawn("a", command, { uid: UID.datagrams, log: "callers-app" });
+      mesh = await Mesh.up({
+        agentArgs: ["--redirect", backend],
+        prepare: async (hosts) => {
+          container = await addContainer(hosts, "a");
+          const app = await hosts.nodeProgram(
+            new URL("../programs/callers-app.ts", import.meta.url).pathname,
+          );
+          const command = ["node", app, ...[SHOP, SHOP + 1, SHOP + 2].map(String)];
+          hosts.spawn("a", command, { uid: UID.datagrams, log: "callers-app" });
+        },
       });
       await mesh.apply(shop);
     });

@@ -9,7 +9,7 @@ import { UID } from "#test/e2e/support/ports.ts";
 import { WireCapture } from "#test/e2e/support/wire-capture.ts";
 import { ADDRESS6, canRun, eventually, type LabHost } from "#test/support/hosts/hosts.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("further addresses"));
+const can = await canRun("further addresses");
 const SECOND = { a: "10.80.0.1", b: "10.80.0.2", d2: "10.80.0.9" } as const;
 const PORT = 7201;
 /** Like docker0's, this address is on every host. */
@@ -93,9 +93,11 @@ const echo = (address: string) => async () => {
 
 describe.skipIf(!can)("a host's further addresses", () => {
   beforeAll(async () => {
-    mesh = await Mesh.up([], [], [], undefined, async (hosts) => {
-      await hosts.add("d1", "10.79.1.4");
-      await hosts.add("d2", "10.79.1.5");
+    mesh = await Mesh.up({
+      prepare: async (hosts) => {
+        await hosts.add("d1", "10.79.1.4");
+        await hosts.add("d2", "10.79.1.5");
+      },
     });
     await sh("c", "ip link add second type bridge forward_delay 0; ip link set second up");
     for (const host of ["a", "b", "d2"] as const) {

@@ -3,7 +3,6 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
 import { timed } from "#test/e2e/support/timed.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 import type { Kit } from "#test/support/hosts/remote-kit.ts";
@@ -54,7 +53,7 @@ async function callAll(kit: Kit, numbers: readonly number[], asEach: boolean): P
   return "";
 }
 
-timed(isFullTier && (await canRun("many workloads")), "500 workloads on one host", () => {
+timed(await canRun("many workloads"), "500 workloads on one host", () => {
   let mesh: Mesh;
   let local: Remote;
   let remote: Remote;
@@ -65,7 +64,10 @@ timed(isFullTier && (await canRun("many workloads")), "500 workloads on one host
   };
 
   beforeAll(async () => {
-    mesh = await Mesh.up(["--workers", "1"], ["--workers", "3", "--access-log", "errors"]);
+    mesh = await Mesh.up({
+      agentArgsOnA: ["--workers", "1"],
+      agentArgs: ["--workers", "3", "--access-log", "errors"],
+    });
     [local, remote] = [await mesh.remote("b", 0), await mesh.remote("a", UID.client)];
     await (await mesh.remote("b", 0)).run(serve, NUMBERS);
     await mesh.meshctl("host", "grant", "add", "b", ...NUMBERS.map((n) => `default/w${n}`));

@@ -1,15 +1,16 @@
 // Tests rule repair when other programs change a host's network state under a running agent.
 // Meanwhile no request bypasses a policy, and allowed clients are served again afterwards.
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { mkdirSync, rmSync, writeFileSync } from "node:fs";
 import { talk as talkTo } from "#test/e2e/support/echo-client.ts";
 import { APP_PORTS, PortAccessLab } from "#test/e2e/support/port-access.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const can = isFull && (await canRun("repairs"));
+const can = await canRun("repairs");
 
 const eachFamily = (script: string): string =>
   ["iptables", "ip6tables"].map((program) => script.replaceAll("IPTABLES", program)).join("; ");
@@ -51,7 +52,7 @@ const CHANGES: Readonly<Record<string, string>> = {
   "ipset flush": "ipset flush",
 };
 
-for (const backend of can ? (["iptables", "nft"] as const) : [])
+for (const backend of can ? withRepeats("iptables", "nft") : [])
   describe(`repair of the ${backend} redirect after changes by other programs`, () => {
     let lab: PortAccessLab;
     let client: Remote;

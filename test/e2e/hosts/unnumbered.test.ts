@@ -1,7 +1,9 @@
 // Tests a declared port on a host whose incoming interface has no address, as with BGP unnumbered.
+
 import { afterEach, expect, test } from "bun:test";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("interfaces without an address");
@@ -19,11 +21,11 @@ spec:
 let mesh: Mesh;
 afterEach(() => mesh?.down());
 
-for (const backend of ["iptables", "nft"])
+for (const backend of withRepeats("iptables", "nft"))
   test.skipIf(!can)(
     `with ${backend}, a plaintext client reaches an app over an interface without an address, or is refused`,
     async () => {
-      mesh = await Mesh.up([], ["--redirect", backend]);
+      mesh = await Mesh.up({ agentArgs: ["--redirect", backend] });
       await mesh.apply(STOPPED);
       const script = `ip address add ${ADDRESS.b}/32 dev lo
         ip -4 address flush dev eth0

@@ -25,7 +25,10 @@ suite("meshctl cluster", () => {
   let cluster: Cluster;
 
   beforeAll(async () => {
-    mesh = await Mesh.up([], ["--workers", "1"], ["--trust-domain", "cluster.local"]);
+    mesh = await Mesh.up({
+      agentArgs: ["--workers", "1"],
+      serverArgs: ["--trust-domain", "cluster.local"],
+    });
     cluster = await Cluster.up(mesh.hosts, "", false);
     await cluster.api.createNamespace("shop");
     await cluster.addService("shop", "cart");

@@ -63,15 +63,19 @@ export class IstioLab {
     let cacerts = "";
     const agentArgs = ["--workers", "2"];
     const serverArgs = [...TRUST_DOMAIN, ...(options.usesConsul ? ON_CONSUL : [])];
-    const mesh = await Mesh.up([], agentArgs, serverArgs, undefined, async (hosts, early) => {
-      if (options.usesConsul) await startConsul(hosts);
-      const root = opensslCa(hosts.directory);
-      const state = early.stateOf("server");
-      cacerts = opensslCa(hosts.directory, root, { key: "RSA" });
-      const ownCa = opensslCa(hosts.directory, root);
-      await early.meshctl("ca", "import", ownCa, "--state-dir", state, ...TRUST_DOMAIN);
-      execFileSync("chown", ["-R", `${UID.server}:${UID.server}`, state]);
-      if (options.usesDeno) for (const name of ["a", "b", "server"] as const) early.useDeno(name);
+    const mesh = await Mesh.up({
+      agentArgs,
+      serverArgs,
+      prepare: async (hosts, early) => {
+        if (options.usesConsul) await startConsul(hosts);
+        const root = opensslCa(hosts.directory);
+        const state = early.stateOf("server");
+        cacerts = opensslCa(hosts.directory, root, { key: "RSA" });
+        const ownCa = opensslCa(hosts.directory, root);
+        await early.meshctl("ca", "import", ownCa, "--state-dir", state, ...TRUST_DOMAIN);
+        execFileSync("chown", ["-R", `${UID.server}:${UID.server}`, state]);
+        if (options.usesDeno) for (const name of ["a", "b", "server"] as const) early.useDeno(name);
+      },
     });
     let lab: IstioLab | undefined;
     try {

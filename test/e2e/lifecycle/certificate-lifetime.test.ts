@@ -14,7 +14,7 @@ test.skipIf(!can)(
   "status follows the certificates in use, also while the server is down",
   async () => {
     const serverArgs = ["--certificate-lifetime", "7d"];
-    mesh = await Mesh.up([], [], serverArgs);
+    mesh = await Mesh.up({ serverArgs });
     await untilStatus(/the mesh lasts 6d 23h/);
 
     await mesh.kill("server");

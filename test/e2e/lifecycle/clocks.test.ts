@@ -10,9 +10,7 @@ import { isSkipped, needsProgram } from "#test/support/base/skip.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { WrongClocks } from "#test/support/hosts/wrong-clocks.ts";
 
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const can =
-  isFull && !isSkipped("clocks of hosts", needsProgram("cc")) && (await canRun("clocks of hosts"));
+const can = !isSkipped("clocks of hosts", needsProgram("cc")) && (await canRun("clocks of hosts"));
 let mesh: Mesh;
 /** Sets how many seconds b's clock is ahead. */
 let setClock: (seconds: number) => void;
@@ -78,42 +76,41 @@ async function calls(count: number) {
 
 // Outside the full tier the tests are left undefined instead of skipped, because CI treats a
 // skipped test as a failure.
-if (isFull)
-  describe.skipIf(!can)("a host whose clock is wrong", () => {
-    for (const [seconds, side] of [
-      [-600, "behind"],
-      [600, "ahead"],
-    ] as const)
-      test(`ten minutes ${side}: it is drained without failed requests, status and check report it, and it recovers once the clock is set`, async () => {
-        await eventually("host b receives requests", async () => (await calls(20)).byB > 0, 30_000);
-        setClock(seconds);
-        await eventually(
-          "status reports the clock skew",
-          async () => (await hostB())?.clockAheadMs,
-          10_000,
-        );
-        expect(await calls(100)).toEqual({ codes: { "200": 100 }, byB: 0 });
-        expect(await mesh.meshctl("status")).toContain(`gets no traffic: its clock is 10m ${side}`);
-        const there = await mesh.status("b");
-        expect(there?.warnings?.[0]?.message).toMatch(
-          new RegExp(`^this machine's clock is (599|600|601) s ${side}`),
-        );
-        // An agent that has just started does not report on other hosts yet.
-        await eventually(
-          "meshctl check reports the clock skew",
-          async () => (await mesh.check("a")).stdout.includes(`its clock is 10m ${side}`),
-          20_000,
-        );
-        setClock(0);
-        await eventually(
-          "the clock skew is no longer reported",
-          async () => (await hostB())?.clockAheadMs === undefined,
-        );
-        await eventually(
-          "host b receives requests again",
-          async () => (await calls(20)).byB > 0,
-          30_000,
-        );
-        expect((await mesh.status("b"))?.warnings).toEqual([]);
-      });
-  });
+describe.skipIf(!can)("a host whose clock is wrong", () => {
+  for (const [seconds, side] of [
+    [-600, "behind"],
+    [600, "ahead"],
+  ] as const)
+    test(`ten minutes ${side}: it is drained without failed requests, status and check report it, and it recovers once the clock is set`, async () => {
+      await eventually("host b receives requests", async () => (await calls(20)).byB > 0, 30_000);
+      setClock(seconds);
+      await eventually(
+        "status reports the clock skew",
+        async () => (await hostB())?.clockAheadMs,
+        10_000,
+      );
+      expect(await calls(100)).toEqual({ codes: { "200": 100 }, byB: 0 });
+      expect(await mesh.meshctl("status")).toContain(`gets no traffic: its clock is 10m ${side}`);
+      const there = await mesh.status("b");
+      expect(there?.warnings?.[0]?.message).toMatch(
+        new RegExp(`^this machine's clock is (599|600|601) s ${side}`),
+      );
+      // An agent that has just started does not report on other hosts yet.
+      await eventually(
+        "meshctl check reports the clock skew",
+        async () => (await mesh.check("a")).stdout.includes(`its clock is 10m ${side}`),
+        20_000,
+      );
+      setClock(0);
+      await eventually(
+        "the clock skew is no longer reported",
+        async () => (await hostB())?.clockAheadMs === undefined,
+      );
+      await eventually(
+        "host b receives requests again",
+        async () => (await calls(20)).byB > 0,
+        30_000,
+      );
+      expect((await mesh.status("b"))?.warnings).toEqual([]);
+    });
+});

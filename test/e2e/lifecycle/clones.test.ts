@@ -28,9 +28,6 @@ async function pages(count: number): Promise<readonly string[]> {
   return codes;
 }
 
-const fullTierTest: typeof test | (() => void) =
-  process.env["IRONMESH_TIER"] === "full" ? test : () => {};
-
 describe.skipIf(!can)("a clone of a serving machine", () => {
   test("is rejected with a reason, while the original serves every request and the config version stays the same", async () => {
     const { version } = await status();
@@ -51,30 +48,27 @@ describe.skipIf(!can)("a clone of a serving machine", () => {
     expect(mesh.log("copy")).toContain("meshctl host token create");
   });
 
-  fullTierTest(
-    "does not replace the original after a restart of the original or of the server",
-    async () => {
-      const { version } = await status();
-      await mesh.kill("b");
-      mesh.startAgent("b");
-      await mesh.untilServing("b");
-      await eventually("b reconnects", async () => (await hostB())?.isConnected);
-      expect((await hostB())?.address).toBe(ADDRESS.b);
-      await mesh.kill("server");
-      mesh.startServer();
-      await eventually(
-        "both have contacted the server",
-        async () => {
-          const host = await hostB().catch(() => undefined);
-          return host?.isConnected === true && host.copies !== undefined;
-        },
-        40_000,
-      );
-      expect(await hostB()).toMatchObject({ address: ADDRESS.b, copies: [{ address: ADDRESS.c }] });
-      expect(new Set(await pages(20))).toEqual(new Set(["200"]));
-      expect((await status()).version).toBe(version);
-    },
-  );
+  test("does not replace the original after a restart of the original or of the server", async () => {
+    const { version } = await status();
+    await mesh.kill("b");
+    mesh.startAgent("b");
+    await mesh.untilServing("b");
+    await eventually("b reconnects", async () => (await hostB())?.isConnected);
+    expect((await hostB())?.address).toBe(ADDRESS.b);
+    await mesh.kill("server");
+    mesh.startServer();
+    await eventually(
+      "both have contacted the server",
+      async () => {
+        const host = await hostB().catch(() => undefined);
+        return host?.isConnected === true && host.copies !== undefined;
+      },
+      40_000,
+    );
+    expect(await hostB()).toMatchObject({ address: ADDRESS.b, copies: [{ address: ADDRESS.c }] });
+    expect(new Set(await pages(20))).toEqual(new Set(["200"]));
+    expect((await status()).version).toBe(version);
+  });
 
   test("can leave the mesh without removing the original", async () => {
     const { stdout, stderr } = await mesh.leaveFromCopy();

@@ -15,7 +15,7 @@ import {
   removeNamespace,
 } from "#test/support/hosts/hosts.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("a floating address"));
+const can = await canRun("a floating address");
 const FLOATING = "10.79.1.100";
 /** One Workload on both hosts has the first two ports. Each host has its own Workload for the third. */
 const PORT = { http: 7101, tcp: 7102, apart: 7103 } as const;

@@ -1,14 +1,13 @@
 // A sample of `npm run bench:health`: its mesh of all kinds works, and a harmful change is stopped.
-import { expect } from "bun:test";
+import { expect, test } from "bun:test";
 import { run } from "#cli/demo/lab/shell.ts";
 import { baseline } from "#test/bench/health/documents.ts";
 import { mutate } from "#test/bench/health/mutation.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { canRun } from "#test/support/hosts/hosts.ts";
 
 const WITHIN_MS = 240_000;
 
-fullTierTest(await canRun("generated changes"))(
+test.skipIf(!(await canRun("generated changes")))(
   "a wrong port of PostgreSQL harms real clients, and staging does not store it",
   async () => {
     const documents = baseline("", "");

@@ -3,14 +3,14 @@
 import { expect } from "bun:test";
 import { run } from "#cli/demo/lab/shell.ts";
 import type { Figure } from "#test/bench/control/figures.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 
 const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
 const TIMEOUT_MS = 900_000;
 /** `npm run test:large` sets 60. */
 const REAL_AGENTS = process.env["REAL_AGENTS"] ?? "15";
-const test = fullTierTest(!isSkipped("lost servers", NEEDS_PRIVILEGES));
+const test = testIf(!isSkipped("lost servers", NEEDS_PRIVILEGES));
 
 /** `of` returns a measure's value in each case. `log` explains a failure. */
 async function bench(options: string) {

@@ -1,19 +1,18 @@
 // Tests that real agents keep many idle mTLS connections, and survive when all end at once.
-import { expect } from "bun:test";
+import { expect, test } from "bun:test";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const CONNECTIONS = 8_000;
 const ECHO = { host: ADDRESS.b, port: BACKEND.echo };
 const HOSTS = ["a", "b"] as const;
 
-fullTierTest(await canRun("many connections that end at once"))(
+test.skipIf(!(await canRun("many connections that end at once")))(
   "a program that exits with 8,000 connections stalls no thread, and ends no other connection",
   async () => {
     // With one thread, the bystander shares it with all other connections.
-    const mesh = await Mesh.up([], ["--workers", "1"]);
+    const mesh = await Mesh.up({ agentArgs: ["--workers", "1"] });
     try {
       const [bystander, program] = await Promise.all([
         mesh.remote("a", UID.client),

@@ -1,6 +1,7 @@
 // Tests connections across upgrades (ADR 80). Relays of gateways and containers move to the new
 // process, and all other streams stay in old processes. The tests build on each other.
 // IRONMESH_HOLD_SECONDS=960 holds the streams for 16 minutes, to show that no time limit ends them.
+
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { chmodSync, copyFileSync, readdirSync, readlinkSync, renameSync } from "node:fs";
 import { isRunning } from "#agent/io/host-files.ts";
@@ -11,15 +12,15 @@ import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import { peerWorkload } from "#test/e2e/support/peer-servers.ts";
 import { BACKEND, PEERS, UID } from "#test/e2e/support/ports.ts";
 import { HELD_STREAMS, StreamHolder } from "#test/e2e/support/stream-holder.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { writeCredential } from "#test/support/gateway/credential-files.ts";
 import { ADDRESS, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
 import { testCa } from "#test/support/security/test-pki.ts";
 
 const HOLD_MS = 1_000 * Number(process.env["IRONMESH_HOLD_SECONDS"] ?? 0);
 setDefaultTimeout(240_000 + HOLD_MS);
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("old processes"));
-const test = fullTierTest(can);
+const can = await canRun("old processes");
+const test = testIf(can);
 const [PLAIN, SECURE, EGRESS] = [7_300, 7_301, 7_302];
 
 const toEcho = (gateway: string, selector: string, servers: string): string => `
@@ -79,8 +80,12 @@ let holders = 0;
 if (can)
   beforeAll(async () => {
     const args = ["--drain-timeout", "1s", "--shutdown-delay", "0s", "--workers", "3"];
-    mesh = await Mesh.up(["--upgrade-processes-max", "2"], args, [], undefined, async (hosts) => {
-      container = await addContainer(hosts, "a");
+    mesh = await Mesh.up({
+      agentArgsOnA: ["--upgrade-processes-max", "2"],
+      agentArgs: args,
+      prepare: async (hosts) => {
+        container = await addContainer(hosts, "a");
+      },
     });
     const peer = await mesh.hosts.nodeProgram(
       new URL("../programs/grpc-peer.ts", import.meta.url).pathname,

@@ -23,22 +23,25 @@ let mesh: Mesh;
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up([], [], ["--advertise", ADDRESS6.c], undefined, async (hosts) => {
-    const on = (host: "a" | "b" | "c", args: string) =>
-      runOrThrow(["ip", "-n", hosts.namespaceOf(host), ...args.split(" ")]);
-    await on("b", `addr add ${SECOND}/24 dev eth0`);
-    for (const address of [BALANCED, ANYCAST, ROUTED])
-      await on("b", `addr add ${address}/32 dev lo`);
-    await on("a", `addr add ${ANYCAST}/32 dev lo`);
-    await on("a", `route add 10.88.0.0/24 via ${ADDRESS.b}`);
-    await on("c", `route add 10.88.0.0/24 via ${ADDRESS.b}`);
-    await on("c", `route add blackhole ${BALANCED}`);
-    await on("a", `rule add to ${BALANCED} ipproto udp blackhole`);
-    for (const host of ["a", "b"] as const) {
-      await on(host, "link add bridge0 type bridge");
-      await on(host, `addr add ${BRIDGE}/16 dev bridge0`);
-      await on(host, "link set bridge0 up");
-    }
+  mesh = await Mesh.up({
+    serverArgs: ["--advertise", ADDRESS6.c],
+    prepare: async (hosts) => {
+      const on = (host: "a" | "b" | "c", args: string) =>
+        runOrThrow(["ip", "-n", hosts.namespaceOf(host), ...args.split(" ")]);
+      await on("b", `addr add ${SECOND}/24 dev eth0`);
+      for (const address of [BALANCED, ANYCAST, ROUTED])
+        await on("b", `addr add ${address}/32 dev lo`);
+      await on("a", `addr add ${ANYCAST}/32 dev lo`);
+      await on("a", `route add 10.88.0.0/24 via ${ADDRESS.b}`);
+      await on("c", `route add 10.88.0.0/24 via ${ADDRESS.b}`);
+      await on("c", `route add blackhole ${BALANCED}`);
+      await on("a", `rule add to ${BALANCED} ipproto udp blackhole`);
+      for (const host of ["a", "b"] as const) {
+        await on(host, "link add bridge0 type bridge");
+        await on(host, `addr add ${BRIDGE}/16 dev bridge0`);
+        await on(host, "link set bridge0 up");
+      }
+    },
   });
 });
 afterAll(() => mesh?.down());

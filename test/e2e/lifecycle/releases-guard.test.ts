@@ -1,11 +1,13 @@
 // An upgrade from the previous release stops at a host that relies on its guard of iptables rules, on
 // its bypass for containers, or on containers' open addresses.
+
 import { describe, expect, onTestFinished, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { mkdirSync } from "node:fs";
 import { addContainer, type Container } from "#test/e2e/support/container.ts";
 import { MixedMesh, VERSION_OF } from "#test/e2e/support/mixed-mesh.ts";
 import { BACKEND } from "#test/e2e/support/ports.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 import { ADDRESS, eventually } from "#test/support/hosts/hosts.ts";
 import { NEEDS_HISTORY } from "#test/support/releases/previous.ts";
@@ -46,7 +48,7 @@ describe.skipIf(isSkipped("the guard's upgrade", reason))("an upgrade of the gua
     TIMEOUT_MS,
   );
 
-  test.each(["iptables", "nft"])(
+  test.each(withRepeats("iptables", "nft"))(
     "names the containers whose calls would fail, with %s",
     async (backend) => {
       let container: Container | undefined;

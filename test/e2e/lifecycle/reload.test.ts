@@ -82,7 +82,7 @@ beforeAll(async () => {
   if (!can) return;
   buildExecutable(PREVIOUS.commit);
   buildExecutable(EARLY_BUILD);
-  mesh = await Mesh.up([], ["--workers", "1"]);
+  mesh = await Mesh.up({ agentArgs: ["--workers", "1"] });
   const peer = new URL("../programs/grpc-peer.ts", import.meta.url).pathname;
   const serve = ["node", await mesh.hosts.nodeProgram(peer), "serve", `${PEERS.grpc}`];
   mesh.hosts.spawn("b", serve, { uid: UID.grpc, log: "grpc" });

@@ -17,7 +17,7 @@ test.skipIf(!can)(
   "agents with expired certificates find a restored server, and hand back their changes",
   async () => {
     const serverArgs = ["--certificate-lifetime", `${LIFETIME_SECONDS}s`];
-    mesh = await Mesh.up([], [], serverArgs);
+    mesh = await Mesh.up({ serverArgs });
     const [state, key, file] = [
       mesh.stateOf("server"),
       mesh.stateOf("key"),

@@ -5,7 +5,7 @@ import { writeFileSync } from "node:fs";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const can = (await canRun("staged changes with pools")) && process.env["IRONMESH_TIER"] === "full";
+const can = await canRun("staged changes with pools");
 const RESOURCES = `
 apiVersion: ironmesh.dev/v1
 kind: Workload
@@ -32,7 +32,7 @@ let mesh: Mesh;
 
 describe.skipIf(!can)("with a pool as the only client", () => {
   beforeAll(async () => {
-    mesh = await Mesh.up([], agentArgs);
+    mesh = await Mesh.up({ agentArgs });
     const server = `net.createServer((s) => s.on("error", () => {}).pipe(s)).on("connection", () => console.log("accepted")).listen(4300, () => console.log("up"))`;
     mesh.hosts.spawn("b", ["node", "-e", server], { uid: 4301, log: "ledger" });
     await eventually("the server listens", () => mesh.log("ledger").includes("up"));

@@ -7,7 +7,7 @@ import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const can = (await canRun("staged changes of roles")) && process.env["IRONMESH_TIER"] === "full";
+const can = await canRun("staged changes of roles");
 const service = (name: string, role: string) =>
   `{ name: ${name}, ports: [{ port: 4400, protocol: TCP }], closeConnectionsWhenUnready: true,
      probe: { httpGet: { port: 4401, path: /${role} }, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 1 } }`;

@@ -15,7 +15,7 @@ import {
 } from "#test/e2e/support/two-servers.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const can = (await canRun("staged changes")) && process.env["IRONMESH_TIER"] === "full";
+const can = await canRun("staged changes");
 const WITHIN_MS = 90_000;
 /** On a busy host a request counts as slow only after seconds, and a verdict needs five samples. */
 const STAGE = "5s";
@@ -152,7 +152,7 @@ describe.skipIf(!can)("with one server", () => {
 
 describe.skipIf(!can)("with two servers on Consul", () => {
   beforeAll(async () => {
-    mesh = await Mesh.up([], [], ON_CONSUL, undefined, startConsul);
+    mesh = await Mesh.up({ serverArgs: ON_CONSUL, prepare: startConsul });
     await startSecondServer(mesh);
     await startLoad();
   });

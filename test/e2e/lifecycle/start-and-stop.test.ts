@@ -13,7 +13,7 @@ let mesh: Mesh;
 
 beforeAll(async () => {
   // With this drain timeout, an agent exits within a test only because its last request has ended.
-  if (can) mesh = await Mesh.up([], ["--drain-timeout", "3600s"]);
+  if (can) mesh = await Mesh.up({ agentArgs: ["--drain-timeout", "3600s"] });
 });
 afterAll(() => mesh?.down());
 

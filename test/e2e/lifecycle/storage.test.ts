@@ -15,26 +15,29 @@ import {
 import { tmpdir } from "node:os";
 import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("full disks"));
-const test = fullTierTest(can);
+const can = await canRun("full disks");
+const test = testIf(can);
 const mounts: string[] = [];
 const serverArgs = ["--certificate-lifetime", "24s"];
 let mesh: Mesh;
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up([], [], serverArgs, undefined, async (hosts) => {
-    for (const name of ["agent-b", "server"]) {
-      // Outside the hosts' directory, which a failed start removes.
-      const path = mkdtempSync(`${tmpdir()}/ironmesh-disk-`);
-      const options = ["-t", "tmpfs", "-o", "size=8m,mode=0700", "tmpfs", path];
-      if (spawnSync("mount", options).status !== 0) throw new Error(`cannot mount ${path}`);
-      mounts.push(path);
-      symlinkSync(path, `${hosts.directory}/state-${name}`);
-    }
+  mesh = await Mesh.up({
+    serverArgs,
+    prepare: async (hosts) => {
+      for (const name of ["agent-b", "server"]) {
+        // Outside the hosts' directory, which a failed start removes.
+        const path = mkdtempSync(`${tmpdir()}/ironmesh-disk-`);
+        const options = ["-t", "tmpfs", "-o", "size=8m,mode=0700", "tmpfs", path];
+        if (spawnSync("mount", options).status !== 0) throw new Error(`cannot mount ${path}`);
+        mounts.push(path);
+        symlinkSync(path, `${hosts.directory}/state-${name}`);
+      }
+    },
   });
 });
 afterAll(async () => {

@@ -20,7 +20,9 @@ const successors: number[] = [];
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up([], ["--workers", "0", "--test-faults", "--test-quiet-time", "1s"]);
+  mesh = await Mesh.up({
+    agentArgs: ["--workers", "0", "--test-faults", "--test-quiet-time", "1s"],
+  });
   await mesh.apply(SYSLOG);
   client = await mesh.remote("a", UID.client);
   app = await mesh.remote("b", UID.datagrams);

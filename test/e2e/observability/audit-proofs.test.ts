@@ -1,5 +1,5 @@
 // Go's sumdb/tlog and sumdb/note check the audit log's proofs and checkpoints.
-import { expect } from "bun:test";
+import { expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { generateKeyPairSync } from "node:crypto";
 import { signCheckpoint } from "#agent/audit/checkpoint.ts";
@@ -11,10 +11,7 @@ import {
   withLines,
 } from "#agent/audit/tree.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
-
-const test = fullTierTest();
 
 function acceptedByGo(claims: readonly object[]): boolean[] {
   const checker = execFileSync("bash", ["test/peers/tlog"], { encoding: "utf8" }).trim();

@@ -9,13 +9,13 @@ import { type AuditRecord, parseAuditJson } from "#agent/api/operator/audit.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
 import { ON_CONSUL, startConsul, startSecondServer } from "#test/e2e/support/two-servers.ts";
-import { fullTierTest, isFullTier } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { unconfined } from "#test/support/hosts/unconfined.ts";
 import { testServerPem } from "#test/support/security/test-pki.ts";
 
-const can = isFullTier && (await canRun("audit sinks"));
-const test = fullTierTest(can);
+const can = await canRun("audit sinks");
+const test = testIf(can);
 const OUTAGE_MS = 1_000 * Number(process.env["IRONMESH_AUDIT_OUTAGE_SECONDS"] ?? 3);
 const directory = mkdtempSync(`${tmpdir()}/ironmesh-e2e-audit-`);
 const COLLECTORS = ["syslog", "otlp"];
@@ -63,13 +63,11 @@ service: { pipelines: { logs: { receivers: [otlp], exporters: [otlp_http] } } }`
 beforeAll(async () => {
   if (!can) return;
   chmodSync(directory, 0o777);
-  mesh = await Mesh.up(
-    [],
-    ["--workers", "2", "--log-dir", directory],
-    ON_CONSUL,
-    undefined,
-    startConsul,
-  );
+  mesh = await Mesh.up({
+    agentArgs: ["--workers", "2", "--log-dir", directory],
+    serverArgs: ON_CONSUL,
+    prepare: startConsul,
+  });
   await startSecondServer(mesh);
   const { certificatePem, keyPem } = await testServerPem([ADDRESS.c]);
   const root = readFileSync(`${mesh.stateOf("server")}/ca/root-private.pem`, "utf8");

@@ -1,4 +1,5 @@
 // The dashboard's data from real agents, and an undo through another config server over the same Consul.
+
 import { afterAll, beforeAll, expect } from "bun:test";
 import { readFileSync } from "node:fs";
 import type {
@@ -17,16 +18,20 @@ import {
   startConsul,
   startSecondServer,
 } from "#test/e2e/support/two-servers.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("the dashboard's data"));
-const test = fullTierTest(can);
+const can = await canRun("the dashboard's data");
+const test = testIf(can);
 let mesh: Mesh;
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up([], ["--workers", "1"], ON_CONSUL, undefined, startConsul);
+  mesh = await Mesh.up({
+    agentArgs: ["--workers", "1"],
+    serverArgs: ON_CONSUL,
+    prepare: startConsul,
+  });
   await startSecondServer(mesh);
 });
 afterAll(() => mesh?.down());

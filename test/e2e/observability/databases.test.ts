@@ -1,13 +1,14 @@
 // Tests the figures of TCP edges with real PostgreSQL, MariaDB and Redis: response times against the
 // clients' own, connections that wait by design, and a server that freezes.
+
 import { afterAll, beforeAll, expect } from "bun:test";
 import type { EdgeView, GraphView } from "#agent/api/session/edges.ts";
 import { PeerMesh } from "#test/e2e/support/peer-servers.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("databases"));
-const test = fullTierTest(can);
+const can = await canRun("databases");
+const test = testIf(can);
 const STALLS = "ironmesh_tcp_response_stalls_total";
 const CALLS = 60;
 const LUA_WAIT =

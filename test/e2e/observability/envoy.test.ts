@@ -1,20 +1,18 @@
 // Sends the same requests to the real Envoy and to our data plane, and compares the results of log
 // filters, tag expressions and the operators for durations.
-import { afterAll, beforeAll, expect } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { connect, createServer, type Server } from "node:net";
 import { tmpdir } from "node:os";
 import type { LoggedCall } from "#agent/base/format/logged-call.ts";
 import { Evaluator } from "#agent/observe/expressions/evaluator.ts";
-import { fullTierTest, isFullTier } from "#test/support/base/full-tier.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";
 import { respondEach } from "#test/support/http/one-hop.ts";
 import { DocumentMesh } from "#test/support/mesh/document-mesh.ts";
 import { serve } from "#test/support/mesh/external-service.ts";
 
-const test = fullTierTest();
-const files = isFullTier ? mkdtempSync(`${tmpdir()}/ironmesh-e2e-envoy-`) : "";
+const files = mkdtempSync(`${tmpdir()}/ironmesh-e2e-envoy-`);
 const linesOf = (name: string): string[] =>
   existsSync(`${files}/${name}`)
     ? readFileSync(`${files}/${name}`, "utf8").split("\n").slice(0, -1)
@@ -149,7 +147,6 @@ let app: Server | undefined;
 let onRequest: (write: (text: string) => void) => void;
 
 beforeAll(async () => {
-  if (!isFullTier) return;
   app = createServer((socket) =>
     socket.on("data", () => onRequest((text) => socket.write(text))).on("error", () => {}),
   ).listen(`${files}/app.sock`);
@@ -166,7 +163,7 @@ beforeAll(async () => {
 afterAll(() => {
   envoy?.kill("SIGKILL");
   app?.close();
-  if (isFullTier) rmSync(files, { recursive: true });
+  rmSync(files, { recursive: true });
 });
 
 /** Sends the calls through two agents, and returns the result of `read` for each at the second. */

@@ -7,12 +7,12 @@ import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync
 import { tmpdir } from "node:os";
 import { textOf } from "#test/docs/pages.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
-import { fullTierTest, isFullTier } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { unconfined } from "#test/support/hosts/unconfined.ts";
 
-const can = isFullTier && (await canRun("the page on integrations"));
-const test = fullTierTest(can);
+const can = await canRun("the page on integrations");
+const test = testIf(can);
 const directory = mkdtempSync(`${tmpdir()}/ironmesh-e2e-integrations-`);
 const PAGE = textOf("docs/tasks/integrations.md")
   .replaceAll("192.0.2.10", ADDRESS.c)
@@ -39,10 +39,9 @@ function fileOf(language: string): string {
 beforeAll(async () => {
   if (!can) return;
   chmodSync(directory, 0o777);
-  mesh = await Mesh.up(
-    [],
-    ["--workers", "2", "--log-dir", directory, "--metrics", "0.0.0.0:15020"],
-  );
+  mesh = await Mesh.up({
+    agentArgs: ["--workers", "2", "--log-dir", directory, "--metrics", "0.0.0.0:15020"],
+  });
   const opa = ["addr=:9191", "path=mesh/authz/decision"].map(
     (one) => `--set=plugins.envoy_ext_authz_grpc.${one}`,
   );

@@ -1,15 +1,16 @@
 // Tests `stat` and `tap` with real agents and mesh-unaware apps: a 90/10 canary, the phases of a slow
 // request, and a delay that makes an edge slow.
+
 import { afterAll, beforeAll, expect } from "bun:test";
 import type { BreakdownRow } from "#agent/api/session/breakdown.ts";
 import type { EdgeView } from "#agent/api/session/edges.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID, VERSIONS } from "#test/e2e/support/ports.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("latency"));
-const test = fullTierTest(can);
+const can = await canRun("latency");
+const test = testIf(can);
 const APPS = [
   ["v1", UID.versionOne, VERSIONS.one],
   ["v2", UID.versionTwo, VERSIONS.two],

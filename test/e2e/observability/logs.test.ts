@@ -13,11 +13,11 @@ import {
   startConsul,
   startSecondServer,
 } from "#test/e2e/support/two-servers.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("logs and taps"));
-const test = fullTierTest(can);
+const can = await canRun("logs and taps");
+const test = testIf(can);
 const logDir = mkdtempSync(`${tmpdir()}/ironmesh-e2e-logs-`);
 let mesh: Mesh;
 
@@ -25,7 +25,11 @@ beforeAll(async () => {
   if (!can) return;
   chmodSync(logDir, 0o777);
   const args = ["--workers", "2", "--access-log", "off", "--log-dir", logDir];
-  mesh = await Mesh.up([], args, [...ON_CONSUL, "--log-level", "debug"], undefined, startConsul);
+  mesh = await Mesh.up({
+    agentArgs: args,
+    serverArgs: [...ON_CONSUL, "--log-level", "debug"],
+    prepare: startConsul,
+  });
   await startSecondServer(mesh);
 });
 afterAll(async () => {

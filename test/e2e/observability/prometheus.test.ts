@@ -34,7 +34,7 @@ import {
 } from "#test/support/telemetry/grafana.ts";
 import { ISTIO_SERIES } from "#test/support/telemetry/istio-series.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("Prometheus"));
+const can = await canRun("Prometheus");
 const TOOLS = resolve(".cache/prometheus");
 /** `manifests/addons/dashboards` of a checkout of Istio. No package has these files, so the set-up does not fetch them. */
 const ISTIO_DASHBOARDS = process.env["IRONMESH_ISTIO_DASHBOARDS"];
@@ -131,7 +131,10 @@ if (can)
       "--output-certs",
       `default/client=${certs}`,
     ];
-    mesh = await Mesh.up(onA, ["--metrics", "0.0.0.0:15020", "--workers", "2"]);
+    mesh = await Mesh.up({
+      agentArgsOnA: onA,
+      agentArgs: ["--metrics", "0.0.0.0:15020", "--workers", "2"],
+    });
     client = await mesh.remote("a", UID.client);
     files = `${mesh.hosts.directory}/prometheus`;
     mkdirSync(files);

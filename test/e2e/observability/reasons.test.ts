@@ -6,10 +6,9 @@ import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { GraphView } from "#agent/api/session/edges.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const can = isFullTier && (await canRun("reasons"));
+const can = await canRun("reasons");
 const WITHIN_MS = 60_000;
 const APP = 8_400;
 let mesh: Mesh;
@@ -55,7 +54,7 @@ const REPLICA = `for (const port of [${APP}, ${APP + 1}]) require("http").create
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up(["--mode", "all"]);
+  mesh = await Mesh.up({ agentArgsOnA: ["--mode", "all"] });
   app = mesh.hosts.spawn("b", ["node", "-e", REPLICA], { uid: UID.postgres, log: "replica" });
   await mesh.apply(RESOURCES);
 });

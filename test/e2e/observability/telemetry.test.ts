@@ -1,17 +1,18 @@
 // Traces, metrics and logs of real agents reach an OpenTelemetry Collector behind TLS, and `meshctl logs` follows two hosts.
 // test/deno/mesh-observability.test.ts runs this file under Deno too.
+
 import { afterAll, beforeAll, expect } from "bun:test";
 import { chmodSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("telemetry"));
-const test = fullTierTest(can);
+const can = await canRun("telemetry");
+const test = testIf(can);
 const APP = { uid: 62_450, port: 7_220 };
 const files = mkdtempSync(`${tmpdir()}/ironmesh-e2e-telemetry-`);
 const read = (name: string): string =>
@@ -116,7 +117,9 @@ service: { pipelines: { traces: ${pipeline}, metrics: ${pipeline}, logs: ${pipel
 beforeAll(async () => {
   if (!can) return;
   chmodSync(files, 0o777);
-  mesh = await Mesh.up([], ["--workers", "1", "--access-log", "off", "--log-dir", files]);
+  mesh = await Mesh.up({
+    agentArgs: ["--workers", "1", "--access-log", "off", "--log-dir", files],
+  });
   await startCollector();
   for (const host of ["a", "b"] as const)
     await (await mesh.remote(host, APP.uid)).run(

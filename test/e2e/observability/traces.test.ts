@@ -14,8 +14,7 @@ import { CHROMIUM } from "#test/support/telemetry/browser.ts";
 import { type SeenSpan, spansIn } from "#test/support/telemetry/otlp-spans.ts";
 import { openTelemetryPackages } from "#test/vm/probes/traced.ts";
 
-const isFull = process.env["IRONMESH_TIER"] === "full"; // the receivers are built by Go
-const can = isFull && (await canRun("traces"));
+const can = await canRun("traces");
 
 const BUILD_MAX_MS = 1_800_000;
 const USERS = { collector: 62_440, shop: 62_441, stock: 62_442 };
@@ -150,7 +149,7 @@ if (can)
         await runOrThrow(["bash", "test/peers/collector", name], { timeoutMs: BUILD_MAX_MS })
       ).trim();
     const [otelcol, jaeger] = [await built("otelcol"), await built("jaeger")];
-    mesh = await Mesh.up([], ["--workers", "1"]);
+    mesh = await Mesh.up({ agentArgs: ["--workers", "1"] });
     const { publicDir: files, directory } = mesh.hosts;
     const args = ["--collector.otlp.grpc.host-port=:4317", "--collector.otlp.http.host-port=:4318"];
     const as = { uid: UID.outside, log: "jaeger", env: { OTEL_TRACES_SAMPLER: "always_off" } };

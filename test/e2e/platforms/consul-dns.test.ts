@@ -7,7 +7,7 @@ import { BACKEND, UID } from "#test/e2e/support/ports.ts";
 import { ON_CONSUL, startConsulWith } from "#test/e2e/support/two-servers.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("Consul's DNS"));
+const can = await canRun("Consul's DNS");
 
 /** Servers on a and on c, which respond with the address that the client reached. */
 const [PORT, OTHER_PORT] = [7201, 7202];
@@ -105,15 +105,18 @@ if (can)
     }
 
     beforeAll(async () => {
-      mesh = await Mesh.up([], [], ON_CONSUL, undefined, (hosts) => {
-        const etc = `/etc/netns/${hosts.namespaceOf("a")}`;
-        writeFileSync(`${etc}/resolv.conf`, `nameserver ${ADDRESS6.c}\n`);
-        appendFileSync(`${etc}/hosts`, "127.0.1.1 only-in-hosts self.cloud.test\n");
-        return startConsulWith(hosts, [
-          "-dns-port=53",
-          `-recursor=${ADDRESS.c}`,
-          `-hcl=addresses { dns = "${ADDRESS6.c}" }`,
-        ]);
+      mesh = await Mesh.up({
+        serverArgs: ON_CONSUL,
+        prepare: (hosts) => {
+          const etc = `/etc/netns/${hosts.namespaceOf("a")}`;
+          writeFileSync(`${etc}/resolv.conf`, `nameserver ${ADDRESS6.c}\n`);
+          appendFileSync(`${etc}/hosts`, "127.0.1.1 only-in-hosts self.cloud.test\n");
+          return startConsulWith(hosts, [
+            "-dns-port=53",
+            `-recursor=${ADDRESS.c}`,
+            `-hcl=addresses { dns = "${ADDRESS6.c}" }`,
+          ]);
+        },
       });
       await setZone(ZONE);
       await mesh.hosts.run("a", ["ip", "address", "add", METADATA, "dev", "lo"], { uid: 0 });

@@ -20,7 +20,6 @@ import {
 } from "#test/support/policy/imported-mesh.ts";
 import { TestConsul } from "#test/support/server/consul.ts";
 
-const isFull = process.env["IRONMESH_TIER"] === "full"; // Go builds that Consul
 const RUNS = 30;
 const CALLERS = ["web", "api", "later"];
 const WAIT_MS = 60_000;
@@ -121,7 +120,7 @@ const SHADOWED: [object[], object[]] = [
   [{ Name: "web", Action: "deny" }],
 ];
 
-test.each(isFull ? ["allow", "deny"] : [])(
+test.each(["allow", "deny"])(
   "with the default %s, imported policies never allow more than Consul's sidecar, and match it unless a loss is reported",
   async (verdict) => {
     const { consul, env, port, start, stop } = await startSidecar(verdict === "deny");

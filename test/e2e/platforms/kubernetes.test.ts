@@ -46,14 +46,16 @@ suite("Kubernetes services", () => {
 
   beforeAll(async () => {
     files = new ServerFiles();
-    mesh = await Mesh.up([], [], [], undefined, async (hosts) => {
-      apiServer = await ApiServer.up(onHost(hosts, "c"), 6443);
-      for (const PORT of ["8081", "8082"])
-        hosts.spawn("c", ["node", "-e", TASK_APP], {
-          uid: UID.outside,
-          log: "pods",
-          env: { PORT, NAME: PORT },
-        });
+    mesh = await Mesh.up({
+      prepare: async (hosts) => {
+        apiServer = await ApiServer.up(onHost(hosts, "c"), 6443);
+        for (const PORT of ["8081", "8082"])
+          hosts.spawn("c", ["node", "-e", TASK_APP], {
+            uid: UID.outside,
+            log: "pods",
+            env: { PORT, NAME: PORT },
+          });
+      },
     });
     await apiServer.createNamespace("orders");
   });

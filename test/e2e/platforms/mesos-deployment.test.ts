@@ -53,10 +53,13 @@ suite("a rolling deployment on Mesos", () => {
     files = new ServerFiles();
     const source = mesosSource("b", files.write("credential", `ironmesh:${MESOS_SECRET}`));
     const sources = files.write("sources.yaml", { sources: [{ name: "mesos", mesos: source }] });
-    mesh = await Mesh.up([], [], ["--sources", sources], undefined, async (hosts) => {
-      hosts.mountCgroups = MOUNT_CGROUPS_V1;
-      mesos = await new Mesos(hosts, "b").start();
-      marathon = await new Marathon(mesos).subscribe();
+    mesh = await Mesh.up({
+      serverArgs: ["--sources", sources],
+      prepare: async (hosts) => {
+        hosts.mountCgroups = MOUNT_CGROUPS_V1;
+        mesos = await new Mesos(hosts, "b").start();
+        marathon = await new Marathon(mesos).subscribe();
+      },
     });
     await mesh.meshctl("host", "grant", "add", "b", "default/shop-api", "default/shop-web");
     const policies = fromGuide("STRICT").replace("serviceAccounts: [", "$&default/client, ");

@@ -51,18 +51,18 @@ suite("Mesos tasks", () => {
     const credential = files.write("credential", `ironmesh:${MESOS_SECRET}`);
     const members = ["a", "b"] as const;
     const sources = members.map((name) => ({ name, mesos: mesosSource(name, credential) }));
-    const args = [
-      ["--redirect", "iptables"],
-      ["--redirect", "nft"],
-      ["--sources", files.write("sources.yaml", { sources })],
-    ] as const;
-    mesh = await Mesh.up(...args, undefined, async (hosts) => {
-      hosts.mountCgroups = MOUNT_CGROUPS_V1;
-      for (const host of members) {
-        mesos[host] = await new Mesos(hosts, host).start();
-        marathon[host] = await new Marathon(mesos[host]).subscribe();
-      }
-      intruder = await new Marathon(mesos.a, "intruder").subscribe();
+    mesh = await Mesh.up({
+      agentArgsOnA: ["--redirect", "iptables"],
+      agentArgs: ["--redirect", "nft"],
+      serverArgs: ["--sources", files.write("sources.yaml", { sources })],
+      prepare: async (hosts) => {
+        hosts.mountCgroups = MOUNT_CGROUPS_V1;
+        for (const host of members) {
+          mesos[host] = await new Mesos(hosts, host).start();
+          marathon[host] = await new Marathon(mesos[host]).subscribe();
+        }
+        intruder = await new Marathon(mesos.a, "intruder").subscribe();
+      },
     });
   });
 

@@ -160,7 +160,11 @@ suite("Nomad tasks", () => {
     mkdirSync(initScope, { recursive: true });
     const nomad = { addresses: [URL], cgroupRoot: ROOT };
     const sources = files.write("sources.yaml", { sources: [{ name: "nomad", nomad }] });
-    mesh = await Mesh.up([], ["--redirect", "nft"], ["--sources", sources], undefined, shareMounts);
+    mesh = await Mesh.up({
+      agentArgs: ["--redirect", "nft"],
+      serverArgs: ["--sources", sources],
+      prepare: shareMounts,
+    });
     const { hosts } = mesh;
     const as = { uid: 0, env: DOCKER_ENV };
     const config = files.write("docker.json", DOCKER_CONFIG);

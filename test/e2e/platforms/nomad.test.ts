@@ -138,17 +138,25 @@ suite("Nomad allocations", () => {
     files.write("overlay.conflist", OVERLAY);
     files.write("token", "00000000-0000-0000-0000-000000000000");
     const sources = writeSources("300ms");
-    mesh = await Mesh.up([], [], ["--sources", sources], undefined, async (hosts) => {
-      hosts.mountCgroups = "mount -t cgroup2 none /sys/fs/cgroup";
-      const command = [
-        // Nomad creates its network namespaces there.
-        ...["sh", "-ec", 'mount -t tmpfs none /run; mount -t tmpfs none /var/lib; exec "$@"', "sh"],
-        `${PLATFORMS}/bin/nomad`,
-        "agent",
-        "-config",
-        files.write("nomad.hcl", config(files.directory)),
-      ];
-      nomad = hosts.spawn("b", command, { uid: 0, log: "nomad" });
+    mesh = await Mesh.up({
+      serverArgs: ["--sources", sources],
+      prepare: async (hosts) => {
+        hosts.mountCgroups = "mount -t cgroup2 none /sys/fs/cgroup";
+        const command = [
+          // Nomad creates its network namespaces there.
+          ...[
+            "sh",
+            "-ec",
+            'mount -t tmpfs none /run; mount -t tmpfs none /var/lib; exec "$@"',
+            "sh",
+          ],
+          `${PLATFORMS}/bin/nomad`,
+          "agent",
+          "-config",
+          files.write("nomad.hcl", config(files.directory)),
+        ];
+        nomad = hosts.spawn("b", command, { uid: 0, log: "nomad" });
+      },
     });
     await untilText("SecretID", async () => (token = await request("POST", "/v1/acl/bootstrap")));
     token = JSON.parse(token).SecretID;

@@ -37,7 +37,7 @@ let mesh: Mesh;
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up([], ["--exec-probes"]);
+  mesh = await Mesh.up({ agentArgs: ["--exec-probes"] });
   mesh.hosts.spawn("b", ["node", "-e", APP], { uid: UID.unmanaged, log: "vm" });
   await mesh.apply(GROUP);
 });

@@ -148,7 +148,7 @@ beforeAll(async () => {
   if (!can) return;
   chmodSync(directory, 0o755);
   copyFileSync(setUp("coraza"), modulePath);
-  mesh = await Mesh.up([], ["--workers", "1"], ["--plugin-dir", directory]);
+  mesh = await Mesh.up({ agentArgs: ["--workers", "1"], serverArgs: ["--plugin-dir", directory] });
   await mesh.apply(GATEWAY);
 });
 afterAll(async () => {

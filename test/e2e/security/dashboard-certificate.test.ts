@@ -1,10 +1,12 @@
 // Tests the dashboard's own port with a real server under both runtimes, and curl.
+
 import { afterEach, expect, test } from "bun:test";
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { copyDenoScript } from "#test/support/base/deno-script.ts";
 import { freePort } from "#test/support/base/free-port.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { testServerPem } from "#test/support/security/test-pki.ts";
 
@@ -17,7 +19,7 @@ afterEach(() => {
 
 const write = (name: string, text: string): void => writeFileSync(`${directory}/${name}`, text);
 
-test.each(["Bun", "Deno"])(
+test.each(withRepeats("Bun", "Deno"))(
   "under %s, the port serves only the dashboard, and loads a renewed certificate",
   async (runtime) => {
     directory = mkdtempSync(`${tmpdir()}/ironmesh-dashboard-`);

@@ -1,8 +1,7 @@
 // Tests `--default-deny-ports` with real agents. test/netns/default-deny.test.ts covers the rules.
-import { expect } from "bun:test";
+import { expect, test } from "bun:test";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 
@@ -18,10 +17,10 @@ spec:
   services: [{ name: task, ports: [{ port: ${PORT}, protocol: TCP }] }]
 `;
 
-fullTierTest(await canRun("default-deny ports"))(
+test.skipIf(!(await canRun("default-deny ports")))(
   "a task's port is closed until its Workload arrives, also while the agent is dead",
   async () => {
-    const mesh = await Mesh.up([], ["--default-deny-ports", "20000-32000"]);
+    const mesh = await Mesh.up({ agentArgs: ["--default-deny-ports", "20000-32000"] });
     try {
       const task = await mesh.remote("b", UID.chat);
       for (const port of [PORT, PORT + 1, 19_999])

@@ -22,8 +22,10 @@ let mesh: Mesh;
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up([], [], [], undefined, async (hosts) => {
-    hosts.mountCgroups = "mount -t cgroup2 none /sys/fs/cgroup";
+  mesh = await Mesh.up({
+    prepare: async (hosts) => {
+      hosts.mountCgroups = "mount -t cgroup2 none /sys/fs/cgroup";
+    },
   });
   await mesh.meshctl("host", "grant", "add", "b", "default/app", "default/sliced");
   const env = ["env", "NAME=app", `PORT=${PORT}`];

@@ -7,8 +7,7 @@ import { PEERS, UID } from "#test/e2e/support/ports.ts";
 import { timed } from "#test/e2e/support/timed.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const isFull = process.env["IRONMESH_TIER"] === "full"; // the ext_authz server is built with Go
-const can = isFull && (await canRun("external authorizers"));
+const can = await canRun("external authorizers");
 
 const provider = (name: string, form: string, port: number, more: string): string =>
   `    - name: ${name}

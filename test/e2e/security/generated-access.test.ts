@@ -201,7 +201,7 @@ describe.skipIf(!can)("generated hosts and changes", () => {
   const counts = { unconfirmed: 0, confirmed: 0, closed: 0, gained: 0 };
 
   beforeAll(async () => {
-    mesh = await Mesh.up([], ["--workers", "1", "--access-log", "off"]);
+    mesh = await Mesh.up({ agentArgs: ["--workers", "1", "--access-log", "off"] });
     await mesh.meshctl("delete", "-f", `${mesh.hosts.directory}/resources.yaml`, "--now", "--yes");
     for (const host of HOSTS) {
       const accounts = CLIENTS.filter((one) => one.host === host && one.name.includes("/"));

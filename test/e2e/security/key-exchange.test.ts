@@ -19,9 +19,11 @@ let flows: readonly Flow[];
 beforeAll(async () => {
   if (!can) return;
   let capture: WireCapture | undefined;
-  mesh = await Mesh.up([], [], [], undefined, async (hosts) => {
-    // In its buffered mode, tcpdump omits the packets of its last second.
-    capture = await WireCapture.start(hosts, ["--immediate-mode", "tcp port 15008 or 15010"]);
+  mesh = await Mesh.up({
+    prepare: async (hosts) => {
+      // In its buffered mode, tcpdump omits the packets of its last second.
+      capture = await WireCapture.start(hosts, ["--immediate-mode", "tcp port 15008 or 15010"]);
+    },
   });
   await mesh.apply(RESOURCES); // waits until host a has the endpoint on b
   expect((await mesh.curl("http://web/")).code).toBe("200");

@@ -169,7 +169,7 @@ async function statuses(
 if (can)
   beforeAll(async () => {
     const installed = execFileSync("bash", ["test/peers/keycloak"], { encoding: "utf8" }).trim();
-    mesh = await Mesh.up([], [], [], undefined, async (_, early) => early.useDeno("b"));
+    mesh = await Mesh.up({ underDeno: ["b"] });
     const { certificatePem, keyPem } = await testServerPem([ADDRESS.c]);
     for (const [name, text] of Object.entries({
       "ca.pem": certificatePem,

@@ -8,8 +8,7 @@ import { PEERS, UID } from "#test/e2e/support/ports.ts";
 import { timed } from "#test/e2e/support/timed.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const isFull = process.env["IRONMESH_TIER"] === "full"; // OPA is built with Go
-const can = isFull && (await canRun("Open Policy Agent"));
+const can = await canRun("Open Policy Agent");
 
 /** Each provider has a policy for the paths below its name. */
 const PROVIDERS = {

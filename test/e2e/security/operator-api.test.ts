@@ -1,17 +1,16 @@
 // Checks the OpenAPI document against the handlers' types, and a real server against the document.
-import { expect } from "bun:test";
+import { expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
 
-fullTierTest()("the response schemas are up to date; `npm run generate` writes them", async () => {
+test("the response schemas are up to date; `npm run generate` writes them", async () => {
   const { deriveResponseSchemas, RESPONSE_SCHEMAS_FILE } = await import(
     "#test/support/server/response-schemas.ts"
   );
   expect(await Bun.file(RESPONSE_SCHEMAS_FILE).json()).toEqual(deriveResponseSchemas());
 });
 
-fullTierTest(!isSkipped("operator API", NEEDS_PRIVILEGES))(
+test.skipIf(isSkipped("operator API", NEEDS_PRIVILEGES))(
   "Schemathesis finds no 500, and no response outside the document",
   async () => {
     const installation = execFileSync("bash", ["test/peers/schemathesis"], {

@@ -38,12 +38,9 @@ function createServerDirectory(path: string): string {
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up(
-    [],
-    [],
-    ["--certificate-lifetime", `${LIFETIME_SECONDS}s`],
-    undefined,
-    async ({ directory }, early) => {
+  mesh = await Mesh.up({
+    serverArgs: ["--certificate-lifetime", `${LIFETIME_SECONDS}s`],
+    prepare: async ({ directory }, early) => {
       const root = opensslCa(directory, undefined, { key: "RSA" });
       issuer = opensslCa(
         directory,
@@ -54,7 +51,7 @@ beforeAll(async () => {
       await early.meshctl("ca", "import", first, "--state-dir", state);
       execFileSync("chown", ["-R", `${UID.server}:${UID.server}`, state]); // as the unit does
     },
-  );
+  });
   const client = await mesh.remote("a", UID.client);
   const { vip4: host } = await mesh.vipOf("raw.default.mesh");
   const job = { host, port: BACKEND.counter, send: "abc", ends: true };

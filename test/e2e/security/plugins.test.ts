@@ -153,7 +153,10 @@ async function restartAgent(): Promise<void> {
 beforeAll(async () => {
   chmodSync(pluginDir, 0o755);
   if (can)
-    mesh = await Mesh.up([], ["--workers", "2", "--test-faults"], ["--plugin-dir", pluginDir]);
+    mesh = await Mesh.up({
+      agentArgs: ["--workers", "2", "--test-faults"],
+      serverArgs: ["--plugin-dir", pluginDir],
+    });
 });
 afterAll(async () => {
   await mesh?.down();

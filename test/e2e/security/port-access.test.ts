@@ -1,5 +1,6 @@
 // Tests access to declared ports for every kind of client, kind of port and agent state, as the
 // first table of docs/security.md promises. Undeclared ports always serve every client.
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import {
@@ -10,6 +11,7 @@ import {
   PORT_KINDS,
   PortAccessLab,
 } from "#test/e2e/support/port-access.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("the wall");
@@ -107,9 +109,7 @@ test("the table in docs/security.md has exactly the tested states", () => {
   expect(Object.keys(promises)).toEqual(Object.keys(MOMENTS));
 });
 
-const isFull = process.env["IRONMESH_TIER"] === "full";
-
-for (const backend of isFull ? (["iptables", "nft"] as const) : (["iptables"] as const))
+for (const backend of withRepeats("iptables", "nft"))
   describe.skipIf(!can)(`port access with the ${backend} redirect`, () => {
     let lab: PortAccessLab;
     beforeAll(async () => {

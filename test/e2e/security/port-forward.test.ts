@@ -13,8 +13,7 @@ import { configureSquid, PROXY_LOGIN } from "#test/support/security/squid.ts";
 import { testCa } from "#test/support/security/test-pki.ts";
 
 const can = await canRun("port-forward");
-const meshTest: typeof test | (() => void) = can ? test : () => {};
-const fullTierTest = process.env["IRONMESH_TIER"] === "full" ? meshTest : () => {};
+const meshTest = test.skipIf(!can);
 
 const STRICT = `
 apiVersion: security.istio.io/v1
@@ -111,7 +110,7 @@ describe("a person who is not named", () => {
     );
   });
 
-  fullTierTest("cannot flood the audit log with its denials", async () => {
+  meshTest("cannot flood the audit log with its denials", async () => {
     const gus = await new Laptop(mesh, "gus").logIn("gus");
     await allow("gus", "user:gus");
     const { child, ports, output } = await gus.forward("raw", ":9000");
@@ -243,7 +242,7 @@ describe("a person who is named", () => {
     },
   );
 
-  fullTierTest("loses its connection with its token, without a server", async () => {
+  meshTest("loses its connection with its token, without a server", async () => {
     const eve = await new Laptop(mesh, "eve").logIn("eve", ["--role", "read", "--ttl", "10s"]);
     await allow("eve", "user:eve");
     const ended = await hold(await eve.forward("raw", ":9000"));
@@ -251,7 +250,7 @@ describe("a person who is named", () => {
     expect((await ended().finally(() => mesh.signalServer("SIGCONT"))).how).toBe("reset");
   });
 
-  fullTierTest("is admitted and denied by its groups at an OpenID provider", async () => {
+  meshTest("is admitted and denied by its groups at an OpenID provider", async () => {
     const provider = [process.execPath, resolve("test/e2e/programs/login-provider.ts")];
     const groups = [...Array.from({ length: 400 }, (_, i) => `team of project ${i}`), "dba"];
     const users = { dan: { email: "dan@example.com", email_verified: true, groups } };
@@ -288,7 +287,7 @@ describe("a person who is named", () => {
     expect((await again()).how).toBe("reset");
   });
 
-  fullTierTest("needs only the gateway's port, through Squid", async () => {
+  meshTest("needs only the gateway's port, through Squid", async () => {
     await mesh.apply(pageExamples().login);
     const directory = `${mesh.hosts.directory}/squid`;
     const at = { address: "127.0.0.1", port: 3128, tlsPort: 3129 };
@@ -319,7 +318,7 @@ describe("a person who is named", () => {
     }
   });
 
-  fullTierTest("follows a service's own probe to another host, without a server", async () => {
+  meshTest("follows a service's own probe to another host, without a server", async () => {
     const serve = (host: "a" | "b", port: number) => {
       const app = `net.createServer((s) => s.on("error", () => {}).on("data", () => s.write("${host}")))`;
       return mesh.hosts.spawn(host, ["node", "-e", `${app}.listen(${port})`], {
@@ -379,7 +378,7 @@ spec: { targetRefs: [{ kind: Service, name: primary }], rules: [${naming("user:a
     }
   });
 
-  fullTierTest("reaches the endpoint that it chooses, also an unready one", async () => {
+  meshTest("reaches the endpoint that it chooses, also an unready one", async () => {
     const serve = (host: "a" | "b", port: number) => {
       const app = `net.createServer((s) => s.on("error", () => {}).on("data", () => s.write("${host}")))`;
       mesh.hosts.spawn(host, ["node", "-e", `${app}.listen(${port})`], { uid: 5_433, log: "shop" });
@@ -434,7 +433,7 @@ spec: { selector: { matchLabels: { app: shop } }, rules: [${naming("user:ann")}]
     expect(wrong.stderr).toContain("is not an origin");
   });
 
-  fullTierTest("connects again after its path to the gateway has silently died", async () => {
+  meshTest("connects again after its path to the gateway has silently died", async () => {
     expect(await talk(raw.ports[0], "say", "x")).toBe("xend");
     const sockets = await ann.run(["ss", "-Htn", "dport = :443"]);
     const ports = [...sockets.stdout.matchAll(new RegExp(`${ADDRESS.c}:(\\d+)`, "g"))];
@@ -444,7 +443,7 @@ spec: { selector: { matchLabels: { app: shop } }, rules: [${naming("user:ann")}]
     expect(await talk(raw.ports[0], "say", "y")).toBe("yend");
   });
 
-  fullTierTest(
+  meshTest(
     "keeps its connection while the gateway briefly takes the destination for down",
     async () => {
       const { child, output } = ann.spawn([...client, `${raw.ports[0]}`, "hold"]);
@@ -463,7 +462,7 @@ spec: { selector: { matchLabels: { app: shop } }, rules: [${naming("user:ann")}]
     },
   );
 
-  fullTierTest("keeps its connection in upgrades, and the old process still ends it", async () => {
+  meshTest("keeps its connection in upgrades, and the old process still ends it", async () => {
     const ended = await hold(raw);
     for (const host of ["a", "b"] as const) expect((await mesh.upgrade(host)).code).toBe(0);
     expect(await talk(raw.ports[0], "say", "x")).toBe("xend");

@@ -5,7 +5,7 @@ import { untilText } from "#test/e2e/support/platforms.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
 import { ADDRESS, canRun } from "#test/support/hosts/hosts.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("gaps in protection"));
+const can = await canRun("gaps in protection");
 let mesh: Mesh;
 
 const WORKLOAD = `

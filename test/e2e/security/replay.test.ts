@@ -1,4 +1,5 @@
 // Tests predictions and `policy suggest` with real agents of four threads, and two servers on Consul.
+
 import { afterAll, beforeAll, expect } from "bun:test";
 import { existsSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { Mesh } from "#test/e2e/support/mesh.ts";
@@ -8,7 +9,7 @@ import {
   startConsul,
   startSecondServer,
 } from "#test/e2e/support/two-servers.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const TYPO = `
@@ -19,8 +20,8 @@ spec:
   selector: { matchLabels: { app: backend } }
   rules: [{ from: [{ source: { principals: [cluster.local/ns/default/sa/cleint] } }] }]
 `;
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("the replay of calls"));
-const test = fullTierTest(can);
+const can = await canRun("the replay of calls");
+const test = testIf(can);
 let mesh: Mesh;
 
 const get = async (path: string, ...options: string[]) =>
@@ -28,7 +29,7 @@ const get = async (path: string, ...options: string[]) =>
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up([], [], ON_CONSUL, undefined, startConsul);
+  mesh = await Mesh.up({ serverArgs: ON_CONSUL, prepare: startConsul });
   await startSecondServer(mesh);
   for (let i = 0; i < 5; i++) await get(`/orders/${i}?key=secret`);
   await get("/shop.Cart/Add", "--http2-prior-knowledge", "-d", "x");

@@ -1,12 +1,13 @@
 // Revokes one of four real agents, while another reaches no server.
+
 import { expect } from "bun:test";
 import { run } from "#cli/demo/lab/shell.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { isSkipped, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 
 const EXECUTABLE = process.env["IRONMESH_EXECUTABLE"] ?? "dist/meshctl";
 const timeoutMs = 300_000;
-const test = fullTierTest(!isSkipped("revocation by gossip", NEEDS_PRIVILEGES));
+const test = testIf(!isSkipped("revocation by gossip", NEEDS_PRIVILEGES));
 
 test(
   "a host without a server gets the revocation and the new gossip key, and the stolen host does not",

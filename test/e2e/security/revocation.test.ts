@@ -1,4 +1,5 @@
 // Tests revocation with real agents, on every kind of connection. The tests build on each other.
+
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import type { GraphView } from "#agent/api/session/edges.ts";
 import type { HeldStream } from "#test/e2e/programs/held-streams.ts";
@@ -7,12 +8,12 @@ import type { Mesh } from "#test/e2e/support/mesh.ts";
 import { peerWorkload } from "#test/e2e/support/peer-servers.ts";
 import { BACKEND, PEERS, UID } from "#test/e2e/support/ports.ts";
 import { HELD_STREAMS, StreamHolder } from "#test/e2e/support/stream-holder.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { ADDRESS, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
 
 setDefaultTimeout(240_000);
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("revocation"));
-const test = fullTierTest(can);
+const can = await canRun("revocation");
+const test = testIf(can);
 const STREAMS: readonly HeldStream[] = [
   { name: "tcp", kind: "tcp", host: "raw", port: BACKEND.echo },
   { name: "http", kind: "http", host: ADDRESS.b, port: BACKEND.http },

@@ -21,13 +21,10 @@ let holders = 0;
 let calls: Record<string, () => Promise<void>>;
 
 async function up(isOnConsul: boolean): Promise<void> {
-  mesh = await Mesh.up(
-    [],
-    [],
-    isOnConsul ? ON_CONSUL : [],
-    undefined,
-    isOnConsul ? startConsul : undefined,
-  );
+  mesh = await Mesh.up({
+    serverArgs: isOnConsul ? ON_CONSUL : [],
+    prepare: isOnConsul ? startConsul : undefined,
+  });
   const peer = await mesh.hosts.nodeProgram(
     new URL("../programs/grpc-peer.ts", import.meta.url).pathname,
   );

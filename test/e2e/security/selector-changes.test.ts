@@ -58,8 +58,10 @@ async function hold(program: string, uid: number, log: string, cgroup?: string) 
 beforeAll(async () => {
   if (!can) return;
   mkdirSync(`${directory}/app`, { recursive: true });
-  mesh = await Mesh.up([], [], [], undefined, async (hosts) => {
-    hosts.mountCgroups = "mount -t cgroup2 none /sys/fs/cgroup";
+  mesh = await Mesh.up({
+    prepare: async (hosts) => {
+      hosts.mountCgroups = "mount -t cgroup2 none /sys/fs/cgroup";
+    },
   });
   const program = await mesh.hosts.nodeProgram(
     new URL("../programs/pooling-client.ts", import.meta.url).pathname,

@@ -16,11 +16,13 @@ let sibling: string;
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up([], [], [], undefined, async ({ directory }, early) => {
-    const [root, state] = [opensslCa(directory, undefined), early.stateOf("server")];
-    sibling = opensslCa(directory, root);
-    await early.meshctl("ca", "import", opensslCa(directory, root), "--state-dir", state);
-    execFileSync("chown", ["-R", `${UID.server}:${UID.server}`, state]);
+  mesh = await Mesh.up({
+    prepare: async ({ directory }, early) => {
+      const [root, state] = [opensslCa(directory, undefined), early.stateOf("server")];
+      sibling = opensslCa(directory, root);
+      await early.meshctl("ca", "import", opensslCa(directory, root), "--state-dir", state);
+      execFileSync("chown", ["-R", `${UID.server}:${UID.server}`, state]);
+    },
   });
 });
 afterAll(() => mesh?.down());

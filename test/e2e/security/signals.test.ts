@@ -10,10 +10,7 @@ const can = await canRun("signals");
 let mesh: Mesh;
 if (can)
   beforeAll(async () => {
-    mesh = await Mesh.up([], [], [], undefined, async (_, early) => {
-      early.useDeno("b");
-      early.useDeno("server");
-    });
+    mesh = await Mesh.up({ underDeno: ["b", "server"] });
   });
 afterAll(() => mesh?.down());
 

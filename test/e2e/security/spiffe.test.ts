@@ -53,7 +53,7 @@ beforeAll(async () => {
   mkdirSync(directory, { mode: 0o755 });
   chownSync(directory, UID.agent, UID.agent);
   socket = `${directory}/api.sock`;
-  mesh = await Mesh.up(["--workload-api-socket", socket]);
+  mesh = await Mesh.up({ agentArgsOnA: ["--workload-api-socket", socket] });
   program = mesh.hosts.publicDir.copy(
     execFileSync("bash", ["test/peers/spiffe"], { encoding: "utf8" }).trim(),
     "spiffe",

@@ -49,8 +49,10 @@ export class DatagramMesh {
     addresses?: Readonly<Record<Member, string>>,
     denoHost?: Member,
   ): Promise<DatagramMesh> {
-    const mesh = await Mesh.up([], ["--redirect", backend], [], addresses, async (_, created) => {
-      if (denoHost !== undefined) created.useDeno(denoHost);
+    const mesh = await Mesh.up({
+      agentArgs: ["--redirect", backend],
+      addresses,
+      underDeno: denoHost ? [denoHost] : [],
     });
     try {
       return new DatagramMesh(await setUp(mesh));

@@ -40,6 +40,18 @@ export interface AccessLine {
 type Addresses = Readonly<Record<Member, string>>;
 type AgentArgs = Readonly<Record<Member, readonly string[]>>;
 
+export interface MeshOptions {
+  /** Further arguments of both agents. */
+  readonly agentArgs?: readonly string[];
+  readonly agentArgsOnA?: readonly string[];
+  readonly serverArgs?: readonly string[];
+  /** Replaces the hosts' IPv4 addresses for services. */
+  readonly addresses?: Addresses | undefined;
+  readonly underDeno?: readonly (Member | "server")[];
+  /** Runs before the server starts. */
+  readonly prepare?: ((hosts: Hosts, mesh: Mesh) => Promise<void>) | undefined;
+}
+
 export class Mesh {
   readonly hosts: Hosts;
   readonly #meshctl: readonly string[];
@@ -69,20 +81,12 @@ export class Mesh {
       : [hosts.publicDir.runtime, resolve("cli/main.ts")];
   }
 
-  /**
-   * Starts the mesh. `onA`, `onBoth` and `onServer` are extra arguments for the agent on a, both
-   * agents and the server. `addresses` overrides the IPv4 service addresses. `prepare` runs before
-   * the server starts.
-   */
-  static async up(
-    onA: readonly string[] = [],
-    onBoth: readonly string[] = [],
-    onServer: readonly string[] = [],
-    addresses?: Addresses,
-    prepare?: (hosts: Hosts, mesh: Mesh) => Promise<void>,
-  ): Promise<Mesh> {
+  static async up(options: MeshOptions = {}): Promise<Mesh> {
+    const { agentArgs = [], agentArgsOnA = [], serverArgs = [], addresses, prepare } = options;
     const hosts = await Hosts.up();
-    const mesh = new Mesh(hosts, { a: [...onBoth, ...onA], b: onBoth }, onServer, addresses);
+    const args = { a: [...agentArgs, ...agentArgsOnA], b: agentArgs };
+    const mesh = new Mesh(hosts, args, serverArgs, addresses);
+    for (const name of options.underDeno ?? []) mesh.useDeno(name);
     try {
       await prepare?.(hosts, mesh);
       await mesh.#start();

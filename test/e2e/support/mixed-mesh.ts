@@ -90,12 +90,15 @@ export class MixedMesh {
   }
 
   static async up(serverArgs: readonly string[] = [], prepare?: (hosts: Hosts) => Promise<void>) {
-    const mesh = await Mesh.up([], [], serverArgs, undefined, async (hosts, starting) => {
-      const link = (name: string) => hosts.publicDir.link(executableOf("previous"), name);
-      link("meshctl");
-      for (const name of ["a", "b", "server"] as const)
-        starting.useCommand(name, [link(`meshctl-${name}`)]);
-      await prepare?.(hosts);
+    const mesh = await Mesh.up({
+      serverArgs,
+      prepare: async (hosts, starting) => {
+        const link = (name: string) => hosts.publicDir.link(executableOf("previous"), name);
+        link("meshctl");
+        for (const name of ["a", "b", "server"] as const)
+          starting.useCommand(name, [link(`meshctl-${name}`)]);
+        await prepare?.(hosts);
+      },
     });
     return new MixedMesh(mesh);
   }

@@ -49,9 +49,12 @@ export class PatroniLab {
     const python = (
       await runOrThrow(["bash", "test/peers/patroni"], { timeoutMs: 300_000 })
     ).trim();
-    const mesh = await Mesh.up([], ["--access-log", "off"], [], undefined, async (hosts) => {
-      for (const node of NODES) await hosts.add(node, addressOf(node));
-      nameUsers(hosts, USERS);
+    const mesh = await Mesh.up({
+      agentArgs: ["--access-log", "off"],
+      prepare: async (hosts) => {
+        for (const node of NODES) await hosts.add(node, addressOf(node));
+        nameUsers(hosts, USERS);
+      },
     });
     try {
       const { hosts } = mesh;

@@ -25,7 +25,7 @@ export class PeerMesh {
   }
 
   static async up(): Promise<PeerMesh> {
-    const mesh = await Mesh.up(["--mode", "all"]);
+    const mesh = await Mesh.up({ agentArgsOnA: ["--mode", "all"] });
     try {
       const users = { client: UID.client, postgres: UID.postgres, redis: UID.redis };
       nameUsers(mesh.hosts, { ...users, mariadb: UID.mariadb, shell: UID.sshd });

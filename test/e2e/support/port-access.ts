@@ -59,7 +59,10 @@ export class PortAccessLab {
   }
 
   static async up(backend: "iptables" | "nft"): Promise<PortAccessLab> {
-    const mesh = await Mesh.up([], ["--redirect", backend], ["--advertise", ADDRESS6.c]);
+    const mesh = await Mesh.up({
+      agentArgs: ["--redirect", backend],
+      serverArgs: ["--advertise", ADDRESS6.c],
+    });
     try {
       const app = await mesh.remote("b", UID.datagrams);
       await app.run(serve, APP_PORTS);

@@ -54,7 +54,7 @@ let app: ChildProcess;
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up([], [], ["--advertise", ADDRESS6.c]);
+  mesh = await Mesh.up({ serverArgs: ["--advertise", ADDRESS6.c] });
   await mesh.apply(SERVICE);
 });
 afterAll(() => mesh?.down());

@@ -7,8 +7,7 @@ import { DATAGRAMS, UID } from "#test/e2e/support/ports.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const can = isFull && (await canRun("consistent hashing"));
+const can = await canRun("consistent hashing");
 const FLOWS = 12;
 
 for (const when of can ? ["by real agents"] : [])

@@ -4,7 +4,7 @@ import { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually, type HostName } from "#test/support/hosts/hosts.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("UDP socket behavior"));
+const can = await canRun("UDP socket behavior");
 const PORT = {
   member: 5301,
   external: 5302,
@@ -26,7 +26,10 @@ describe.each(can ? ["IPv4", "IPv6"] : [])("a UDP program between %s hosts", (fa
   };
 
   beforeAll(async () => {
-    mesh = await Mesh.up([], ["--workers", "1"], [], family === "IPv4" ? undefined : address);
+    mesh = await Mesh.up({
+      agentArgs: ["--workers", "1"],
+      addresses: family === "IPv4" ? undefined : address,
+    });
     const source = new URL("../programs/udp-observer.py", import.meta.url).pathname;
     observer = ["/usr/bin/python3", mesh.hosts.publicDir.copy(source, "udp-observer.py")];
     for (const [host, log] of [

@@ -1,14 +1,16 @@
 // Tests real servers whose UDP replies have other ports than the request: Kamailio replies to the
 // port in the Via header, and tftpd-hpa and dnsmasq reply from a new port. All are STRICT.
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { chmodSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { DatagramMesh } from "#test/e2e/support/datagram-mesh.ts";
 import { onlyCallers, untilAcked, untilText } from "#test/e2e/support/platforms.ts";
 import { UID } from "#test/e2e/support/ports.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { ADDRESS, ADDRESS6, canRun } from "#test/support/hosts/hosts.ts";
 import { nameUsers, PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("SIP and TFTP"));
+const can = await canRun("SIP and TFTP");
 const FILE = Array.from({ length: 4_000 }, (_, i) => `line ${i}\n`).join("");
 const RESOURCES = `
 apiVersion: ironmesh.dev/v1
@@ -47,10 +49,10 @@ sender.sendto(f"OPTIONS sip:b SIP/2.0|Via: SIP/2.0/UDP {via}:{port};branch=z9hG4
 listener.settimeout(20 if listens else 1)
 print(listener.recv(2000).decode())`;
 
-const CASES = [
+const CASES = withRepeats(
   ["nft", "IPv4", ADDRESS, undefined],
   ["iptables", "IPv6 and Deno", ADDRESS6, "b"],
-] as const;
+);
 
 for (const [backend, variant, address, denoHost] of can ? CASES : [])
   describe(`UDP replies with other ports, with ${backend}, ${variant}`, () => {

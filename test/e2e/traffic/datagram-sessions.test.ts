@@ -1,19 +1,20 @@
 // Tests UDP servers that open a connected socket per client, as DTLS and QUIC servers do. Clients
 // of every kind keep their sessions.
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { DatagramMesh } from "#test/e2e/support/datagram-mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 
 // Takes half a minute. The fast tier covers the rule in test/netns/datagrams.test.ts.
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const can = isFull && (await canRun("sessions of datagrams"));
+const can = await canRun("sessions of datagrams");
 const PORT = 4433;
 const DTLS = 4434;
 
 // A skipped test would count as failed in CI.
-describe.each(can ? (["nft", "iptables"] as const) : [])(
+describe.each(can ? withRepeats("nft", "iptables") : [])(
   "a UDP server with a socket per client, with the %s redirect",
   (backend) => {
     let on: DatagramMesh;

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { DatagramMesh } from "#test/e2e/support/datagram-mesh.ts";
 import { ADDRESS, ADDRESS6, canRun, type HostName } from "#test/support/hosts/hosts.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("datagrams at the path MTU"));
+const can = await canRun("datagrams at the path MTU");
 const FAMILIES = [
   ["IPv4", ADDRESS, 28],
   ["IPv6", ADDRESS6, 48],

@@ -1,15 +1,16 @@
 // Tests UDP through real agents between hosts whose services have IPv6 addresses. Datagrams travel
 // encrypted in IPv6 packets.
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { DatagramMesh } from "#test/e2e/support/datagram-mesh.ts";
 import { DATAGRAMS } from "#test/e2e/support/ports.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 // Slow. The fast tier covers datagrams in http.test.ts.
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const can = isFull && (await canRun("datagrams over IPv6"));
+const can = await canRun("datagrams over IPv6");
 
-for (const backend of can ? (["nft", "iptables"] as const) : [])
+for (const backend of can ? withRepeats("nft", "iptables") : [])
   describe(`UDP between IPv6 hosts, with the ${backend} redirect`, () => {
     let on: DatagramMesh;
     beforeAll(async () => {

@@ -1,19 +1,20 @@
 // Tests UDP flows through two real agents across a certificate renewal, a crash of either agent, an
 // in-place upgrade, and the deletion of the Workload.
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { isRunning } from "#agent/io/host-files.ts";
 import { DatagramMesh } from "#test/e2e/support/datagram-mesh.ts";
 import { UID, VERSIONS } from "#test/e2e/support/ports.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 // Takes half a minute per backend. The fast tier covers datagrams in http.test.ts.
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const can = isFull && (await canRun("datagrams"));
+const can = await canRun("datagrams");
 
 /** Each runtime is the dialler once, and the acceptor once. */
 const DENO_HOST = { nft: "a", iptables: "b" } as const;
 
-for (const backend of can ? (["nft", "iptables"] as const) : [])
+for (const backend of can ? withRepeats("nft", "iptables") : [])
   describe(`UDP flows with the ${backend} redirect`, () => {
     let on: DatagramMesh;
     let flowsOfFirstApp: () => Promise<number[]>;

@@ -1,15 +1,16 @@
 // Tests UDP through two real agents: third-party programs, encryption, authorization, and
 // undeclared traffic, which stays untouched.
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { DatagramMesh, type FlowLine } from "#test/e2e/support/datagram-mesh.ts";
 import { DATAGRAMS, UID } from "#test/e2e/support/ports.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 // Takes half a minute per backend. The fast tier covers datagrams in http.test.ts.
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const can = isFull && (await canRun("datagrams"));
+const can = await canRun("datagrams");
 
-for (const backend of can ? (["nft", "iptables"] as const) : [])
+for (const backend of can ? withRepeats("nft", "iptables") : [])
   describe(`UDP with the ${backend} redirect`, () => {
     let on: DatagramMesh;
     beforeAll(async () => {

@@ -4,7 +4,6 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { counted } from "#test/e2e/support/counted.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { OUTSIDE, UID } from "#test/e2e/support/ports.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 
@@ -23,7 +22,7 @@ beforeAll(async () => {
     "--http-body-timeout",
     "2s",
   ];
-  mesh = await Mesh.up(["--connections-max", `${CONNECTIONS_MAX}`, ...http]);
+  mesh = await Mesh.up({ agentArgsOnA: ["--connections-max", `${CONNECTIONS_MAX}`, ...http] });
   client = await mesh.remote("a", UID.client);
   const outside = await mesh.remote("c", UID.outside);
   await outside.run(
@@ -105,7 +104,7 @@ spec:
         - { name: tcp, port: 90, targetPort: ${port + 100}, protocol: TCP }
 `;
 
-  fullTierTest()("loses no POST and no TCP connection, and runs none twice", async () => {
+  test("loses no POST and no TCP connection, and runs none twice", async () => {
     await mesh.apply(PORTS.map(instance).join("---"));
     const { vip4 } = await mesh.vipOf("rolling.default.mesh");
     const apps = await mesh.remote("b", UID.versionOne);

@@ -7,7 +7,7 @@ import { UID } from "#test/e2e/support/ports.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("a ZooKeeper ensemble"));
+const can = await canRun("a ZooKeeper ensemble");
 const MEMBERS = ["a", "b"] as const;
 const JARS = [
   "zookeeper",

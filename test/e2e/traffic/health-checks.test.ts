@@ -5,14 +5,12 @@ import { appendFileSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { textOf } from "#test/docs/pages.ts";
 import { UID } from "#test/e2e/support/ports.ts";
 import { SITE_ADDRESS, SITE_HOSTS, type SiteHost, Sites } from "#test/e2e/support/sites.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
 import { isSkipped, needsProgram } from "#test/support/base/skip.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { testServerPem } from "#test/support/security/test-pki.ts";
 
 const SUITE = "health checks";
 const can =
-  isFullTier &&
   (await canRun(SUITE)) &&
   !isSkipped(SUITE, needsProgram("nginx")) &&
   !isSkipped(SUITE, needsProgram("haproxy"));

@@ -7,8 +7,7 @@ import { SECURE, UID } from "#test/e2e/support/ports.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { testServerPem } from "#test/support/security/test-pki.ts";
 
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const can = isFull && (await canRun("looking up host names of endpoints"));
+const can = await canRun("looking up host names of endpoints");
 
 const PORT = { http: 7101, tcp: 7102 } as const;
 
@@ -43,7 +42,10 @@ if (can)
     let certificate: string;
 
     beforeAll(async () => {
-      mesh = await Mesh.up(["--mode", "all"], [], ["--outbound-policy", "registry_only"]);
+      mesh = await Mesh.up({
+        agentArgsOnA: ["--mode", "all"],
+        serverArgs: ["--outbound-policy", "registry_only"],
+      });
       const { certificatePem, keyPem } = await testServerPem(["pay.lookup.test"]);
       certificate = `${mesh.hosts.directory}/pay.pem`;
       writeFileSync(certificate, certificatePem);

@@ -1,14 +1,16 @@
 // Tests that everything which worked under a name still works once the mesh answers for it. Real
 // clients try each kind of port, name and source, before and after the declaration.
+
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { appendFileSync } from "node:fs";
 import { addContainer, type Container } from "#test/e2e/support/container.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
 import { ON_CONSUL, startConsul } from "#test/e2e/support/two-servers.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("names that the mesh takes"));
+const can = await canRun("names that the mesh takes");
 
 /** Servers on a and on c. `banner` sends first, as sshd does. */
 const PORT = { declared: 7201, http: 80, banner: 22, closed: 7203 } as const;
@@ -50,11 +52,14 @@ if (can)
     let mesh: Mesh;
 
     beforeAll(async () => {
-      mesh = await Mesh.up([], [], ON_CONSUL, undefined, (hosts) => {
-        const etc = `/etc/netns/${hosts.namespaceOf("a")}`;
-        appendFileSync(`${etc}/resolv.conf`, "search corp.test\n");
-        appendFileSync(`${etc}/hosts`, `${ADDRESS.c} other Listed # comment\n`);
-        return startConsul(hosts);
+      mesh = await Mesh.up({
+        serverArgs: ON_CONSUL,
+        prepare: (hosts) => {
+          const etc = `/etc/netns/${hosts.namespaceOf("a")}`;
+          appendFileSync(`${etc}/resolv.conf`, "search corp.test\n");
+          appendFileSync(`${etc}/hosts`, `${ADDRESS.c} other Listed # comment\n`);
+          return startConsul(hosts);
+        },
       });
       await mesh.world.run((kit, zone) => {
         for (const [name, addresses] of Object.entries(zone))
@@ -226,16 +231,19 @@ spec:
   services: [{ name: stats, ports: [{ port: ${UDP.guarded}, protocol: UDP }] }]
 `;
 
-for (const backend of can ? ["nft", "iptables"] : [])
+for (const backend of can ? withRepeats("nft", "iptables") : [])
   describe(`UDP to a name that the mesh answers for, with the ${backend} redirect`, () => {
     let mesh: Mesh;
     let box: Container;
 
     beforeAll(async () => {
-      mesh = await Mesh.up([], ["--redirect", backend], [], undefined, async (hosts) => {
-        box = await addContainer(hosts, "a");
-        // Docker's DNAT rules match every local address, and so virtual IPs too.
-        await box.publishDatagrams(53);
+      mesh = await Mesh.up({
+        agentArgs: ["--redirect", backend],
+        prepare: async (hosts) => {
+          box = await addContainer(hosts, "a");
+          // Docker's DNAT rules match every local address, and so virtual IPs too.
+          await box.publishDatagrams(53);
+        },
       });
       await mesh.world.run((kit, zone) => {
         for (const [name, addresses] of Object.entries(zone))

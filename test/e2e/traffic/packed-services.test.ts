@@ -1,16 +1,17 @@
 // Tests a mesh so large that agents keep its services packed: real requests, the kernel's
 // sets, and starts without a server.
+
 import { afterAll, beforeAll, expect, setDefaultTimeout } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
 import { PACKED_FROM_SERVICES } from "#agent/control/config/version-compiler.ts";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import { BACKEND } from "#test/e2e/support/ports.ts";
-import { fullTierTest } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 setDefaultTimeout(240_000);
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("packed services"));
-const test = fullTierTest(can);
+const can = await canRun("packed services");
+const test = testIf(can);
 let mesh: Mesh;
 
 const entry = (name: string, address: string): string => `

@@ -10,7 +10,7 @@ import {
   type HostName,
 } from "#test/support/hosts/hosts.ts";
 
-const can = process.env["IRONMESH_TIER"] === "full" && (await canRun("path MTU black holes"));
+const can = await canRun("path MTU black holes");
 const LOGGED = "path MTU black hole";
 /** Echoes 4 bytes, waits for the file in its argument, and echoes 1 MB on the same connection. */
 const CLIENT = `exec 3<>/dev/tcp/${ADDRESS.b}/${BACKEND.echo}; printf PING >&3; head -c 4 <&3
@@ -46,7 +46,7 @@ if (can)
     };
 
     beforeAll(async () => {
-      mesh = await Mesh.up([], ["--workers", "1"]);
+      mesh = await Mesh.up({ agentArgs: ["--workers", "1"] });
       // Without segmentation offload, packets have their size on the wire.
       for (const host of HOST_NAMES)
         await sh(

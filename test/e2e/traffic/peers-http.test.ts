@@ -13,8 +13,7 @@ import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 import { launchBrowser } from "#test/support/telemetry/browser.ts";
 
 // Full tier only: takes a minute, and needs Chromium and 100 MB of other programs.
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const can = isFull && (await canRun("peers of HTTP"));
+const can = await canRun("peers of HTTP");
 
 const WORKLOADS =
   peerWorkload("calls", UID.grpc, 80, PEERS.grpc, "GRPC") +
@@ -33,7 +32,7 @@ if (can)
   beforeAll(async () => {
     // One data thread each, because the memory use of four would depend on which threads have
     // served traffic.
-    mesh = await Mesh.up([], ["--workers", "1"]);
+    mesh = await Mesh.up({ agentArgs: ["--workers", "1"] });
     programs = await PeerPrograms.unpack(mesh.hosts, undefined, /^(lib|nghttp2)/);
     await serve("../programs/grpc-peer.ts", UID.grpc, PEERS.grpc, "grpc");
     await serve("../programs/ws-peer.ts", UID.chat, PEERS.chat, "chat");

@@ -9,8 +9,7 @@ import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 
 // Full tier only: needs 100 MB of programs and takes a minute.
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const can = isFull && (await canRun("peers"));
+const can = await canRun("peers");
 
 /**
  * The protocol detection timeout. A silent connection to an undeclared port is then treated as

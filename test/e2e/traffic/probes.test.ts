@@ -4,7 +4,6 @@ import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import { UID } from "#test/e2e/support/ports.ts";
 import { SITE_ADDRESS, SITE_HOSTS, type SiteHost, Sites } from "#test/e2e/support/sites.ts";
-import { isFullTier } from "#test/support/base/full-tier.ts";
 import { isSkipped, needsProgram } from "#test/support/base/skip.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
@@ -12,7 +11,6 @@ import { testServerPem } from "#test/support/security/test-pki.ts";
 
 const SUITE = "probes beside HAProxy";
 const can =
-  isFullTier &&
   (await canRun(SUITE)) &&
   ["nginx", "haproxy", "socat"].every((name) => !isSkipped(SUITE, needsProgram(name)));
 

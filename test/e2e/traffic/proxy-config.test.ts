@@ -8,7 +8,7 @@ const can = await canRun("threads by ProxyConfig");
 let mesh: Mesh;
 
 beforeAll(async () => {
-  if (can) mesh = await Mesh.up([], ["--workers", "0"]);
+  if (can) mesh = await Mesh.up({ agentArgs: ["--workers", "0"] });
 });
 afterAll(() => mesh?.down());
 

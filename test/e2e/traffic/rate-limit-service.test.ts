@@ -1,9 +1,10 @@
 // A real agent and the real Envoy check the same requests with envoyproxy/ratelimit and Redis. Each
 // has its own domain with the same limits.
+
 import { afterAll, beforeAll, expect } from "bun:test";
 import { type ChildProcess, execFileSync } from "node:child_process";
 import { Mesh } from "#test/e2e/support/mesh.ts";
-import { fullTierTest, isFullTier } from "#test/support/base/full-tier.ts";
+import { testIf } from "#test/support/base/test-if.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import {
   envoyRlsCluster,
@@ -13,8 +14,8 @@ import {
   rlsCommands,
 } from "#test/support/policy/rate-limit-service.ts";
 
-const can = isFullTier && (await canRun("a rate limit service"));
-const test = fullTierTest(can);
+const can = await canRun("a rate limit service");
+const test = testIf(can);
 const [OURS, ENVOY] = ["http://web", `http://${ADDRESS.c}:8590`];
 const TYPES = "type.googleapis.com/envoy.extensions.filters";
 let mesh: Mesh;

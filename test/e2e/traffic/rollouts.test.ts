@@ -90,12 +90,10 @@ async function status(): Promise<RolloutView | undefined> {
   return view;
 }
 
-const isFull = process.env["IRONMESH_TIER"] === "full";
-
 describe.skipIf(!can)(`a Rollout with up to ${REQUESTS_MAX} requests`, () => {
   test.each<[string, Behaviour]>([
     ["always fails", { failing: 100, ms: 80 }],
-    ...(isFull ? [["fails 5 %", { failing: 5, ms: 80 }] as [string, Behaviour]] : []), // takes 13 s
+    ["fails 5 %", { failing: 5, ms: 80 }],
     ["is three times slower", { failing: 0, ms: 240 }],
   ])(
     "a version that %s is rolled back before it affects 100 requests",

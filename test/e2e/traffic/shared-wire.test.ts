@@ -13,7 +13,7 @@ let echo = "";
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up([], ["--workers", "1"]);
+  mesh = await Mesh.up({ agentArgs: ["--workers", "1"] });
   client = await mesh.remote("a", UID.client);
   echo = (await mesh.vipOf("raw.default.mesh")).vip4;
 });

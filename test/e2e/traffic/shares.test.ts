@@ -13,7 +13,6 @@ const LIMIT = 300;
 const SILENT = 400;
 const REQUESTS = 30;
 const RAW = `${BACKEND.echo}.raw.backend.default.ironmesh`;
-const isFull = process.env["IRONMESH_TIER"] === "full";
 const can = await canRun("shares of callers");
 let mesh: Mesh;
 /**
@@ -28,7 +27,7 @@ let raw = "";
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up([], ["--connections-max", `${LIMIT}`]);
+  mesh = await Mesh.up({ agentArgs: ["--connections-max", `${LIMIT}`] });
   client = await mesh.remote("a", UID.client);
   unmanaged = await mesh.remote("a", UID.unmanaged);
   outside = await mesh.remote("c", UID.outside);
@@ -126,7 +125,7 @@ const exchanges = (by: Remote) =>
   );
 
 /** Longer than it takes to fill the limit and to serve the other clients. */
-const POLL_MS = isFull ? 15_000 : 1_500;
+const POLL_MS = 15_000;
 
 /**
  * Opens connections that must survive: a long poll, an idle event stream, and idle pooled
@@ -203,12 +202,9 @@ async function expectNoLockout(
   console.log(`${now - dropped} silent connections were dropped`);
 }
 
-const fullTierTest: typeof test | (() => void) = isFull ? test : () => {};
-
 describe.skipIf(!can)(`${SILENT} silent connections against a limit of ${LIMIT}`, () => {
-  fullTierTest("from a program outside any workload do not lock out workloads on its host", () =>
-    expectNoLockout("a", unmanaged, () => hold(unmanaged, web, 80), [client]),
-  );
+  test("from a program outside any workload do not lock out workloads on its host", () =>
+    expectNoLockout("a", unmanaged, () => hold(unmanaged, web, 80), [client]));
 
   test("from a workload do not lock out other programs on its host", () =>
     expectNoLockout("a", client, () => hold(client, raw, 9000), [unmanaged]));
@@ -219,48 +215,42 @@ describe.skipIf(!can)(`${SILENT} silent connections against a limit of ${LIMIT}`
       unmanaged,
     ]));
 
-  fullTierTest("from a joined host do not lock out other hosts", () =>
-    expectNoLockout("b", outside, () => holdMesh(outside, openFrame(1, "tcp")), [client]),
-  );
+  test("from a joined host do not lock out other hosts", () =>
+    expectNoLockout("b", outside, () => holdMesh(outside, openFrame(1, "tcp")), [client]));
 
-  fullTierTest("from a joined host that never opens a stream do not lock out other hosts", () =>
-    expectNoLockout("b", outside, () => holdMesh(outside, new Uint8Array(0)), [client]),
-  );
+  test("from a joined host that never opens a stream do not lock out other hosts", () =>
+    expectNoLockout("b", outside, () => holdMesh(outside, new Uint8Array(0)), [client]));
 
-  fullTierTest("that never start a TLS handshake do not lock out mesh hosts", () =>
-    expectNoLockout("b", outside, () => hold(outside, ADDRESS.b, 15_008), [client]),
-  );
+  test("that never start a TLS handshake do not lock out mesh hosts", () =>
+    expectNoLockout("b", outside, () => hold(outside, ADDRESS.b, 15_008), [client]));
 
-  fullTierTest(
-    "that are idle after one response do not lock out other users of the host",
-    async () => {
-      const used = await unmanaged.run(
-        async (kit, host, count) => {
-          let served = 0;
-          for (let i = 0; i < count; i++) {
-            const socket = kit.connect(80, host);
-            kit.sockets.set(`used${i}`, socket);
-            socket.on("error", () => {});
-            socket.write("GET /status/200 HTTP/1.1\r\nhost: web\r\n\r\n");
-            await new Promise<void>((resolve) => {
-              socket.once("data", () => resolve(void served++));
-              socket.once("close", () => resolve());
-            });
-          }
-          return served;
-        },
-        web,
-        SILENT,
-      );
-      expect(used).toBeWithin(LIMIT, LIMIT + LIMIT / 8 + 1);
-      const other = await mesh.remote("a", UID.outside);
-      for (const one of [other, client])
-        expect((await exchanges(one)).results).toEqual(["200 enough"]);
-      await release(unmanaged);
-    },
-  );
+  test("that are idle after one response do not lock out other users of the host", async () => {
+    const used = await unmanaged.run(
+      async (kit, host, count) => {
+        let served = 0;
+        for (let i = 0; i < count; i++) {
+          const socket = kit.connect(80, host);
+          kit.sockets.set(`used${i}`, socket);
+          socket.on("error", () => {});
+          socket.write("GET /status/200 HTTP/1.1\r\nhost: web\r\n\r\n");
+          await new Promise<void>((resolve) => {
+            socket.once("data", () => resolve(void served++));
+            socket.once("close", () => resolve());
+          });
+        }
+        return served;
+      },
+      web,
+      SILENT,
+    );
+    expect(used).toBeWithin(LIMIT, LIMIT + LIMIT / 8 + 1);
+    const other = await mesh.remote("a", UID.outside);
+    for (const one of [other, client])
+      expect((await exchanges(one)).results).toEqual(["200 enough"]);
+    await release(unmanaged);
+  });
 
-  fullTierTest("are logged with a description of the client", () => {
+  test("are logged with a description of the client", () => {
     const loggedClients = (host: Member): string[] =>
       mesh.log(`agent-${host}`).match(/"caller":"[^"]+"/g) ?? [];
     for (const caller of [

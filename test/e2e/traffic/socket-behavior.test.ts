@@ -109,7 +109,7 @@ let runs: ReturnType<Mesh["hosts"]["run"]>[];
 beforeAll(async () => {
   if (!can) return;
   // The agent on b uses io_uring.
-  mesh = await Mesh.up(["--io", "epoll"]);
+  mesh = await Mesh.up({ agentArgsOnA: ["--io", "epoll"] });
   await mesh.apply(RESOURCES);
   // All paths run at the same time, because they mostly wait.
   runs = PATHS.map((path, i) => {

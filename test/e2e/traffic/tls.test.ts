@@ -9,7 +9,6 @@ import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { testServerPem } from "#test/support/security/test-pki.ts";
 
 const can = await canRun("TLS by server name");
-const isFull = process.env["IRONMESH_TIER"] === "full";
 
 const workload = (version: string, uid: number, port: number): string => `
 apiVersion: ironmesh.dev/v1
@@ -76,7 +75,10 @@ describe.skipIf(!can)("TLS passthrough through two agents", () => {
   let certificate: string;
 
   beforeAll(async () => {
-    mesh = await Mesh.up(["--mode", "all"], [], ["--outbound-policy", "registry_only"]);
+    mesh = await Mesh.up({
+      agentArgsOnA: ["--mode", "all"],
+      serverArgs: ["--outbound-policy", "registry_only"],
+    });
     const { certificatePem, keyPem } = await testServerPem([
       "vault",
       "vault.default",
@@ -205,13 +207,12 @@ describe.skipIf(!can)("TLS passthrough through two agents", () => {
   const decisionAt = (host: "a" | "b"): Promise<string> =>
     eventually("a denial is logged", () => mesh.refusalsOf(host).at(-1)?.decision_id ?? false);
 
-  if (isFull)
-    test("openssl s_client connects with TLS 1.2 and 1.3", async () => {
-      for (const version of ["-tls1_2", "-tls1_3"]) {
-        const args = ["-connect", `${vip.vip4}:443`, "-servername", "x.vault.test", version];
-        const script = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | openssl s_client -quiet -CAfile ${certificate} ${args.join(" ")}`;
-        const { stdout } = await mesh.hosts.run("a", ["sh", "-c", script], { uid: UID.client });
-        expect(stdout).toEndWith("v2 x.vault.test\n");
-      }
-    });
+  test("openssl s_client connects with TLS 1.2 and 1.3", async () => {
+    for (const version of ["-tls1_2", "-tls1_3"]) {
+      const args = ["-connect", `${vip.vip4}:443`, "-servername", "x.vault.test", version];
+      const script = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | openssl s_client -quiet -CAfile ${certificate} ${args.join(" ")}`;
+      const { stdout } = await mesh.hosts.run("a", ["sh", "-c", script], { uid: UID.client });
+      expect(stdout).toEndWith("v2 x.vault.test\n");
+    }
+  });
 });

@@ -19,24 +19,27 @@ const serverArgs = ["--certificate-lifetime", `${LEAF_SECONDS}s`];
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up([], [], serverArgs, undefined, async (hosts) => {
-    const { directory } = hosts;
-    const [tls, namespace] = [httpsFiles(directory), hosts.namespaceOf("c")];
-    vault = await TestVault.start(tls, namespace);
-    await mountPki(vault, "pki");
-    rootPem = await newRoot(vault);
-    const { roleId, secretId } = runPage(vault, directory, ["ip", "netns", "exec", namespace]);
-    writeFileSync(`${directory}/secret-id`, secretId, { mode: 0o600 });
-    chownSync(`${directory}/secret-id`, UID.server, UID.server);
-    config = `${directory}/server.conf`;
-    const lines = [
-      `vault-address ${vault.httpsUrl}`,
-      `vault-ca-file ${tls.ca}`,
-      `vault-role-id ${roleId}`,
-      `vault-secret-id-file ${directory}/secret-id`,
-      "vault-ttl 200s", // the renewal becomes due during the outage
-    ];
-    writeFileSync(config, lines.join("\n"));
+  mesh = await Mesh.up({
+    serverArgs,
+    prepare: async (hosts) => {
+      const { directory } = hosts;
+      const [tls, namespace] = [httpsFiles(directory), hosts.namespaceOf("c")];
+      vault = await TestVault.start(tls, namespace);
+      await mountPki(vault, "pki");
+      rootPem = await newRoot(vault);
+      const { roleId, secretId } = runPage(vault, directory, ["ip", "netns", "exec", namespace]);
+      writeFileSync(`${directory}/secret-id`, secretId, { mode: 0o600 });
+      chownSync(`${directory}/secret-id`, UID.server, UID.server);
+      config = `${directory}/server.conf`;
+      const lines = [
+        `vault-address ${vault.httpsUrl}`,
+        `vault-ca-file ${tls.ca}`,
+        `vault-role-id ${roleId}`,
+        `vault-secret-id-file ${directory}/secret-id`,
+        "vault-ttl 200s", // the renewal becomes due during the outage
+      ];
+      writeFileSync(config, lines.join("\n"));
+    },
   });
   const client = await mesh.remote("a", UID.client);
   const { vip4: host } = await mesh.vipOf("raw.default.mesh");

@@ -1,8 +1,10 @@
 // The default redirect input of the namespace tests, and helpers to vary it.
+
 import type { Runner } from "#agent/os/process/exec.ts";
 import { restrictToSupported } from "#agent/redirect/guard/guard.ts";
 import type { RedirectInput } from "#agent/redirect/plan/input.ts";
 import { planRedirect, type RedirectPlan } from "#agent/redirect/plan/plan.ts";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { AGENT_UID, HOST } from "./lab.ts";
 
 export const REVIEWS_UID = 54_301;
@@ -18,9 +20,8 @@ export const BACKENDS = [
   { name: "nft", backend: "nft", variant: "default" },
 ] as const;
 export type Backend = (typeof BACKENDS)[number];
-/** The backends for slow suites. The fast tier runs only the first. */
-export const BACKENDS_TRIED: readonly Backend[] =
-  process.env["IRONMESH_TIER"] === "full" ? BACKENDS : BACKENDS.slice(0, 1);
+/** The backends for slow suites. */
+export const BACKENDS_TRIED: readonly Backend[] = withRepeats(...BACKENDS);
 
 export function planned(backend: Backend, changes: Partial<RedirectInput> = {}): RedirectPlan {
   const plan = planRedirect(inputFor(backend, changes));

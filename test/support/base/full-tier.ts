@@ -1,10 +1,17 @@
-// Registers full-tier tests in files that the fast tier also loads.
+// What a tier runs of a file that several tiers load. test/runner/tiers.ts decides which files those
+// are, so a file that the fast tier does not load needs none of this, except `withRepeats`.
 import { test } from "bun:test";
 
 type Register = (name: string, run: () => Promise<void> | void, timeoutMs?: number) => void;
 
-/** True in `npm run test:full` and `npm run test:large`. */
-export const isFullTier = process.env["IRONMESH_TIER"] === "full";
+const TIER = process.env["IRONMESH_TIER"] ?? "fast";
+
+/** True in every tier but `npm test`. */
+export const isFullTier = TIER !== "fast";
+
+/** The variants of a suite, such as backends or runtimes. Only the large tier repeats it for the others. */
+export const withRepeats = <const T extends readonly unknown[]>(...variants: T): T[number][] =>
+  variants.slice(0, TIER === "large" ? undefined : 1);
 
 /** `test.skipIf(!canRun)` in the full tier. The fast tier registers nothing, because CI counts skipped tests as failed. */
 export const fullTierTest = (canRun = true): Register =>

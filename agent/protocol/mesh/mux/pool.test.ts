@@ -1,8 +1,10 @@
 // Tests streams multiplexed over pooled mesh connections: isolation, flow control, failures and
 // abuse.
+
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import type { CloseReason, Stream } from "#agent/base/net/net.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
 import { openFrame } from "#test/support/network/mux-frames.ts";
 import { CONFIG, echo, quiet, streamWorld, TARGET, talk } from "#test/support/network/mux-pair.ts";
 import { FRAME, FRAME_HEADER_BYTES, WINDOW_BYTES, writeFrameHeader } from "./frame.ts";
@@ -22,7 +24,7 @@ test("many concurrent streams are echoed whole and unmixed over a few connection
       expect(sizes.every((one) => one.got > 0)).toBe(true);
       expect(w.sessions.length).toBeLessThanOrEqual(4);
     }),
-    { numRuns: process.env["IRONMESH_TIER"] === "full" ? 60 : 6, examples: [[2147483645]] },
+    { numRuns: isFullTier ? 60 : 6, examples: [[2147483645]] },
   );
 });
 

@@ -2,9 +2,11 @@
 // agent/proxy/tests/faults.test.ts does the same for HTTP/1.1. Each scenario runs once to count the
 // steps of the agent's streams, then once for each step and fault. Every stream must end within the
 // agent's deadlines, and nothing may stay open, lent, borrowed or counted.
+
 import { describe, expect, test } from "bun:test";
 import type { HttpContext } from "#agent/proxy/http/http-context.ts";
 import { countLeft } from "#test/support/base/buffer-leaks.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
 import type { Http2End } from "#test/support/http/http2-end.ts";
 import { ClientHop, type HopOptions, ServerHop } from "#test/support/http/http2-hop.ts";
 import {
@@ -28,8 +30,7 @@ import type { Fault } from "#test/support/network/memory-stream.ts";
 
 const DEADLINES = { ...QUICK, idleTimeoutMs: 5_000 };
 
-const isFull = process.env["IRONMESH_TIER"] === "full";
-const WAYS = isFull ? (["outbound", "inbound"] as const) : (["outbound"] as const);
+const WAYS = isFullTier ? (["outbound", "inbound"] as const) : (["outbound"] as const);
 
 interface Run<H extends AnyHop> {
   readonly steps: Steps;

@@ -1,4 +1,5 @@
 // Imports common recipes for rate limits and access control into a mesh that has resources already.
+
 import { expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -13,6 +14,7 @@ import { includes } from "#cli/import/envoy/requests.ts";
 import { translateEnvoyFilters } from "#cli/import/envoy/translate.ts";
 import { changesTraffic } from "#cli/import/losses.ts";
 import { meshctl } from "#test/support/base/cli-terminal.ts";
+import { isFullTier } from "#test/support/base/full-tier.ts";
 import { httpFilter, patchOf, perRoute } from "#test/support/plugins/envoy-filter-cases.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 
@@ -261,7 +263,7 @@ test("the patterns of a regular expression match the same texts as it does", () 
   );
 });
 
-if (process.env["IRONMESH_TIER"] === "full")
+if (isFullTier)
   test("the config server accepts an import with --server and --namespace", async () => {
     const directory = mkdtempSync(join(tmpdir(), "import-"));
     const mesh = await ReportingMesh.start();
