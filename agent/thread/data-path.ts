@@ -199,7 +199,7 @@ function makeTransports(
       randomBytes: (count) => crypto.getRandomValues(new Uint8Array(count)),
       boundSource: (target) => meshTls.boundSource(target),
       refuse: (stream) => later().plane.refuse(stream, "connection_limit", {}),
-      onStream: (stream) => later().plane.acceptMesh(stream),
+      onStream: (stream) => later().plane.accept.mesh(stream),
       onRetiring: () => later().plane.closeRetiring(),
       onUnresponsive: ({ address, crossNetwork }) => {
         if (crossNetwork === undefined && silentPeers.take(address) === 0)

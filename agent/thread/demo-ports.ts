@@ -34,7 +34,7 @@ export class DemoPorts {
   #accept(stream: Stream, to: DemoPort): void {
     const port = to.targetPort;
     if (to.is === "inbound") {
-      this.#plane.acceptInbound(stream, { address: this.#config.address, port });
+      this.#plane.accept.inbound(stream, { address: this.#config.address, port });
       return;
     }
     const { view } = this.#plane;
@@ -48,6 +48,6 @@ export class DemoPorts {
           );
     // The port of a deleted workload must not fall back to the host's identity.
     if (address === undefined || workload === -1) stream.reset();
-    else this.#plane.acceptOutbound(stream, { address, port }, workload);
+    else this.#plane.accept.outbound(stream, { address, port }, workload);
   }
 }

@@ -18,7 +18,7 @@ export class Drain {
     const { streams, plane, sets, datagrams, mover, send } = this.#deps;
     this.#enterDraining("close");
     streams.drain(); // first, so that peers asked to close their streams do so themselves
-    plane.drain(sparesMovable);
+    plane.drain.start(sparesMovable);
     sets.close();
     datagrams.end("close");
     mover.onStop();
@@ -31,7 +31,7 @@ export class Drain {
   handOver(limitMs: number): void {
     const { streams, plane, sets, datagrams, names } = this.#deps;
     this.#enterDraining("handOver");
-    plane.handOver(limitMs);
+    plane.drain.handOver(limitMs);
     streams.drain(Math.min(limitMs, OUTAGE_WAIT_MS));
     sets.handOver();
     datagrams.end("handOver");
@@ -41,7 +41,7 @@ export class Drain {
   /** After handOver(): resets all connections, and waits for no peer to open more. */
   cut(): void {
     this.#deps.streams.drain(0);
-    this.#deps.plane.cutAll();
+    this.#deps.plane.drain.cutAll();
   }
 
   /**

@@ -98,24 +98,24 @@ function makeAcceptors(path: DataPath, datagrams: ThreadUdp): Acceptors {
   const { loop, plane, streams, metrics, slots, bug } = path;
   return {
     acceptOutbound: (stream, original, workload) =>
-      plane.acceptOutbound(stream, original, workload),
+      plane.accept.outbound(stream, original, workload),
     acceptOfRemoved: (stream, to, removed) => {
       const from = { address: stream.peerAddress, port: stream.peerPort };
       const workload = to
         ? plane.clientChanges.successorOf(removed, { from, to, is: "tcp" })
         : "unknown";
       if (workload === "unknown") stream.reset();
-      else plane.acceptOutbound(stream, to, workload);
+      else plane.accept.outbound(stream, to, workload);
     },
     isRedirected: (name) => plane.clientChanges.hasRule(name),
-    acceptInbound: (stream, original) => plane.acceptInbound(stream, original),
-    acceptContainer: (stream, original) => plane.acceptContainer(stream, original),
+    acceptInbound: (stream, original) => plane.accept.inbound(stream, original),
+    acceptContainer: (stream, original) => plane.accept.container(stream, original),
     acceptMesh: (stream) => {
       if (streams.accept(stream)) return;
       if (stream.mesh?.alpn === MESH_ALPN_DATAGRAMS) datagrams.acceptMesh(stream);
       else loop.waitFor(acceptHbone(plane, stream)).catch(bug);
     },
-    refusedPeer: (...refusal) => plane.handshakeRefused(...refusal),
+    refusedPeer: (...refusal) => plane.accept.handshakeRefused(...refusal),
     refused: (reason) => metrics.counter("ironmesh_mesh_refused_total", { reason }).add(),
     onHandshake: (isResumed) => {
       metrics.counter("ironmesh_mesh_handshakes_total").add();
@@ -140,7 +140,7 @@ async function acceptHbone(plane: DataPlane, stream: Stream): Promise<void> {
   try {
     const { serveHbone } = await import("#agent/proxy/inbound/hbone.ts");
     if (!stream.isOpen) return;
-    plane.acceptTunnels(stream, (peer) => serveHbone(plane, stream, peer));
+    plane.accept.tunnels(stream, (peer) => serveHbone(plane, stream, peer));
     stream.resume();
   } catch (error) {
     stream.reset();

@@ -48,7 +48,7 @@ export function snapshotReceiver(thread: ListeningThread, onReplaced: () => void
     thread.meshTls.setTrustedNamespaces(snapshot.trustedNamespaces);
     modules.update(snapshot);
     plane.swap(snapshot);
-    if (plane.isReplaced) return; // its listeners belong to the successor
+    if (plane.drain.isReplaced) return; // its listeners belong to the successor
     names?.update(namesOf(snapshot), realHostsOf(snapshot));
     const workloads = snapshot.workloads.map(({ outboundPort: port, namespace, name }) => ({
       port,

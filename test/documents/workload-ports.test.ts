@@ -106,7 +106,7 @@ test("a workload's IPv6 listener does not lead a link-local client to another pr
   let reached = 0;
   network.listen(40_000, () => reached++);
   const [stream] = network.accept(new TextEnd(), { address: "fe80::2" });
-  plane.acceptInbound(stream, { address: "fe80::1", port: 40_000 });
+  plane.accept.inbound(stream, { address: "fe80::1", port: 40_000 });
   clock.pass(1_000);
   expect(reached).toBe(0);
 });

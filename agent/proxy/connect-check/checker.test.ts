@@ -241,9 +241,9 @@ test("every check gets a result even if the connection accepts only one at a tim
 test("a check is retried if the remote agent resets before replying", () => {
   const mesh = meshOf();
   const { plane } = mesh.server;
-  const accept = plane.acceptMesh.bind(plane);
+  const accept = plane.accept.mesh.bind(plane.accept);
   let connections = 0;
-  plane.acceptMesh = (stream) => {
+  plane.accept.mesh = (stream) => {
     connections++;
     if (connections === 1)
       stream.reset(); // Resets the first connection, which carries the check.
@@ -266,7 +266,7 @@ test("a connect to a host's address waits for this host to learn that the Worklo
   const mesh = meshOf();
   listen(mesh);
   mesh.clock.pass(60_000);
-  mesh.server.plane.acceptMesh = (stream) => stream.reset();
+  mesh.server.plane.accept.mesh = (stream) => stream.reset();
   const results: ConnectResult[] = [];
   const call = { from: FROM, to: { address: "10.0.0.2", port: 8080 }, isLocal: true };
   new ConnectChecker(mesh.client.plane).check(call, (result) => results.push(result));
@@ -338,8 +338,8 @@ function connectedClient(selector = workload("client").selector) {
   mesh.client.dialOut(TO, new TextEnd());
   mesh.clock.pass(100);
   const state = { identities: [] as unknown[], session: undefined as Stream | undefined };
-  const accept = mesh.server.plane.acceptMesh.bind(mesh.server.plane);
-  mesh.server.plane.acceptMesh = (stream) => {
+  const accept = mesh.server.plane.accept.mesh.bind(mesh.server.plane.accept);
+  mesh.server.plane.accept.mesh = (stream) => {
     state.identities.push(stream.mesh?.identity);
     state.session ??= stream.multiplexed?.parent;
     accept(stream);
@@ -424,8 +424,8 @@ test("a check that is stuck in its client's session is repeated in the host's, a
 
 test("a reset in the client's session does not let a connect pass unchecked", () => {
   const { mesh, call, client } = connectedClient();
-  const accept = mesh.server.plane.acceptMesh;
-  mesh.server.plane.acceptMesh = (stream) =>
+  const accept = mesh.server.plane.accept.mesh.bind(mesh.server.plane.accept);
+  mesh.server.plane.accept.mesh = (stream) =>
     stream.mesh?.identity === client ? stream.reset() : accept(stream);
   mesh.server.network.unlisten(8080);
   expect(call(1_000)).toEqual(["refused"]);

@@ -782,9 +782,9 @@ spec: { action: DENY, rules: [{ from: [{ source: { ipBlocks: [198.51.100.7] } }]
     const edge = world();
     const { plane } = edge.mesh.client;
     const { network } = plane.deps;
-    const [accept, dial] = [plane.acceptGateway.bind(plane), network.dial.bind(network)];
+    const [accept, dial] = [plane.accept.gateway.bind(plane.accept), network.dial.bind(network)];
     const privileges: unknown[] = [];
-    plane.acceptGateway = (stream, serve) =>
+    plane.accept.gateway = (stream, serve) =>
       accept(Object.assign(stream, { peerPort: 700 }), serve);
     network.dial = (target, handler) => {
       privileges.push(target.isPrivileged);

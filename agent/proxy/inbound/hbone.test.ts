@@ -31,7 +31,7 @@ function peerOf(mesh: MeshFixture, as = SERVER_ID, serverName = ""): Http2End {
   const peer = { identity: PEER, serverName, alpn: "h2", as };
   const [local, remote] = mesh.server.network.accept(end, { address: "10.0.0.9", mesh: peer });
   end.attach(remote);
-  mesh.server.plane.acceptTunnels(local, (mine) => serveHbone(mesh.server.plane, local, mine));
+  mesh.server.plane.accept.tunnels(local, (mine) => serveHbone(mesh.server.plane, local, mine));
   settle(mesh);
   end.take();
   return end;
@@ -64,7 +64,7 @@ function opaqueMesh(options: FixtureOptions = {}): MeshFixture {
 }
 
 function nothingIsLeft(mesh: MeshFixture): void {
-  mesh.server.plane.drain();
+  mesh.server.plane.drain.start();
   settle(mesh, 60_000);
   expect(mesh.server.plane.openConnections).toBe(0);
 }
@@ -350,7 +350,7 @@ describe("on an HBONE connection", () => {
     peer.headers(1, connecting(APP), false);
     settle(mesh);
     peer.take();
-    mesh.server.plane.drain();
+    mesh.server.plane.drain.start();
     settle(mesh, 2_000);
     expect(peer.take().filter((line) => line.startsWith("GOAWAY"))).toHaveLength(2);
     peer.data(1, "still");
@@ -436,7 +436,7 @@ test("an exported port detects HTTP, and announces the close during the shutdown
 
 test("a connection that arrives during an upgrade gets its first tunnel before the GOAWAY", () => {
   const mesh = new MeshFixture();
-  mesh.server.plane.handOver(60_000);
+  mesh.server.plane.drain.handOver(60_000);
   const frames = connectFrames(mesh);
   expect(frames).toContain("HEADERS 1 :status=200");
   expect(frames.join()).toContain("GOAWAY");

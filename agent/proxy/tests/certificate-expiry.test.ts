@@ -75,7 +75,7 @@ describe("a client that keeps its own connection", () => {
     const peer = { identity: CLIENT_ID, serverName: SERVER_NAME, alpn: ALPN_OPAQUE };
     const [own, other] = mesh.server.network.accept(handler, { address: "10.0.0.1", mesh: peer });
     own.peerExpiry = mesh.fabric.expiryOf(CLIENT_ID);
-    mesh.server.plane.acceptMesh(own);
+    mesh.server.plane.accept.mesh(own);
     return other;
   }
 

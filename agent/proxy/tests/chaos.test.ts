@@ -108,8 +108,8 @@ function run(seed: number): void {
   mesh.clock.pass(10_000);
   for (const client of clients) client.stream?.reset();
   mesh.clock.pass(2000);
-  mesh.client.plane.drain();
-  mesh.server.plane.drain();
+  mesh.client.plane.drain.start();
+  mesh.server.plane.drain.start();
   mesh.clock.pass(1000);
   expect(mesh.bugs).toEqual([]);
   expect(mesh.client.plane.openConnections + mesh.server.plane.openConnections).toBe(0);

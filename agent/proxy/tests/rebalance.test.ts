@@ -21,7 +21,7 @@ function expectFlowing(hop: ServerHop): void {
 
 test("a silent stream in a replaced process outlives 15 minutes, and its client gets GOAWAY", () => {
   const hop = streaming();
-  hop.host.plane.handOver(Number.POSITIVE_INFINITY);
+  hop.host.plane.drain.handOver(Number.POSITIVE_INFINITY);
   expect(hop.pass(4 * IDLE_GRACE_MS).client.take()).toContain(LAST_GOAWAY);
   expectFlowing(hop);
 });
@@ -29,7 +29,7 @@ test("a silent stream in a replaced process outlives 15 minutes, and its client 
 test("a client that ignores GOAWAY keeps its stream, and can open no other", () => {
   const hop = streaming();
   hop.client.isPolite = false;
-  hop.host.plane.handOver(Number.POSITIVE_INFINITY);
+  hop.host.plane.drain.handOver(Number.POSITIVE_INFINITY);
   expect(hop.pass(IDLE_GRACE_MS + 20_000).client.take()).toContain(LAST_GOAWAY);
   hop.client.headers(3, GET_FIELDS);
   hop.pass().client.take();
@@ -39,7 +39,7 @@ test("a client that ignores GOAWAY keeps its stream, and can open no other", () 
 
 test("an operator's limit cuts the stream, and the cut is counted", () => {
   const hop = streaming();
-  hop.host.plane.handOver(60_000);
+  hop.host.plane.drain.handOver(60_000);
   expect(hop.pass(59_000).client.isClosed).toBe(false);
   expect(hop.pass(3_000).client.isClosed).toBe(true);
   const lost = hop.host.count("ironmesh_connections_lost_total", { reason: "old_process_ended" });

@@ -124,7 +124,7 @@ describe.each([
     listener = listenOn(loop, "127.0.0.1", 0, {
       onAccept(stream) {
         setOption(loop, stream.fd, SOL_SOCKET, SO_SNDBUF, SMALLEST);
-        plane.acceptOutbound(stream, { address: VIP, port: 80 }, 0);
+        plane.accept.outbound(stream, { address: VIP, port: 80 }, 0);
       },
     });
   });
@@ -159,7 +159,7 @@ describe.each([
       () => plane.openConnections === 0 && slots.read(12) === 0 && slots.read(100) === 0,
       () => `${plane.openConnections} connections, ${slots.read(12)} requests`,
     );
-    plane.drain();
+    plane.drain.start();
     for (const socket of appSockets) socket.destroy();
     await until(
       () => descriptors() <= before,

@@ -1,6 +1,6 @@
 // The UDP proxy of one thread: handles the datagrams that the redirect delivers to its listeners,
 // and the sessions of peers. It uses the same snapshot, clusters, policies and counters as
-// connections (data-plane.ts).
+// connections (acceptor.ts).
 import { FairSet } from "#agent/base/fair-set.ts";
 import {
   type CapturedDatagram,
@@ -309,7 +309,7 @@ export class UdpPlane {
     this.#gateways.take(datagram);
   }
 
-  /** Handles a local container's datagram, as DataPlane.acceptContainer() does for connections. */
+  /** Handles a local container's datagram, as Acceptor.container() does for connections. */
   takeContainer(datagram: CapturedDatagram): void {
     const { view, containers } = this.#proxy;
     const { address } = datagram.from;

@@ -58,7 +58,7 @@ export class ThreadGateways {
     const fd = store.open("gateway", address, listenAddress.port);
     return new TcpListener(loop, fd, {
       onAccept: (stream) =>
-        plane.acceptGateway(stream, (view) =>
+        plane.accept.gateway(stream, (view) =>
           serveGateway(plane, view, { listenAddress }, stream, terminateTls),
         ),
     });

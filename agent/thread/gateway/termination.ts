@@ -37,7 +37,7 @@ export class TlsTermination {
       {
         loop,
         onClient: ({ stream, listenAddress, hello }) =>
-          plane.acceptGateway(stream, (view) =>
+          plane.accept.gateway(stream, (view) =>
             serveMovedClient(plane, view, { listenAddress, hello }, stream, this.onThisThread),
           ),
       },

@@ -260,7 +260,7 @@ describe("legal client behaviour is tolerated", () => {
     const hop = new ServerHop({ response: false });
     hop.client.headers(1, GET_FIELDS);
     hop.pass();
-    hop.host.plane.drain();
+    hop.host.plane.drain.start();
     hop.pass();
     hop.client.take();
     hop.client.headers(3, POST_FIELDS, false);

@@ -42,7 +42,7 @@ export function enterGateway(
 ): Stream {
   const [gatewayEnd, clientEnd] = network.accept(handler, { address });
   const listenAddress = { address: bind, port };
-  plane.acceptGateway(gatewayEnd, (view) =>
+  plane.accept.gateway(gatewayEnd, (view) =>
     serveGateway(plane, view, { listenAddress, member }, gatewayEnd, endTls),
   );
   return clientEnd;

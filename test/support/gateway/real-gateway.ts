@@ -112,7 +112,7 @@ export class RealGateway {
 
   stop(): void {
     this.#gateways.end("close");
-    this.#real.plane.drain();
+    this.#real.plane.drain.start();
     this.#loop.stop();
     rmSync(this.directory, { recursive: true, force: true });
   }

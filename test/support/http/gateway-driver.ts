@@ -127,7 +127,7 @@ export function edgeTurns(): () => void {
   const place = { address: undefined, port: PORT };
   const clients = Array.from({ length: CONNECTIONS }, () => {
     const client = new End(IGNORED);
-    plane.acceptGateway(client.stream, (view) =>
+    plane.accept.gateway(client.stream, (view) =>
       serveGateway(plane, view, { listenAddress: place }, client.stream, () => {}),
     );
     client.stream.receive(PREFACE);

@@ -152,7 +152,7 @@ export function turnsOf(isCalls: boolean): () => void {
     },
   );
   const client = new End(IGNORED, 0);
-  plane.acceptOutbound(client.stream, { address: VIP, port: 80 }, undefined);
+  plane.accept.outbound(client.stream, { address: VIP, port: 80 }, undefined);
   client.stream.receive(PREFACE);
   client.stream.receive(frameOf(FRAME.settings, 0, 0));
   let next = 1;

@@ -73,7 +73,7 @@ abstract class Hop {
 
   /** Drains the agent, and asserts that no connection is open and the counters are zero. */
   expectNothingLeft(): void {
-    this.host.plane.drain();
+    this.host.plane.drain.start();
     this.pass(20_000);
     expect(this.host.plane.openConnections).toBe(0);
     expect([0, 10, 11, 12, 13, 100].map((slot) => this.host.slots.read(slot))).toEqual([

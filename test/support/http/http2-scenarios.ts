@@ -129,7 +129,7 @@ export const OF_CLIENTS: Readonly<Record<string, Scenario<ServerHop>>> = {
   "an agent that drains": {
     steps: [
       ({ client }) => client.headers(1, GET_FIELDS),
-      ({ host }) => host.plane.drain(),
+      ({ host }) => host.plane.drain.start(),
       ({ client }) => client.headers(3, GET_FIELDS),
     ],
   },

@@ -176,8 +176,8 @@ export class Hop {
   expectNothingLeft(): void {
     this.client.stream?.reset();
     const { client, server } = this.mesh;
-    client.plane.drain();
-    server.plane.drain();
+    client.plane.drain.start();
+    server.plane.drain.start();
     this.pass(5_000);
     expect(client.plane.openConnections + server.plane.openConnections).toBe(0);
     expect([0, 10, 11, 12, 13, 100].map((slot) => client.slots.read(slot))).toEqual([

@@ -344,7 +344,7 @@ export class Host {
         budget: this.muxBudget,
         bug: (error) => bugs.push(error),
         refuse: (stream) => this.plane.refuse(stream, "connection_limit", {}),
-        onStream: (stream) => this.plane.acceptMesh(stream),
+        onStream: (stream) => this.plane.accept.mesh(stream),
         onRetiring: () => this.plane.closeRetiring(),
         onTruncated: () => this.#metrics.counter("ironmesh_mesh_tcp_truncated_total").add(),
         onResumeRequest: (request, resume) => this.mover.accept(request, resume),
@@ -421,8 +421,8 @@ export class Host {
 
   acceptMesh(stream: Stream): void {
     if (stream.mesh?.alpn === ALPN_HBONE)
-      this.plane.acceptTunnels(stream, (peer) => serveHbone(this.plane, stream, peer));
-    else if (!this.streams.accept(stream)) this.plane.acceptMesh(stream);
+      this.plane.accept.tunnels(stream, (peer) => serveHbone(this.plane, stream, peer));
+    else if (!this.streams.accept(stream)) this.plane.accept.mesh(stream);
   }
 
   /**
@@ -445,7 +445,7 @@ export class Host {
   /** Opens an outbound connection from a local process. Returns the process's end. */
   dialOut(to: OriginalDestination, handler: StreamHandler, workload: number | "none" = 0): Stream {
     const [agentEnd, clientEnd] = this.network.accept(handler, { address: "127.0.0.1" });
-    this.plane.acceptOutbound(agentEnd, to, workload === "none" ? undefined : workload);
+    this.plane.accept.outbound(agentEnd, to, workload === "none" ? undefined : workload);
     return clientEnd;
   }
 
@@ -458,8 +458,8 @@ export class Host {
     from: { address: string; mesh?: MeshPeer; to?: OriginalDestination },
   ): Stream {
     const [agentEnd, clientEnd] = this.network.accept(handler, from);
-    if (from.mesh === undefined) this.plane.acceptInbound(agentEnd, from.to);
-    else this.plane.acceptMesh(agentEnd);
+    if (from.mesh === undefined) this.plane.accept.inbound(agentEnd, from.to);
+    else this.plane.accept.mesh(agentEnd);
     return clientEnd;
   }
 

@@ -277,8 +277,8 @@ export class MovingHost {
       .host(this.address)
       .accept(end, { address: from ?? "127.0.0.1" });
     const socket = process.own(this.open(agentEnd));
-    if (from === undefined) process.anyThread.plane.acceptOutbound(socket, to, 0);
-    else process.anyThread.plane.acceptInbound(socket, to);
+    if (from === undefined) process.anyThread.plane.accept.outbound(socket, to, 0);
+    else process.anyThread.plane.accept.inbound(socket, to);
     return end.attach(clientEnd);
   }
 
@@ -309,7 +309,7 @@ export class MovingHost {
     });
     old.post(() => {
       for (const { plane, streams, mover } of old.threads) {
-        plane.handOver(900_000);
+        plane.drain.handOver(900_000);
         streams.drain(OUTAGE_WAIT_MS);
         mover?.moveOut();
       }

@@ -118,8 +118,8 @@ export function realPlane(
       new TcpListener(loop, fd.value, {
         onAccept: (stream) =>
           side === "outbound"
-            ? plane.acceptOutbound(stream, original, workload)
-            : plane.acceptInbound(stream, original),
+            ? plane.accept.outbound(stream, original, workload)
+            : plane.accept.inbound(stream, original),
       });
       return localEnd(loop, fd.value).port;
     },
@@ -132,9 +132,9 @@ function listenMesh(loop: Loop, meshTls: MeshTls, plane: DataPlane, keys: MeshKe
   if (!fd.ok || fallback === undefined) throw new Error(fd.ok ? "no identity" : fd.error);
   meshTls.setKeys(keys);
   const acceptor: MeshAcceptor = {
-    onAccept: (stream) => plane.acceptMesh(stream),
+    onAccept: (stream) => plane.accept.mesh(stream),
     onRefused() {},
-    onRefusedPeer: (...refused) => plane.handshakeRefused(...refused),
+    onRefusedPeer: (...refused) => plane.accept.handshakeRefused(...refused),
     onVerified() {},
     identityFor: (serverName) => {
       const target = plane.view?.tables.inboundByServerName(serverName);

@@ -200,7 +200,7 @@ test("silent HBONE tunnels block no other caller", () => {
     const peer = { identity: CLIENT_ID, serverName: "", alpn: "h2", as: SERVER_ID };
     const [local, remote] = mesh.server.network.accept(end, { address: "10.0.0.7", mesh: peer });
     end.attach(remote);
-    mesh.server.plane.acceptTunnels(local, (one) => serveHbone(mesh.server.plane, local, one));
+    mesh.server.plane.accept.tunnels(local, (one) => serveHbone(mesh.server.plane, local, one));
     for (let i = 0; i < MANY; i++) {
       const fields = [
         [":method", "CONNECT"],
@@ -368,7 +368,7 @@ test("every count is zero again once all connections have ended", () => {
   for (const dial of dials) for (const end of many(mesh, dial)) if (isOpen(end)) end.send(GET);
   for (const dial of [fromHost("10.0.0.7"), fromOutside("10.0.0.8")]) many(mesh, dial);
   sendRequest(mesh);
-  for (const { plane } of [mesh.client, mesh.server]) plane.drain();
+  for (const { plane } of [mesh.client, mesh.server]) plane.drain.start();
   settle(mesh, 60_000);
   const { first, count } = mesh.client.plane.config.callerSlots;
   for (const { slots } of [mesh.client, mesh.server]) {

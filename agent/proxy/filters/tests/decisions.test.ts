@@ -191,9 +191,9 @@ describe("a refused connection", () => {
   test("at the handshake records the target workload, and omits an invalid server name", () => {
     const mesh = serving({});
     const { plane, refusals } = mesh.server;
-    plane.handshakeRefused("expired", "10.9.9.9", SERVER_NAME);
-    plane.handshakeRefused("unknown_server_name", "10.9.9.9", "1.a.b.c.ironmesh");
-    plane.handshakeRefused("unknown_server_name", "10.9.9.9", "\u001b[31mred");
+    plane.accept.handshakeRefused("expired", "10.9.9.9", SERVER_NAME);
+    plane.accept.handshakeRefused("unknown_server_name", "10.9.9.9", "1.a.b.c.ironmesh");
+    plane.accept.handshakeRefused("unknown_server_name", "10.9.9.9", "\u001b[31mred");
     expect(refusals.map(({ workload, to, by }) => [workload, to, by])).toEqual([
       ["default/server", "10.0.0.2", "expired"],
       [undefined, "1.a.b.c.ironmesh", "unknown_server_name"],

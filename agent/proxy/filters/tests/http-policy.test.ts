@@ -392,7 +392,7 @@ describe("inbound access", () => {
       const end = new TextEnd();
       const [local, remote] = mesh.client.network.accept(end, { address: "127.0.0.1" });
       end.attach(remote);
-      mesh.client.plane.acceptOutbound(local, to, 0);
+      mesh.client.plane.accept.outbound(local, to, 0);
       settle(mesh);
       expect(end.closed).toEqual({ is: "failed", code: "ECONNRESET" });
     }
@@ -431,7 +431,7 @@ describe("draining and updates", () => {
     expect(idle.text).toBe(ok());
     busy.send(GET);
     settle(mesh);
-    mesh.client.plane.drain();
+    mesh.client.plane.drain.start();
     settle(mesh, 50);
     expect(idle.hasEnded).toBe(true);
     apps[0]?.send(ok());
@@ -446,7 +446,7 @@ describe("draining and updates", () => {
     const client = dial(mesh);
     client.send(`${GET.replace("GET", "POST").slice(0, -2)}content-length: 4\r\n\r\nbo`);
     settle(mesh);
-    mesh.client.plane.drain();
+    mesh.client.plane.drain.start();
     apps[0]?.send(ok());
     settle(mesh, 50);
     expect([client.text, client.hasEnded]).toEqual([ok(), false]);
@@ -463,7 +463,7 @@ describe("draining and updates", () => {
     );
     const [soon, never] = [dial(mesh), dial(mesh)];
     settle(mesh);
-    mesh.client.plane.drain();
+    mesh.client.plane.drain.start();
     settle(mesh, 500);
     expect([soon.hasEnded, never.hasEnded]).toEqual([false, false]);
     soon.send(GET);

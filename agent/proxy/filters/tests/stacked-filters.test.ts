@@ -236,7 +236,7 @@ test.each(SEEDS)(
       clients = clients.filter((calls) => !calls.next().done);
       return clients.length === 0 || bugs.length > 0;
     });
-    for (const { plane } of [client, server]) plane.drain();
+    for (const { plane } of [client, server]) plane.drain.start();
     await turnsUntil(() => {
       clock.pass(1);
       return client.plane.openConnections + server.plane.openConnections === 0 || bugs.length > 0;

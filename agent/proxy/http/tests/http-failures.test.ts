@@ -228,7 +228,7 @@ describe("upstream failures", () => {
     mesh.server.network.listenMesh(15008, {
       identityOf: () => SERVER_ID,
       accept: (stream) => {
-        if (seen.requests > 0) return mesh.server.plane.acceptMesh(stream);
+        if (seen.requests > 0) return mesh.server.plane.accept.mesh(stream);
         const end = new TextEnd();
         end.attach(stream);
         end.onText = () => {
@@ -273,7 +273,7 @@ describe("upstream failures", () => {
     settle(mesh);
     expect(client.take()).toBe(ok("told"));
     mesh.server.streams?.drain();
-    mesh.server.plane.drain();
+    mesh.server.plane.drain.start();
     client.send("POST / HTTP/1.1\r\nhost: server\r\ncontent-length: 0\r\n\r\n");
     settle(mesh, 100);
     expect(client.take()).toBe(ok("told"));

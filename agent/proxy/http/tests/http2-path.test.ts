@@ -906,7 +906,7 @@ describe("the end of a connection", () => {
     const client = dial(mesh);
     client.headers(1, GET_FIELDS);
     settle(mesh, 20);
-    mesh.client.plane.drain();
+    mesh.client.plane.drain.start();
     settle(mesh, 20);
     expect(client.take()).toEqual([`GOAWAY ${0x7fff_ffff} 0`, "GOAWAY 1 0"]);
     expect(client.isClosed).toBe(false);

@@ -45,7 +45,7 @@ test.each([
 });
 
 test.each([
-  ["a drain", (mesh: MeshFixture) => mesh.client.plane.drain(), 1_500],
+  ["a drain", (mesh: MeshFixture) => mesh.client.plane.drain.start(), 1_500],
   ["the idle timeout", () => {}, 3_700_000],
 ])("%s does not close a connection whose request is unread", (_, begin, waitMs) => {
   const mesh = new MeshFixture();

@@ -59,7 +59,7 @@ function throughTunnel(mesh: MeshFixture): TextEnd {
     mesh: { identity: PEER, serverName: "", alpn: "h2", as: SERVER_ID },
   });
   peer.attach(remote);
-  mesh.server.plane.acceptTunnels(local, (mine) => serveHbone(mesh.server.plane, local, mine));
+  mesh.server.plane.accept.tunnels(local, (mine) => serveHbone(mesh.server.plane, local, mine));
   const fields = [
     [":method", "CONNECT"],
     [":authority", `${APP.address}:${APP.port}`],

@@ -38,7 +38,7 @@ describe("an incoming HBONE connection", () => {
       mesh: identities,
     });
     peer.attach(remote);
-    mesh.server.plane.acceptTunnels(local, () => serveHbone(mesh.server.plane, local, identities));
+    mesh.server.plane.accept.tunnels(local, () => serveHbone(mesh.server.plane, local, identities));
     const open = (ids: readonly number[]): void => {
       for (const id of ids) peer.headers(id, CONNECT, false);
       settle(mesh, 20);
@@ -60,7 +60,7 @@ describe("an incoming HBONE connection", () => {
     const { mesh, peer, open } = connected();
     const acknowledge = () => peer.frame(FRAME.ping, FLAG.ack, 0, new Uint8Array(8));
     peer.isPolite = false;
-    mesh.server.plane.drain();
+    mesh.server.plane.drain.start();
     settle(mesh);
     peer.take();
     acknowledge();

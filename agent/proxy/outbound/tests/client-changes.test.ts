@@ -36,7 +36,7 @@ function host() {
     if (listener === "container") {
       const [accepted, own] = mesh.client.network.accept(end, { address: "172.17.0.2" });
       end.attach(own);
-      plane.acceptContainer(accepted, TO);
+      plane.accept.container(accepted, TO);
     } else end.attach(mesh.client.dialOut(TO, end, listener));
     end.send("GET / HTTP/1.1\r\nhost: server\r\n\r\n");
     return () => {

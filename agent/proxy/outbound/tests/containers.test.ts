@@ -45,8 +45,8 @@ function identityOf(
   });
   const caller = new TextEnd();
   const [local, remote] = mesh.server.network.accept(caller, { address });
-  if (arrives === "as a container") mesh.server.plane.acceptContainer(local, APP);
-  else mesh.server.plane.acceptInbound(local, APP);
+  if (arrives === "as a container") mesh.server.plane.accept.container(local, APP);
+  else mesh.server.plane.accept.inbound(local, APP);
   caller.attach(remote).send(GET);
   if (meanwhile !== undefined) {
     settle(mesh);
@@ -92,7 +92,7 @@ test("a container's call to a remote service does not reach a local port with th
   mesh.client.network.listen(9000, (stream) => remoteApp.attach(stream));
   const caller = new TextEnd();
   const [local, end] = mesh.server.network.accept(caller, { address: "172.17.0.5" });
-  mesh.server.plane.acceptContainer(local, { address: VIP, port: APP.port });
+  mesh.server.plane.accept.container(local, { address: VIP, port: APP.port });
   caller.attach(end).send(GET);
   settle(mesh);
   expect([own.length, remoteApp.text.slice(0, 5)]).toEqual([0, "GET /"]);

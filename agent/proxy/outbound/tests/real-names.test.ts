@@ -60,7 +60,7 @@ test("an undeclared port on this host is passed through for its programs, and no
     plane.view?.snapshot.services.find((one) => one.host === NAME) ?? {};
   const container = new TextEnd();
   const [local, remote] = network.accept(container, { address: "172.17.0.2" });
-  plane.acceptContainer(local, { address, port: 22 });
+  plane.accept.container(local, { address, port: 22 });
   container.attach(remote);
   settle(mesh, 10_000);
   expect([container.text, remote.isOpen]).toEqual(["", false]);

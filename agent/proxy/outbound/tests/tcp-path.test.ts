@@ -116,7 +116,7 @@ describe("opaque connections", () => {
       const [local, remote] = network.accept(caller, { address: "192.0.2.7" });
       Object.assign(local, { peerPort: 40_000 });
       const original = { address: "10.0.0.2", port: 8080 };
-      plane.acceptInbound(local, isOwn ? { ...original, isOwn } : original);
+      plane.accept.inbound(local, isOwn ? { ...original, isOwn } : original);
       caller.attach(remote).send("hello");
       settle(mesh);
       expect(caller.text).toBe("hello");

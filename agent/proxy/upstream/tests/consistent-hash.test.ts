@@ -63,7 +63,7 @@ class HashedMesh extends MeshFixture {
   from(address: string): string {
     const end = new TextEnd();
     const [local, remote] = this.client.network.accept(end, { address });
-    this.client.plane.acceptOutbound(local, TO, 0);
+    this.client.plane.accept.outbound(local, TO, 0);
     end.attach(remote).send("hello");
     this.clock.pass(200);
     expect(this.bugs).toEqual([]);
