@@ -78,6 +78,14 @@ const DEMOS = files("test/e2e/demo/*");
 /** It runs the whole fast tier four times, with its demo. */
 const FRESH_MACHINES = files("test/vm/fresh-machine");
 
+/** They use test/e2e/support/shared-mesh.ts. The fast tier runs the first two. */
+const ON_SHARED_MESH = files(
+  "test/e2e/traffic/http",
+  "test/e2e/security/{identity,own-listener}",
+  "test/e2e/traffic/{consistent-hash,short-names}",
+  "test/e2e/observability/latency",
+);
+
 function fast(): Stage[] {
   // A sample, the longest first. The full tier runs all tests on hosts, so a new file adds no time here.
   const onHosts = [
@@ -150,12 +158,17 @@ function full(): Stage[] {
     "test/{browser,deno,differential,e2e,netns,vm}/**/*",
   );
   const demos = without(DEMOS, [...RUN_ALONE, ...LARGE_TIER_ONLY]);
-  return stagesOnHosts("full", without(all, [...LARGE_TIER_ONLY, ...demos, ...FRESH_MACHINES]), [
-    shortProcesses(suite("the demo", demos)),
-    ...[...UNIT_TESTS, CONSUL_TESTS].map(shortRun),
-    ...eachFile(WORLD),
-    RUNTIME_TESTS,
-  ]);
+  return stagesOnHosts(
+    "full",
+    without(all, [...LARGE_TIER_ONLY, ...demos, ...ON_SHARED_MESH, ...FRESH_MACHINES]),
+    [
+      shortProcesses(suite("the demo", demos)),
+      shortProcesses(suite("one shared mesh", ON_SHARED_MESH)),
+      ...[...UNIT_TESTS, CONSUL_TESTS].map(shortRun),
+      ...eachFile(WORLD),
+      RUNTIME_TESTS,
+    ],
+  );
 }
 
 /** The full tier runs a sample of each of these. */

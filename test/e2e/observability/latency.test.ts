@@ -1,11 +1,12 @@
 // Tests `stat` and `tap` with real agents and mesh-unaware apps: a 90/10 canary, the phases of a slow
 // request, and a delay that makes an edge slow.
 
-import { afterAll, beforeAll, expect } from "bun:test";
+import { beforeAll, expect } from "bun:test";
 import type { BreakdownRow } from "#agent/api/session/breakdown.ts";
 import type { EdgeView } from "#agent/api/session/edges.ts";
-import { Mesh } from "#test/e2e/support/mesh.ts";
+import type { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID, VERSIONS } from "#test/e2e/support/ports.ts";
+import { sharedMesh } from "#test/e2e/support/shared-mesh.ts";
 import { testIf } from "#test/support/base/test-if.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
@@ -80,7 +81,7 @@ const stat = async (
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up();
+  mesh = await sharedMesh();
   const program = await mesh.hosts.nodeProgram(
     new URL("../programs/two-versions.ts", import.meta.url).pathname,
   );
@@ -95,7 +96,6 @@ beforeAll(async () => {
   });
   loadSinceMs = Date.now();
 });
-afterAll(() => mesh?.down());
 
 test("stat shows a 90/10 canary by endpoint, route and version", async () => {
   const rows = await eventually(

@@ -1,10 +1,12 @@
 // Tests workload identity and opaque TCP: identity by process, plaintext from a host without an
 // agent, direct connections to listeners, and server-first protocols. Also tests `meshctl explain`
 // and HBONE.
-import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+
+import { beforeAll, describe, expect, test } from "bun:test";
 import { counted } from "#test/e2e/support/counted.ts";
-import { Mesh } from "#test/e2e/support/mesh.ts";
+import type { Mesh } from "#test/e2e/support/mesh.ts";
 import { BACKEND, UID } from "#test/e2e/support/ports.ts";
+import { sharedMesh } from "#test/e2e/support/shared-mesh.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 
@@ -17,7 +19,7 @@ let raw: { vip4: string; vip6: string };
 
 beforeAll(async () => {
   if (!can) return;
-  mesh = await Mesh.up();
+  mesh = await sharedMesh();
   [client, unmanaged, outside] = await Promise.all([
     mesh.remote("a", UID.client),
     mesh.remote("a", UID.unmanaged),
@@ -25,7 +27,6 @@ beforeAll(async () => {
   ]);
   raw = await mesh.vipOf("raw.default.mesh");
 });
-afterAll(() => mesh?.down());
 
 describe.skipIf(!can)("a server-first protocol", () => {
   // The detection timeout is 1 s. A banner that waits for it once more cannot arrive in this time.

@@ -1,17 +1,18 @@
 // Tests a Sidecar with captureMode NONE, with real agents. Only the selected workload's programs
 // reach the service at a local port.
-import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { Mesh } from "#test/e2e/support/mesh.ts";
+
+import { beforeAll, describe, expect, test } from "bun:test";
+import type { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
+import { sharedMesh } from "#test/e2e/support/shared-mesh.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 
 const can = await canRun("services at a port of the host");
 let mesh: Mesh;
 
 beforeAll(async () => {
-  if (can) mesh = await Mesh.up();
+  if (can) mesh = await sharedMesh();
 });
-afterAll(() => mesh?.down());
 
 const sidecar = (mode: string): string => `
 apiVersion: networking.istio.io/v1

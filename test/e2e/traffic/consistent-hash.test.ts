@@ -1,9 +1,11 @@
 // Tests consistent hashing of UDP with real agents. Two workloads on host b are statsd instances
 // behind one name. With a consistentHash DestinationRule, all datagrams of one host reach the same
 // instance.
-import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { Mesh } from "#test/e2e/support/mesh.ts";
+
+import { beforeAll, describe, expect, test } from "bun:test";
+import type { Mesh } from "#test/e2e/support/mesh.ts";
 import { DATAGRAMS, UID } from "#test/e2e/support/ports.ts";
+import { sharedMesh } from "#test/e2e/support/shared-mesh.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 
@@ -17,7 +19,7 @@ for (const when of can ? ["by real agents"] : [])
     let instances: Remote[] = [];
     let vip: string;
     beforeAll(async () => {
-      mesh = await Mesh.up();
+      mesh = await sharedMesh();
       client = await mesh.remote("a", UID.client);
       instances = await Promise.all([
         mesh.remote("b", UID.datagrams),
@@ -29,7 +31,6 @@ for (const when of can ? ["by real agents"] : [])
       vip = (await mesh.vipOf("statsd.default.mesh")).vip4;
       await eventually("a reply arrives", async () => (await count("begin")).length > 0, 20_000);
     });
-    afterAll(() => mesh?.down());
 
     const count = (socket: string) =>
       client.run((kit, o) => kit.datagrams(o), {

@@ -1,10 +1,12 @@
 // Tests HTTP/1.1 through two real agents, their redirects and mTLS, with the client and app
 // behaviour that RFC 9112 allows. Also has the fast tier's UDP tests. test/deno/mesh-traffic.test.ts
 // selects tests here by the first words of their names.
-import { afterAll, beforeAll, describe, expect, test } from "bun:test";
+
+import { beforeAll, describe, expect, test } from "bun:test";
 import { counted } from "#test/e2e/support/counted.ts";
-import { Mesh } from "#test/e2e/support/mesh.ts";
+import type { Mesh } from "#test/e2e/support/mesh.ts";
 import { DATAGRAMS, UID } from "#test/e2e/support/ports.ts";
+import { sharedMesh } from "#test/e2e/support/shared-mesh.ts";
 import { ADDRESS, canRun } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 
@@ -17,12 +19,11 @@ let vip: { vip4: string; vip6: string };
 beforeAll(async () => {
   if (!can) return;
   const startedMs = performance.now();
-  mesh = await Mesh.up();
+  mesh = await sharedMesh();
   client = await mesh.remote("a", UID.client);
   vip = await mesh.vipOf("web.default.mesh");
   console.log(`mesh up after ${Math.round(performance.now() - startedMs)} ms`);
 });
-afterAll(() => mesh?.down());
 
 describe.skipIf(!can)("requests and responses", () => {
   test("a service is reached by name over IPv4 and IPv6, and the app sees the client's identity", async () => {

@@ -1,7 +1,9 @@
 // Tests that two teams on one host each reach their own service by its short name.
-import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { Mesh } from "#test/e2e/support/mesh.ts";
+
+import { beforeAll, describe, expect, test } from "bun:test";
+import type { Mesh } from "#test/e2e/support/mesh.ts";
 import { UID } from "#test/e2e/support/ports.ts";
+import { sharedMesh } from "#test/e2e/support/shared-mesh.ts";
 import { canRun } from "#test/support/hosts/hosts.ts";
 
 const TEAM = `
@@ -24,14 +26,13 @@ if (await canRun("short names on a host with two namespaces"))
         .replace(/^\S+\s+(\d+)\s+IN\s+A\s+/, "$1 s: ");
 
     beforeAll(async () => {
-      mesh = await Mesh.up();
+      mesh = await sharedMesh();
       await mesh.meshctl("host", "grant", "add", "a", "team-a/worker");
       await mesh.apply(TEAM);
       await (await mesh.remote("a", UID.outside)).run((kit) => {
         kit.createHttpServer((_, response) => response.end("team")).listen(7301, "::");
       });
     });
-    afterAll(() => mesh?.down());
 
     test.each(["web", "web.service.consul", "+tcp web"])(
       "means the sender's own service, and no cache may keep it: %s",

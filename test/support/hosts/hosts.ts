@@ -158,12 +158,14 @@ export class Hosts {
     await runOrThrow(["ip", "-n", this.namespaceOf("c"), ...link]);
   }
 
+  /** Returns a function that kills the programs that start from now on. */
+  checkpoint(): () => Promise<void> {
+    const count = this.#children.length;
+    return () => killAll(this.#children.splice(count));
+  }
+
   async down(): Promise<void> {
-    const ended = this.#children
-      .filter((child) => child.exitCode === null && child.signalCode === null)
-      .map((child) => new Promise((resolve) => child.once("exit", resolve)));
-    for (const child of this.#children) child.kill("SIGKILL");
-    await Promise.all(ended);
+    await killAll(this.#children);
     for (const host of this.names) removeNamespace(this.namespaceOf(host));
     this.publicDir.remove();
   }
@@ -217,6 +219,14 @@ export class Hosts {
         for i in $(seq 100); do ip -n $n -6 addr show dev eth0 scope link | grep -q inet6 && break; sleep 0.05; done
       done`;
   }
+}
+
+async function killAll(children: readonly ChildProcess[]): Promise<void> {
+  const ended = children
+    .filter((child) => child.exitCode === null && child.signalCode === null)
+    .map((child) => new Promise((resolve) => child.once("exit", resolve)));
+  for (const child of children) child.kill("SIGKILL");
+  await Promise.all(ended);
 }
 
 /** The command prefix that runs a program in a network namespace, as the given user. */
