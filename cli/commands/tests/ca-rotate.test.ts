@@ -24,7 +24,9 @@ import { RotatingMesh } from "#test/support/server/rotating-mesh.ts";
 
 const OK = { exitCode: 0 };
 let mesh: RotatingMesh;
+let startedMs: number;
 beforeEach(async () => {
+  startedMs = Date.now();
   mesh = new RotatingMesh();
   await mesh.start();
   await mesh.login();
@@ -149,7 +151,8 @@ test("a rotation waits for a host's disk, warns when it is stuck, and can be abo
 test("after --compromised, only the join key renews a certificate of the old root", async () => {
   const token = await mesh.token("late");
   await mesh.join("a");
-  const [thief, expired] = [await forge("a"), await forge("a", Date.now() - 2_000)];
+  // The grace counts the server's uptime in whole minutes, but all time before its first start.
+  const [thief, expired] = [await forge("a"), await forge("a", startedMs - 2_000)];
   const joinKey = mesh.read("a/identities/join-key.pem");
   expect(await thief.renew()).toBe(200);
   const session = new TestAgent(mesh.registry, thief.credentials);
