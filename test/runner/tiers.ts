@@ -1,20 +1,11 @@
 // The jobs of each tier, and their order.
 // The fast tier covers each feature once. The full tier adds all tests on hosts, with one runtime and
 // one backend. The large tier has the repeats (repeats.ts), and the large counts.
-import {
-  eachFile,
-  files,
-  queue,
-  shortProcesses,
-  shortRun,
-  simulated,
-  suite,
-  tool,
-  without,
-} from "./jobs.ts";
+import { eachFile, files, queue, shortProcesses, suite, tool, without } from "./jobs.ts";
 import { LARGE_TIER_ONLY, repeatedFiles } from "./repeats.ts";
 import type { Job, Stage } from "./runner.ts";
 import { longestFirst } from "./times.ts";
+import { SLOW_TO_START, SWEEPS, unitJobs } from "./unit-jobs.ts";
 
 const EXECUTABLE = tool("build dist/meshctl", "bun build.ts");
 const DENO_SCRIPT = tool("build dist/meshctl-deno", "bun build.ts --runtime deno");
@@ -22,47 +13,6 @@ export const BUILD = {
   bun: [queue(1, [EXECUTABLE])],
   bunAndDeno: [queue(1, [EXECUTABLE, DENO_SCRIPT])],
 };
-
-/** These mostly wait for Consul or for a server in its own process. */
-const WITH_CONSUL = files(
-  "registry/tests/{on-consul,catalog-on-consul,kill-nine,hostile-host,restored-store}",
-  "registry/store/consul",
-);
-const CONSUL_TESTS = suite("registry with Consul", WITH_CONSUL);
-/** These measure the runtime, so they keep its default options. */
-const OF_RUNTIME = without(
-  files("agent/os/**/*", "agent/proxy/tests/http2-garbage"),
-  files("agent/os/tls/**/*"),
-);
-const RUNTIME_TESTS = suite("agent/os and allocations", OF_RUNTIME);
-/** These run the data path, which one process then compiles only once. */
-const PROXY = without(files("agent/proxy/**/*", "test/conformance/**/*"), OF_RUNTIME);
-/** These run hundreds of instances of one component. */
-const MANY_HOSTS = files("agent/membership/tests/*", "registry/quota/*");
-/** It starts a process with its own options. */
-const WORLD = files("test/simulation/world/world");
-const UNIT_TESTS = [
-  suite("registry", without(files("registry/**/*"), [...WITH_CONSUL, ...MANY_HOSTS])),
-  suite(
-    "cli and docs",
-    without(
-      files(
-        "cli/**/*",
-        "test/architecture",
-        "test/ansible/files",
-        "test/{bench,contract,golden,decisions,demo,docs,documents,routes,runner,support}/**/*",
-      ),
-      [...WITH_CONSUL, ...MANY_HOSTS],
-    ),
-  ),
-  suite("agent", without(files("agent/**/*"), [...PROXY, ...OF_RUNTIME, ...MANY_HOSTS])),
-  simulated(suite("agent/proxy", PROXY)),
-  simulated(
-    suite("simulations", [...MANY_HOSTS, ...without(files("test/simulation/**/*"), WORLD)]),
-  ),
-  suite("fuzz", files("test/fuzz/*")),
-  suite("formats", files("test/formats/**/*")),
-];
 
 /** Its agents need both cores. */
 const LOST_SERVERS = files("test/e2e/lifecycle/lost-servers");
@@ -87,40 +37,27 @@ const ON_SHARED_MESH = files(
 );
 
 function fast(): Stage[] {
-  // A sample, the longest first. The full tier runs all tests on hosts, so a new file adds no time here.
+  // A sample. The full tier runs all tests on hosts, so a new file adds no time here.
   const onHosts = [
     suite("the demo", files("test/e2e/demo/{demo,lab}")),
+    suite("one shared mesh", ON_SHARED_MESH.slice(0, 2)),
+    suite("the redirect", files("test/netns/{redirect,dns,datagrams,containers,firewall-backend}")),
     suite(
-      "tests in network namespaces",
-      files(
-        "test/netns/{guard,datagrams,redirect,dns,leftovers}",
-        "test/netns/{firewall-backend,containers,forgotten,permission,cgroup-rules,own-listeners,local-address,nft-listing}",
-      ),
+      "the guard",
+      files("test/netns/{guard,forgotten,cgroup-rules,own-listeners,local-address,nft-listing}"),
     ),
-    ...eachFile(
-      files(
-        "test/e2e/security/{host-firewall,identity,port-access}",
-        "test/e2e/traffic/{http,http2,grpc}",
-      ),
-    ),
+    suite("HTTP/2 and gRPC", files("test/e2e/traffic/{http2,grpc}")),
+    ...eachFile(files("test/e2e/lifecycle/{releases,upgrade}")),
   ];
-  const withProductionOptions = files(
-    "test/e2e/lifecycle/{releases,releases-defaults,upgrade,executable}",
-    "test/e2e/demo/rootless",
-    "test/e2e/security/token-in-arguments",
+  const ofExecutable = files(
+    "test/e2e/{lifecycle/executable,demo/rootless,security/token-in-arguments}",
   );
-  // The first queue needs the cores, and the second mostly waits.
-  return [
-    [
-      queue(2, UNIT_TESTS.map(shortRun)),
-      queue(2, [
-        shortRun(CONSUL_TESTS),
-        RUNTIME_TESTS,
-        ...onHosts.map(shortProcesses),
-        ...eachFile([...WORLD, ...withProductionOptions]),
-      ]),
-    ],
+  const jobs = [
+    ...unitJobs(SWEEPS),
+    ...onHosts.map(shortProcesses),
+    suite("the executable", ofExecutable),
   ];
+  return [[{ ...queue(4, longestFirst("fast", jobs)), concurrencyMax: 7 }]];
 }
 
 /** These test the executable as it ships, or depend on its memory use or its compilers. */
@@ -164,9 +101,7 @@ function full(): Stage[] {
     [
       shortProcesses(suite("the demo", demos)),
       shortProcesses(suite("one shared mesh", ON_SHARED_MESH)),
-      ...[...UNIT_TESTS, CONSUL_TESTS].map(shortRun),
-      ...eachFile(WORLD),
-      RUNTIME_TESTS,
+      ...unitJobs(),
     ],
   );
 }
@@ -244,7 +179,7 @@ export function changeStage(changed: readonly string[], base: string): Stage {
     ...(hasPage ? [tool("the dashboard's types", "tsc -p registry/dashboard/page")] : []),
     { name: "format and lint", command: [...biome.split(" "), ...changed] },
     suite("imports and docs", files("test/architecture", "test/docs/documents")),
-    ...[...UNIT_TESTS.map(shortRun), RUNTIME_TESTS].map((job) => onlyAffected(job, base)),
+    ...unitJobs(SLOW_TO_START).map((job) => onlyAffected(job, base)),
   ];
   return [queue(3, jobs)];
 }
