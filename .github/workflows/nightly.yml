@@ -11,7 +11,7 @@ permissions:
 jobs:
   full-tier:
     runs-on: ubuntu-24.04
-    # The tier takes up to 100 minutes, and its set-up builds several peers first.
+    # The set-up of the repeats builds several peers.
     timeout-minutes: 240
     container:
       image: node:22-bookworm
@@ -31,6 +31,7 @@ jobs:
         with:
           init-shell: none
       - run: npm run test:full
+      - run: npm run test:changed -- --since "$(git rev-list -1 --first-parent --before='25 hours ago' HEAD)"
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         if: failure()
         with:

@@ -1,5 +1,5 @@
 // Tests a compressing gateway with Chromium and curl, and compares it with nginx's gzip module.
-// nginx also serves the files, so the validators and ranges are those of a real server. Full tier.
+// nginx also serves the files, so the validators and ranges are those of a real server.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
 import { writeFileSync } from "node:fs";

@@ -1,5 +1,5 @@
 // Tests the dashboard in a real browser, against a real config server whose hosts report traffic
-// over real sessions. Full tier, because Chromium is large (`.ci/setup full` installs it).
+// over real sessions.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import type { Page } from "playwright-core";
 import { ReportingMesh, sample } from "#test/support/server/reporting-mesh.ts";

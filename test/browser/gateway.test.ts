@@ -1,5 +1,5 @@
 // Tests an ingress gateway with a real browser: HTTP/2, cookies, CORS, WebSockets and TLS
-// passthrough. Full tier, like dashboard.test.ts.
+// passthrough.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import type { Page } from "playwright-core";

@@ -1,5 +1,5 @@
 // Follows an incident in the dashboard from a harmful policy to its deletion, with real agents and
-// Chromium. Full tier.
+// Chromium.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import type { Page } from "playwright-core";

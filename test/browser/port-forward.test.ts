@@ -1,5 +1,5 @@
 // Tests OAuth logins through the filter of `meshctl port-forward`, with the requests that Chromium
-// really sends. Full tier.
+// really sends.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync } from "node:fs";
 import { type AddressInfo, connect, createServer } from "node:net";

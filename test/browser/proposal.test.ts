@@ -1,4 +1,4 @@
-// The proposal of `meshctl adopt` in a real browser. Full tier, as dashboard.test.ts. IRONMESH_SCREENSHOTS=DIRECTORY saves a picture.
+// The proposal of `meshctl adopt` in a real browser. IRONMESH_SCREENSHOTS=DIRECTORY saves a picture.
 import { expect, test } from "bun:test";
 import type { ProposalView } from "#agent/api/operator/proposal.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";

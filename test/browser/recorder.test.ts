@@ -1,5 +1,5 @@
 // Tests the flight recorder, denied requests and links to traces, with real agents, Jaeger and
-// Chromium. Full tier.
+// Chromium.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { readFile } from "node:fs/promises";

@@ -1,4 +1,4 @@
-// The views of hosts, policies, explain, certificates and changes in Chromium, against a real server. Full tier, as dashboard.test.ts.
+// The views of hosts, policies, explain, certificates and changes in Chromium, against a real server.
 // With IRONMESH_SCREENSHOTS=DIRECTORY it saves each view, wide and light, and on a phone and dark.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { once } from "node:events";

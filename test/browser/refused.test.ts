@@ -1,5 +1,4 @@
-// Tests how the dashboard shows requests that a policy denies, in a real browser. Full tier, like
-// dashboard.test.ts.
+// Tests how the dashboard shows requests that a policy denies, in a real browser.
 import { expect, test } from "bun:test";
 import { ReportingMesh, sample } from "#test/support/server/reporting-mesh.ts";
 import { openBrowser } from "#test/support/telemetry/browser.ts";

@@ -38,7 +38,7 @@ const ENDPOINTS: readonly AddressPort[] = [
 ];
 
 describe.skipIf(!canRun("redirect of datagrams"))("UDP redirect", () => {
-  // The fast tier runs only nft, whose TPROXY needs an extra rule.
+  // First nft, whose TPROXY needs an extra rule.
   for (const backend of withRepeats(...BACKENDS.toReversed()))
     describe(backend.name, () => suite(backend));
 });

@@ -17,7 +17,6 @@ const run = (env: Record<string, string>, ...more: readonly string[]) =>
     env: { ...process.env, ...env },
   });
 
-// Full tier only. The fast tier covers a real Consul in the tests of registry/.
 const story = test.skipIf(cannotRun);
 story("step 12 of the demo's check passes on a real Consul, and leaves nothing behind", () => {
   const { status, stdout, stderr } = run(

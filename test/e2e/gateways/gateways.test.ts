@@ -15,7 +15,6 @@ import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 import { testCa, testLeaf } from "#test/support/security/test-pki.ts";
 
 const can = await canRun("gateways");
-/** Third-party programs are installed only in the full tier. */
 const CONFLICT_PORT = 8_888;
 const EXTERNAL_PORT = 7_100;
 const GATEWAY = `${GATEWAY_WORKLOAD}apiVersion: networking.istio.io/v1

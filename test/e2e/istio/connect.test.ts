@@ -2,13 +2,13 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import { Mesh } from "#test/e2e/support/mesh.ts";
-import { describeInFull } from "#test/e2e/support/platforms.ts";
+import { describeOnPlatforms } from "#test/e2e/support/platforms.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { Cluster } from "#test/support/istio/cluster.ts";
 import { fillTokenSecrets } from "#test/support/istio/token-secrets.ts";
 
 setDefaultTimeout(240_000);
-const suite = await describeInFull("meshctl cluster connect");
+const suite = await describeOnPlatforms("meshctl cluster connect");
 const CIDRS = "--cidr=10.244.0.0/16,10.96.0.0/16";
 const CONNECT = ["cluster", "connect", "prod", "--namespace", "shop", CIDRS];
 const ACCOUNT = { name: "ironmesh-prod", namespace: "ironmesh-system" };

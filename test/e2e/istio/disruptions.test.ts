@@ -1,6 +1,6 @@
 // Restarts and outages on either side, while VMs and pods call each other with every protocol under STRICT.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { describeInFull, untilText } from "#test/e2e/support/platforms.ts";
+import { describeOnPlatforms, untilText } from "#test/e2e/support/platforms.ts";
 import { ADDRESS, eventually } from "#test/support/hosts/hosts.ts";
 import {
   capturePods,
@@ -13,7 +13,7 @@ import { IstioLab, inShop, meshedModes } from "./lab.ts";
 
 const OUTAGE_MS = Number(process.env["API_SERVER_OUTAGE_SECONDS"] ?? 6) * 1_000;
 setDefaultTimeout(300_000 + OUTAGE_MS);
-const suite = await describeInFull("disruptions with Istio");
+const suite = await describeOnPlatforms("disruptions with Istio");
 const LEDGER = "ledger.vms.mesh";
 const POD_APPS = [...meshedModes(), "reviews"];
 

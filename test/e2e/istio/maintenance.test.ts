@@ -3,7 +3,7 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
-import { describeInFull } from "#test/e2e/support/platforms.ts";
+import { describeOnPlatforms } from "#test/e2e/support/platforms.ts";
 import { UID } from "#test/e2e/support/ports.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { readRoots } from "#test/support/istio/istiod.ts";
@@ -11,7 +11,7 @@ import { capturePods, expectNoFailure, exportedAddresses, untilReplies } from ".
 import { IstioLab, inShop, meshedModes } from "./lab.ts";
 
 setDefaultTimeout(600_000);
-const suite = await describeInFull("maintenance with Istio");
+const suite = await describeOnPlatforms("maintenance with Istio");
 const OK = { code: 0 };
 const LEDGER = "ledger.vms.mesh";
 const POD_APPS = [...meshedModes(), "reviews"];

@@ -2,7 +2,7 @@
 // LAB_RUNTIME=deno runs the agents and the config server under Deno.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
-import { describeInFull, untilText } from "#test/e2e/support/platforms.ts";
+import { describeOnPlatforms, untilText } from "#test/e2e/support/platforms.ts";
 import { ADDRESS } from "#test/support/hosts/hosts.ts";
 import { ECHO_PORTS, FIRST_APP_PORT } from "#test/support/istio/echo-protocols.ts";
 import { podObject } from "#test/support/istio/pod.ts";
@@ -10,7 +10,7 @@ import { untilReplies } from "./expectations.ts";
 import { IstioLab, inShop, meshedModes } from "./lab.ts";
 
 setDefaultTimeout(240_000);
-const suite = await describeInFull("calls to Istio's pods");
+const suite = await describeOnPlatforms("calls to Istio's pods");
 const MODES = meshedModes().filter((mode) => mode !== "sidecar-hbone");
 const APPS = [...MODES, "reviews"];
 const BYTES = 8_000_000;

@@ -2,14 +2,14 @@
 // Each call uses HTTP/1.1, HTTP/2, gRPC, and TCP in which the client or the server sends first.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
-import { asClient, describeInFull, untilText } from "#test/e2e/support/platforms.ts";
+import { asClient, describeOnPlatforms, untilText } from "#test/e2e/support/platforms.ts";
 import { ADDRESS } from "#test/support/hosts/hosts.ts";
 import { FIRST_APP_PORT } from "#test/support/istio/echo-protocols.ts";
 import { capturePods, exportedAddresses, untilReplies } from "./expectations.ts";
 import { IstioLab, inShop, type LabOptions, meshedModes } from "./lab.ts";
 
 setDefaultTimeout(300_000);
-const suite = await describeInFull("traffic with Istio");
+const suite = await describeOnPlatforms("traffic with Istio");
 const VARIANTS: Record<string, LabOptions> = {
   "beside Istio's ambient profile": {},
   "beside Istio, under Deno": { usesDeno: true },

@@ -1,6 +1,6 @@
 // Two config servers on Consul with a connected cluster, and the loss of the export's writer. For the large tier.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { describeInFull } from "#test/e2e/support/platforms.ts";
+import { describeOnPlatforms } from "#test/e2e/support/platforms.ts";
 import { startSecondServer } from "#test/e2e/support/two-servers.ts";
 import { ADDRESS, eventually } from "#test/support/hosts/hosts.ts";
 import { podObject } from "#test/support/istio/pod.ts";
@@ -8,7 +8,7 @@ import { exportedAddresses, untilReplies } from "./expectations.ts";
 import { IstioLab, inShop, TRUST_DOMAIN } from "./lab.ts";
 
 setDefaultTimeout(240_000);
-const suite = await describeInFull("two config servers with Istio");
+const suite = await describeOnPlatforms("two config servers with Istio");
 const LEDGER = "ledger.vms.mesh";
 /** Enough to split a service into shards. */
 const POD_COUNT = 24;

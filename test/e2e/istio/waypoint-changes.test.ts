@@ -2,13 +2,13 @@
 // tunnel and waits for the client's first byte, while this client waits for its server's greeting.
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { run } from "#cli/demo/lab/shell.ts";
-import { describeInFull, untilText } from "#test/e2e/support/platforms.ts";
+import { describeOnPlatforms, untilText } from "#test/e2e/support/platforms.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { untilReplies } from "./expectations.ts";
 import { IstioLab, inShop } from "./lab.ts";
 
 setDefaultTimeout(300_000);
-const suite = await describeInFull("changes of a waypoint");
+const suite = await describeOnPlatforms("changes of a waypoint");
 const REVIEWS = inShop("reviews");
 const READ_GREETING = `import socket; print(socket.create_connection(("${REVIEWS}", 9010), 45).recv(99).decode())`;
 

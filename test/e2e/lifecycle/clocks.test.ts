@@ -74,8 +74,6 @@ async function calls(count: number) {
   return { codes, byB: after - before };
 }
 
-// Outside the full tier the tests are left undefined instead of skipped, because CI treats a
-// skipped test as a failure.
 describe.skipIf(!can)("a host whose clock is wrong", () => {
   for (const [seconds, side] of [
     [-600, "behind"],

@@ -26,8 +26,6 @@ afterAll(() => mesh?.down());
 const status = async (): Promise<MeshStatus> =>
   JSON.parse(await mesh.meshctl("status", "-o", "json"));
 
-// Outside the full tier the tests are left undefined instead of skipped, because CI treats a
-// skipped test as a failure.
 describe.skipIf(!can)("a clone that connects to the other config server", () => {
   test("is rejected while the original still serves, and never takes over the host's address", async () => {
     const { version } = await status();

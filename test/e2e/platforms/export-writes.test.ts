@@ -3,13 +3,13 @@ import { afterAll, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { clusterApi } from "#registry/clusters/export/cluster-api.ts";
 import { buildServiceEntry, type StoredEntry } from "#registry/clusters/export/service-entry.ts";
-import { describeInFull } from "#test/e2e/support/platforms.ts";
+import { describeOnPlatforms } from "#test/e2e/support/platforms.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { ApiServer } from "#test/support/istio/api-server.ts";
 import { installCrds } from "#test/support/istio/istiod.ts";
 import { onLoopback } from "#test/support/istio/machine.ts";
 
-const suite = await describeInFull("the export's writes");
+const suite = await describeOnPlatforms("the export's writes");
 const CONFLICT = { status: 409 };
 const ENTRY = buildServiceEntry(
   {

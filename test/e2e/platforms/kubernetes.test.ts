@@ -5,7 +5,7 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { Mesh } from "#test/e2e/support/mesh.ts";
 import {
   asClient,
-  describeInFull,
+  describeOnPlatforms,
   ServerFiles,
   sourceOf,
   TASK_APP,
@@ -17,7 +17,7 @@ import { ApiServer } from "#test/support/istio/api-server.ts";
 import { onHost } from "#test/support/istio/machine.ts";
 
 setDefaultTimeout(240_000);
-const suite = await describeInFull("Kubernetes");
+const suite = await describeOnPlatforms("Kubernetes");
 const URL = `https://${ADDRESS.c}:6443`;
 const CONNECT = [
   "cluster",

@@ -12,7 +12,7 @@ import {
 } from "#test/e2e/support/mesos.ts";
 import {
   asClient,
-  describeInFull,
+  describeOnPlatforms,
   ServerFiles,
   untilText,
   untilUnprotected,
@@ -20,7 +20,7 @@ import {
 import { UID } from "#test/e2e/support/ports.ts";
 import { ADDRESS } from "#test/support/hosts/hosts.ts";
 
-const suite = await describeInFull("a deployment on Mesos");
+const suite = await describeOnPlatforms("a deployment on Mesos");
 const APP = JSON.parse(fromGuide("upgradeStrategy"));
 const BATCH = APP.instances * APP.upgradeStrategy.maximumOverCapacity;
 const PORTS = Array.from({ length: APP.instances + BATCH }, (_, i) => 31_000 + i);

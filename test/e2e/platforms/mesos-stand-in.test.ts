@@ -12,12 +12,12 @@ import {
 import { eventsOf, post } from "#test/e2e/programs/mesos/http-api.ts";
 import { Marathon } from "#test/e2e/support/marathon.ts";
 import { MESOS_SECRET, Mesos } from "#test/e2e/support/mesos.ts";
-import { describeInFull } from "#test/e2e/support/platforms.ts";
+import { describeOnPlatforms } from "#test/e2e/support/platforms.ts";
 import { ADDRESS, eventually, Hosts } from "#test/support/hosts/hosts.ts";
 import { MesosMaster } from "#test/support/server/mesos-master.ts";
 import { marathonApp, marathonPod } from "#test/support/server/mesos-messages.ts";
 
-const suite = await describeInFull("the stand-in for Mesos");
+const suite = await describeOnPlatforms("the stand-in for Mesos");
 const UUID = /[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}/g;
 
 /** The fields that the server reads, without generated values. */

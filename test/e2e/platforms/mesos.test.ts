@@ -13,7 +13,7 @@ import {
 } from "#test/e2e/support/mesos.ts";
 import {
   asClient,
-  describeInFull,
+  describeOnPlatforms,
   keepCallingPlain,
   onlyCallers,
   ServerFiles,
@@ -26,7 +26,7 @@ import {
 import { UID } from "#test/e2e/support/ports.ts";
 import { ADDRESS } from "#test/support/hosts/hosts.ts";
 
-const suite = await describeInFull("Mesos");
+const suite = await describeOnPlatforms("Mesos");
 const rule = (name: string, host: Member, selector = `app: /prod/${name}`): string => `
 ---
 apiVersion: ironmesh.dev/v1

@@ -8,11 +8,11 @@ import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { NomadSource } from "#registry/sources/nomad.ts";
-import { describeInFull, PLATFORMS } from "#test/e2e/support/platforms.ts";
+import { describeOnPlatforms, PLATFORMS } from "#test/e2e/support/platforms.ts";
 import { freePort } from "#test/support/base/free-port.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 
-const suite = await describeInFull("Nomad's namespaces");
+const suite = await describeOnPlatforms("Nomad's namespaces");
 const NAMESPACES = Array.from({ length: 150 }, (_, i) => `team-${i}`);
 const POLICY = 'namespace "team-*" { capabilities = ["read-job"] }\nnode { policy = "read" }';
 

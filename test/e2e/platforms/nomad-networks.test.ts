@@ -8,7 +8,7 @@ import { type Member, Mesh } from "#test/e2e/support/mesh.ts";
 import {
   asClient,
   CONTAINERS,
-  describeInFull,
+  describeOnPlatforms,
   nomadRule,
   onlyCallers,
   PLATFORMS,
@@ -22,7 +22,7 @@ import { UID } from "#test/e2e/support/ports.ts";
 import { ADDRESS, type Hosts } from "#test/support/hosts/hosts.ts";
 
 setDefaultTimeout(300_000);
-const suite = await describeInFull("Nomad's networks");
+const suite = await describeOnPlatforms("Nomad's networks");
 const ROOT = `ironmeshnets${process.pid}.slice`;
 const URL = `http://${ADDRESS.b}:4646`;
 const NODE = realpathSync(spawnSync("which", ["node"]).stdout.toString().trim());

@@ -10,7 +10,7 @@ import { Mesh } from "#test/e2e/support/mesh.ts";
 import {
   asClient,
   CONTAINERS,
-  describeInFull,
+  describeOnPlatforms,
   keepCallingPlain,
   nomadRule,
   onlyCallers,
@@ -26,7 +26,7 @@ import {
 import { UID } from "#test/e2e/support/ports.ts";
 import { ADDRESS } from "#test/support/hosts/hosts.ts";
 
-const suite = await describeInFull("Nomad");
+const suite = await describeOnPlatforms("Nomad");
 const ROOT = `ironmeshtest${process.pid}.slice`;
 const URL = `http://${ADDRESS.b}:4646`;
 const NODE = spawnSync("which", ["node"]).stdout.toString().trim();

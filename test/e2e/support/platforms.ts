@@ -6,20 +6,24 @@ import { tmpdir } from "node:os";
 import { resolve } from "node:path";
 import type { MeshStatus, SourceStatus } from "#agent/api/operator/operator-api.ts";
 import type { Service } from "#agent/policy/snapshot.ts";
+import { isSkipped } from "#test/support/base/skip.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Mesh } from "./mesh.ts";
 import { UID } from "./ports.ts";
 
-/** The directory of `test/peers/platforms`. Undefined outside the full tier. */
+/** The directory of `test/peers/platforms`. The large tier sets it. */
 export const PLATFORMS = process.env["IRONMESH_PLATFORMS"];
 /** Where `test/peers/containers` unpacks Docker and the CNI plugins. */
 export const CONTAINERS = resolve(".cache/containers");
 
-/** `describe` in the full tier. The fast tier registers nothing, because CI counts skipped tests as failed. */
-export const describeInFull = async (
+const NEEDS_PLATFORMS =
+  PLATFORMS === undefined ? "needs IRONMESH_PLATFORMS=$(bash test/peers/platforms)" : undefined;
+
+/** `describe`, skipped without the platforms or without privileges. */
+export const describeOnPlatforms = async (
   suite: string,
 ): Promise<(name: string, tests: () => void) => void> =>
-  PLATFORMS === undefined ? () => undefined : describe.skipIf(!(await canRun(suite)));
+  describe.skipIf(isSkipped(suite, NEEDS_PLATFORMS) || !(await canRun(suite)));
 
 /**
  * Responds with its name and the client's identity. `/call/HOST` returns the status and body of a

@@ -8,7 +8,6 @@ import { withRepeats } from "#test/support/base/full-tier.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 
-// Takes half a minute. The fast tier covers the rule in test/netns/datagrams.test.ts.
 const can = await canRun("sessions of datagrams");
 const PORT = 4433;
 const DTLS = 4434;

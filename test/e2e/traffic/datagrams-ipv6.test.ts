@@ -7,7 +7,6 @@ import { DATAGRAMS } from "#test/e2e/support/ports.ts";
 import { withRepeats } from "#test/support/base/full-tier.ts";
 import { ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-// Slow. The fast tier covers datagrams in http.test.ts.
 const can = await canRun("datagrams over IPv6");
 
 for (const backend of can ? withRepeats("nft", "iptables") : [])

@@ -8,7 +8,6 @@ import { UID, VERSIONS } from "#test/e2e/support/ports.ts";
 import { withRepeats } from "#test/support/base/full-tier.ts";
 import { ADDRESS, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-// Takes half a minute per backend. The fast tier covers datagrams in http.test.ts.
 const can = await canRun("datagrams");
 
 /** Each runtime is the dialler once, and the acceptor once. */

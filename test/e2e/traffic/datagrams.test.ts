@@ -7,7 +7,6 @@ import { DATAGRAMS, UID } from "#test/e2e/support/ports.ts";
 import { withRepeats } from "#test/support/base/full-tier.ts";
 import { ADDRESS, ADDRESS6, canRun, eventually } from "#test/support/hosts/hosts.ts";
 
-// Takes half a minute per backend. The fast tier covers datagrams in http.test.ts.
 const can = await canRun("datagrams");
 
 for (const backend of can ? withRepeats("nft", "iptables") : [])

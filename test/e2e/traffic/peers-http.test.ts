@@ -12,7 +12,6 @@ import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 import { PeerPrograms } from "#test/support/hosts/peer-programs.ts";
 import { launchBrowser } from "#test/support/telemetry/browser.ts";
 
-// Full tier only: takes a minute, and needs Chromium and 100 MB of other programs.
 const can = await canRun("peers of HTTP");
 
 const WORKLOADS =

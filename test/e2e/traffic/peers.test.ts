@@ -8,7 +8,6 @@ import { timed } from "#test/e2e/support/timed.ts";
 import { canRun, eventually } from "#test/support/hosts/hosts.ts";
 import type { Remote } from "#test/support/hosts/remote.ts";
 
-// Full tier only: needs 100 MB of programs and takes a minute.
 const can = await canRun("peers");
 
 /**

@@ -37,7 +37,7 @@ export function canBoot(suite: string, alsoNeeded: readonly string[] = []): bool
   const missing = [...PROGRAMS, ...alsoNeeded].filter((name) => !has(name));
   const reasons = [
     ...(process.getuid?.() === 0 ? [] : ["machines need root"]),
-    ...(missing.length === 0 ? [] : [`needs ${missing.join(", ")}: bash .ci/setup full`]),
+    ...(missing.length === 0 ? [] : [`needs ${missing.join(", ")}: bash .ci/setup large`]),
     ...(existsSync("dist/meshctl") ? [] : ["dist/meshctl is not built: npm run build"]),
   ];
   if (reasons.length === 0) return true;
