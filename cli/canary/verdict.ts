@@ -8,11 +8,10 @@ import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
 import {
   ASSUMED_BASELINE,
   type CallCounts,
-  CONFIDENCE,
   compareSamples,
   DEFAULT_CRITERIA,
 } from "#agent/base/statistics/compare-samples.ts";
-import { hasVanished } from "#agent/base/statistics/health.ts";
+import { evaluateSilence, SENSITIVITY } from "#agent/base/statistics/vanished-traffic.ts";
 
 export interface Comparison {
   readonly wave: readonly { readonly host: string; readonly services: readonly string[] }[];
@@ -80,14 +79,15 @@ function vanishedTraffic({ wave, before, during }: Comparison): string[] {
     (windowSeconds * 1_000) / EDGE_REPORT_INTERVAL_MS;
   const hosts = new Set<string | undefined>(wave.map(({ host }) => host));
   return before.rows.flatMap(({ host, reporter, service, activeSlots = 0 }) => {
-    const activity = { intervals: slotsOf(before), active: activeSlots };
-    if (!hosts.has(host) || !hasVanished(activity, slotsOf(during), CONFIDENCE.certain)) return [];
+    if (!hosts.has(host)) return [];
     const now = during.rows.filter(
       (row) => row.host === host && row.reporter === reporter && row.service === service,
     );
-    return successesOf(now) > 0
-      ? []
-      : `${host}: its steady calls to ${service} have no success any more`;
+    const baseline = { intervals: slotsOf(before), active: activeSlots };
+    const silent = successesOf(now) > 0 ? 0 : slotsOf(during);
+    return evaluateSilence({ baseline, silent }, SENSITIVITY.upgrade) === "vanished"
+      ? `${host}: its steady calls to ${service} have no success any more`
+      : [];
   });
 }
 

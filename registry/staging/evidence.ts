@@ -3,8 +3,9 @@
 import type { PoolTest } from "#agent/api/messages/stage-report.ts";
 import type { ChangedEdge, ChangedSettings } from "#agent/api/operator/prediction.ts";
 import { isLocalReply, SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
-import { CONFIDENCE, DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
-import { hasVanished, isSteady, isVerified } from "#agent/base/statistics/health.ts";
+import { DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
+import { isVerified } from "#agent/base/statistics/health.ts";
+import { evaluateSilence, isSteady, SENSITIVITY } from "#agent/base/statistics/vanished-traffic.ts";
 import type { StageChecks } from "#registry/store/store.ts";
 import { edgesText, type Harm, listed, sum } from "./harm.ts";
 import type { HostReport } from "./reports.ts";
@@ -12,8 +13,6 @@ import type { Period, Sample, Samples } from "./samples.ts";
 
 /** Traffic has vanished after this many samples without a success. */
 export const SILENT_SAMPLES = 12;
-/** Traffic that ends later than this many samples after a stage's start may be a job that is done. */
-const ONSET_SAMPLES = 4;
 /** The accepted probability that no call of the stages had a new setting. */
 const UNTESTED_CHANCE_MAX = 0.02;
 
@@ -29,8 +28,7 @@ const isChangedTraffic = ({ unit, isIndirect }: Sample): boolean =>
 /** The edges with steady successes before the change and none now, whose calls went nowhere else. */
 function stoppedEdges({ exposed, unserved }: Samples): Sample[] {
   const useful = [...exposed, ...unserved].filter(isChangedTraffic);
-  const hasStopped = ({ baseline, silent }: Sample) =>
-    hasVanished(baseline, silent, CONFIDENCE.possible);
+  const hasStopped = (edge: Sample) => evaluateSilence(edge, SENSITIVITY.stage) !== "usual";
   const continued = new Set(
     useful
       .filter((edge) => edge.now.active > 0 && !hasStopped(edge))
@@ -51,7 +49,9 @@ function stoppedEdges({ exposed, unserved }: Samples): Sample[] {
 
 /** Steady traffic that stopped when the change arrived, but not on most hosts without the change. */
 export function findVanished(samples: Samples): Harm[] {
-  const stopped = stoppedEdges(samples).filter(({ onset }) => onset <= ONSET_SAMPLES);
+  const stopped = stoppedEdges(samples).filter(
+    (edge) => evaluateSilence(edge, SENSITIVITY.stage) === "vanished",
+  );
   const groups = Map.groupBy(stopped, ({ caller, service }) => `${caller} ${service}`);
   return [...groups.values()].flatMap((group) => {
     const twins = samples.controls.filter(

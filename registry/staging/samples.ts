@@ -11,7 +11,7 @@ import {
   scopedEdge,
 } from "#agent/api/staging/stage-report.ts";
 import { STAGES, type Stage } from "#agent/api/staging/staged-change.ts";
-import type { Activity } from "#agent/base/statistics/health.ts";
+import type { Activity, SilenceSample } from "#agent/base/statistics/vanished-traffic.ts";
 import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
 import type { HostReport } from "./reports.ts";
 
@@ -25,14 +25,10 @@ export interface Period extends Activity {
   readonly outcomes: StageCounts["outcomes"];
 }
 
-export interface Sample extends EdgeName {
+export interface Sample extends EdgeName, SilenceSample {
   readonly host: string;
   readonly before: Period;
   readonly now: Period;
-  readonly baseline: Activity;
-  /** The samples since the last success, and those from the start of that success's stage up to it. */
-  readonly silent: number;
-  readonly onset: number;
   /** A call succeeded that began after the change. */
   readonly hasLateSuccess: boolean;
   /** The prediction moves or breaks these calls. */
@@ -160,8 +156,8 @@ const busySamples = (name: EdgeName, edges: readonly StageEdge[]): number =>
   )?.counts.baseline?.active ?? 0;
 
 /**
- * The onset is infinite if the traffic had stopped before the change. It is 0 for a client that still
- * sends, because that is no job that has ended.
+ * The onset counts from the start of the last success's stage. It is 0 for a client that still sends,
+ * because that is no job that has ended.
  */
 function silenceOf(counts: StageEdge["counts"], now: readonly Stage[]) {
   let [silent, sending] = [0, 0];

@@ -4,11 +4,16 @@
 // a decline.
 import {
   type CallCounts,
-  CONFIDENCE,
   compareSamples,
   DEFAULT_CRITERIA,
 } from "#agent/base/statistics/compare-samples.ts";
-import { type Activity, hasVanished, healthOf, isSteady } from "#agent/base/statistics/health.ts";
+import { healthOf } from "#agent/base/statistics/health.ts";
+import {
+  type Activity,
+  evaluateSilence,
+  isSteady,
+  SENSITIVITY,
+} from "#agent/base/statistics/vanished-traffic.ts";
 import { MINUTE_MS, SLOT_MS } from "./edge-record.ts";
 import {
   addOutcomes,
@@ -180,9 +185,9 @@ function hasStopped(facts: DeclineFacts): boolean {
   if (mayPause && activity.intervals < BASELINE_SLOTS) return false;
   // For the same reason, N empty slots mean N + 1 empty reports.
   const reports = silentSlots + 1;
-  const hadEnded = hasVanished(activity, slotsBeforeChange + 1, CONFIDENCE.possible);
-  if (canStopTraffic(change) && !hadEnded)
-    return hasVanished(activity, reports, CONFIDENCE.possible);
+  const sample = { baseline: activity, silent: reports, lead: slotsBeforeChange + 1 };
+  const verdict = evaluateSilence(sample, SENSITIVITY.incident);
+  if (canStopTraffic(change) && verdict !== "unrelated") return verdict === "vanished";
   return (
     isWaiting &&
     !mayPause &&
