@@ -29,6 +29,20 @@ export interface Harm {
   readonly isPersistent: boolean;
 }
 
+/** The rules by which a rise is no harm, in the order in which they apply. */
+type HarmlessRule =
+  | "small rise"
+  | "replaces another error"
+  | "also without the change"
+  | "may be chance"
+  | "may be a scanner";
+
+/** The verdict on one outcome of one group of edges. A single burst is harm only if it persists. */
+type RiseVerdict = { readonly outcome: string; readonly group: readonly Sample[] } & (
+  | { readonly rule: "harm" | "may be one burst"; readonly text: string }
+  | { readonly rule: HarmlessRule; readonly text?: undefined }
+);
+
 /** Sums find a small, wide rise. Single hosts show a rise that another host's counts would dilute. */
 const GROUPINGS: readonly ((one: Sample) => string)[] = [
   ({ reporter, service, caller }) => `${reporter} ${service} ${caller}`,
@@ -38,7 +52,20 @@ const GROUPINGS: readonly ((one: Sample) => string)[] = [
 ];
 
 /** Lazy, because most callers need only the first result. */
-export function findHarm(samples: Samples, gMin: number): IteratorObject<Harm> {
+export const findHarm = (samples: Samples, gMin: number): IteratorObject<Harm> =>
+  evaluateRises(samples, gMin).flatMap(({ outcome, rule, text }) =>
+    text === undefined ? [] : [{ outcome, text, isPersistent: rule === "harm" }],
+  );
+
+/** Names the rule that has let each large rise pass. */
+export function ignoredRises(samples: Samples): string[] {
+  const texts = evaluateRises(samples, CONFIDENCE.certain)
+    .filter(({ rule }) => rule !== "harm" && rule !== "small rise")
+    .map(({ outcome, group, rule }) => `${edgesText(group)} ${verbOf(outcome)}: ${rule}`);
+  return [...new Set(texts)];
+}
+
+function evaluateRises(samples: Samples, gMin: number): IteratorObject<RiseVerdict> {
   const [exposed, controls] = [
     withClientTotals(samples.exposed),
     withClientTotals(samples.controls),
@@ -48,7 +75,7 @@ export function findHarm(samples: Samples, gMin: number): IteratorObject<Harm> {
   );
   return groups.flatMap((group) => {
     const outcomes = new Set(group.flatMap(({ now }) => Object.keys(now.outcomes)));
-    return [...outcomes].flatMap((outcome) => harmOf(group, outcome, controls, gMin) ?? []);
+    return [...outcomes].map((outcome) => evaluateRise(group, outcome, controls, gMin));
   });
 }
 
@@ -86,15 +113,16 @@ export function findErrors(samples: Samples, risk: number): Harm[] {
     .reduce((total, count) => total + Math.min(count, TESTS_PER_HOST_MAX), 0);
   // Bonferroni's correction. From G = 3 on, the one-sided tail is below exp(-G/2) / 5.
   const gMin = Math.min(CONFIDENCE.certain, Math.max(3, 2 * Math.log(tests / (5 * risk))));
-  return [...findHarm(samples, gMin)].filter((one) => one.isPersistent && isError(one.outcome));
+  return [...findHarm(samples, gMin)].filter((harm) => harm.isPersistent && isError(harm.outcome));
 }
 
-function harmOf(
+function evaluateRise(
   group: readonly Sample[],
   outcome: string,
   controls: readonly Sample[],
   gMin: number,
-): Harm | undefined {
+): RiseVerdict {
+  const harmless = (rule: HarmlessRule): RiseVerdict => ({ outcome, group, rule });
   const least = LEAST[isError(outcome) ? "error" : "slow"];
   const countOf = ({ outcomes, calls }: Period) => Math.min(calls, outcomes[outcome]?.[0] ?? 0);
   const { share, usual, rise, calls, earlier } = compare(group, countOf);
@@ -104,9 +132,9 @@ function harmOf(
     compareSamples(reference, { calls, bad: share * calls }, { ...criteria, confidence }) ===
     "worse";
   const baseline = { calls: earlier, bad: usual * earlier };
-  if (!isWorse(baseline, 0)) return undefined;
-  // An error that only replaces another one is no harm.
-  if (isError(outcome) && compare(group, ({ errors }) => errors).rise < rise / 2) return undefined;
+  if (!isWorse(baseline, 0)) return harmless("small rise");
+  if (isError(outcome) && compare(group, ({ errors }) => errors).rise < rise / 2)
+    return harmless("replaces another error");
   const seen = group.filter(({ now }) => countOf(now) > 0);
   seen.sort((a, b) => countOf(b.now) - countOf(a.now));
   const services = new Set(seen.map(({ service }) => service));
@@ -115,7 +143,7 @@ function harmOf(
   );
   const others = [...Map.groupBy(peers, ({ host }) => host).values()];
   const alike = others.filter((some) => compare(some, countOf).rise >= SHARED_PART * rise);
-  if (2 * alike.length > others.length) return undefined;
+  if (2 * alike.length > others.length) return harmless("also without the change");
   // The same edge on hosts without the change adds to the reference, but never lowers it.
   const twins = peers.filter(
     (one) =>
@@ -129,18 +157,22 @@ function harmOf(
   const isOutage = isError(outcome) && share >= 0.5 && usual === 0;
   const confidence = isOutage ? Math.min(gMin, CONFIDENCE.likely) : gMin;
   const widened = { calls: wide, bad: Math.max(usual * wide, found) };
-  if (!isWorse(baseline, confidence) && !isWorse(widened, confidence)) return undefined;
+  if (!isWorse(baseline, confidence) && !isWorse(widened, confidence))
+    return harmless("may be chance");
   const hosts = [...new Set(seen.map(({ host }) => host))];
   const rateOf = (period: "before" | "now") =>
     sum(group, ({ [period]: one }) => (one.calls - one.errors) / Math.max(1, one.overMs));
   const hasLostSuccesses = rateOf("now") < rateOf("before") * (1 - SHARED_PART * rise);
   const unit = group[0]?.unit;
   const mayBeScanner = unit === "handshakes" || /^[34]/.test(outcome);
-  if (mayBeScanner && !hasLostSuccesses && seen.every(({ isPublic }) => isPublic)) return undefined;
+  if (mayBeScanner && !hasLostSuccesses && seen.every(({ isPublic }) => isPublic))
+    return harmless("may be a scanner");
+  const isPersistent = seen.some(({ now }) => (now.outcomes[outcome]?.[1] ?? 0) >= least.samples);
   return {
     outcome,
+    group,
+    rule: isPersistent ? "harm" : "may be one burst",
     text: `${edgesText(seen)}: ${percent(share)} of ${calls} ${unit} ${verbOf(outcome)}, against ${percent(usual)} before (reported by ${listed(hosts)})`,
-    isPersistent: seen.some(({ now }) => (now.outcomes[outcome]?.[1] ?? 0) >= least.samples),
   };
 }
 

@@ -147,6 +147,8 @@ export class StageController {
     if (verdict.is === "wait") return undefined;
     if (verdict.is === "roll_back") return rollBack(record, verdict.notes, nowMs);
     if (record.phase === "applying") return toAllHosts(record);
+    for (const rise of verdict.ignored ?? [])
+      this.#deps.log.debug("ignored a rise during a staged change", { id: record.id, rise });
     return (state) => commitPending(state, pendingStage(state, record), verdict.notes, nowMs);
   }
 }

@@ -126,7 +126,8 @@ function run(
     );
     expectPlainWords(JSON.stringify(verdict));
     if (verdict.is === "roll_back") return `${name}: ${verdict.notes}`;
-    if (verdict.is === "proceed" && tick === ticks - 1) return `promoted: ${verdict.notes}`;
+    if (verdict.is === "proceed" && tick === ticks - 1)
+      return [`promoted: ${verdict.notes}`, ...(verdict.ignored ?? [])].join("; ignored: ");
   }
   return "waits";
 }
@@ -189,6 +190,19 @@ test.each<[string, Model]>([
   ["a pool that reconnects", ({ call, sample }) => (call === 0 && sample === 4 ? OPENED : REPLY)],
 ])("%s rolls back no change", (_, model) => {
   expect(run(ROUTE, model)).toMatch(PROMOTED);
+});
+
+test.each<[string, Model]>([
+  ["may be one burst", ({ runs, sample }) => runs && sample < 2 && { ms: 1_000 }],
+  ["replaces another error", ({ runs, call }) => call < 4 && { status: runs ? 504 : 500 }],
+  ["also without the change", ({ stage, call }) => stage > 0 && call < 5 && { ms: 1_000 }],
+  [
+    "may be chance",
+    ({ host, runs, sample, call }) =>
+      host === "c1" && runs && sample + call === 0 && { status: 503 },
+  ],
+])("a promotion names the rule %p for the rise that it ignores", (rule, model) => {
+  expect(run(ROUTE, model)).toMatch(new RegExp(`^promoted: .*ignored: shop -> web .*: ${rule}`));
 });
 
 test.each([
@@ -384,7 +398,7 @@ test("a scanner's 404s at a gateway are no harm, unless they replace successes",
     (count: number): Model =>
     ({ runs, call }) =>
       call === 0 && { status: 404, count: runs ? count : 0 };
-  expect(run(gateway, scans(5))).toMatch(PROMOTED);
+  expect(run(gateway, scans(5))).toMatch(/^promoted: .*got 404: may be a scanner/);
   // So many errors could also be those of all changed calls.
   expect(run(gateway, scans(20))).toStartWith("all: possible harm");
   expect(run(gateway, ({ runs, call }) => runs && call < 5 && { status: 404 })).toStartWith(

@@ -16,7 +16,7 @@ import {
   SILENT_SAMPLES,
   successCount,
 } from "./evidence.ts";
-import { findErrors, findHarm, type Harm, listed } from "./harm.ts";
+import { findErrors, findHarm, type Harm, ignoredRises, listed } from "./harm.ts";
 import type { HostReport } from "./reports.ts";
 import { type Samples, samplesOf } from "./samples.ts";
 
@@ -35,7 +35,12 @@ const EVIDENCE_WAIT_MS = 20_000;
 /** The share of good changes that one evaluation may take for harmful, and may doubt. */
 const RISK = { rollback: 0.005, doubt: 0.05 };
 
-type Decision = { readonly is: "roll_back" | "proceed"; readonly notes: readonly string[] };
+interface Decision {
+  readonly is: "roll_back" | "proceed";
+  readonly notes: readonly string[];
+  /** Of a verified change: see ignoredRises(). */
+  readonly ignored?: readonly string[];
+}
 export type Verdict = { readonly is: "wait" } | Decision;
 
 type Staged = Pick<StagedRecord, "phase" | "checks" | "canaries" | "awaited" | "stageMs">;
@@ -228,5 +233,5 @@ function promotion(
       ? [`only the present load was tested, and a peak may exceed the ${listed(lowered)}`]
       : []),
   ];
-  return { is: "proceed", notes };
+  return { is: "proceed", notes, ignored: ignoredRises(samples).slice(0, REASONS_MAX) };
 }
