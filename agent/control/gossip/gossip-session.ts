@@ -53,9 +53,9 @@ export interface GossipDeps extends RuntimeDeps {
   onHealth(host: string, health: HostHealth | "removed"): void;
 }
 
-/** The first byte of a datagram about health checks (control/health-checks/result-sync.ts). */
-const CHECK_KIND = 6;
-const CHECK_BYTES_MAX = 1_200;
+/** The first byte of a datagram of membership/member-queries.ts. The rest is sealed with the gossip key. */
+const QUERY_KIND = { readiness: 5, healthCheck: 6 } as const;
+const QUERY_BYTES_MAX = 1_200;
 /** Retry interval while the port is in use. */
 const RETRY_MS = 500;
 /**
@@ -116,7 +116,11 @@ export class GossipSession {
     this.#sync = deps.sync && new RevocationSync(config.name, net, deps.sync);
     this.#readiness =
       deps.readiness &&
-      new ReadinessSync(config.name, { ...net, keyring: this.#keyring }, deps.readiness);
+      new ReadinessSync(
+        config.name,
+        (member, text) => this.#sendSealed(QUERY_KIND.readiness, member, text),
+        deps.readiness,
+      );
     this.#swim = new Swim(
       { name: config.name, server: SERVER_MEMBER },
       {
@@ -137,8 +141,7 @@ export class GossipSession {
       {
         onDatagram: (bytes, sender) =>
           this.#sync?.receive(bytes, sender) ||
-          this.#readiness?.receive(bytes, sender) ||
-          this.#receiveCheckMessage(bytes, sender) ||
+          this.#receiveSealed(bytes, sender) ||
           this.#swim.receive(bytes),
         onRequest: (bytes, from) =>
           isAnnouncement(bytes)
@@ -230,15 +233,26 @@ export class GossipSession {
     return this.#isStarted && !this.#isStopped;
   }
 
-  sendCheckMessage({ address, port }: MemberAddress, text: string): void {
-    const sealed = this.#keyring.seal(Buffer.from(text));
-    if (sealed) this.#socket?.send(address, port, Buffer.concat([Buffer.of(CHECK_KIND), sealed]));
+  sendCheckMessage(member: MemberAddress, text: string): void {
+    this.#sendSealed(QUERY_KIND.healthCheck, member, text);
   }
 
-  #receiveCheckMessage(bytes: Uint8Array, sender: string): boolean {
-    if (bytes[0] !== CHECK_KIND || bytes.length > CHECK_BYTES_MAX) return false;
+  #sendSealed(kind: number, { address, port }: MemberAddress, text: string): void {
+    const sealed = this.#keyring.seal(Buffer.from(text));
+    if (sealed) this.#socket?.send(address, port, Buffer.concat([Buffer.of(kind), sealed]));
+  }
+
+  /** Returns false for a datagram of another protocol. */
+  #receiveSealed(bytes: Uint8Array, sender: string): boolean {
+    const { readiness, healthCheck } = QUERY_KIND;
+    const [kind] = bytes;
+    if ((kind !== readiness && kind !== healthCheck) || bytes.length > QUERY_BYTES_MAX)
+      return false;
     const opened = this.#keyring.open(bytes.subarray(1));
-    if (opened !== undefined) this.#deps.onCheckMessage?.(Buffer.from(opened).toString(), sender);
+    if (opened === undefined) return true;
+    const text = Buffer.from(opened).toString();
+    if (kind === readiness) this.#readiness?.receive(text, sender);
+    else this.#deps.onCheckMessage?.(text, sender);
     return true;
   }
 

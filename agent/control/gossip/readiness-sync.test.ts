@@ -2,7 +2,6 @@
 import { expect, test } from "bun:test";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
-import { Keyring } from "#agent/membership/keyring.ts";
 import { Roster } from "#agent/membership/roster.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
@@ -10,7 +9,6 @@ import { ReadinessOverrides } from "./readiness-overrides.ts";
 import { ReadinessSync } from "./readiness-sync.ts";
 
 const KEY = "b default/web";
-const keyring = new Keyring([new Uint8Array(32)], (count) => new Uint8Array(count));
 const versionWith = (flags: object) =>
   ({
     endpoints: [{ host: "b", namespace: "default", workload: "web", ...flags }],
@@ -35,30 +33,24 @@ function poolOf(version: Snapshot, others = 0) {
     const overrides = new ReadinessOverrides(deps);
     overrides.useSnapshot(version);
     const published: object[] = [];
-    const send = ({ address }: { address: string }, bytes: Uint8Array): void => {
+    const send = ({ address }: { address: string }, text: string): void => {
       state.sent++;
-      if (!state.isCut) syncs.get(address)?.receive(bytes, name);
+      if (!state.isCut) syncs.get(address)?.receive(text, name);
     };
-    const sync = new ReadinessSync(
-      name,
-      { send, keyring },
-      {
-        ...deps,
-        clock,
-        timers: clock,
-        random: new SeededRandom(1),
-        overrides,
-        roster: () => roster,
-        hasServer: () => state.hasServer,
-        ownReadiness: () =>
-          name === "b" ? { ...state, resultOf: () => state.isReady } : undefined,
-        onReadiness: () => void published.push(overrides.all),
-      },
-    );
+    const sync = new ReadinessSync(name, send, {
+      ...deps,
+      clock,
+      timers: clock,
+      random: new SeededRandom(1),
+      overrides,
+      roster: () => roster,
+      hasServer: () => state.hasServer,
+      ownReadiness: () => (name === "b" ? { ...state, resultOf: () => state.isReady } : undefined),
+      onReadiness: () => void published.push(overrides.all),
+    });
     syncs.set(name, sync);
     sync.start();
-    const forge = (text: string) =>
-      sync.receive(Buffer.of(5, ...(keyring.seal(Buffer.from(text)) ?? [])), "hostile");
+    const forge = (text: string) => sync.receive(text, "hostile");
     return { deps, overrides, published, forge, sync };
   };
   const pass = async (seconds: number) => {

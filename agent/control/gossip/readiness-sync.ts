@@ -1,26 +1,18 @@
 // Queries hosts for their probe results until the config server has passed them on
-// (docs/design/gossip.md). Each datagram is 0x05 and one of these, sealed with the gossip key:
-//
-//   hint  HOST                       HOST has results that no server has accepted
-//   query HOST PROBE NONCE CLIENT    to the address that the server lists for HOST
-//   reply HOST PROBE NONCE 0|1       to the address that the server lists for CLIENT
-//
-// Any member can forge a hint, so it only causes queries. Only HOST learns the nonce.
+// (docs/design/gossip.md). In membership/member-queries.ts, the key is `HOST PROBE` and the reply is 0
+// or 1. A host sends hints while it has results that no server has accepted.
 import { SERVER_MEMBER } from "#agent/api/session/gossip.ts";
 import { type Clock, type Random, SLACK_MS } from "#agent/base/clock.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
-import type { GossipNet } from "#agent/membership/gossip-net.ts";
-import type { Keyring } from "#agent/membership/keyring.ts";
-import type { Roster } from "#agent/membership/roster.ts";
+import { MemberQueries } from "#agent/membership/member-queries.ts";
+import type { MemberAddress, Roster } from "#agent/membership/roster.ts";
 import type { ReadinessOverrides } from "./readiness-overrides.ts";
 
-const KIND = 5;
-const DATAGRAM_BYTES_MAX = 1_024;
 const ROUND_MS = 1_000;
 /** Queries, and also hints. */
 const PER_ROUND_MAX = 64;
-/** For the hints of a sender, and each of its queries. A member must not flood another through this host. */
+/** For the hints of a sender, and each of its queries. */
 const RECEIVED: Budget = { burst: 4, refillMs: 400 };
 /** A failover changes two services on each of two hosts. Further changes wait for the round's end. */
 const PROMPT_CHANGES_MAX = 4;
@@ -46,28 +38,43 @@ export interface ReadinessSyncDeps extends TaskDeps {
   onReadiness(): void;
 }
 
-interface Transport extends Pick<GossipNet, "send"> {
-  readonly keyring: Keyring;
-}
+type Send = (member: MemberAddress, text: string) => void;
 
 export class ReadinessSync {
   readonly #name: string;
-  readonly #transport: Transport;
   readonly #deps: ReadinessSyncDeps;
-  readonly #received: KeyedRateLimiter;
-  /** The open queries, by readiness key. */
-  readonly #queries = new Map<string, { readonly nonce: string; misses: number }>();
+  readonly #hintBudget: KeyedRateLimiter;
+  readonly #queries: MemberQueries;
+  /** How often each open query was sent, by readiness key. */
+  readonly #misses = new Map<string, number>();
   readonly #task: PeriodicTask;
   #round: number;
   /** In this round. */
   #changes = 0;
   #announcements = 0;
 
-  constructor(name: string, transport: Transport, deps: ReadinessSyncDeps) {
+  constructor(name: string, send: Send, deps: ReadinessSyncDeps) {
     this.#name = name;
-    this.#transport = transport;
     this.#deps = deps;
-    this.#received = new KeyedRateLimiter(RECEIVED, deps.clock);
+    this.#hintBudget = new KeyedRateLimiter(RECEIVED, deps.clock);
+    this.#queries = new MemberQueries(
+      { name, keyWords: 2, replies: RECEIVED },
+      {
+        ...deps,
+        newNonce: () => crypto.randomUUID(),
+        send: (host, text) => {
+          const member = host === SERVER_MEMBER ? undefined : deps.roster()?.get(host);
+          if (host === name) this.receive(text, "");
+          else if (member !== undefined) send(member, text);
+        },
+        onHint: (host, sender) => this.#onHint(host, sender),
+        repliesTo: (key) => this.#repliesTo(key),
+        onReply: (key, [result]) => {
+          this.#close(key);
+          this.#set(key, result === "1");
+        },
+      },
+    );
     this.#round = Math.floor(deps.random.unit() * 2 ** 16);
     this.#task = new PeriodicTask({ everyMs: ROUND_MS, slackMs: SLACK_MS }, deps, () =>
       this.#runRound(),
@@ -82,12 +89,8 @@ export class ReadinessSync {
     this.#task.stop();
   }
 
-  /** Returns false for a datagram of another protocol. */
-  receive(bytes: Uint8Array, sender: string): boolean {
-    if (bytes[0] !== KIND || bytes.length > DATAGRAM_BYTES_MAX) return false;
-    const opened = this.#transport.keyring.open(bytes.subarray(1));
-    if (opened !== undefined) this.#onMessage(Buffer.from(opened).toString(), sender);
-    return true;
+  receive(text: string, sender: string): void {
+    this.#queries.receive(text, sender);
   }
 
   #runRound(): void {
@@ -98,8 +101,7 @@ export class ReadinessSync {
     this.#changes = 0;
     this.#announcements = 0;
     overrides.store();
-    for (const key of this.#queries.keys())
-      if (!overrides.listed.has(key)) this.#queries.delete(key);
+    for (const key of this.#misses.keys()) if (!overrides.listed.has(key)) this.#close(key);
     const members = deps.roster()?.entries ?? [];
     const keys = deps.hasServer() ? Object.keys(overrides.all) : [...overrides.listed.keys()];
     // A larger pool queries less often, so that an endpoint's load stays the same.
@@ -114,7 +116,7 @@ export class ReadinessSync {
 
   #sendHints(): void {
     for (const { name } of this.#dueOf(this.#deps.roster()?.entries ?? []))
-      this.#send(name, `hint ${this.#name}`);
+      this.#queries.hint(name);
   }
 
   /** This round's share of the items. */
@@ -124,27 +126,28 @@ export class ReadinessSync {
   }
 
   #query(key: string): void {
-    const query = this.#queries.get(key) ?? { nonce: crypto.randomUUID(), misses: 0 };
-    this.#queries.set(key, query);
-    if (query.misses++ >= MISSES_MAX && this.#deps.hasServer()) this.#set(key, undefined);
-    this.#send(key.slice(0, key.indexOf(" ")), `query ${key} ${query.nonce} ${this.#name}`);
+    const misses = this.#misses.get(key) ?? 0;
+    this.#misses.set(key, misses + 1);
+    if (misses >= MISSES_MAX && this.#deps.hasServer()) this.#set(key, undefined);
+    this.#queries.query(key);
   }
 
-  #onMessage(text: string, sender: string): void {
-    const [kind, host, probe = "", nonce = "", last = ""] = text.split(" ");
-    const key = `${host} ${probe}`;
-    if (kind === "hint" && this.#received.take(sender) === 0) {
-      const keys = [...this.#deps.overrides.listed.keys()];
-      for (const one of this.#dueOf(keys.filter((one) => one.startsWith(`${host} `))))
-        this.#query(one);
-    } else if (kind === "query" && host === this.#name && this.#deps.roster()?.get(last)) {
-      const isReady = this.#deps.ownReadiness()?.resultOf(probe);
-      if (isReady !== undefined && this.#received.take(`${sender} ${last} ${probe}`) === 0)
-        this.#send(last, `reply ${key} ${nonce} ${Number(isReady)}`);
-    } else if (kind === "reply" && this.#queries.get(key)?.nonce === nonce) {
-      this.#queries.delete(key);
-      this.#set(key, last === "1");
-    }
+  #close(key: string): void {
+    this.#misses.delete(key);
+    this.#queries.close(key);
+  }
+
+  #onHint(host: string, sender: string): void {
+    if (this.#hintBudget.take(sender) > 0) return;
+    const keys = [...this.#deps.overrides.listed.keys()].filter((key) =>
+      key.startsWith(`${host} `),
+    );
+    for (const key of this.#dueOf(keys)) this.#query(key);
+  }
+
+  #repliesTo([host, probe = ""]: readonly string[]): string[] | undefined {
+    const isReady = host === this.#name ? this.#deps.ownReadiness()?.resultOf(probe) : undefined;
+    return isReady === undefined ? undefined : [isReady ? "1" : "0"];
   }
 
   #set(key: string, isReady: boolean | undefined): void {
@@ -155,14 +158,5 @@ export class ReadinessSync {
       isReady: isReady ?? overrides.listed.get(key),
     });
     if (++this.#changes <= PROMPT_CHANGES_MAX) this.#deps.onReadiness();
-  }
-
-  #send(name: string, text: string): void {
-    if (name === this.#name) this.#onMessage(text, "");
-    else if (name !== SERVER_MEMBER) {
-      const member = this.#deps.roster()?.get(name);
-      const sealed = member && this.#transport.keyring.seal(Buffer.from(text));
-      if (member && sealed) this.#transport.send(member, Buffer.concat([Buffer.of(KIND), sealed]));
-    }
   }
 }

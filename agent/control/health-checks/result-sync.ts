@@ -1,15 +1,12 @@
 // Queries probers for their results, and replies with this host's. The config server has no part in
-// it (docs/design/gossip.md#health-checks). The messages travel as datagrams of the gossip pool:
-//
-//   hint  PROBER                   its results have changed
-//   query NONCE CLIENT             to the address that the server lists for the prober
-//   reply NONCE INDEX COUNT TEXT   to the address that the server lists for CLIENT
-//
-// The texts of a reply form a FailingByCheck in JSON, with each check that the host probes for. Any
-// member can forge a hint, so it only causes a query. Only the prober learns the nonce.
+// it (docs/design/gossip.md#health-checks). In membership/member-queries.ts, the key is the prober, and
+// a reply has several `INDEX COUNT TEXT`. They form a FailingByCheck in JSON, with each check that
+// the host probes for.
+import { assert } from "#agent/base/assert.ts";
 import type { Clock, Random } from "#agent/base/clock.ts";
 import { type Budget, KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
+import { MemberQueries } from "#agent/membership/member-queries.ts";
 import type { Roster } from "#agent/membership/roster.ts";
 import { CHECKED_ADDRESSES_MAX } from "#agent/policy/health-checks.ts";
 
@@ -50,7 +47,8 @@ interface LocalHost {
 interface Prober {
   /** Undefined until it replies or is silent. Empty for a silent one. */
   results?: Results;
-  query?: { readonly nonce: string; readonly texts: Map<number, string> } | undefined;
+  /** The parts of the reply to the last query, by index. */
+  readonly texts: Map<number, string>;
   /** A hint has arrived since the last query. */
   isHinted?: boolean;
   misses: number;
@@ -61,7 +59,7 @@ export class ResultSync {
   readonly #host: LocalHost;
   readonly #deps: ResultSyncDeps;
   readonly #hintBudget: KeyedRateLimiter;
-  readonly #queryBudget: KeyedRateLimiter;
+  readonly #queries: MemberQueries;
   readonly #probers = new Map<string, Prober>();
   readonly #hints: PeriodicTask;
   #round = 0;
@@ -72,7 +70,17 @@ export class ResultSync {
     this.#host = host;
     this.#deps = deps;
     this.#hintBudget = new KeyedRateLimiter(HINTED, deps.clock);
-    this.#queryBudget = new KeyedRateLimiter(QUERIES, deps.clock);
+    this.#queries = new MemberQueries(
+      { name: host.name, keyWords: 0, replies: QUERIES },
+      {
+        ...deps,
+        newNonce: () => crypto.randomUUID(),
+        onHint: (prober) => this.#onHint(prober),
+        repliesTo: () => this.#replyTexts(),
+        onReply: (prober, [index, count, text = ""]) =>
+          this.#onReply(prober, Number(index), Number(count), text),
+      },
+    );
     const everyMs = () => (this.#hintsLeft > 0 ? HINTS.everyMs : undefined);
     this.#hints = new PeriodicTask({ everyMs }, deps, () => this.#sendHints());
   }
@@ -85,7 +93,8 @@ export class ResultSync {
   /** Call it each second. `wanted` has the hosts to follow, with true for the highest poll rate. */
   runRound(wanted: ReadonlyMap<string, boolean>): void {
     const { roster, canSend } = this.#deps;
-    for (const host of this.#probers.keys()) if (!wanted.has(host)) this.#probers.delete(host);
+    for (const host of this.#probers.keys())
+      if (!wanted.has(host) && this.#probers.delete(host)) this.#queries.close(host);
     if (!canSend()) return;
     this.#round++;
     const rounds = Math.ceil((roster()?.size ?? 0) / POLLS_PER_ROUND_MAX);
@@ -95,8 +104,8 @@ export class ResultSync {
 
   #poll(host: string, everyRounds: number): void {
     const isNew = !this.#probers.has(host);
-    const prober = this.#probers.getOrInsert(host, { misses: 0, dueRound: 0 });
-    const isRetry = prober.query !== undefined && ++prober.misses < MISSES_MAX;
+    const prober = this.#probers.getOrInsert(host, { texts: new Map(), misses: 0, dueRound: 0 });
+    const isRetry = this.#queries.isOpen(host) && ++prober.misses < MISSES_MAX;
     if (prober.misses === MISSES_MAX) this.#store(prober, new Map());
     if (!isRetry && !prober.isHinted && this.#round < prober.dueRound) return;
     // All hosts receive a new check at once, and must not stay in step.
@@ -116,20 +125,17 @@ export class ResultSync {
   }
 
   receive(text: string, sender: string): void {
-    const [kind, first = "", second = "", count = "", last = ""] = text.split(" ", 5);
-    if (kind === "hint") this.#onHint(first);
-    else if (kind === "query") this.#onQuery(first, second, sender);
-    else if (kind === "reply") this.#onReply(first, Number(second), Number(count), last);
+    this.#queries.receive(text, sender);
   }
 
   #sendHints(): void {
-    const { roster, canSend, send } = this.#deps;
+    const { roster, canSend } = this.#deps;
     const members = roster()?.entries ?? [];
     for (let sent = 0; canSend() && sent < HINTS.count && this.#hintsLeft > 0; sent++) {
       this.#hintsLeft--;
       this.#nextHint = (this.#nextHint + 1) % Math.max(1, members.length);
       const member = members[this.#nextHint]?.name ?? this.#host.name;
-      if (member !== this.#host.name) send(member, `hint ${this.#host.name}`);
+      if (member !== this.#host.name) this.#queries.hint(member);
     }
   }
 
@@ -138,35 +144,31 @@ export class ResultSync {
     const prober = this.#probers.get(host);
     if (prober === undefined) return;
     prober.isHinted = true;
-    if (prober.query === undefined && this.#hintBudget.take(host) === 0) this.#query(host, prober);
+    if (!this.#queries.isOpen(host) && this.#hintBudget.take(host) === 0) this.#query(host, prober);
   }
 
   /** Each query has a new nonce, so that a late reply cannot replace a newer one. */
   #query(host: string, prober: Prober): void {
     prober.isHinted = false;
-    prober.query = { nonce: crypto.randomUUID(), texts: new Map() };
-    this.#deps.send(host, `query ${prober.query.nonce} ${this.#host.name}`);
+    prober.texts.clear();
+    this.#queries.close(host);
+    this.#queries.query(host);
   }
 
-  #onQuery(nonce: string, client: string, sender: string): void {
-    if (nonce.length > 36 || this.#deps.roster()?.get(client) === undefined) return;
-    if (this.#queryBudget.take(`${sender} ${client}`) > 0) return;
+  *#replyTexts(): Generator<string> {
     const text = writeResults(this.#host.results());
     const count = Math.ceil(text.length / TEXT_CHARS_MAX);
-    for (let index = 0; index < count; index++) {
-      const part = text.slice(index * TEXT_CHARS_MAX, (index + 1) * TEXT_CHARS_MAX);
-      this.#deps.send(client, `reply ${nonce} ${index} ${count} ${part}`);
-    }
+    for (let index = 0; index < count; index++)
+      yield `${index} ${count} ${text.slice(index * TEXT_CHARS_MAX, (index + 1) * TEXT_CHARS_MAX)}`;
   }
 
-  #onReply(nonce: string, index: number, count: number, text: string): void {
-    const [host = "", prober] =
-      this.#probers.entries().find(([, { query }]) => query?.nonce === nonce) ?? [];
-    if (prober?.query === undefined) return;
+  #onReply(host: string, index: number, count: number, text: string): void {
+    const prober = this.#probers.get(host);
+    assert(prober !== undefined, "only a followed prober has an open query");
     if (!(Number.isInteger(index) && index >= 0 && index < count && count <= TEXTS_MAX)) return;
-    const { texts } = prober.query;
+    const { texts } = prober;
     if (texts.set(index, text).size < count) return;
-    prober.query = undefined;
+    this.#queries.close(host);
     prober.misses = 0;
     const whole = Array.from({ length: count }, (_, at) => texts.get(at)).join("");
     this.#store(prober, parseResults(whole));
