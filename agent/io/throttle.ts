@@ -27,7 +27,7 @@ export class Throttle {
   async send<R extends Response>(request: () => Promise<R>, signal?: AbortSignal): Promise<R> {
     for (let waitedMs = 0; ; ) {
       const leftMs = this.#resumeAtMs - performance.now();
-      if (leftMs > 0) await sleep(TIMERS, leftMs, signal);
+      if (leftMs > 0) await sleep(RUNTIME_TIMERS, leftMs, signal);
       const response = await request();
       const askedMs = retryAfterMs(response.headers["retry-after"], Date.now());
       if (response.status !== 429 && !(response.status === 503 && askedMs > 0)) return response;
@@ -40,7 +40,8 @@ export class Throttle {
   }
 }
 
-const TIMERS: Timers = {
+/** For programs without agent/os, such as the client-only CLI. */
+export const RUNTIME_TIMERS: Timers = {
   after(afterMs, task) {
     const timer = setTimeout(task, afterMs);
     return { cancel: () => clearTimeout(timer) };

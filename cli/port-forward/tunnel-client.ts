@@ -41,7 +41,7 @@ type Failures = Map<string, string>;
 export class TunnelClient implements Disposable {
   readonly #config: TunnelClientConfig;
   readonly #deps: TunnelClientDeps;
-  readonly #connections = new Set<TunnelConnection>();
+  readonly #sockets = new Set<Duplex>();
   #service: ForwardedService | undefined;
   #session: Session | undefined;
   #dialling: Promise<Session> | undefined;
@@ -81,7 +81,7 @@ export class TunnelClient implements Disposable {
       const session = reused ?? (await this.#dialOnce(failures));
       const timeoutMs = reused === undefined ? OPEN_TIMEOUT_MS : REUSE_TIMEOUT_MS;
       const opened = await session.connection
-        .open(authority, timeoutMs)
+        .openTunnel(authority, timeoutMs)
         .catch((error: Error) => error);
       if (!(opened instanceof Error)) return opened;
       const { endpoint, credentials } = session;
@@ -103,7 +103,7 @@ export class TunnelClient implements Disposable {
     const session = this.#session;
     if (
       session !== undefined &&
-      (session.credentials !== credentials || !session.connection.isUsable)
+      (session.credentials !== credentials || !session.connection.mayOpen)
     )
       this.#retire(session);
     return this.#session;
@@ -151,11 +151,10 @@ export class TunnelClient implements Disposable {
   }
 
   async #connect(route: Route): Promise<Session> {
-    const connection = new TunnelConnection(await dialEndpoint(route));
-    this.#connections.add(connection);
-    void connection.closed.then(() => this.#connections.delete(connection));
-    if (this.#isClosed) connection.destroy();
-    this.#session = { ...route, connection };
+    const socket = await dialEndpoint(route);
+    this.#sockets.add(socket.once("close", () => this.#sockets.delete(socket)));
+    this.#session = { ...route, connection: new TunnelConnection(socket) };
+    if (this.#isClosed) socket.destroy();
     return this.#session;
   }
 
@@ -200,6 +199,6 @@ export class TunnelClient implements Disposable {
 
   [Symbol.dispose](): void {
     this.#isClosed = true;
-    for (const connection of this.#connections) connection.destroy();
+    for (const socket of this.#sockets) socket.destroy();
   }
 }

@@ -1,322 +1,205 @@
-// An HTTP/2 client for the CONNECT tunnels of one agent (RFC 9113 8.5), which sends no padding and no
-// CONTINUATION. We do not use node:http2: Bun's stalls with large windows, and reports some resets as
-// the end of the stream, so that a cut dump would look complete.
+// The CONNECT tunnels to one agent (RFC 9113 8.5), as streams of the runtime. The agent's own HBONE
+// client carries them. We do not use node:http2: Bun's stalls with large windows, and reports some
+// resets as the end of the stream, so that a cut dump would look complete.
 import type { Socket } from "node:net";
 import { Duplex } from "node:stream";
-import { readLatin1 } from "#agent/base/bytes.ts";
+import { Bug } from "#agent/base/assert.ts";
+import { bytesOf, readLatin1 } from "#agent/base/bytes.ts";
+import { type CloseReason, EDIT_HEADROOM, type Stream } from "#agent/base/net/net.ts";
 import { REASON_FIELD } from "#agent/base/net/user-tunnel.ts";
-import {
-  CODE,
-  FLAG,
-  FRAME,
-  FRAME_BYTES_MAX,
-  FRAME_HEADER_BYTES,
-  type Frame,
-  INITIAL_WINDOW,
-  PREFACE,
-  readFrameHeader,
-  SETTING,
-  WINDOW_MAX,
-  writeFrameHeader,
-} from "#agent/protocol/http2/frames/frame.ts";
-import { HpackDecoder } from "#agent/protocol/http2/hpack/decoder.ts";
-import { FieldList } from "#agent/protocol/http2/hpack/field-list.ts";
+import { FIXED_WINDOWS } from "#agent/base/net/window-budget.ts";
+import { RUNTIME_TIMERS } from "#agent/io/throttle.ts";
+import { ClientConnection } from "#agent/protocol/http2/client-connection.ts";
+import { CODE, FRAME_BYTES_MAX, SETTING } from "#agent/protocol/http2/frames/frame.ts";
+import type { FieldList } from "#agent/protocol/http2/hpack/field-list.ts";
+import { DialledTunnel } from "#agent/protocol/http2/pools/hbone-client.ts";
+import { sharedByThread } from "#agent/protocol/http2/thread-state.ts";
+import { SocketStream } from "./socket-stream.ts";
 
-/** It fills 1 Gbit/s at 130 ms, and bounds the bytes that wait for a slow program. */
-const STREAM_WINDOW_BYTES = 16 << 20;
-const CREDIT_BYTES_MIN = 1 << 20;
+/**
+ * A stream's window bounds the bytes that wait for a slow program. Its credit returns in halves, and
+ * one half fills 1 Gbit/s at 130 ms.
+ */
+const WINDOWS = { stream: 32 << 20, connection: 1 << 30 };
+const OPTIONS = {
+  windows: WINDOWS,
+  settings: [[SETTING.initialWindowSize, WINDOWS.stream]],
+} as const;
 /** PINGs keep the flow alive in proxies and NATs. */
 const PING_EVERY_MS = 15_000;
-/** The connection ends after this many intervals without a byte, so that its programs do not hang. */
+/**
+ * The connection ends after this many intervals without a byte, so that its programs do not hang.
+ * Any byte counts, because on a slow link the reply to a PING waits behind a window of content.
+ */
 const SILENT_INTERVALS_MAX = 4;
-const NO_BYTES = Buffer.alloc(0);
+/** The close code of a tunnel that the agent has reset. */
+const RESET = "reset";
+const RESPONSE_FIELDS_MAX = 16;
+const STAGE_BYTES = FRAME_BYTES_MAX + 2 * EDIT_HEADROOM;
 
 /** The agent has responded with an error. The message is its reason. */
 export class TunnelRejected extends Error {
   readonly status: number;
 
-  constructor(status: number, reason: string) {
+  constructor(status: number, reason = `status ${status}`) {
     super(reason);
     this.status = status;
   }
 }
 
-export class TunnelConnection {
-  readonly closed: Promise<void>;
+export class TunnelConnection extends ClientConnection {
   readonly #socket: Socket;
-  readonly #tunnels = new Map<number, Tunnel>();
-  readonly #decoder = new HpackDecoder();
-  readonly #fields = new FieldList(16);
-  #input: Buffer = NO_BYTES;
-  #lastId = -1;
-  #streamsMax = 100;
-  #peerWindow = INITIAL_WINDOW;
-  #sendWindow = INITIAL_WINDOW;
-  #uncreditedBytes = 0;
   #silentIntervals = 0;
-  #isRetired = false;
 
   /** Takes over a connection on which the peer has selected `h2`. */
   constructor(socket: Socket) {
+    super(http2Deps(socket), { onRetired() {}, onEmpty() {}, onOver() {} }, OPTIONS);
     this.#socket = socket;
     const timer = setInterval(() => {
       if (this.#silentIntervals++ >= SILENT_INTERVALS_MAX) socket.destroy();
-      else this.send(FRAME.ping, 0, 0, Buffer.alloc(8));
+      else if (this.state === "open") this.sendPing();
     }, PING_EVERY_MS);
-    this.closed = new Promise<void>((resolve) => socket.once("close", resolve)).then(() => {
-      clearInterval(timer);
-      for (const tunnel of this.#tunnels.values()) tunnel.fail("the connection has ended");
+    socket.once("close", () => clearInterval(timer));
+    socket.on("data", () => {
+      this.#silentIntervals = 0;
     });
-    socket.on("error", () => {}); // "close" follows
-    socket.on("end", () => socket.destroy());
-    socket.on("data", (bytes: Buffer) => {
-      try {
-        this.#receive(bytes);
-      } catch (error) {
-        socket.destroy(error as Error); // a malformed frame
-      }
-    });
-    socket.write(PREFACE);
-    const settings = [Uint8Array.of(0, SETTING.initialWindowSize), word(STREAM_WINDOW_BYTES)];
-    this.send(FRAME.settings, 0, 0, Buffer.concat(settings));
-    this.send(FRAME.windowUpdate, 0, 0, word(WINDOW_MAX - INITIAL_WINDOW));
-  }
-
-  get isUsable(): boolean {
-    return !this.#isRetired && !this.#socket.destroyed && this.#tunnels.size < this.#streamsMax;
+    this.onOpen(new SocketStream(socket, this));
   }
 
   /**
    * Rejects with TunnelRejected, or with another error if the agent does not respond in time. The
-   * tunnel ends only after END_STREAM, and otherwise fails. `authority` has under 127 ASCII characters.
+   * tunnel ends only after END_STREAM, and otherwise fails.
    */
-  async open(authority: string, timeoutMs: number): Promise<Duplex> {
-    if (!this.isUsable) throw new Error("the connection has ended");
-    this.#lastId += 2;
-    const id = this.#lastId;
-    const tunnel = new Tunnel(this, id, this.#peerWindow);
-    this.#tunnels.set(id, tunnel);
-    // Literals with the names 2 (:method) and 1 (:authority) of the static table (RFC 7541 6.2.2).
-    const block = `\x02\x07CONNECT\x01${String.fromCharCode(authority.length)}${authority}`;
-    this.send(FRAME.headers, FLAG.endHeaders, id, Buffer.from(block, "latin1"));
+  async openTunnel(authority: string, timeoutMs: number): Promise<Duplex> {
+    if (!this.mayOpen) throw new Error("the connection has ended");
+    const tunnel = new TunnelDuplex(this, authority);
     const late = () => tunnel.destroy(new Error(`no response within ${timeoutMs} ms`));
     const timer = setTimeout(late, timeoutMs);
     await tunnel.opened.promise.finally(() => clearTimeout(timer));
     return tunnel;
   }
 
-  /** Opens no further tunnel, and closes after the last one. */
-  retire(): void {
-    this.#isRetired = true;
-    if (this.#tunnels.size === 0) this.#socket.end();
+  /** Also closes the connection after its last tunnel. */
+  override retire(): void {
+    super.retire();
+    this.emptied();
   }
 
-  destroy(): void {
-    this.#socket.destroy();
+  /** The last bytes of an upload may need longer than a lingering close waits. */
+  protected override leave(_stream: Stream, rest: Uint8Array): void {
+    this.#socket.end(rest);
+  }
+}
+
+function http2Deps(socket: Socket) {
+  const bug = (error: unknown): void => void socket.destroy(error as Error);
+  const noWebSocket = (): never => {
+    throw new Bug("a tunnel converts no WebSocket handshake");
+  };
+  return sharedByThread(RESPONSE_FIELDS_MAX, {
+    soon: (task) => void Promise.resolve().then(task).catch(bug),
+    now: () => performance.now(),
+    arrivals: { messages: 0 },
+    timers: RUNTIME_TIMERS,
+    budget: FIXED_WINDOWS,
+    stage: { bytes: new Uint8Array(STAGE_BYTES), start: 0, end: STAGE_BYTES },
+    webSocketKeys: { make: noWebSocket, acceptOf: noWebSocket },
+    bug,
+    count() {}, // the CLI has no metrics
+  });
+}
+
+class UserTunnel extends DialledTunnel {
+  rejection: TunnelRejected | undefined;
+
+  protected override onRefused(status: number, fields: FieldList): void {
+    let reason: string | undefined;
+    for (let i = 0; i < fields.count; i++)
+      if (fields.isNamed(i, bytesOf(REASON_FIELD)))
+        reason = readLatin1(fields.bytes, fields.valueStart(i), fields.valueEnd(i));
+    this.rejection = new TunnelRejected(status, reason);
+    super.onRefused(status, fields);
   }
 
-  // ---- for its tunnels
-
-  send(kind: number, flags: number, id: number, payload: Uint8Array = NO_BYTES): void {
-    const frame = Buffer.allocUnsafe(FRAME_HEADER_BYTES + payload.length);
-    writeFrameHeader(frame, 0, payload.length, kind, flags, id);
-    frame.set(payload, FRAME_HEADER_BYTES);
-    if (this.#socket.writable) this.#socket.write(frame);
-  }
-
-  /** Sends as much as the connection's window allows, and returns the count. */
-  sendData(id: number, bytes: Uint8Array): number {
-    const count = Math.max(0, Math.min(bytes.length, this.#sendWindow));
-    this.#sendWindow -= count;
-    for (let at = 0; at < count; at += FRAME_BYTES_MAX)
-      this.send(FRAME.data, 0, id, bytes.subarray(at, Math.min(count, at + FRAME_BYTES_MAX)));
-    return count;
-  }
-
-  forget(id: number): void {
-    this.#tunnels.delete(id);
-    if (this.#isRetired) this.retire();
-  }
-
-  // ---- input
-
-  #receive(bytes: Buffer): void {
-    this.#silentIntervals = 0;
-    let input = this.#input.length === 0 ? bytes : Buffer.concat([this.#input, bytes]);
-    const frame: Frame = { length: 0, kind: 0, flags: 0, stream: 0 };
-    while (input.length >= FRAME_HEADER_BYTES) {
-      readFrameHeader(input, 0, frame);
-      if (frame.length > FRAME_BYTES_MAX) throw new Error("a frame is too long");
-      const end = FRAME_HEADER_BYTES + frame.length;
-      if (input.length < end) break;
-      const payload = input.subarray(FRAME_HEADER_BYTES, end);
-      if (frame.stream === 0) this.#onConnectionFrame(frame, payload);
-      else this.#onStreamFrame(frame, payload);
-      input = input.subarray(end);
+  /**
+   * After END_STREAM, an agent's NO_ERROR stands for the close of a socket (RFC 9113 8.1), so even a
+   * blocked writer gets the whole response. Any other reset has lost bytes.
+   */
+  override peerReset(code: number): void {
+    if (code === CODE.noError && this.hasReceived) {
+      this.isWaiting = false;
+      super.peerReset(code);
+    } else {
+      this.streamId = 0;
+      this.die({ is: "failed", code: RESET });
     }
-    this.#input = input;
-  }
-
-  #onConnectionFrame({ kind, flags }: Frame, payload: Buffer): void {
-    const isAck = (flags & FLAG.ack) !== 0;
-    if (kind === FRAME.ping && !isAck) this.send(FRAME.ping, FLAG.ack, 0, payload);
-    else if (kind === FRAME.settings && !isAck) this.#onSettings(payload);
-    else if (kind === FRAME.windowUpdate) {
-      this.#sendWindow += payload.readUInt32BE();
-      for (const tunnel of this.#tunnels.values()) tunnel.credit(0);
-    } else if (kind === FRAME.goaway) {
-      for (const [id, tunnel] of this.#tunnels)
-        if (id > payload.readUInt32BE()) tunnel.fail("the agent takes no new tunnels here");
-      this.retire();
-    }
-  }
-
-  #onSettings(payload: Buffer): void {
-    this.send(FRAME.settings, FLAG.ack, 0);
-    for (let at = 0; at < payload.length; at += 6) {
-      const [name, value] = [payload.readUInt16BE(at), payload.readUInt32BE(at + 2)];
-      if (name === SETTING.maxConcurrentStreams) this.#streamsMax = value;
-      if (name !== SETTING.initialWindowSize) continue;
-      for (const tunnel of this.#tunnels.values()) tunnel.credit(value - this.#peerWindow);
-      this.#peerWindow = value;
-    }
-  }
-
-  #onStreamFrame({ kind, flags, stream: id }: Frame, payload: Buffer): void {
-    const tunnel = this.#tunnels.get(id);
-    if (kind === FRAME.headers) {
-      const response = this.#readResponse(payload);
-      tunnel?.onResponse(Number(response.get(":status")), response.get(REASON_FIELD));
-    } else if (kind === FRAME.data) {
-      this.#uncreditedBytes += payload.length;
-      tunnel?.onData(payload, (flags & FLAG.endStream) !== 0);
-      if (this.#uncreditedBytes < STREAM_WINDOW_BYTES) return;
-      this.send(FRAME.windowUpdate, 0, 0, word(this.#uncreditedBytes));
-      this.#uncreditedBytes = 0;
-    } else if (kind === FRAME.windowUpdate) tunnel?.credit(payload.readUInt32BE());
-    else if (kind === FRAME.rstStream) tunnel?.onReset(payload.readUInt32BE());
-  }
-
-  #readResponse(block: Buffer): Map<string, string> {
-    const list = this.#fields;
-    if (!this.#decoder.decode(block, 0, block.length, list)) throw new Error("invalid HPACK");
-    return new Map(
-      Array.from({ length: list.count }, (_, i) => [
-        readLatin1(list.bytes, list.nameStart(i), list.nameEnd(i)),
-        readLatin1(list.bytes, list.valueStart(i), list.valueEnd(i)),
-      ]),
-    );
   }
 }
 
 type Done = (error?: Error) => void;
 
-class Tunnel extends Duplex {
+class TunnelDuplex extends Duplex {
   readonly opened = Promise.withResolvers<void>();
-  readonly #connection: TunnelConnection;
-  readonly #id: number;
-  #sendWindow: number;
-  #pending: { bytes: Uint8Array; readonly done: Done } | undefined;
-  #uncreditedBytes = 0;
-  #hasSentEnd = false;
-  #hasReceivedEnd = false;
-  /** The stream has no further frames. Its received bytes may still wait for the program. */
-  #isClosed = false;
+  readonly #tunnel: UserTunnel;
+  #pending: { readonly bytes: Uint8Array; at: number; readonly done: Done } | undefined;
 
-  constructor(connection: TunnelConnection, id: number, sendWindow: number) {
+  constructor(connection: ClientConnection, authority: string) {
     super({ allowHalfOpen: true });
-    this.#connection = connection;
-    this.#id = id;
-    this.#sendWindow = sendWindow;
     this.on("error", this.opened.reject);
+    this.#tunnel = new UserTunnel(
+      connection,
+      {
+        onOpen: () => this.opened.resolve(),
+        onData: (tunnel, bytes, start, end) => {
+          if (!this.push(Buffer.from(bytes.subarray(start, end)))) tunnel.pause();
+        },
+        onWritable: () => this.#send(),
+        onEnd: () => this.push(null),
+        onClose: (_tunnel, reason) => this.#onClose(reason),
+      },
+      authority,
+    );
+    connection.adopt(this.#tunnel);
+    this.#tunnel.opened();
   }
 
-  onResponse(status: number, reason = `status ${status}`): void {
-    if (status === 200) this.opened.resolve();
-    else {
-      this.#close();
-      this.destroy(new TunnelRejected(status, reason));
-    }
+  #onClose(reason: CloseReason): void {
+    const { rejection } = this.#tunnel;
+    if (reason.is === "ended") this.#send();
+    else if (rejection !== undefined) this.destroy(rejection);
+    else if (reason.code === RESET) this.destroy(new Error("the agent reset the tunnel"));
+    else this.destroy(new Error("the connection has ended"));
   }
 
-  onData(bytes: Buffer, isEnd: boolean): void {
-    this.#uncreditedBytes += bytes.length;
-    if (this.#uncreditedBytes > STREAM_WINDOW_BYTES || this.#hasReceivedEnd)
-      throw new Error("the agent exceeded a window");
-    if (bytes.length > 0 && this.push(bytes)) this._read();
-    if (!isEnd) return;
-    this.#hasReceivedEnd = true;
-    this.push(null);
-    if (this.#hasSentEnd) this.#close();
-  }
-
-  /** After END_STREAM, NO_ERROR stands for the close of a socket (RFC 9113 8.1). */
-  onReset(code: number): void {
-    if (code !== CODE.noError || !this.#hasReceivedEnd) this.fail("the agent reset the tunnel");
-    else {
-      this.#close();
-      this.credit(0);
-    }
-  }
-
-  fail(reason: string): void {
-    this.#close();
-    this.destroy(new Error(reason));
-  }
-
-  /** Adds to the send window, and continues a pending write. */
-  credit(bytes: number): void {
-    this.#sendWindow += bytes;
+  #send(): void {
     const pending = this.#pending;
     if (pending === undefined) return;
+    pending.at += this.#tunnel.write(pending.bytes, pending.at, pending.bytes.length);
+    if (pending.at < pending.bytes.length && this.#tunnel.isOpen) return;
     this.#pending = undefined;
-    if (this.#isClosed) {
-      // As in TCP, the write fails, but only after the program has got the response.
-      const fail = () => pending.done(new Error("the app has closed the connection"));
-      if (this.readableEnded) fail();
-      else this.once("end", fail);
-      return;
-    }
-    const allowed = pending.bytes.subarray(0, Math.max(0, this.#sendWindow));
-    const count = this.#connection.sendData(this.#id, allowed);
-    this.#sendWindow -= count;
-    if (count === pending.bytes.length) pending.done();
-    else this.#pending = { ...pending, bytes: pending.bytes.subarray(count) };
-  }
-
-  #close(): void {
-    this.#isClosed = true;
-    this.#connection.forget(this.#id);
+    // As in TCP, a write after the close fails, but only after the program has got the response.
+    const fail = () => pending.done(new Error("the app has closed the connection"));
+    if (this.#tunnel.isOpen) pending.done();
+    else if (this.readableEnded) fail();
+    else this.once("end", fail);
   }
 
   override _write(bytes: Buffer, _encoding: unknown, done: Done): void {
-    this.#pending = { bytes, done };
-    this.credit(0);
+    this.#pending = { bytes, at: 0, done };
+    this.#send();
   }
 
   override _final(done: Done): void {
-    if (!this.#isClosed) this.#connection.send(FRAME.data, FLAG.endStream, this.#id);
-    this.#hasSentEnd = true;
-    if (this.#hasReceivedEnd) this.#close();
+    this.#tunnel.endWrite();
     done();
   }
 
   override _read(): void {
-    const consumed = this.#uncreditedBytes - this.readableLength;
-    if (consumed < CREDIT_BYTES_MIN || this.#isClosed || this.#hasReceivedEnd) return;
-    this.#uncreditedBytes -= consumed;
-    this.#connection.send(FRAME.windowUpdate, 0, this.#id, word(consumed));
+    this.#tunnel.resume();
   }
 
   override _destroy(error: Error | null, done: (error: Error | null) => void): void {
-    if (!this.#isClosed) this.#connection.send(FRAME.rstStream, 0, this.#id, word(CODE.cancel));
-    this.#close();
+    this.#tunnel.close();
     done(error);
   }
-}
-
-function word(value: number): Buffer {
-  const bytes = Buffer.allocUnsafe(4);
-  bytes.writeUInt32BE(value);
-  return bytes;
 }

@@ -91,10 +91,13 @@ export class DialledTunnel extends HboneTunnel {
     if (malformed !== undefined) return malformed;
     if (facts.status < 200) return isLast ? "pseudo_field" : undefined;
     if (this.#cancelTimer !== undefined) this.#closeNow();
-    else if (facts.status >= 300)
-      this.cut(CODE.cancel, undefined, CODE_BY_STATUS.get(facts.status) ?? REFUSED);
+    else if (facts.status >= 300) this.onRefused(facts.status, fields);
     else this.#onEstablished(isLast);
     return undefined;
+  }
+
+  protected onRefused(status: number, _fields: FieldList): void {
+    this.cut(CODE.cancel, undefined, CODE_BY_STATUS.get(status) ?? REFUSED);
   }
 
   #onEstablished(isLast: boolean): void {
