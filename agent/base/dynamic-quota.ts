@@ -5,6 +5,7 @@
 //
 // Clients may belong to groups. A group leaves an eighth of its own use free for the others, so
 // that it cannot fill the capacity with many clients.
+import { assert } from "./assert.ts";
 
 const GROUP_RESERVE = 1 / 8;
 
@@ -40,6 +41,7 @@ export class DynamicQuota {
 
 function add(sums: Map<string, number>, key: string, amount: number): void {
   const sum = (sums.get(key) ?? 0) + amount;
+  assert(sum >= 0, "a client releases only the capacity that it has taken");
   if (sum === 0) sums.delete(key);
   else sums.set(key, sum);
 }

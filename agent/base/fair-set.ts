@@ -34,11 +34,13 @@ export class FairSet<T> {
     entries.add(entry);
   }
 
-  delete(caller: string, entry: T): void {
+  /** Returns false if the entry was not in the set. */
+  delete(caller: string, entry: T): boolean {
     const entries = this.#byCaller.get(caller);
-    if (entries?.delete(entry) !== true) return;
+    if (entries?.delete(entry) !== true) return false;
     this.#size--;
     if (entries.size === 0) this.#byCaller.delete(caller);
+    return true;
   }
 
   /**

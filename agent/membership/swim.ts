@@ -13,6 +13,7 @@
 //
 // A large pool (member-table.ts) differs in three ways: news does not speed up probes, exchanges
 // carry only bad news, and suspicions may stay local to the accuser (follow-ups.ts).
+import { assert } from "#agent/base/assert.ts";
 import type { Clock, Random, Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
@@ -488,6 +489,7 @@ export class Swim {
   #acceptClaim(member: Member, claim: Claim, isRumour: boolean): void {
     const { status, incarnation } = claim;
     const nowMs = this.#deps.clock.nowMs();
+    assert(incarnation >= (member.known?.incarnation ?? 0), "a member's incarnation never falls");
     const isSame = member.known?.status === status;
     // An "alive" claim is not news unless something bad was known. Otherwise a large pool would
     // gossip nothing else at startup.
@@ -521,6 +523,7 @@ export class Swim {
     const { dueMs } = suspicion;
     this.#deps.timers.after(Math.max(0, dueMs - this.#deps.clock.nowMs()), () => {
       if (this.#isStopped || member.suspicion !== suspicion) return;
+      assert(member.known?.status === "suspect", "only a suspect has a suspicion");
       // Confirmations moved the deadline earlier, so another timer is responsible.
       if (suspicion.dueMs < dueMs || !this.#table.has(member)) return;
       if (member.repliedMs > suspicion.sinceMs) {

@@ -1,5 +1,6 @@
 // A host's prepaid tokens, in memory that all its threads share. The main thread assigns entries
 // and adds tokens. Data threads take tokens without a lock or a message.
+import { assert } from "#agent/base/assert.ts";
 import { type EntryRef, TOKENS_MAX, type Verdict } from "./messages.ts";
 
 export const ENTRIES_MAX = 32_768;
@@ -101,6 +102,7 @@ export class TokenTable {
   }
 
   add(entry: EntryRef, tokens: number): void {
+    assert(this.isCurrent(entry), "tokens go only to the key that owns the entry");
     const added = Math.min(tokens, TOKENS_MAX - this.tokens(entry));
     Atomics.add(this.#cells, entry.index * ENTRY_CELLS + TOKENS, added);
   }

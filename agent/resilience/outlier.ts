@@ -2,6 +2,7 @@
 // fails several times in a row is ejected, for longer each time. All counts are in slots, so the
 // threads of an agent share them.
 
+import { assert } from "#agent/base/assert.ts";
 import { LOCAL_DIAL_ERRORS, UNREACHABLE } from "#agent/base/net/net.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import type { Endpoint, OutlierPolicy } from "#agent/policy/clusters.ts";
@@ -141,6 +142,7 @@ export class OutlierDetector {
     const ejections = this.#ejectionsNow(endpoint, before, nowMs) + 1;
     const boundMs = Math.max(EJECTION_MS_MAX, this.#policy.baseEjectionMs);
     const forMs = Math.min(this.#policy.baseEjectionMs * ejections, boundMs);
+    assert(ejections >= 1 && forMs <= boundMs, "an ejection counts, and ends within its bound");
     const untilMs = (nowMs + forMs) | 0 || 1; // 0 means: never ejected
     // The first thread to write performs the ejection. The others saw the same failures.
     if (slots.exchange(endpoint.slots.ejectedUntilMs, before, untilMs) !== before) return;

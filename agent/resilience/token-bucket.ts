@@ -1,6 +1,7 @@
 // A lock-free token bucket shared by all threads of the agent. Two slots hold the amount in use and
 // the time of the last refill. A zeroed bucket is full, so it needs no setup, and a long unused one
 // holds no state.
+import { assert } from "#agent/base/assert.ts";
 import type { Slots } from "#agent/base/slots.ts";
 
 /**
@@ -43,6 +44,7 @@ const gcd = (a: number, b: number): number => (b === 0 ? a : gcd(b, a % b));
  * one may be available.
  */
 export function takeToken(slots: Slots, at: number, rate: Rate, nowMs: number): number {
+  assert(rate.capacity <= PARTS_MAX, "a bucket's parts fit its 32-bit slot");
   refill(slots, at, rate, nowMs);
   for (;;) {
     const used = slots.read(at);

@@ -36,6 +36,7 @@ import {
   WELCOME_FEATURE,
 } from "#agent/api/session/session.ts";
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
+import { assert } from "#agent/base/assert.ts";
 import type { Timer } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { PendingQueries, type QueryFailure, type Reply } from "#agent/base/pending-queries.ts";
@@ -547,6 +548,7 @@ export class AgentSession {
       let chars = 0;
       for (const message of ahead) chars += await this.#write(await this.#encodeInTurn(message));
       const text = await this.#encodeInTurn(last);
+      assert(this.#offered?.position === position, "an agent has one version in flight at a time");
       // The reply can arrive before send() resolves.
       if (this.#state === "sending") this.#state = "awaiting";
       chars += await this.#write(text);
@@ -589,6 +591,7 @@ export class AgentSession {
     }
     this.#deadline.cancel();
     if (reply.type === "ack") {
+      assert(this.#feed !== undefined, "a version is sent only after the hello");
       // The first version of a session may have been published long before the agent connected.
       if (this.#acked !== undefined)
         this.#deps.meter?.converged(this.#deps.clock.nowMs() - this.#offerPublishedAtMs);
@@ -596,7 +599,7 @@ export class AgentSession {
       this.#acked = offered.position;
       this.#running = offered.position;
       this.#nack = undefined;
-      this.#feed?.settle(offered.view);
+      this.#feed.settle(offered.view);
     } else {
       // The agent may have discarded a rejected version's units, so everything sent since the last
       // ack is sent again.

@@ -3,6 +3,7 @@
 // While the bucket is contended, its refill is credited to the hosts in equal parts, up to each
 // host's demand. A host can take its own credit, and the tokens that no other host has credit for.
 // Asking for more, or more often, therefore gains a host nothing.
+import { assert } from "#agent/base/assert.ts";
 import { hasLeases } from "#agent/quota/lease.ts";
 import { type Grant, TOKENS_MAX, type TokenRequest } from "#agent/quota/messages.ts";
 import type { Limit } from "./limit.ts";
@@ -153,6 +154,7 @@ export class Bucket {
     const advanceMax = Math.min(available / 4, Math.max(burst / 100, 1_000 * tokensPerMs));
     const advance = Math.max(own, Math.floor(advanceMax), Math.floor(tokensPerMs * RETRY_MS_MIN));
     const tokens = Math.min(available, needed + Math.min(prefetch, advance));
+    assert(tokens >= 0 && tokens <= level, "a grant takes only tokens that the bucket has");
     this.#move(share, tokens, nowMs);
     this.#pacedUntilMs += tokens / tokensPerMs;
     const spent = Math.min(share.credit, tokens);
@@ -254,6 +256,7 @@ export class Bucket {
 
   /** Moves tokens from the bucket to a host, or back if negative. */
   #move(share: Share, tokens: number, nowMs: number): void {
+    assert(share.held + tokens >= 0, "a host returns only tokens that it holds");
     const refilled = this.limit.refilled(nowMs);
     // After `burst` was lowered, the bucket is empty rather than overdrawn.
     this.fullAt =

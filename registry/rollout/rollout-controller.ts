@@ -10,6 +10,7 @@ import type {
 import { type RolloutReport, serverNote } from "#agent/api/messages/rollout-report.ts";
 import { readRollout, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { assert } from "#agent/base/assert.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { FAILED, type Group, latencyQuantile, requestsOf } from "#agent/policy/canary-analysis.ts";
@@ -148,6 +149,8 @@ export class RolloutController {
     const isComplete = clock.nowMs() - this.#startedMs >= RETURN_MS;
     const next = advance(readRollout(document), status, seen, { nowMs, lastedMs, isComplete });
     if (next === undefined) return;
+    assert(next.sinceMs > status.sinceMs, "each step of a Rollout has its own, later start");
+    assert(next.weight === 0 || status.phase === "running", "a paused Rollout only rolls back");
     // The counts are invalid if another server or an operator has started a different step.
     let isOurs = false;
     const moved = await mesh.updateRollout(name, "rollout", (_spec, stored) => {

@@ -1,8 +1,10 @@
 // The records of staged changes, and their transitions. Pure.
+
 import { titleOf } from "#agent/api/resource.ts";
 import { isPendingPhase, NOTES_MAX, undoAfterMs } from "#agent/api/session/adoption.ts";
 import type { NewProbe, PendingStage } from "#agent/api/staging/stage-report.ts";
 import { STAGE_OF_PHASE, type StagedView } from "#agent/api/staging/staged-change.ts";
+import { assert } from "#agent/base/assert.ts";
 import { editLines } from "#registry/model/edit-lines.ts";
 import { editsOf } from "#registry/model/edits.ts";
 import {
@@ -60,11 +62,16 @@ export function startStaged(state: MeshState, start: StagedStart): StepChange {
   };
 }
 
-export const updateStaged = (state: MeshState, record: StagedRecord, what: string): StepChange => ({
-  ...NO_CHANGE,
-  putStaged: [{ ...record, phaseVersion: state.version + 1 }],
-  actions: [`stage ${record.id}: ${what}`],
-});
+export function updateStaged(state: MeshState, record: StagedRecord, what: string): StepChange {
+  const before = stagedIn(state).find(({ id }) => id === record.id);
+  assert(before !== undefined, "a staged change that has ended never changes");
+  assert(record.phase !== "preparing" && record.phase !== before.phase, "no stage runs twice");
+  return {
+    ...NO_CHANGE,
+    putStaged: [{ ...record, phaseVersion: state.version + 1 }],
+    actions: [`stage ${record.id}: ${what}`],
+  };
+}
 
 export function pendingStage(state: MeshState, record: StagedRecord): PendingChange {
   const { id, by, stageMs, canaries, reporters, checks } = record;

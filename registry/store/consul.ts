@@ -6,6 +6,7 @@
 // trusted for storage only: data without the servers' seal is rejected, and so is an empty result.
 
 import { randomBytes } from "node:crypto";
+import { assert } from "#agent/base/assert.ts";
 import { forEachConcurrently } from "#agent/base/for-each-concurrently.ts";
 import type { Log } from "#agent/base/log.ts";
 import { VERSION } from "#agent/base/release.ts";
@@ -339,6 +340,7 @@ export class ConsulStore extends RowStore implements Store {
       append === undefined ? [] : this.#audit.operations(append, position, attempt),
       sealedEdits === undefined ? [] : this.#audit.undoOperations(sealedEdits, version),
     ]);
+    assert(this.replica.head === before, "no other write or refresh interleaves with a commit");
     const index = await this.#committed(
       [{ verb: "cas", key: this.#headKey, value: sealed, index: modifyIndex }, ...auditing.flat()],
       attempt,

@@ -156,6 +156,7 @@ export class SqliteStore extends RowStore implements Store {
       if (audit.sealedEdits !== undefined) this.#saveEdits(audit.sealedEdits, version);
       this.#run("update position set version = ?", [version]);
     }
+    assert(this.replica.head === head, "no other write interleaves with a commit");
     return { head: this.#position(), tables };
   }
 

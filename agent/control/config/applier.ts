@@ -15,6 +15,7 @@ import {
   type UnitBody,
 } from "#agent/api/session/session.ts";
 import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
+import { assert } from "#agent/base/assert.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { Serial } from "#agent/base/serial.ts";
 import type { Compiled, CompileInput } from "#agent/policy/compile/compile.ts";
@@ -395,6 +396,10 @@ export class ConfigApplier {
     const position = { epoch: manifest.epoch, version: manifest.version };
     const built = await this.#compile(change, signed);
     if (!built.ok) return built;
+    assert(
+      change.running === this.#running,
+      "a version is compiled against the one that it replaces",
+    );
     const { version, slots, ports } = built.value;
     const { snapshot } = version;
     this.#deps.clearSlots(this.#slots.adopt(slots));

@@ -6,7 +6,7 @@ import type { AgentWarning } from "#agent/api/session/admin.ts";
 import { type MemberReport, SERVER_MEMBER } from "#agent/api/session/gossip.ts";
 import { ANNOUNCEMENT_PREFIX } from "#agent/api/session/restore.ts";
 import type { Random, Timer } from "#agent/base/clock.ts";
-import { messageOf } from "#agent/base/errors.ts";
+import { messageOf, stackOf } from "#agent/base/errors.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import type { HeartbeatEvent } from "#agent/control/supervisor/thread-messages.ts";
 import { STREAM_BYTES_MAX } from "#agent/membership/codec.ts";
@@ -78,8 +78,8 @@ export class GossipSession {
   readonly #readiness: ReadinessSync | undefined;
   readonly #repair: ListenerRepair;
   #socket: GossipSocket | undefined;
-  #isStarted = false;
-  #isStopped = false;
+  /** `waiting`: for the port and the keys. */
+  #state: "waiting" | "running" | "stopped" = "waiting";
   #retry: Timer | undefined;
   #keys: readonly string[] | undefined;
   #epoch: number | undefined;
@@ -111,7 +111,7 @@ export class GossipSession {
     const net: GossipNet = {
       send: ({ address, port }, bytes) => this.#socket?.send(address, port, bytes),
       request: ({ address, port }, bytes, onReply) =>
-        this.#socket?.request(address, port, bytes, onReply),
+        this.#socket?.request(address, port, bytes, this.#protect(onReply)),
     };
     this.#sync = deps.sync && new RevocationSync(config.name, net, deps.sync);
     this.#readiness =
@@ -125,6 +125,9 @@ export class GossipSession {
       { name: config.name, server: SERVER_MEMBER },
       {
         ...deps,
+        timers: {
+          after: (ms, task, slackMs) => deps.timers.after(ms, this.#protect(task), slackMs),
+        },
         randomBytes,
         keyring: this.#keyring,
         net,
@@ -134,24 +137,39 @@ export class GossipSession {
     );
   }
 
+  /** An internal error ends only its own event. Uncaught, it would end a config server. */
+  #protect<Args extends unknown[], T>(run: (...args: Args) => T): (...args: Args) => T | undefined {
+    return (...args) => {
+      try {
+        return run(...args);
+      } catch (error) {
+        this.#deps.log.error("internal error in gossip", { bug: stackOf(error) });
+        return undefined;
+      }
+    };
+  }
+
   async #listen(tries = 0): Promise<void> {
     const { address, port, hasIpv6 } = this.#config;
     const socket = new GossipSocket(
       { address, port, hasIpv6, streamBytesMax: STREAM_BYTES_MAX },
       {
-        onDatagram: (bytes, sender) =>
-          this.#sync?.receive(bytes, sender) ||
-          this.#receiveSealed(bytes, sender) ||
-          this.#swim.receive(bytes),
-        onRequest: (bytes, from) =>
+        onDatagram: this.#protect(
+          (bytes: Uint8Array, sender: string) =>
+            this.#sync?.receive(bytes, sender) ||
+            this.#receiveSealed(bytes, sender) ||
+            this.#swim.receive(bytes),
+        ),
+        onRequest: this.#protect((bytes: Uint8Array, from: string) =>
           isAnnouncement(bytes)
             ? this.#onAnnouncement(bytes, from)
             : (this.#sync?.respond(bytes) ?? this.#swim.respond(bytes)),
+        ),
       },
     );
     try {
       await socket.listen();
-      if (this.#isStopped) socket.close();
+      if (this.#state === "stopped") socket.close();
       else this.#socket = socket;
       this.#startIfReady();
     } catch (cause) {
@@ -159,7 +177,7 @@ export class GossipSession {
       const quietTries = this.#config.isSuccessor === true ? HANDOVER_TRIES : 0;
       if (tries === quietTries)
         this.#deps.log.error("cannot listen on the gossip port; retrying", { reason });
-      if (this.#isStopped) return;
+      if (this.#state === "stopped") return;
       const afterMs = tries < quietTries ? HANDOVER_RETRY_MS : RETRY_MS;
       this.#retry = this.#deps.timers.after(afterMs, () => void this.#listen(tries + 1));
     }
@@ -170,9 +188,9 @@ export class GossipSession {
    * unreachable.
    */
   #startIfReady(): void {
-    if (this.#isStarted || this.#isStopped) return;
+    if (this.#state !== "waiting") return;
     if (this.#socket === undefined || this.#keys === undefined) return;
-    this.#isStarted = true;
+    this.#state = "running";
     this.#swim.start();
     for (const name of this.#config.down ?? [])
       if (!this.#swim.restoreDown(name)) this.#deps.onHealth(name, "removed");
@@ -230,7 +248,7 @@ export class GossipSession {
 
   /** True while it has the port and the keys. */
   get isRunning(): boolean {
-    return this.#isStarted && !this.#isStopped;
+    return this.#state === "running";
   }
 
   sendCheckMessage(member: MemberAddress, text: string): void {
@@ -329,7 +347,7 @@ export class GossipSession {
   }
 
   stop(): void {
-    this.#isStopped = true;
+    this.#state = "stopped";
     this.#retry?.cancel();
     this.#repair.stop();
     this.#swim.stop();

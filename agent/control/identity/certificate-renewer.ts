@@ -16,6 +16,7 @@ import type { CertificateRequest } from "#agent/api/messages/host-requests.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
 import type { CertificateResponse } from "#agent/api/session/session.ts";
 import { parseTrustUpdate, type Successor, type TrustUpdate } from "#agent/api/session/trust.ts";
+import { assert } from "#agent/base/assert.ts";
 import { Backoff } from "#agent/base/backoff.ts";
 import { BACKDATE_MS, type Random } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
@@ -306,7 +307,7 @@ export class CertificateRenewer {
   #install({ previous, ...current }: StoredIdentity, isNew = false): void {
     if (!this.#wanted.has(current.identity)) this.#want(current.identity);
     const wanted = this.#wanted.get(current.identity);
-    if (wanted === undefined) return;
+    assert(wanted !== undefined, "an installed certificate has its renewal state");
     const { clock, random, files } = this.#deps;
     const signedAtMs = Math.min(current.issuedAtMs, current.notBeforeMs + BACKDATE_MS);
     const afterMs =
@@ -412,6 +413,7 @@ export class CertificateRenewer {
 
   /** Resolves to the number of certificates issued. */
   async #request(identities: readonly string[]): Promise<Result<number, RequestFailure>> {
+    assert(this.#isRequesting, "certificates are requested by one task at a time");
     const { client, maker, trust, clock, files } = this.#deps;
     const requests: { identity: string; csrPem: string; keyPem: string }[] = [];
     for (const identity of identities)

@@ -3,6 +3,7 @@
 // once. An exiting process passes all of them to the next.
 //
 //   holding --serve()--> serving --hold()--> holding --passOn()--> passing on
+import { assert } from "#agent/base/assert.ts";
 import type { Timer } from "#agent/base/clock.ts";
 import { FairSet } from "#agent/base/fair-set.ts";
 import { PeerWaits, type PeerWaitsDeps } from "#agent/base/net/peer-waits.ts";
@@ -198,6 +199,7 @@ export class ParkedRelays {
   }
 
   serve(): void {
+    assert(typeof this.#state !== "function", "a process that passes relays on never serves again");
     this.#setState("serving");
     this.flush();
   }
@@ -270,8 +272,9 @@ export class ParkedRelays {
   }
 
   #remove(parked: Parked): void {
+    const wasParked = this.#all.delete(callerOf(parked.relay), parked);
+    assert(wasParked, "a parked relay goes to exactly one owner");
     parked.limit?.cancel();
-    this.#all.delete(callerOf(parked.relay), parked);
     if (parked.key !== undefined) this.#byKey.delete(parked.key);
     this.#count(parked.relay, -1);
     if (parked.batch !== undefined && --parked.batch.size === 0) parked.batch.release();

@@ -1,6 +1,7 @@
 // Hands relays over between processes, on the main thread (docs/design/upgrade.md). In an upgrade they pass through
 // a mailbox socket that the successor inherits. In a restart they wait in systemd's file descriptor
 // store.
+import { assert } from "#agent/base/assert.ts";
 import { type Clock, SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import {
@@ -81,9 +82,8 @@ export class RelayMoves {
   #receivedAtMs = 0;
   #nextThread = 0;
   #hasServed = false;
-  #areInboxesShutDown = false;
-  /** Until then the upgrade may fail, so the inboxes still belong to the predecessor. */
-  #hasSucceeded = false;
+  /** `inherited`: the upgrade may still fail, so the inboxes belong to the predecessor. */
+  #inboxState: "inherited" | "reading" | "shut_down" = "inherited";
 
   /** `kept` lists the inherited descriptors for which holdsRelays() is true. */
   constructor(
@@ -150,7 +150,7 @@ export class RelayMoves {
 
   /** Call when this process has become the host's agent. Its predecessor then starts sending. */
   succeed(): void {
-    this.#hasSucceeded = true;
+    if (this.#inboxState === "inherited") this.#inboxState = "reading";
     this.#receivedAtMs = this.#deps.clock.nowMs();
     this.#pollInboxes();
   }
@@ -242,7 +242,7 @@ export class RelayMoves {
   }
 
   #readInboxes(withinMs = READ_MS_MAX): void {
-    if (!this.#hasSucceeded) return;
+    if (this.#inboxState === "inherited") return;
     const untilMs = this.#deps.clock.nowMs() + withinMs;
     for (const [inbox, batches] of this.#inboxes) this.#read(inbox, batches, untilMs);
   }
@@ -264,17 +264,18 @@ export class RelayMoves {
    * process may have some of them, so they are then only discarded, which resets the others.
    */
   #onInboxClosed(inbox: number, batches: readonly number[]): void {
+    assert(this.#inboxState !== "inherited", "only the host's agent takes an old process's relays");
     const [youngest] = this.#inboxes.keys();
     this.#fdPassing.close(inbox);
     this.#inboxes.delete(inbox);
-    if (this.#areInboxesShutDown) return; // it may be alive, and the next process reads the store
+    if (this.#inboxState === "shut_down") return; // it may be alive, and the next process reads the store
     if (inbox === youngest) this.#recover(batches);
     for (const fd of batches) this.#checkpoints.retain(fd);
   }
 
   #shutDownInboxes(): void {
-    if (!this.#hasSucceeded) return;
-    this.#areInboxesShutDown = true;
+    if (this.#inboxState === "inherited") return;
+    this.#inboxState = "shut_down";
     this.#poll.stop();
     for (const inbox of this.#inboxes.keys()) this.#fdPassing.refuseMore(inbox);
     this.#readInboxes(Number.POSITIVE_INFINITY);

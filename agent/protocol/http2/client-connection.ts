@@ -1,5 +1,6 @@
 // The client side of an HTTP/2 connection. It provides virtual connections on which we send
 // requests.
+import { assert } from "#agent/base/assert.ts";
 import type { Timer } from "#agent/base/clock.ts";
 import {
   type CloseReason,
@@ -118,6 +119,7 @@ export class ClientConnection extends Http2Connection {
   }
 
   override open(vconn: VirtualConnection): number {
+    assert(this.mayOpen, "a stream opens only within the peer's limit, and before a GOAWAY");
     const { last } = this.history;
     const id = last === 0 ? 1 : last + 2;
     this.history.began(id);

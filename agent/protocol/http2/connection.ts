@@ -8,6 +8,7 @@
 // limits are in frame-receiver.ts (input), frames/flood-guard.ts (useless work that a peer causes)
 // and frames/frame-writer.ts (output that a peer does not read).
 
+import { assert } from "#agent/base/assert.ts";
 import { writeWord } from "#agent/base/bytes.ts";
 import { isLoopback, networkOf } from "#agent/base/net/ip-text.ts";
 import {
@@ -247,6 +248,7 @@ export abstract class Http2Connection
 
   /** Sends our SETTINGS first on the established connection. */
   protected start(stream: Stream, settings: readonly (readonly [number, number])[]): void {
+    assert(this.state === "connecting", "an HTTP/2 connection starts once");
     this.stream = stream;
     this.state = "open";
     this.#sendSettings(settings);

@@ -7,6 +7,7 @@
 //   peer -> us:  none -> head -> body -> done        us -> peer:  head -> body -> done        both done: the stream is closed
 //   tunnel:      none -> asked -> open (bytes both ways, each direction closes separately, no further stream), or none if rejected
 
+import { assert } from "#agent/base/assert.ts";
 import type { Liveness } from "#agent/base/net/liveness.ts";
 import {
   type CloseReason,
@@ -156,6 +157,7 @@ export abstract class VirtualConnection implements Stream, Multiplexed, Liveness
   }
 
   protected begin(id: number): void {
+    assert(this.streamId === 0, "a virtual connection carries one stream at a time");
     this.streamId = id;
     this.#sendWindow = this.wire.peerWindow;
     this.input.window.begin();
@@ -231,6 +233,10 @@ export abstract class VirtualConnection implements Stream, Multiplexed, Liveness
     const count = body.contentEnd - body.contentStart;
     const isWhole = body.isDone && body.trailerBytes === 0;
     if (count > 0) {
+      assert(
+        this.streamId !== 0 && count <= most,
+        "content is sent within an open stream's windows",
+      );
       this.#sendWindow -= count;
       wire.sendWindow -= count;
       wire.sentContent(count, most);

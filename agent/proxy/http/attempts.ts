@@ -4,6 +4,7 @@
 //   idle -> waiting? -> connecting? -> sent -> (response) idle
 //             ^---- backing off <---------|
 
+import { assert } from "#agent/base/assert.ts";
 import type { LogFields } from "#agent/base/log.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { hasMark } from "#agent/base/net/net.ts";
@@ -266,6 +267,7 @@ export class Attempts implements Waiter {
   }
 
   #use(upstream: HttpUpstream): void {
+    assert(this.#upstream === undefined, "a request has one attempt in flight at a time");
     this.#upstream = upstream;
     this.health.startAttempt();
     this.#noteLocalEnd();

@@ -6,6 +6,7 @@
 //   head -> body -> responding -> head ...     any -> closed, if necessary through Lingering or LateReset
 //   head -> paused -> head                     the request waits for a decision (paused-request.ts)
 
+import { assert } from "#agent/base/assert.ts";
 import { parseListenAddress } from "#agent/base/net/listen-address.ts";
 import { mirrorSilence } from "#agent/base/net/liveness.ts";
 import {
@@ -129,6 +130,7 @@ export class HttpConnection
   }
 
   #borrow(): Exchange {
+    assert(this.#state !== "closed", "a closed connection begins no request");
     this.#exchange ??= this.context.borrowExchange(this);
     return this.#exchange;
   }
@@ -355,6 +357,7 @@ export class HttpConnection
   }
 
   #decide(request: PausedRequest): void {
+    assert(this.#state === "paused" && this.#buffered === request, "a paused request resumes once");
     this.#activeMs = this.context.nowMs();
     this.#state = "head";
     const exchange = this.#borrow();

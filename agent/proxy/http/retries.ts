@@ -2,6 +2,7 @@
 // A resend of a request that an app may have received uses one of the `attempts` that a route states,
 // also at the peer's agent (docs/design/gateways.md).
 
+import { assert } from "#agent/base/assert.ts";
 import { Backoff } from "#agent/base/backoff.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { hasMark } from "#agent/base/net/net.ts";
@@ -52,6 +53,7 @@ export class Retries {
   }
 
   reset(): void {
+    assert(this.#claimed === undefined, "an ended request has returned its retry budget");
     this.count = 0;
     this.hasLeftSilent = false;
     this.#reconnects = 0;
@@ -70,6 +72,7 @@ export class Retries {
     for (const next of nextAttempt(fault, history, this.#limits(cluster, isReplayable))) {
       const step = this.#claim(next, plan, cluster);
       if (step === undefined) continue;
+      assert(isReplayable, "a request is repeated only while all of its bytes are retained");
       if (fault.reachedApp === "maybe" && step.is !== "retry") this.#resends++;
       this.#failover.hasDialFailed = fault.cause === "connect_failure";
       return step;

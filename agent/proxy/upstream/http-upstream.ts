@@ -3,6 +3,7 @@
 //
 //   connecting -> head <-> body -> (released) idle -> head ...        any -> closed
 //                  head -> switched (101: a tunnel takes the stream)
+import { assert } from "#agent/base/assert.ts";
 import {
   type CloseReason,
   type DialTarget,
@@ -209,6 +210,8 @@ export class HttpUpstream extends ErrorBoundary {
 
   /** Starts an exchange on this connection. */
   begin(exchange: UpstreamListener): void {
+    assert(this.exchange === undefined, "an upstream connection serves one exchange at a time");
+    assert(!this.hasHalfClosed, "a half-closed connection is not reused");
     this.exchange = exchange;
     this.requests++;
     this.stream.agent?.clearMarks();

@@ -1,6 +1,7 @@
 // One upstream cluster for one source identity: load balancer, outlier detection, circuit breaker
 // limits, and a pool of idle connections per endpoint. It outlives snapshots: it receives each new
 // view and keeps its connections.
+import { assert } from "#agent/base/assert.ts";
 import { hasUnread, isUnfitForReuse } from "#agent/base/net/net.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
 import { isWaypoint } from "#agent/policy/clusters.ts";
@@ -272,6 +273,7 @@ export class UpstreamCluster {
    * the pool, for a pinned connection.
    */
   release(upstream: HttpUpstream, keep?: () => void): void {
+    assert(upstream.exchange === undefined, "a connection returns to its pool after its exchange");
     const { maxRequestsPerConnection } = this.view.limits;
     const isSpent = maxRequestsPerConnection > 0 && upstream.requests >= maxRequestsPerConnection;
     const isOld =

@@ -10,6 +10,7 @@
 // Stalled bytes wait within their streams' base windows, and count as the budget's backlog. As that
 // grows, SETTINGS lower the base window (docs/design/mesh-protocol.md). A peer that ignores them
 // runs out of credit here.
+import { assert } from "#agent/base/assert.ts";
 import { BdpEstimator } from "#agent/base/net/bdp-estimator.ts";
 import { BUFFER_BYTES_MIN, type WindowBudget } from "#agent/base/net/window-budget.ts";
 import { CHUNK_OVERHEAD } from "#agent/protocol/http2/to-http1.ts";
@@ -124,6 +125,7 @@ export class ConnectionWindow {
 
   /** Records received bytes that were delivered or discarded. `isMeasured`: see #estimator. */
   consumed(bytes: number, isMeasured = false): void {
+    assert(bytes <= this.#bufferedBytes, "only received bytes are consumed, each once");
     this.#bufferedBytes -= bytes;
     if (this.#backlogBytes > 0) this.#countBacklog();
     if (isMeasured) this.#unmeasuredBytes += bytes;

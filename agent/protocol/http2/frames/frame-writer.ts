@@ -1,6 +1,7 @@
 // Buffers a connection's outgoing frames, so that those of many streams go out in one write at the
 // end of the loop iteration. DATA frames wait for room below OUT_BYTES; other frames are always
 // accepted. A peer that provokes such frames without reading is disconnected at OUT_BYTES_MAX.
+import { assert } from "#agent/base/assert.ts";
 import { NO_BYTES, writeWord } from "#agent/base/bytes.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { BUFFER_BYTES_MIN, type WindowBudget } from "#agent/base/net/window-budget.ts";
@@ -127,6 +128,7 @@ export class FrameWriter {
    * too long.
    */
   endBlock(stream: number, end: number, isLast: boolean): void {
+    assert(end <= this.bytes.length, "a header block fits the room that was reserved for it");
     const start = this.#end + FRAME_HEADER_BYTES;
     const ends = isLast ? FLAG.endStream : 0;
     const length = end - start;

@@ -1,5 +1,6 @@
 // A pool of HTTP/2 client connections: a few per peer, each carrying many virtual connections.
 
+import { assert } from "#agent/base/assert.ts";
 import type { Http2Options, Stream } from "#agent/base/net/net.ts";
 import { isUnfitForReuse } from "#agent/base/net/net.ts";
 import {
@@ -52,6 +53,7 @@ export class ClientPool {
     for (const one of dialled) {
       if (least === undefined || one.vconnCount < least.vconnCount) least = one;
     }
+    assert(least?.isRetiring !== true, "a retiring connection has left its pool");
     const { vconnsPerConnection, connectionsMax } = this.#config;
     const vconns = least?.vconnCount ?? 0;
     const isFull = settings.streamsMax !== undefined && vconns >= settings.streamsMax;
