@@ -130,5 +130,5 @@ function notStored(hosts: readonly HostStatus[], version: number): CommandFailur
   );
 }
 
-/** `apply --wait` prints this phrase, and the demo looks for it. */
+/** `apply --wait` prints this phrase, and the demo's checks look for it. */
 export const DISCONNECTED_TEXT = "these hosts are disconnected and get it when they reconnect";

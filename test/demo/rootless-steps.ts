@@ -1,6 +1,7 @@
 // Steps 2 and 5 for the rootless mode, which can neither capture packets nor run programs as different users.
-import { agentMembers, agentMetrics } from "#cli/demo/lab/agents.ts";
+
 import { type DemoHost, ECHO_PORT, HOSTS, HTTP_PORT, hostOf, UID } from "#cli/demo/parts/layout.ts";
+import { agentMembers, agentMetrics } from "./agent-queries.ts";
 import { productpageMayOnlyGet, refusalIsExplained } from "./checks/authorization.ts";
 import { applyEverywhere } from "./checks/canary.ts";
 import {

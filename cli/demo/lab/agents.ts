@@ -3,11 +3,9 @@
 
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
-import { ADMIN_PATHS, type AgentCertificate, type AgentStatus } from "#agent/api/session/admin.ts";
-import type { MembersResponse } from "#agent/api/session/gossip.ts";
+import { ADMIN_PATHS, type AgentStatus } from "#agent/api/session/admin.ts";
 import { SERVER_PORT } from "#agent/api/session/session.ts";
 import type { ExecResult } from "#agent/io/program.ts";
-import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { requestOnce } from "#cli/demo/parts/http-client.ts";
 import {
   address6Of,
@@ -101,7 +99,7 @@ export const agentDaemon = (lab: Lab, host: DemoHost, more: () => readonly strin
 /**
  * Sends a request to an agent's admin socket. Resolves to the body, or undefined on any failure.
  */
-async function adminRequest(
+export async function adminRequest(
   host: DemoHost,
   path: string,
   method = "GET",
@@ -116,38 +114,15 @@ async function adminRequest(
   }
 }
 
-async function adminJson<T>(host: DemoHost, path: string): Promise<T | undefined> {
+export async function adminJson<T>(host: DemoHost, path: string): Promise<T | undefined> {
   const body = await adminRequest(host, path);
   return body === undefined ? undefined : (JSON.parse(body) as T);
 }
 
 export const agentStatus = (host: DemoHost) => adminJson<AgentStatus>(host, ADMIN_PATHS.status);
-export const agentSnapshot = (host: DemoHost) => adminJson<Snapshot>(host, ADMIN_PATHS.snapshot);
-export async function agentCertificates(host: DemoHost): Promise<readonly AgentCertificate[]> {
-  return (await adminJson<AgentCertificate[]>(host, ADMIN_PATHS.certificates)) ?? [];
-}
-/** Makes one of the agent's data threads throw or stall. */
-export async function injectThreadFault(
-  host: DemoHost,
-  thread: number,
-  kind: "throw" | "stall",
-): Promise<void> {
-  const done = await adminRequest(
-    host,
-    `${ADMIN_PATHS.fault}?thread=${thread}&kind=${kind}`,
-    "PUT",
-  );
-  if (done === undefined)
-    throw new Error(`the agent on ${host.name} did not accept the injected thread fault`);
-}
-
-export const agentMembers = (host: DemoHost) =>
-  adminJson<MembersResponse>(host, ADMIN_PATHS.members);
 export async function isAgentReady(host: DemoHost): Promise<boolean> {
   return (await adminRequest(host, ADMIN_PATHS.ready)) !== undefined;
 }
-export const agentMetrics = (host: DemoHost): Promise<string | undefined> =>
-  adminRequest(host, ADMIN_PATHS.metrics);
 
 /**
  * Logs the machine's own meshctl in to the demo's mesh. Every printed command uses that context.

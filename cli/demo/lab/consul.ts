@@ -43,14 +43,6 @@ export const untilConsulServes = (lab: Lab): Promise<void> =>
     return code === 0 && stderr === "";
   });
 
-/** Runs the consul CLI on its host and returns the output. Throws on failure. */
-export async function runConsul(lab: Lab, ...args: readonly string[]): Promise<string> {
-  const command = [CONSUL_IN_HOST, ...args.slice(0, 2), `-http-addr=${CONSUL_ADDRESS}`];
-  const done = await lab.run(where(), [...command, ...args.slice(2)], { uid: UID.consul });
-  if (done.code === 0) return done.stdout;
-  throw new Error(`consul ${args.join(" ")} exited with ${done.code}: ${done.stderr}`);
-}
-
 const where = (): string => namespaceOf(hostNamed(SERVER_HOST));
 
 const configOf = (dataDirectory: string) => ({

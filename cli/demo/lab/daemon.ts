@@ -32,17 +32,6 @@ export class Daemon {
     this.#pid = pid;
   }
 
-  /**
-   * Sends SIGKILL and restarts as soon as the process is gone, like systemd's Restart=always. The
-   * times are wall-clock times.
-   */
-  async crash(): Promise<{ readonly killedAtMs: number; readonly goneAtMs: number }> {
-    const killedAtMs = await this.stop("SIGKILL");
-    const goneAtMs = Date.now();
-    await this.start();
-    return { killedAtMs, goneAtMs };
-  }
-
   signal(signal: "SIGSTOP" | "SIGCONT"): void {
     if (this.#pid !== undefined) process.kill(this.#pid, signal);
   }

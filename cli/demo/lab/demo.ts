@@ -24,7 +24,7 @@ import type { DenoMesh } from "./deno.ts";
 import { type Forwarder, openForwarder } from "./forwarder.ts";
 import { Lab, privateDirectory, removeLab } from "./lab.ts";
 import { Operator } from "./operator.ts";
-import { partCommand, portsOf, startPrograms, startResolver } from "./programs.ts";
+import { partCommand, startPrograms, startResolver } from "./programs.ts";
 import type { Progress } from "./progress.ts";
 import { inboundTarget } from "./rootless.ts";
 import { LOGS, logPath, writeRunDirectory } from "./run-directory.ts";
@@ -141,24 +141,6 @@ export class Demo {
     // The apps may still be starting, which is not the mesh's fault.
     await untilWholePage("the first page", url, START_WITHIN_MS);
     return url;
-  }
-
-  /** Simulates a power loss: the link goes down, then every process is killed. */
-  powerOff(host: DemoHost): Promise<void> {
-    return this.lab.crash(host);
-  }
-
-  /** Boots the host: network, then programs, then its agent once they listen. */
-  async powerOn(host: DemoHost): Promise<void> {
-    await this.lab.plugIn(host);
-    startPrograms(this.lab, host);
-    const ports = portsOf(host);
-    await until(`the programs of ${host.name}`, START_WITHIN_MS, async () => {
-      const listening = await this.lab.listeningPorts(host);
-      return ports.every((port) => listening.includes(port));
-    });
-    await this.agentOn(host).start();
-    await until(`the agent of ${host.name}`, START_WITHIN_MS, () => isAgentReady(host));
   }
 
   /** Copies the logs to a directory that outlives the demo. */

@@ -7,7 +7,6 @@ import { type ChildProcess, spawn, spawnSync } from "node:child_process";
 import { closeSync, mkdirSync, openSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { join, resolve as resolvePath } from "node:path";
 import { namesIn } from "#agent/io/host-files.ts";
-import { parseSocketTable } from "#agent/io/socket-table.ts";
 import {
   address6Of,
   addressOf,
@@ -76,6 +75,11 @@ export class Lab {
     return [EXECUTABLE_IN_HOST, ...this.#meshctl.slice(1), ...args];
   }
 
+  /** The executable's path on this machine. */
+  get executable(): string {
+    return this.#meshctl[0] ?? "";
+  }
+
   /** True once teardown has begun. Nothing can be started any more. */
   get isDown(): boolean {
     return this.#isDown;
@@ -99,7 +103,7 @@ export class Lab {
 
   /** The rootless mode has no bind mounts, and only one user who needs the files. */
   #linkExecutables(): void {
-    symlinkSync(resolvePath(this.#meshctl[0] ?? ""), EXECUTABLE_IN_HOST);
+    symlinkSync(resolvePath(this.executable), EXECUTABLE_IN_HOST);
     if (this.#deno === undefined) return;
     symlinkSync(resolvePath(this.#deno.runtime), DENO_IN_HOST);
     installScript();
@@ -113,7 +117,7 @@ export class Lab {
     const log = options.log === undefined ? "ignore" : openSync(options.log, "a", 0o644);
     const piped = options.stdio === "pipe";
     const [file = "", ...args] = [
-      ...this.#enter(namespace),
+      ...this.enter(namespace),
       ...asUser(options.uid, options.capabilities ?? []),
       ...command,
     ];
@@ -137,63 +141,8 @@ export class Lab {
     options: ProcessOptions & { readonly input?: string; readonly timeoutMs?: number },
   ): ReturnType<typeof run> {
     return run(
-      [...this.#enter(namespace), ...asUser(options.uid, options.capabilities ?? []), ...command],
+      [...this.enter(namespace), ...asUser(options.uid, options.capabilities ?? []), ...command],
       options,
-    );
-  }
-
-  /**
-   * Takes a host's link down and kills its processes. The namespace holder survives, like a machine
-   * without power.
-   */
-  async crash(host: DemoHost): Promise<void> {
-    const namespace = namespaceOf(host);
-    await runOrThrow(["ip", "-n", namespace, "link", "set", "eth0", "down"]);
-    const { stdout } = await run(["ip", "netns", "pids", namespace]);
-    const holder = this.#holders.get(namespace)?.pid;
-    for (const pid of stdout.split(/\s+/).filter(Boolean).map(Number)) {
-      if (pid !== holder) killIfThere(pid);
-    }
-  }
-
-  /** Brings the link up, and restores the addresses and routes that the kernel dropped. */
-  async plugIn(host: DemoHost): Promise<void> {
-    const own = namespaceOf(host);
-    const lines = [
-      `ip -n ${own} link set eth0 up`,
-      `ip -n ${own} route replace default via ${gatewayOf(host)}`,
-      "[ -d /proc/sys/net/ipv6 ] || exit 0",
-      `ip -n ${own} addr replace ${address6Of(host)}/64 dev eth0 nodad`,
-      `ip -n ${own} route replace default via ${gateway6Of(host)}`,
-    ];
-    await runOrThrow(["sh", "-e"], { input: `${lines.join("\n")}\n` });
-  }
-
-  /** Listening TCP ports of both address families. */
-  async listeningPorts(host: DemoHost): Promise<readonly number[]> {
-    const files = ["/proc/net/tcp", "/proc/net/tcp6"];
-    const { stdout } = await this.run(namespaceOf(host), ["cat", ...files], { uid: 0 });
-    return parseSocketTable(stdout, "listen").map(({ local }) => local.port);
-  }
-
-  /**
-   * Replaces the hosts' executable by a copy, as a package manager would. Running processes retain
-   * the old file.
-   */
-  async replaceExecutable(): Promise<void> {
-    if (this.#deno !== undefined) installScript();
-    const file = `${RUN_DIRECTORY}/bin/meshctl.replaced`;
-    await runOrThrow(["cp", "--reflink=auto", this.#meshctl[0] ?? "", file]);
-    await Promise.all(
-      HOSTS.map((host) =>
-        runOrThrow([
-          ...this.#enter(namespaceOf(host)),
-          "mount",
-          "--bind",
-          file,
-          EXECUTABLE_IN_HOST,
-        ]),
-      ),
     );
   }
 
@@ -204,12 +153,18 @@ export class Lab {
     await removeLab();
   }
 
-  #enter(namespace: string): readonly string[] {
+  /** The process that keeps the namespace alive. */
+  holderPid(namespace: string): number | undefined {
+    return this.#holders.get(namespace)?.pid;
+  }
+
+  /** The prefix of a command that runs in the namespace. */
+  enter(namespace: string): readonly string[] {
     if (IS_ROOTLESS && !this.#isDown) {
       this.#rootlessPrefix ??= parentDeathPrefix();
       return this.#rootlessPrefix;
     }
-    const pid = this.#isDown ? undefined : this.#holders.get(namespace)?.pid;
+    const pid = this.#isDown ? undefined : this.holderPid(namespace);
     if (pid === undefined) throw new Error(`the demo has no namespace ${namespace}`);
     return ["nsenter", "-t", String(pid), "--mount", "--uts", "--net", "--"];
   }
@@ -219,7 +174,7 @@ export class Lab {
     // `ip netns exec` creates the mount namespace and overlays /etc/netns/NAME on /etc.
     const script = `hostname ${name}; mount --bind "$1" ${EXECUTABLE_IN_HOST}; [ -z "$2" ] || mount --bind "$2" ${CONSUL_IN_HOST}; [ -z "$3" ] || mount --bind "$3" ${DENO_IN_HOST}; echo ready; exec sleep infinity`;
     const args = ["netns", "exec", namespace, "unshare", "--uts", "sh", "-ec", script, "sh"];
-    const files = [this.#meshctl[0], this.#consul, this.#deno?.runtime];
+    const files = [this.executable, this.#consul, this.#deno?.runtime];
     const child = spawn("ip", [...args, ...files.map((file) => file ?? "")], {
       detached: true,
       stdio: ["ignore", "pipe", "pipe"],
@@ -310,7 +265,7 @@ export async function removeLab(): Promise<void> {
   rmSync(RUN_DIRECTORY, { recursive: true, force: true });
 }
 
-function killIfThere(pid: number): void {
+export function killIfThere(pid: number): void {
   try {
     process.kill(pid, "SIGKILL");
   } catch {

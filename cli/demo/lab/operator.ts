@@ -1,7 +1,6 @@
 // Drives the demo's config server through the same meshctl commands that a user would run.
 import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
 import type { ExecResult } from "#agent/io/program.ts";
-import { DISCONNECTED_TEXT } from "#cli/client/wait-for-agents.ts";
 import { type ExampleName, examplePath } from "./run-directory.ts";
 import { run } from "./shell.ts";
 
@@ -39,22 +38,6 @@ export class Operator {
 
   async apply(name: ExampleName): Promise<void> {
     await this.runOrThrow("apply", "-f", examplePath(name), "--now", "--yes");
-  }
-
-  /** Applies the file, and waits until every affected agent runs it. Resolves to milliseconds. */
-  async applyAndWait(name: ExampleName): Promise<number> {
-    const startedMs = performance.now();
-    const { code, stderr } = await this.run(
-      "apply",
-      "-f",
-      examplePath(name),
-      "--wait",
-      "--now",
-      "--yes",
-    );
-    if (code !== 0 || stderr.includes(DISCONNECTED_TEXT))
-      throw new Error(`${name} did not reach all agents: ${stderr}`);
-    return Math.round(performance.now() - startedMs);
   }
 
   /** Whether every host is connected and up to date with the latest version. */

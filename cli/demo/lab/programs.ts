@@ -44,10 +44,6 @@ export function startPrograms(lab: Lab, host: DemoHost): void {
     if (host.programs.includes(program.name)) startProgram(lab, program, {}, host);
 }
 
-/** TCP ports on which the host's programs listen. */
-export const portsOf = (host: DemoHost): readonly number[] =>
-  PROGRAMS.filter(({ name }) => host.programs.includes(name)).map(({ port }) => port);
-
 /** `env` is for tests without a mesh, which must supply the other programs' addresses. */
 export function startProgram(
   lab: Lab,
@@ -68,15 +64,6 @@ export function startProgram(
     },
   });
 }
-
-/** Starts the ext_authz service, which only one step uses. */
-export const startGatekeeper = (lab: Lab): ChildProcess =>
-  startProgram(
-    lab,
-    { name: "gatekeeper", script: "gatekeeper.ts", port: 9082 },
-    {},
-    hostOf("echo"),
-  );
 
 export const partCommand = (lab: Lab, part: PartName, input: unknown): readonly string[] =>
   lab.demoExecutable("demo", "part", part, JSON.stringify(input));

@@ -60,9 +60,6 @@ export const ECHO_PORT = 9000;
 /** A name outside the mesh. The router resolves it and serves its web site. */
 export const ORDINARY_NAME = "www.example.test";
 
-/** Added to reviews' host while its agent runs, so no snapshot contains it. */
-export const LATE_ADDRESS = "10.99.0.1";
-
 export const PREFIX = "im-demo-";
 export const ROUTER = `${PREFIX}router`;
 export const RUN_DIRECTORY = IS_ROOTLESS

@@ -4,12 +4,7 @@
 
 import { readFileSync } from "node:fs";
 import { isRunning } from "#agent/io/host-files.ts";
-import {
-  agentSnapshot,
-  agentStatus,
-  injectThreadFault,
-  isAgentReady,
-} from "#cli/demo/lab/agents.ts";
+import { agentStatus, isAgentReady } from "#cli/demo/lab/agents.ts";
 import { startLoad } from "#cli/demo/lab/programs.ts";
 import { logPath } from "#cli/demo/lab/run-directory.ts";
 import {
@@ -22,8 +17,10 @@ import {
   ROUTER,
   UID,
 } from "#cli/demo/parts/layout.ts";
+import { agentSnapshot, injectThreadFault } from "#test/demo/agent-queries.ts";
 import { Capture, type Flow } from "#test/demo/capture.ts";
 import { helperCommand } from "#test/demo/helpers.ts";
+import { crash } from "#test/demo/host-faults.ts";
 import { until } from "#test/demo/until.ts";
 import { squatOnPorts } from "./squatters.ts";
 import { assertThat, type CheckContext, formatOutcomes, isOnly, type Step } from "./step.ts";
@@ -94,7 +91,7 @@ async function killUnderLoad(context: CheckContext): Promise<string> {
   try {
     for (const watch of all) await watch.untilSeen("200", 0, GIVES_UP_MS);
     log("kill -9 of the agent on web");
-    const { killedAtMs, goneAtMs } = await demo.agentOn(web).crash();
+    const { killedAtMs, goneAtMs } = await crash(demo.agentOn(web));
     const declaredMs = await watches.declared.untilSeen("200", goneAtMs, GIVES_UP_MS);
     const virtualMs = await watches.virtual.untilSeen("200", goneAtMs, GIVES_UP_MS);
     await until("the redirect", GIVES_UP_MS, () => isAgentReady(web));

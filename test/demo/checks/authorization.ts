@@ -1,7 +1,7 @@
 // Step 5: identity comes from the kernel's uid and cannot be borrowed. Only productpage may GET
 // reviews. The step tries another user on its host, a user on reviews' own host, dialling a
 // workload's listener, and closing at once.
-import { agentMetrics, agentSnapshot } from "#cli/demo/lab/agents.ts";
+
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
 import {
   address6Of,
@@ -11,10 +11,10 @@ import {
   HTTP_PORT,
   hasIpv6,
   hostOf,
-  LATE_ADDRESS,
   namespaceOf,
   UID,
 } from "#cli/demo/parts/layout.ts";
+import { agentMetrics, agentSnapshot } from "#test/demo/agent-queries.ts";
 import { parseMetrics, type Sample } from "#test/demo/metrics.ts";
 import { applyEverywhere } from "./canary.ts";
 import {
@@ -27,6 +27,8 @@ import {
   type Step,
 } from "./step.ts";
 
+/** Added to reviews' host while its agent runs, so no snapshot contains it. */
+const LATE_ADDRESS = "10.99.0.1";
 const POLICY = "reviews-only-productpage";
 const REVIEWS = { host: "reviews", port: HTTP_PORT };
 const PATH = "/reviews/0";

@@ -1,7 +1,8 @@
 // Step 3: traffic shifting with Istio's own YAML. Checks weights over 2,000 pages each, and
 // exact header routing.
 
-import type { ExampleName } from "#cli/demo/lab/run-directory.ts";
+import { DISCONNECTED_TEXT } from "#cli/client/wait-for-agents.ts";
+import { type ExampleName, examplePath } from "#cli/demo/lab/run-directory.ts";
 import { HTTP_PORT, hostOf, UID } from "#cli/demo/parts/layout.ts";
 import {
   assertThat,
@@ -75,7 +76,18 @@ async function shiftTraffic(context: CheckContext): Promise<string> {
 export async function applyEverywhere(context: CheckContext, file: ExampleName): Promise<number> {
   const { demo, log } = context;
   log(`applying ${file}`);
-  return await demo.operator.applyAndWait(file);
+  const startedMs = performance.now();
+  const { code, stderr } = await demo.operator.run(
+    "apply",
+    "-f",
+    examplePath(file),
+    "--wait",
+    "--now",
+    "--yes",
+  );
+  if (code !== 0 || stderr.includes(DISCONNECTED_TEXT))
+    throw new Error(`${file} did not reach all agents: ${stderr}`);
+  return Math.round(performance.now() - startedMs);
 }
 
 /**

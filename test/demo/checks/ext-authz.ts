@@ -1,7 +1,8 @@
 // Step 15: external authorization (ext_authz). While the service is down, every request is denied.
 // Once it is back, its decisions apply again.
 import type { ChildProcess } from "node:child_process";
-import { startGatekeeper } from "#cli/demo/lab/programs.ts";
+import type { Lab } from "#cli/demo/lab/lab.ts";
+import { startProgram } from "#cli/demo/lab/programs.ts";
 import { HTTP_PORT, hostOf, UID } from "#cli/demo/parts/layout.ts";
 import { until } from "#test/demo/until.ts";
 import { applyEverywhere } from "./canary.ts";
@@ -75,4 +76,13 @@ async function expectOnly(
     () => `${when} productpage got ${formatOutcomes(outcomes)}`,
   );
   return Math.round(p99Ms);
+}
+
+function startGatekeeper(lab: Lab): ChildProcess {
+  return startProgram(
+    lab,
+    { name: "gatekeeper", script: "gatekeeper.ts", port: 9082 },
+    {},
+    hostOf("echo"),
+  );
 }

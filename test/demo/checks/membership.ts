@@ -2,15 +2,10 @@
 
 import { hostIdentity, parseSpiffeId } from "#agent/api/schema/spiffe.ts";
 import { parseJoinToken, writeJoinToken } from "#agent/api/session/join-token.ts";
-import {
-  agentCertificates,
-  agentSnapshot,
-  agentStatus,
-  stateOf,
-  tryToJoin,
-} from "#cli/demo/lab/agents.ts";
+import { agentStatus, stateOf, tryToJoin } from "#cli/demo/lab/agents.ts";
 import { grantOf } from "#cli/demo/lab/demo.ts";
 import { type DemoHost, HOSTS, hostNamed, namespaceOf, UID } from "#cli/demo/parts/layout.ts";
+import { agentCertificates, agentSnapshot } from "#test/demo/agent-queries.ts";
 import { helperCommand } from "#test/demo/helpers.ts";
 import type { ClaimResult } from "#test/demo/parts/claim.ts";
 import { until } from "#test/demo/until.ts";

@@ -3,10 +3,22 @@
 
 import { messageOf } from "#agent/base/errors.ts";
 import type { Endpoint } from "#agent/policy/clusters.ts";
-import { agentSnapshot, agentStatus } from "#cli/demo/lab/agents.ts";
-import { runConsul, untilConsulServes } from "#cli/demo/lab/consul.ts";
+import { agentStatus } from "#cli/demo/lab/agents.ts";
+import { CONSUL_ADDRESS, untilConsulServes } from "#cli/demo/lab/consul.ts";
+import { CONSUL_IN_HOST, type Lab } from "#cli/demo/lab/lab.ts";
 import { examplePath } from "#cli/demo/lab/run-directory.ts";
-import { addressOf, gatewayOf, HOSTS, HTTP_PORT, hostOf, UID } from "#cli/demo/parts/layout.ts";
+import {
+  addressOf,
+  gatewayOf,
+  HOSTS,
+  HTTP_PORT,
+  hostNamed,
+  hostOf,
+  namespaceOf,
+  SERVER_HOST,
+  UID,
+} from "#cli/demo/parts/layout.ts";
+import { agentSnapshot } from "#test/demo/agent-queries.ts";
 import { until } from "#test/demo/until.ts";
 import { authorization } from "./authorization.ts";
 import { applyEverywhere, canary } from "./canary.ts";
@@ -143,4 +155,13 @@ async function withoutConsul(context: CheckContext): Promise<string> {
   const reachedMs = await applyEverywhere(context, "permissive.yaml");
   await demo.operator.delete("peerauthentication", "default");
   return `Consul killed for ${consulOutageSeconds} s: an apply rejected after ${refusedMs} ms naming Consul, all agents kept their versions; after its restart: a change applied after ${reachedMs} ms`;
+}
+
+/** Runs the consul CLI on its host and returns the output. Throws on failure. */
+async function runConsul(lab: Lab, ...args: readonly string[]): Promise<string> {
+  const command = [CONSUL_IN_HOST, ...args.slice(0, 2), `-http-addr=${CONSUL_ADDRESS}`];
+  const namespace = namespaceOf(hostNamed(SERVER_HOST));
+  const done = await lab.run(namespace, [...command, ...args.slice(2)], { uid: UID.consul });
+  if (done.code === 0) return done.stdout;
+  throw new Error(`consul ${args.join(" ")} exited with ${done.code}: ${done.stderr}`);
 }

@@ -3,7 +3,6 @@
 // detect it by gossip and clients see no error.
 
 import type { MembersResponse } from "#agent/api/session/gossip.ts";
-import { agentMembers } from "#cli/demo/lab/agents.ts";
 import {
   addressOf,
   HOSTS,
@@ -13,6 +12,8 @@ import {
   ROUTER,
   UID,
 } from "#cli/demo/parts/layout.ts";
+import { agentMembers } from "#test/demo/agent-queries.ts";
+import { powerOff, powerOn } from "#test/demo/host-faults.ts";
 import { until } from "#test/demo/until.ts";
 import {
   assertThat,
@@ -50,14 +51,14 @@ export const powerLoss: Step = {
       try {
         loads.push(
           await underLoad(context, async (excuseFailures) => {
-            windows.push(await windowOf(() => context.demo.powerOff(VICTIM)));
+            windows.push(await windowOf(() => powerOff(context.demo, VICTIM)));
             await new Promise((resolve) => setTimeout(resolve, UNDER_WAY_MS));
             excuseFailures();
             return `afterwards ${await ratings(context)}`;
           }),
         );
       } finally {
-        await context.demo.powerOn(VICTIM);
+        await powerOn(context.demo, VICTIM);
       }
       await untilSeen(false);
     }

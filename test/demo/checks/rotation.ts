@@ -2,8 +2,9 @@
 // under load. The first ones have long expired by then, so any remaining dependency on one would
 // fail.
 import { connect } from "node:tls";
-import { adminSocketOf, agentCertificates } from "#cli/demo/lab/agents.ts";
+import { adminSocketOf } from "#cli/demo/lab/agents.ts";
 import { HOSTS, namespaceOf, UID } from "#cli/demo/parts/layout.ts";
+import { agentCertificates } from "#test/demo/agent-queries.ts";
 import { until } from "#test/demo/until.ts";
 import { assertThat, type CheckContext, type Step } from "./step.ts";
 import { underLoad } from "./under-load.ts";

@@ -2,7 +2,7 @@
 // nft, the guard's process holds them. Elsewhere, the agent's clients must still never reach the
 // squatter.
 
-import { agentSnapshot, isAgentReady } from "#cli/demo/lab/agents.ts";
+import { isAgentReady } from "#cli/demo/lab/agents.ts";
 import {
   addressOf,
   HTTP_PORT,
@@ -12,6 +12,7 @@ import {
   ROUTER,
   UID,
 } from "#cli/demo/parts/layout.ts";
+import { agentSnapshot } from "#test/demo/agent-queries.ts";
 import { helperCommand } from "#test/demo/helpers.ts";
 import type { SquatConfig, SquatResult } from "#test/demo/parts/squat.ts";
 import { until } from "#test/demo/until.ts";

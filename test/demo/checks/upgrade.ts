@@ -9,6 +9,7 @@ import { adminSocketOf, agentStatus, isAgentReady } from "#cli/demo/lab/agents.t
 import { SCRIPT_IN_HOST } from "#cli/demo/lab/deno.ts";
 import { untilWholePage } from "#cli/demo/lab/whole-page.ts";
 import { type DemoHost, HOSTS, hostOf, namespaceOf, UID } from "#cli/demo/parts/layout.ts";
+import { replaceExecutable } from "#test/demo/host-faults.ts";
 import { until } from "#test/demo/until.ts";
 import { assertThat, type CheckContext, formatOutcomes, isOnly, type Step } from "./step.ts";
 import { underLoad } from "./under-load.ts";
@@ -50,7 +51,7 @@ export const upgrade: Step = {
       (await Promise.all(HOSTS.map(isAgentReady))).every(Boolean),
     );
     const staleDnsNote = await flushStaleDns(context.url);
-    await demo.lab.replaceExecutable();
+    await replaceExecutable(demo.lab);
     const old: number[] = [];
     const areGone = (): Promise<void> =>
       until("the old processes to exit", (DRAIN_LIMIT_S + 5) * 1_000, () =>

@@ -2,10 +2,11 @@
 // continue, and a restarted agent serves from disk. Once it is back, changes propagate as fast as
 // before.
 
-import { agentSnapshot, agentStatus, isAgentReady } from "#cli/demo/lab/agents.ts";
+import { agentStatus, isAgentReady } from "#cli/demo/lab/agents.ts";
 import { inboundTarget, outboundTarget } from "#cli/demo/lab/rootless.ts";
 import { HOSTS, HTTP_PORT, hostOf, ROUTER, UID } from "#cli/demo/parts/layout.ts";
 import { IS_ROOTLESS } from "#cli/demo/parts/privileges.ts";
+import { agentSnapshot } from "#test/demo/agent-queries.ts";
 import { until } from "#test/demo/until.ts";
 import { applyEverywhere } from "./canary.ts";
 import {
