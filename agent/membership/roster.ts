@@ -1,5 +1,6 @@
 // The server's member list, sorted by ring position. It is immutable and holds no member state, so
 // the members of a simulated pool can share one. Lookups use binary search, so it needs no index.
+import { lowerBound } from "#agent/base/binary-search.ts";
 import { isMemberName } from "./codec.ts";
 import { ringHash } from "./neighbour-order.ts";
 
@@ -74,12 +75,5 @@ const isBefore = (entry: Entry, ringPosition: number, name: string): boolean =>
 
 function search(entries: readonly Entry[], name: string): number {
   const ringPosition = ringHash(name);
-  let low = 0;
-  let high = entries.length;
-  while (low < high) {
-    const middle = (low + high) >> 1;
-    if (isBefore(entries[middle] as Entry, ringPosition, name)) low = middle + 1;
-    else high = middle;
-  }
-  return low;
+  return lowerBound(entries, (entry) => isBefore(entry, ringPosition, name));
 }

@@ -12,7 +12,7 @@ import { parseListenAddress } from "#agent/base/net/listen-address.ts";
 import { advertisableAddress } from "#registry/catalog/addresses.ts";
 import { claimOf } from "#registry/catalog/catalog.ts";
 import type { HostRecord } from "#registry/store/store.ts";
-import type { ComputeHosts } from "./host-changes.ts";
+import { type ComputeHosts, changing } from "./host-changes.ts";
 
 /** A host keeps this many released claims, the newest. */
 const RELEASED_MAX = 7;
@@ -25,11 +25,8 @@ export interface AddressReport extends AddressesRequest {
 }
 
 /** Stores the host's other addresses, its claims, and the declared ports that other programs have bound. */
-export const reportAddresses =
-  (name: string, report: AddressReport): ComputeHosts =>
-  (hosts) => {
-    const before = hosts.find((host) => host.name === name);
-    if (before === undefined) return undefined;
+export const reportAddresses = (name: string, report: AddressReport): ComputeHosts =>
+  changing(name, (before, hosts) => {
     const { addresses: own, remoteAddress: source = "", isHere, needsWitness } = report;
     const rivals = rivalsOf(before, source, hosts);
     const released = withReleases(before, own);
@@ -46,14 +43,11 @@ export const reportAddresses =
     const after = withPortConflicts(listed, report.portConflicts ?? []);
     const actions = actionsOf(before, after);
     return { putHosts: actions.length === 0 ? [] : [after, ...others], actions };
-  };
+  });
 
 /** Stores that a witness has reached the host at an address, unless the host has withdrawn it meanwhile. */
-export const witnessed =
-  (name: string, address: string): ComputeHosts =>
-  (hosts) => {
-    const before = hosts.find((host) => host.name === name);
-    if (before === undefined) return undefined;
+export const witnessed = (name: string, address: string): ComputeHosts =>
+  changing(name, (before, hosts) => {
     const { addresses, unverifiedAddresses = [] } = before;
     const [claimed = before, ...others] = [...addresses, ...unverifiedAddresses].includes(address)
       ? withProof(before, address, rivalsOf(before, address, hosts))
@@ -61,7 +55,7 @@ export const witnessed =
     const after = withUnverified(claimed, unverifiedAddresses);
     const actions = actionsOf(before, after);
     return { putHosts: actions.length === 0 ? [] : [after, ...others], actions };
-  };
+  });
 
 /** A host with pinned addresses also lists those that it has released. */
 export const heldAddresses = (host: HostRecord): readonly string[] =>

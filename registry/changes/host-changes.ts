@@ -18,11 +18,18 @@ export type ComputeHosts = (hosts: readonly HostRecord[]) => HostChange | undefi
 
 const NOTHING: HostChange = { putHosts: [], actions: [] };
 
-const changing =
-  (name: string, change: (host: HostRecord) => HostChange): ComputeHosts =>
+const notIn = (known: readonly string[], items: readonly string[]): string[] =>
+  items.filter((item) => !known.includes(item));
+
+/** Changes the host of that name, if there is one. */
+export const changing =
+  (
+    name: string,
+    change: (host: HostRecord, all: readonly HostRecord[]) => HostChange,
+  ): ComputeHosts =>
   (hosts) => {
     const host = hosts.find((one) => one.name === name);
-    return host && change(host);
+    return host && change(host, hosts);
   };
 
 export const removeHost = (name: string): ComputeHosts =>
@@ -110,12 +117,8 @@ export const reportReadiness = (
       .sort()
       .slice(0, PROBES_PER_HOST_MAX);
     const actions = [
-      ...ready
-        .filter((one) => !before.includes(one))
-        .map((one) => `${one} is ready on host ${name}`),
-      ...before
-        .filter((one) => !ready.includes(one))
-        .map((one) => `${one} is not ready on host ${name}`),
+      ...notIn(before, ready).map((probe) => `${probe} is ready on host ${name}`),
+      ...notIn(ready, before).map((probe) => `${probe} is not ready on host ${name}`),
     ];
     return actions.length === 0 ? NOTHING : { putHosts: [{ ...host, ready }], actions };
   });
@@ -132,12 +135,8 @@ export const setServiceAccounts = (
     const current = host.serviceAccounts;
     const serviceAccounts = compute(current);
     const actions = [
-      ...serviceAccounts
-        .filter((one) => !current.includes(one))
-        .map((one) => `grant ${one} to host ${name}`),
-      ...current
-        .filter((one) => !serviceAccounts.includes(one))
-        .map((one) => `take ${one} from host ${name}`),
+      ...notIn(current, serviceAccounts).map((account) => `grant ${account} to host ${name}`),
+      ...notIn(serviceAccounts, current).map((account) => `take ${account} from host ${name}`),
     ];
     return actions.length === 0 ? NOTHING : { putHosts: [{ ...host, serviceAccounts }], actions };
   });

@@ -1,7 +1,9 @@
 // Derives values from the immutable lists of a mesh's versions, which share their unchanged rows. A
 // small change then costs a comparison of pointers, and reads only its own rows. Every result depends
 // on its arguments alone, so all servers of one process may share these caches.
+
 import { addTo } from "#agent/base/add-to.ts";
+import { lowerBound } from "#agent/base/binary-search.ts";
 
 /** The stored version, a candidate, and both with pending changes or derived Workloads. */
 const VERSIONS_MAX = 4;
@@ -89,15 +91,8 @@ function insert<T>(groups: T[][], rows: readonly T[], at: number, places: Map<T[
 }
 
 /** The number of the group's rows that precede the position `at` of the whole list. */
-function countBefore<T>(group: readonly T[], rows: readonly T[], at: number): number {
-  let [low, high] = [0, group.length];
-  while (low < high) {
-    const middle = (low + high) >> 1;
-    if (rows.indexOf(group[middle] as T) < at) low = middle + 1;
-    else high = middle;
-  }
-  return low;
-}
+const countBefore = <T>(group: readonly T[], rows: readonly T[], at: number): number =>
+  lowerBound(group, (row) => rows.indexOf(row) < at);
 
 /** `gone` has ascending positions of `before`, and `added` those of `rows`. A moved row is in both. */
 interface ListEdit<T> {

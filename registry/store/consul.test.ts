@@ -186,7 +186,9 @@ test("one token presented to two servers at once makes one host", async () => {
     expiresAtMs: 10,
   });
   const use = { secretSha256: "aa", host: "vm-1", atMs: 5, observedAddress: undefined };
-  const uses = await Promise.all([first, second, first, second].map((s) => s?.useToken(use)));
+  const uses = await Promise.all(
+    [first, second, first, second].map(async (s) => (await s?.useTokens([use]))?.[0]),
+  );
   expect(uses.filter((u) => u?.ok)).toHaveLength(1);
   for (const store of stores) await store.close();
 });

@@ -124,10 +124,6 @@ export abstract class RowStore {
     return check();
   }
 
-  async useToken(use: TokenUse): Promise<JoinVerdict> {
-    return (await this.useTokens([use]))[0] as JoinVerdict;
-  }
-
   async useTokens(uses: readonly TokenUse[]): Promise<readonly JoinVerdict[]> {
     const result = await this.write(({ tables }) => {
       const { verdicts, audit, ...changes } = planJoins(uses, tables);

@@ -1,5 +1,6 @@
 // Updates a table that is an array sorted by key, as the stores return them. Unchanged rows retain
 // their object identity, which caches rely on.
+import { lowerBound } from "#agent/base/binary-search.ts";
 
 /** Up to this many changes, a binary search for each is cheaper than a sort of the whole table. */
 const SEARCHED_CHANGES_MAX = 64;
@@ -21,7 +22,7 @@ export function withRows<T>(
   }
   const changed = [...rows];
   const replace = (key: string, ...by: T[]): void => {
-    const low = lowerBound(changed, keyOf, key);
+    const low = lowerBound(changed, (row) => keyOf(row) < key);
     const found = changed[low];
     changed.splice(low, found !== undefined && keyOf(found) === key ? 1 : 0, ...by);
   };
@@ -35,18 +36,6 @@ export function findRow<T>(
   keyOf: (row: T) => string,
   key: string,
 ): T | undefined {
-  const found = rows[lowerBound(rows, keyOf, key)];
+  const found = rows[lowerBound(rows, (row) => keyOf(row) < key)];
   return found !== undefined && keyOf(found) === key ? found : undefined;
-}
-
-/** The index of the first row whose key is not less than `key`. */
-function lowerBound<T>(rows: readonly T[], keyOf: (row: T) => string, key: string): number {
-  let low = 0;
-  let high = rows.length;
-  while (low < high) {
-    const middle = (low + high) >> 1;
-    if (keyOf(rows[middle] as T) < key) low = middle + 1;
-    else high = middle;
-  }
-  return low;
 }

@@ -432,19 +432,15 @@ export interface Store {
   /** The token in any state, from this server's own data. It makes no request to Consul. */
   token(secretSha256: string): Promise<TokenRecord | undefined>;
   /**
-   * The result that useToken() would give now, without changing anything. The lookup is by the
+   * The result that useTokens() would give now, without changing anything. The lookup is by the
    * SHA-256 of 256 random bits, so its timing leaks only a hash that an attacker cannot target.
    */
   checkToken(use: TokenUse): Promise<Result<HostRecord, TokenRefusal>>;
   /**
-   * Marks the token as used and writes the host's record in one transaction. Exactly one caller
-   * succeeds, and may retry its request. A group token stays usable; the same transaction checks
-   * that the name is free and the group is not full.
-   */
-  useToken(use: TokenUse): Promise<Result<HostRecord, TokenRefusal>>;
-  /**
-   * Like useToken() for each use in order, in one transaction and one version. A version has one
-   * audit author, so the tokens should have the same creator.
+   * Marks each token as used and writes its host's record, in order, in one transaction and one
+   * version. Exactly one caller succeeds, and may retry its request. A group token stays usable; the
+   * same transaction checks that the name is free and the group is not full. A version has one audit
+   * author, so the tokens should have the same creator.
    */
   useTokens(uses: readonly TokenUse[]): Promise<readonly JoinVerdict[]>;
   host(name: string): Promise<HostRecord | undefined>;

@@ -13,6 +13,7 @@ import { auditLine } from "#registry/store/audit-line.ts";
 import {
   type AccessChange,
   type Commit,
+  type JoinVerdict,
   memberSince,
   type OperatorRecord,
   REPEAT_MAX_MS,
@@ -204,7 +205,7 @@ function commitContract(): void {
     expect(await store.host("vm-1")).toBeUndefined();
     expect((await store.state()).hosts.map(({ name }) => name)).toEqual(["vm-2"]);
     await store.addToken(TOKEN);
-    expect((await store.useToken(use)).ok).toBe(true);
+    expect((await useToken(store, use)).ok).toBe(true);
     expect((await store.state()).hosts.map(({ name }) => name)).toEqual(["vm-1", "vm-2"]);
   });
 
@@ -403,7 +404,7 @@ function accessContract(): void {
       ),
     );
     expect(removed).toMatchObject({ ok: true, value: { removeTokens: ["aa"] } });
-    expect(await store.useToken(use)).toEqual({ ok: false, error: "token_unknown" });
+    expect(await useToken(store, use)).toEqual({ ok: false, error: "token_unknown" });
     expect((await store.access()).tokens.map(({ host }) => host)).toEqual(["vm-2"]);
   });
 
@@ -450,18 +451,18 @@ function accessContract(): void {
 function tokenContract(): void {
   test("a join token creates its host exactly once, with the observed address", async () => {
     await store.addToken(TOKEN);
-    const joined = await store.useToken(use);
+    const joined = await useToken(store, use);
     expect(joined).toMatchObject({
       ok: true,
       value: { name: "vm-1", addresses: ["10.0.0.7"], serviceAccounts: ["default/reviews"] },
     });
     expect((await store.position()).version).toBe(1);
     expect(await store.host("vm-1")).toMatchObject({ areAddressesPinned: false });
-    expect(await store.useToken(use)).toEqual({ ok: false, error: "token_used" });
+    expect(await useToken(store, use)).toEqual({ ok: false, error: "token_used" });
     expect((await store.position()).version).toBe(1);
   });
 
-  test("checkToken predicts the result of useToken without using the token", async () => {
+  test("checkToken predicts the result of useTokens without using the token", async () => {
     await store.addToken(TOKEN);
     for (let i = 0; i < 2; i++) expect(await store.checkToken(use)).toMatchObject({ ok: true });
     const wrong = [
@@ -469,15 +470,16 @@ function tokenContract(): void {
       { ...use, host: "vm-2" },
       { ...use, atMs: 10_000 },
     ];
-    for (const one of wrong) expect(await store.checkToken(one)).toEqual(await store.useToken(one));
+    for (const one of wrong)
+      expect(await store.checkToken(one)).toEqual(await useToken(store, one));
     expect((await store.position()).version).toBe(0);
-    expect((await store.useToken(use)).ok).toBe(true);
+    expect((await useToken(store, use)).ok).toBe(true);
     expect(await store.checkToken(use)).toEqual({ ok: false, error: "token_used" });
   });
 
   test("exactly one of many concurrent uses of a join token succeeds", async () => {
     await store.addToken(TOKEN);
-    const uses = await Promise.all(Array.from({ length: 20 }, () => store.useToken(use)));
+    const uses = await Promise.all(Array.from({ length: 20 }, () => useToken(store, use)));
     expect(uses.filter((u) => u.ok)).toHaveLength(1);
   });
 
@@ -485,9 +487,9 @@ function tokenContract(): void {
     const first = { ...use, requestSha256: "cc" };
     const { atMs } = use;
     await store.addToken({ ...TOKEN, expiresAtMs: atMs + 2 * REPEAT_MAX_MS });
-    const joined = await store.useToken(first);
+    const joined = await useToken(store, first);
     const again = { ...first, atMs: atMs + REPEAT_MAX_MS - 1, observedAddress: "10.0.0.8" };
-    for (const repeated of [await store.checkToken(again), await store.useToken(again)])
+    for (const repeated of [await store.checkToken(again), await useToken(store, again)])
       expect(repeated).toEqual(joined);
     expect((await store.position()).version).toBe(1);
     const used = { ok: false, error: "token_used" } as const;
@@ -496,14 +498,14 @@ function tokenContract(): void {
       { ...again, requestSha256: "dd" },
       use,
     ])
-      expect(await store.useToken(other)).toEqual(used);
+      expect(await useToken(store, other)).toEqual(used);
     await store.commit(change(1, { removeHosts: ["vm-1"] }));
-    expect(await store.useToken(again)).toEqual(used);
+    expect(await useToken(store, again)).toEqual(used);
   });
 
   test("addresses stated by the token win over the observed one", async () => {
     await store.addToken({ ...TOKEN, addresses: ["10.1.1.1"] });
-    await store.useToken(use);
+    await useToken(store, use);
     expect(await store.host("vm-1")).toMatchObject({
       addresses: ["10.1.1.1"],
       areAddressesPinned: true,
@@ -513,9 +515,9 @@ function tokenContract(): void {
   test("an unknown token, an expired token and another host's token are rejected and stay unused", async () => {
     await store.addToken(TOKEN);
     const refusals = [
-      await store.useToken({ ...use, secretSha256: "bb" }),
-      await store.useToken({ ...use, host: "vm-2" }),
-      await store.useToken({ ...use, atMs: 10_000 }),
+      await useToken(store, { ...use, secretSha256: "bb" }),
+      await useToken(store, { ...use, host: "vm-2" }),
+      await useToken(store, { ...use, atMs: 10_000 }),
     ];
     expect(refusals.map((r) => (r.ok ? "ok" : r.error))).toEqual([
       "token_unknown",
@@ -523,7 +525,7 @@ function tokenContract(): void {
       "token_expired",
     ]);
     expect(await store.host("vm-1")).toBeUndefined();
-    expect((await store.useToken(use)).ok).toBe(true);
+    expect((await useToken(store, use)).ok).toBe(true);
   });
 }
 
@@ -538,7 +540,7 @@ function groupTokenContract(): void {
     requestSha256: createHash("sha256").update(request).digest("hex"),
   });
   const outcome = async (one: TokenUse): Promise<string> => {
-    const used = await store.useToken(one);
+    const used = await useToken(store, one);
     return used.ok ? "ok" : used.error;
   };
 
@@ -574,7 +576,7 @@ function groupTokenContract(): void {
     const { version, hosts } = await store.state();
     expect([version, hosts.length]).toEqual([before.version + 1, 4]);
     expect(await store.auditAfter(before.version, 9)).toHaveLength(4);
-    expect(await store.useToken(use)).toEqual({ ok: false, error: "token_used" });
+    expect(await useToken(store, use)).toEqual({ ok: false, error: "token_used" });
     const { tokens } = await store.access();
     expect(tokens.filter(({ usedAtMs }) => usedAtMs !== undefined)).toHaveLength(1);
   });
@@ -582,10 +584,10 @@ function groupTokenContract(): void {
   test("a group token never replaces a host, and a repeated request is not counted twice", async () => {
     await store.addToken(token);
     await store.addToken({ ...TOKEN, host: "web-pet" });
-    await store.useToken({ ...use, host: "web-pet" });
-    const joined = await store.useToken(useAs("web-1"));
+    await useToken(store, { ...use, host: "web-pet" });
+    const joined = await useToken(store, useAs("web-1"));
     const before = await store.state();
-    expect(await store.useToken({ ...useAs("web-1"), atMs: 6_000 })).toEqual(joined);
+    expect(await useToken(store, { ...useAs("web-1"), atMs: 6_000 })).toEqual(joined);
     expect(await outcome(useAs("web-1", "another key"))).toBe("name_taken");
     expect(await outcome(useAs("web-pet"))).toBe("name_taken");
     for (const name of ["db-1", "web-", "web-*", "web-1.db", "xweb-1", "web-A"])
@@ -596,9 +598,9 @@ function groupTokenContract(): void {
 
   test("a token for one host inherits nothing from a group's member of that name", async () => {
     await store.addToken({ ...token, serviceAccounts: ["default/web"] });
-    await store.useToken(useAs("web-1"));
+    await useToken(store, useAs("web-1"));
     await store.addToken({ ...TOKEN, host: "web-1" });
-    await store.useToken({ ...use, host: "web-1", atMs: 9_000 });
+    await useToken(store, { ...use, host: "web-1", atMs: 9_000 });
     expect(await store.host("web-1")).toEqual({
       name: "web-1",
       serviceAccounts: ["default/reviews"],
@@ -608,4 +610,8 @@ function groupTokenContract(): void {
       memberSinceMs: memberSince(9_000),
     });
   });
+}
+
+async function useToken(store: Store, use: TokenUse): Promise<JoinVerdict> {
+  return (await store.useTokens([use]))[0] as JoinVerdict;
 }

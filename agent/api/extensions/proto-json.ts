@@ -130,9 +130,10 @@ export class ProtoMessage {
 
   #child(value: unknown, path: SpecPath): ProtoMessage {
     const id = JSON.stringify(path);
-    const child = this.#children.get(id) ?? new ProtoMessage(value, path, this.findings);
-    this.#children.set(id, child);
-    return child;
+    return this.#children.getOrInsertComputed(
+      id,
+      () => new ProtoMessage(value, path, this.findings),
+    );
   }
 
   reject(name: string, reason: string): undefined {

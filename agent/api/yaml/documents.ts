@@ -9,6 +9,7 @@ import {
   NESTING_MAX,
   STEP_VALUES_MAX,
 } from "#agent/api/input-limits.ts";
+import { lowerBound } from "#agent/base/binary-search.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { CUT_COLON, firstSyntaxError, toStrictYaml } from "./lenient-syntax.ts";
 import { InvalidValue, ValueBuilder } from "./value-builder.ts";
@@ -230,13 +231,7 @@ function lineFinder({ location, text, line }: Source): (offset: number) => strin
   let breaks: number[] | undefined;
   return (offset) => {
     breaks ??= Array.from(text.matchAll(/\n/g), ({ index }) => index);
-    let [low, high] = [0, breaks.length];
-    while (low < high) {
-      const middle = (low + high) >> 1;
-      if ((breaks[middle] as number) < offset) low = middle + 1;
-      else high = middle;
-    }
-    return `${location}:${line + low}`;
+    return `${location}:${line + lowerBound(breaks, (at) => at < offset)}`;
   };
 }
 

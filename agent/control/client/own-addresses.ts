@@ -150,8 +150,9 @@ export class OwnAddresses {
       this.#proveContested();
       const snapshot = this.#deps.snapshot();
       if (snapshot === undefined) return;
-      const contested = this.#contested.get(snapshot) ?? contestedAddresses(snapshot, addresses);
-      this.#contested.set(snapshot, contested);
+      const contested = this.#contested.getOrInsertComputed(snapshot, () =>
+        contestedAddresses(snapshot, addresses),
+      );
       for (const address of contested) void this.#report(address);
     });
   }

@@ -28,9 +28,7 @@ const texts = new WeakMap<Authorization, string>();
 export function auditPoliciesKey(authorization: Authorization): string {
   if (!hasAuditOrDryRun(authorization)) return "";
   const { audit, dryRun } = authorization;
-  const text = texts.get(authorization) ?? JSON.stringify([audit, dryRun]);
-  texts.set(authorization, text);
-  return text;
+  return texts.getOrInsertComputed(authorization, () => JSON.stringify([audit, dryRun]));
 }
 
 export class PolicyLog {

@@ -22,8 +22,7 @@ export class SeriesGrowth {
   take(tables: readonly TableView[]): GrownSeries[] {
     const grown: GrownSeries[] = [];
     for (const { memory, series } of tables) {
-      const seen = this.#seen.get(memory) ?? new Map<number, Float64Array>();
-      this.#seen.set(memory, seen);
+      const seen = this.#seen.getOrInsertComputed(memory, () => new Map<number, Float64Array>());
       const all = new Float64Array(memory);
       for (const { index, ...named } of series) {
         const size = named.buckets === undefined ? 1 : named.buckets.length + 2;

@@ -117,9 +117,7 @@ export class SeriesTable {
       this.#byKey.delete(allocation.key);
       this.#countTagged(allocation.series.labels, -1);
       this.#countPooled(allocation.series.name, -1);
-      const freed = this.#freed.get(size) ?? [];
-      this.#freed.set(size, freed);
-      freed.push(index);
+      this.#freed.getOrInsert(size, []).push(index);
       if (unseen.some((amount) => amount !== 0)) this.add(allocation.series, unseen);
     }
   }

@@ -91,9 +91,7 @@ export function notifierOf(loop: Loop, path: string): Notifier {
 
 const queues = new WeakMap<Loop, FdStoreQueue>();
 export function fdStoreQueueOf(loop: Loop, path: string): FdStoreQueue {
-  const queue = queues.get(loop) ?? new FdStoreQueue(loop, notifierOf(loop, path));
-  queues.set(loop, queue);
-  return queue;
+  return queues.getOrInsertComputed(loop, () => new FdStoreQueue(loop, notifierOf(loop, path)));
 }
 
 export class ListenerStore {

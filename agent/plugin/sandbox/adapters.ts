@@ -133,8 +133,10 @@ function adapter(
     ...section(SECTION.export, [[...encodeName("run"), KIND.function, functions]]),
     ...section(SECTION.code, [sized([0, ...code, OP.end])]),
   ];
-  const module = modules.get(bytes.join()) ?? new WebAssembly.Module(Uint8Array.from(bytes));
-  modules.set(bytes.join(), module);
+  const module = modules.getOrInsertComputed(
+    bytes.join(),
+    () => new WebAssembly.Module(Uint8Array.from(bytes)),
+  );
   const host = Object.fromEntries(
     imports.map(([value], index) => [`i${index}`, value as GuestFunction]),
   );

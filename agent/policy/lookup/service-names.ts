@@ -1,6 +1,7 @@
 // Finds a service by Host, SNI or DNS name, or by an address that no service or endpoint owns.
 
 import { type AddressBlocks, addressBlocks } from "#agent/policy/match/address-block.ts";
+import { bareHost } from "#agent/policy/match/hosts.ts";
 import type { Service, ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
 import { namesakeIn } from "./dns-names.ts";
 import { HostTable } from "./host-table.ts";
@@ -138,10 +139,5 @@ export function portOf(
 }
 
 /** Normalises a Host value: lower case, without port and trailing dot. */
-export function hostOf(authority: string): string {
-  const lower = authority.toLowerCase();
-  if (lower.startsWith("[")) return lower;
-  const colon = lower.indexOf(":");
-  const host = colon < 0 ? lower : lower.slice(0, colon);
-  return host.endsWith(".") ? host.slice(0, -1) : host;
-}
+export const hostOf = (authority: string): string =>
+  authority.startsWith("[") ? authority.toLowerCase() : bareHost(authority);

@@ -10,9 +10,8 @@ import type { DecodedHead } from "./decoded-head-cache.ts";
 import { readResponseFields, type StreamError } from "./frames/field-rules.ts";
 import { CODE } from "./frames/frame.ts";
 import { blockBytesMax, writeRequestBlock } from "./from-http1.ts";
-import { copy } from "./hpack/copy.ts";
 import type { FieldList } from "./hpack/field-list.ts";
-import { type Framing, framingOf, writeResponse, writeSwitch } from "./to-http1.ts";
+import { framingOf, writeResponse, writeSwitch } from "./to-http1.ts";
 import {
   NOT_YET,
   type ParentConnection,
@@ -130,24 +129,10 @@ export class ClientVirtualConnection extends VirtualConnection {
     const { bytes, start } = this.wire.bufferFor(fields);
     const isEmpty = isLast && !isBodiless;
     const end = writeResponse(fields, facts, framing, isEmpty, bytes, start);
-    if (this.tunnel === "none") this.#cacheHead(bytes, start, end, framing, isLast);
+    if (this.tunnel === "none") this.cacheHead(bytes, start, end, this.#isHead);
     this.settle(); // before delivery; see receiveData()
     this.input.deliver(bytes, start, end, "text");
     return undefined;
-  }
-
-  #cacheHead(
-    bytes: Uint8Array,
-    start: number,
-    end: number,
-    framing: Framing,
-    isLast: boolean,
-  ): void {
-    const known = this.#connection.cacheHead(bytes, start, end, isLast);
-    if (known === undefined) return;
-    known.framing = framing;
-    known.contentLength = this.wire.deps.facts.contentLength;
-    known.isHead = this.#isHead;
   }
 
   /** True if a response head is expected and the cached head is valid for this request. */
@@ -157,10 +142,7 @@ export class ClientVirtualConnection extends VirtualConnection {
 
   /** Like receiveFields(), for a cached response head. */
   receiveKnown(known: DecodedHead): void {
-    this.beginContent(known.framing, known.contentLength);
-    if (known.isLast) this.receiving = "done";
-    const { bytes, start } = this.wire.deps.stage;
-    copy(known.text, 0, known.textLength, bytes, start);
+    const { bytes, start } = this.stageCached(known);
     this.settle();
     this.input.deliver(bytes, start, start + known.textLength, "text");
   }

@@ -10,9 +10,8 @@ import type { DecodedHead } from "./decoded-head-cache.ts";
 import { readRequestFields, type StreamError } from "./frames/field-rules.ts";
 import { CODE } from "./frames/frame.ts";
 import { blockBytesMax, writeResponseBlock, writeTunnelBlock } from "./from-http1.ts";
-import { copy } from "./hpack/copy.ts";
 import type { FieldList } from "./hpack/field-list.ts";
-import { type Framing, framingOf, writeRequest } from "./to-http1.ts";
+import { framingOf, writeRequest } from "./to-http1.ts";
 import { type ParentConnection, UNTIL_ITS_END, VirtualConnection } from "./virtual-connection.ts";
 
 export class ServerVirtualConnection extends VirtualConnection implements Http2Client {
@@ -54,24 +53,9 @@ export class ServerVirtualConnection extends VirtualConnection implements Http2C
     const { bytes, start } = this.wire.bufferFor(fields);
     if (isLast && key !== undefined) this.input.end();
     const end = writeRequest(fields, facts, framing, key, bytes, start);
-    if (key === undefined) this.#cacheHead(bytes, start, end, framing, facts.contentLength, isLast);
+    if (key === undefined) this.cacheHead(bytes, start, end, this.#isHead);
     this.input.deliver(bytes, start, end, "text");
     return undefined;
-  }
-
-  #cacheHead(
-    bytes: Uint8Array,
-    start: number,
-    end: number,
-    framing: Framing,
-    contentLength: number,
-    isLast: boolean,
-  ): void {
-    const known = this.#connection.cacheHead(bytes, start, end, isLast);
-    if (known === undefined) return;
-    known.framing = framing;
-    known.contentLength = contentLength;
-    known.isHead = this.#isHead;
   }
 
   /** Like open(), for a cached head. */
@@ -80,10 +64,7 @@ export class ServerVirtualConnection extends VirtualConnection implements Http2C
     this.#isHead = known.isHead;
     this.tunnel = "none";
     this.awaitsAccept = undefined;
-    this.beginContent(known.framing, known.contentLength);
-    if (known.isLast) this.receiving = "done";
-    const { bytes, start } = this.wire.deps.stage;
-    copy(known.text, 0, known.textLength, bytes, start);
+    const { bytes, start } = this.stageCached(known);
     this.input.deliver(bytes, start, start + known.textLength, "text");
   }
 

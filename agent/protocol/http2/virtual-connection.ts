@@ -14,6 +14,7 @@ import {
   checkPartner,
   type MeshPeer,
   type Multiplexed,
+  type Scratch,
   type Stream,
   type StreamHandler,
   UNPROCESSED,
@@ -25,6 +26,7 @@ import type { DecodedHead } from "./decoded-head-cache.ts";
 import { readTrailerFields, type StreamError } from "./frames/field-rules.ts";
 import { CODE } from "./frames/frame.ts";
 import type { FrameWriter } from "./frames/frame-writer.ts";
+import { copy } from "./hpack/copy.ts";
 import type { FieldList } from "./hpack/field-list.ts";
 import { PartialHead } from "./partial-head.ts";
 import { ReceiveBuffer, type ReceivingConnection } from "./receive-buffer.ts";
@@ -381,6 +383,24 @@ export abstract class VirtualConnection implements Stream, Multiplexed, Liveness
     const isBounded = framing !== "tunnel" && length >= 0;
     this.#contentLeft = framing === "none" ? 0 : isBounded ? length : UNKNOWN;
     this.receiving = "body";
+  }
+
+  /** Caches the head that has just begun the content, as bytes[start..end). */
+  protected cacheHead(bytes: Uint8Array, start: number, end: number, isHead: boolean): void {
+    const known = this.wire.cacheHead(bytes, start, end, this.hasReceived);
+    if (known === undefined) return;
+    known.framing = this.framing;
+    known.contentLength = this.wire.deps.facts.contentLength;
+    known.isHead = isHead;
+  }
+
+  /** Begins the content of a cached head, and copies its text to the returned buffer. */
+  protected stageCached(known: DecodedHead): Scratch {
+    this.beginContent(known.framing, known.contentLength);
+    if (known.isLast) this.receiving = "done";
+    const { stage } = this.wire.deps;
+    copy(known.text, 0, known.textLength, stage.bytes, stage.start);
+    return stage;
   }
 
   /**

@@ -161,9 +161,7 @@ export class NewTasks {
   #locate(key: string, read: () => readonly string[]): readonly string[] {
     const second = Math.floor(this.#deps.nowMs() / 1_000);
     if (this.#located.second !== second) this.#located = { second, results: new Map() };
-    const found = this.#located.results.get(key) ?? read();
-    this.#located.results.set(key, found);
-    return found;
+    return this.#located.results.getOrInsertComputed(key, () => read());
   }
 
   #waitingTasks(): readonly Waiting[] {

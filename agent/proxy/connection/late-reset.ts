@@ -3,10 +3,9 @@
 // client's host has acknowledged the earlier response. No FIN is sent meanwhile, because the broken
 // response must not look complete (ADR 23).
 import { Backoff } from "#agent/base/backoff.ts";
-import type { CloseReason, Stream } from "#agent/base/net/net.ts";
-import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { ClosingConnection } from "./closing-connection.ts";
 import { OUTAGE_MAX_MS } from "./config.ts";
-import { ErrorBoundary } from "./error-boundary.ts";
 import type { OpenConnection } from "./open-connections.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
@@ -16,18 +15,14 @@ export const RESET_DELAY_MAX_MS = OUTAGE_MAX_MS;
 const PAUSE_MIN_MS = 10;
 const PAUSE_MAX_MS = 500;
 
-export class LateReset extends ErrorBoundary implements OpenConnection, Due {
-  openIndex = -1;
-  readonly #stream: Stream;
+export class LateReset extends ClosingConnection {
   readonly #brokenBytes: number;
-  readonly #deadline: Deadline;
   readonly #untilMs: number;
   readonly #backoff = new Backoff({ baseMs: PAUSE_MIN_MS, maxMs: PAUSE_MAX_MS });
 
   /**
-   * Takes over the stream of `predecessor` and its entry among the open connections. The stream
-   * must not be paused. `brokenBytes` is the number of last written bytes that belong to the broken
-   * response. Their acknowledgement is not awaited.
+   * `brokenBytes` is the number of last written bytes that belong to the broken response. Their
+   * acknowledgement is not awaited.
    */
   constructor(
     stream: Stream,
@@ -35,23 +30,18 @@ export class LateReset extends ErrorBoundary implements OpenConnection, Due {
     context: ThreadContext,
     brokenBytes: number,
   ) {
-    super(context);
-    this.#stream = stream;
+    super(stream, predecessor, context);
     this.#brokenBytes = brokenBytes;
     this.#untilMs = context.nowMs() + RESET_DELAY_MAX_MS;
-    this.#deadline = new Deadline(context.deps.wheel, this);
-    this.#deadline.set(context.nowMs() + this.#backoff.nextMs());
-    context.markActive(predecessor);
-    context.open.replace(predecessor, this);
-    stream.handler = this;
+    this.deadline.set(context.nowMs() + this.#backoff.nextMs());
     stream.socket?.resetIfAbandoned();
   }
 
-  onDue(): void {
+  override onDue(): void {
     this.runProtected(() => {
       const nowMs = this.context.nowMs();
-      if (nowMs < this.#untilMs && this.#stream.hasUndelivered?.(this.#brokenBytes) === true) {
-        this.#deadline.set(Math.min(nowMs + this.#backoff.nextMs(), this.#untilMs));
+      if (nowMs < this.#untilMs && this.stream.hasUndelivered?.(this.#brokenBytes) === true) {
+        this.deadline.set(Math.min(nowMs + this.#backoff.nextMs(), this.#untilMs));
       } else this.cut();
     });
   }
@@ -61,31 +51,6 @@ export class LateReset extends ErrorBoundary implements OpenConnection, Due {
   protected override writable(): void {}
   /** A client that has half-closed may still read. */
   protected override ended(): void {}
-
-  protected override closed(_stream: Stream, _reason: CloseReason): void {
-    this.#finish();
-  }
-
-  protected override abandon(): void {
-    this.cut();
-  }
-
-  drain(): void {}
-  onSnapshotChanged(): void {}
-
-  endIdle(): number {
-    return Number.POSITIVE_INFINITY;
-  }
-
-  cut(): void {
-    this.#stream.reset();
-    this.#finish();
-  }
-
-  #finish(): void {
-    this.#deadline.cancel();
-    this.context.unregister(this);
-  }
 }
 
 /** The same for a relay whose other side was reset. A write fails at once, as without the mesh. */

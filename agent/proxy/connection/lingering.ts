@@ -2,9 +2,8 @@
 // while bytes still arrive would cause a reset, which can discard a response that the client has
 // not read yet (RFC 9112 9.6).
 import { NO_BYTES } from "#agent/base/bytes.ts";
-import type { CloseReason, Stream } from "#agent/base/net/net.ts";
-import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
-import { ErrorBoundary } from "./error-boundary.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import { ClosingConnection } from "./closing-connection.ts";
 import type { OpenConnection } from "./open-connections.ts";
 import type { ThreadContext } from "./thread-context.ts";
 
@@ -12,33 +11,21 @@ import type { ThreadContext } from "./thread-context.ts";
 const UPLOAD_SILENCE_MS = 5_000;
 const UPLOAD_MS_MAX = 30_000;
 
-export class Lingering extends ErrorBoundary implements OpenConnection, Due {
-  openIndex = -1;
-  readonly #stream: Stream;
-  readonly #deadline: Deadline;
-
+export class Lingering extends ClosingConnection {
   #rest: Uint8Array;
   /** Until then, input postpones the close. */
   #uploadDueMs: number | undefined;
 
-  /**
-   * Takes over the stream of `predecessor` and its entry among the open connections. The stream
-   * must not be paused. `rest` is sent before the half-close.
-   */
+  /** `rest` is sent before the half-close. */
   constructor(
     stream: Stream,
     predecessor: OpenConnection,
     context: ThreadContext,
     rest: Uint8Array = NO_BYTES,
   ) {
-    super(context);
-    this.#stream = stream;
+    super(stream, predecessor, context);
     this.#rest = rest;
-    this.#deadline = new Deadline(context.deps.wheel, this);
-    this.#deadline.set(context.nowMs() + context.config.lingerMs);
-    context.markActive(predecessor);
-    context.open.replace(predecessor, this);
-    stream.handler = this;
+    this.deadline.set(context.nowMs() + context.config.lingerMs);
     this.#sendRest();
   }
 
@@ -49,14 +36,14 @@ export class Lingering extends ErrorBoundary implements OpenConnection, Due {
 
   #sendRest(): void {
     const { length } = this.#rest;
-    if (length > 0) this.#rest = this.#rest.subarray(this.#stream.write(this.#rest, 0, length));
-    if (this.#rest.length === 0) this.#stream.endWrite();
+    if (length > 0) this.#rest = this.#rest.subarray(this.stream.write(this.#rest, 0, length));
+    if (this.#rest.length === 0) this.stream.endWrite();
   }
 
   /** Input is discarded. */
   protected override received(): void {
     if (this.#uploadDueMs !== undefined)
-      this.#deadline.set(Math.min(this.#uploadDueMs, this.context.nowMs() + UPLOAD_SILENCE_MS));
+      this.deadline.set(Math.min(this.#uploadDueMs, this.context.nowMs() + UPLOAD_SILENCE_MS));
   }
 
   protected override writable(): void {
@@ -67,37 +54,12 @@ export class Lingering extends ErrorBoundary implements OpenConnection, Due {
     this.#close();
   }
 
-  protected override closed(_stream: Stream, _reason: CloseReason): void {
-    this.#finish();
-  }
-
-  protected override abandon(): void {
-    this.cut();
-  }
-
-  onDue(): void {
+  override onDue(): void {
     this.runProtected(() => this.#close());
   }
 
-  drain(): void {}
-  onSnapshotChanged(): void {}
-
-  endIdle(): number {
-    return Number.POSITIVE_INFINITY;
-  }
-
-  cut(): void {
-    this.#stream.reset();
-    this.#finish();
-  }
-
   #close(): void {
-    this.#stream.close();
-    this.#finish();
-  }
-
-  #finish(): void {
-    this.#deadline.cancel();
-    this.context.unregister(this);
+    this.stream.close();
+    this.closed();
   }
 }

@@ -174,14 +174,14 @@ export class InboundSession extends ErrorBoundary {
     if (this.#isOver || keys === undefined) return;
     const { slots, wheel } = this.context.deps;
     if (slots.read(UDP_RULES_SLOT) === 1) {
-      wheel.after(RULES_POLL_MS, () => this.#runProtected(() => this.#begin(stream, port)));
+      wheel.after(RULES_POLL_MS, () => this.runProtected(() => this.#begin(stream, port)));
       return;
     }
     const { datagrams, drops } = this.#udp;
     const ports = { from: this.#facts.meshPort, to: port };
     const socket = datagrams.connectAlongside(stream, ports, {
       onDatagram: (bytes, start, end, ipFields) =>
-        this.#runProtected(() => this.#arrived(bytes, start, end, ipFields)),
+        this.runProtected(() => this.#arrived(bytes, start, end, ipFields)),
       onRefused: () => drops.add("not_sent"),
       onNotSent: (datagrams) => drops.add("not_sent", datagrams),
     });
@@ -370,14 +370,6 @@ export class InboundSession extends ErrorBoundary {
     }
     this.#inbound = inbound;
     for (const flow of this.flows.all()) flow.refresh(inbound);
-  }
-
-  #runProtected(task: () => void): void {
-    try {
-      task();
-    } catch (error) {
-      this.onInternalError(error);
-    }
   }
 
   protected writable(): void {}

@@ -100,13 +100,13 @@ export class OutboundSession extends ErrorBoundary {
     this.#limit.set(this.quietSinceMs + udp.bounds.dialTimeoutMs);
     this.#path = new PathMonitor(udp, {
       isSilent: () => this.isSilent,
-      ping: () => this.#runProtected(() => this.#ping()),
-      onSuspect: () => this.#runProtected(() => this.#checkAddress()),
+      ping: () => this.runProtected(() => this.#ping()),
+      onSuspect: () => this.runProtected(() => this.#checkAddress()),
       onBlocked: (isBlocked) =>
         udp.reportPath?.(addressText(target.address, target.port), isBlocked),
       onDead: () => this.#replace(),
     });
-    this.reopens = new ReopenRequests(udp, (ids) => this.#runProtected(() => this.#ping(ids)));
+    this.reopens = new ReopenRequests(udp, (ids) => this.runProtected(() => this.#ping(ids)));
     this.#stream = this.context.deps.network.dial(target, this);
   }
 
@@ -136,7 +136,7 @@ export class OutboundSession extends ErrorBoundary {
       wheel.after(RECOVERY_MS, () => {
         this.#isProbing = false;
         if (!this.isSilent || this.state !== "ready") return;
-        if (result === "listening") this.#runProtected(() => this.#end("retired"));
+        if (result === "listening") this.runProtected(() => this.#end("retired"));
         else this.onSilence();
       }),
     );
@@ -252,11 +252,11 @@ export class OutboundSession extends ErrorBoundary {
     const ports = { from: undefined, to: this.#target.port };
     const socket = datagrams.connectAlongside(stream, ports, {
       onDatagram: (bytes, start, end, ipFields) =>
-        this.#runProtected(() => this.#arrived(bytes, start, end, ipFields)),
+        this.runProtected(() => this.#arrived(bytes, start, end, ipFields)),
       onRefused: () => {
         this.#udp.drops.add("not_sent");
         // The peer has lost the session, and a firewall drops our keepalive probes or its reset.
-        if (this.isSilent) this.#runProtected(() => this.#end("ECONNREFUSED"));
+        if (this.isSilent) this.runProtected(() => this.#end("ECONNREFUSED"));
       },
       onNotSent: (datagrams) => this.#udp.drops.add("not_sent", datagrams),
     });
@@ -341,14 +341,6 @@ export class OutboundSession extends ErrorBoundary {
     const port = new DataView(bytes.buffer, bytes.byteOffset).getUint16(start);
     const user = flowForPort(this.#udp.proxy, [...this.users.values()], port);
     user?.onReply(bytes, start + PORT_BYTES, end, ipFields, port);
-  }
-
-  #runProtected(task: () => void): void {
-    try {
-      task();
-    } catch (error) {
-      this.onInternalError(error);
-    }
   }
 
   protected writable(): void {}

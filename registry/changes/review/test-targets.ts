@@ -58,9 +58,7 @@ export class TestTargets {
   }
 
   compile(declared: DeclaredWorkload): TestTarget {
-    const target = this.#compiled.get(declared) ?? this.#compile(declared);
-    this.#compiled.set(declared, target);
-    return target;
+    return this.#compiled.getOrInsertComputed(declared, () => this.#compile(declared));
   }
 
   #compile(declared: DeclaredWorkload): TestTarget {

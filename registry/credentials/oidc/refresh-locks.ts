@@ -48,8 +48,10 @@ export class RefreshLocks {
 
   #attempt({ policy, id, generation, sealed }: SessionUpdate): SessionUpdateReply {
     const nowMs = this.#deps.clock.nowMs();
-    const sessions = this.#byPolicy.get(policy) ?? new TextCache<Entry>(CACHE_CHARS_MAX);
-    this.#byPolicy.set(policy, sessions);
+    const sessions = this.#byPolicy.getOrInsertComputed(
+      policy,
+      () => new TextCache<Entry>(CACHE_CHARS_MAX),
+    );
     const known = sessions.get(id) ?? UNKNOWN;
     if (known.generation > generation) return { is: "outdated", sealed: known.text };
     if (sealed !== undefined) sessions.set(id, { generation, text: sealed, lockedUntilMs: 0 });

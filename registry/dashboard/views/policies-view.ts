@@ -43,9 +43,10 @@ interface Matched {
 const MATCHED = new WeakMap<MeshIndex, Matched>();
 
 export function matchedOf(facts = EMPTY_MESH_INDEX): Matched {
-  const matched = MATCHED.get(facts) ?? { reach: new ResourceReach(facts), rows: new WeakMap() };
-  MATCHED.set(facts, matched);
-  return matched;
+  return MATCHED.getOrInsertComputed(facts, () => ({
+    reach: new ResourceReach(facts),
+    rows: new WeakMap(),
+  }));
 }
 
 export async function policiesPage(deps: PoliciesDeps): Promise<PoliciesPage> {

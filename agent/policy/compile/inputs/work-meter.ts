@@ -50,9 +50,10 @@ export class WorkMeter {
 
   /** The units for compiling this part of a resource once. */
   sizeOf(spec: object): number {
-    const size = this.#sizes.get(spec) ?? JSON.stringify(spec).length / CHARS_PER_UNIT;
-    this.#sizes.set(spec, size);
-    return size;
+    return this.#sizes.getOrInsertComputed(
+      spec,
+      () => JSON.stringify(spec).length / CHARS_PER_UNIT,
+    );
   }
 
   /** Spends one pass over the `exportTo` of each rule. */

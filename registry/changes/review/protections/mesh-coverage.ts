@@ -210,9 +210,9 @@ export class MeshCoverage {
     return [...titles].flatMap((title) => {
       const rule = this.declarations.get(title);
       if (rule === undefined) return [];
-      const workload = this.#workloads.get(title) ?? policyTargetOf(rule, this.#sources, NO_HOSTS);
-      this.#workloads.set(title, workload);
-      return workload;
+      return this.#workloads.getOrInsertComputed(title, () =>
+        policyTargetOf(rule, this.#sources, NO_HOSTS),
+      );
     });
   }
 
