@@ -349,9 +349,9 @@ export class Control implements Subsystem {
   }
 
   async #loadSteps() {
-    const { Steps } = await import("./pending/steps.ts");
+    const { PendingRunner } = await import("./pending/steps.ts");
     const { applier, session } = this;
-    return new Steps({
+    return new PendingRunner({
       ...this.#deps,
       host: this.host.host,
       stateDir: this.#deps.files.directory,

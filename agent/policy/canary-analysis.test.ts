@@ -5,7 +5,7 @@ import { describe, expect, test } from "bun:test";
 import { isFullTier } from "#test/support/base/full-tier.ts";
 import { stoppedAfter, type Version } from "#test/support/policy/canary-traffic.ts";
 import {
-  evaluateCanary,
+  evaluateNewVersion,
   GROUP_SIZE,
   type Group,
   latencyIndex,
@@ -68,7 +68,9 @@ test.each<[string, Group, Group, unknown]>([
   ["a tenth of the latency", group(900), group(100, 0, 2), { is: "promote" }],
   ["latencies too small to compare", group(900, 0, 0.1), group(100, 0, 1.9), { is: "promote" }],
 ])("the verdict on %s", (_what, before, now, expected) => {
-  expect(evaluateCanary(before, now, 100)).toEqual(expected as ReturnType<typeof evaluateCanary>);
+  expect(evaluateNewVersion(before, now, 100)).toEqual(
+    expected as ReturnType<typeof evaluateNewVersion>,
+  );
 });
 
 test("a latency percentile omits cold responses, and the last bucket has no limit", () => {

@@ -1,6 +1,6 @@
-// Canary analysis: a sequential likelihood-ratio test of whether the new version is worse than the
-// old one. It compares the counts of two groups that served the same traffic at the same time. It
-// may be re-run after every response (docs/design/safe-changes.md).
+// The analysis of a Rollout: a sequential likelihood-ratio test of whether the new version is worse
+// than the old one. It compares the counts of two groups that served the same traffic at the same
+// time. It may be re-run after every response (docs/design/safe-changes.md).
 
 import { ROLLOUT_COUNTERS } from "#agent/api/ironmesh/rollout-status.ts";
 import {
@@ -62,14 +62,14 @@ const SLOWNESS: Criteria = { ...FAILURES, tolerance: 0 };
  * Compares the old group with the new one. The new version must have served `requestsMin` requests
  * before it may proceed.
  */
-export function evaluateCanary(
+export function evaluateNewVersion(
   before: Group,
   now: Group,
   requestsMin: number,
   failureCriteria = FAILURES,
 ): Verdict {
   baseline.calls = requestsOf(before);
-  canary.calls = requestsOf(now);
+  newVersion.calls = requestsOf(now);
   const failures = compare(before[FAILED], now[FAILED], failureCriteria);
   if (failures === "worse") return { is: "roll_back", because: "failures" };
   const refusals = compare(before[REFUSED], now[REFUSED], REFUSALS);
@@ -84,12 +84,12 @@ export function evaluateCanary(
     if (latency === "worse") return { is: "roll_back", because: "latency" };
     isInconclusive ||= latency === "inconclusive";
   }
-  if (canary.calls < requestsMin || baseline.calls === 0)
+  if (newVersion.calls < requestsMin || baseline.calls === 0)
     return { is: "wait", because: "few_requests" };
   const failed = now[FAILED] ?? 0;
   if (
     !isVerified(
-      canary.calls - failed - (now[REFUSED] ?? 0),
+      newVersion.calls - failed - (now[REFUSED] ?? 0),
       failed,
       Math.min(requestsMin, SUCCESSES_MIN),
     )
@@ -100,12 +100,12 @@ export function evaluateCanary(
 
 /** Reused, because an agent evaluates after each response. */
 const baseline = { calls: 0, bad: 0 };
-const canary = { calls: 0, bad: 0 };
+const newVersion = { calls: 0, bad: 0 };
 
 function compare(bad: number | undefined, badNow: number | undefined, criteria: Criteria) {
   baseline.bad = bad ?? 0;
-  canary.bad = badNow ?? 0;
-  return compareSamples(baseline, canary, criteria);
+  newVersion.bad = badNow ?? 0;
+  return compareSamples(baseline, newVersion, criteria);
 }
 
 export function requestsOf(group: Group): number {

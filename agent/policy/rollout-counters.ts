@@ -16,7 +16,7 @@ export const COUNTER = {
   responded: 3,
   before: 4,
   now: 4 + GROUP_SIZE,
-  /** A copy of both groups from the last time that the agent's own canary check restarted. */
+  /** A copy of both groups from the last time that the agent's own comparison restarted. */
   base: 4 + 2 * GROUP_SIZE,
 } as const;
 export const ROLLOUT_COUNTERS = COUNTER.base + 2 * GROUP_SIZE;

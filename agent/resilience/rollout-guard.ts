@@ -5,7 +5,7 @@
 import type { Slots } from "#agent/base/slots.ts";
 import { type Outcome, weightOf } from "#agent/base/statistics/call-outcome.ts";
 import {
-  evaluateCanary,
+  evaluateNewVersion,
   FAILED,
   GROUP_SIZE,
   latencyIndex,
@@ -78,7 +78,7 @@ export class RolloutGuard {
       before[i] = this.#since(COUNTER.before, i);
       now[i] = this.#since(COUNTER.now, i);
     }
-    if (evaluateCanary(before, now, 0).is === "roll_back") this.#write(COUNTER.stopped, 1);
+    if (evaluateNewVersion(before, now, 0).is === "roll_back") this.#write(COUNTER.stopped, 1);
     else if (requestsOf(now) >= WINDOW_REQUESTS) this.#resetWindow();
   }
 

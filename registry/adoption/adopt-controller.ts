@@ -24,8 +24,8 @@ import { versionSkewProblems } from "#registry/changes/version-skew.ts";
 import { storedAs } from "#registry/model/edits.ts";
 import { undeclaredServices } from "#registry/model/undeclared-services.ts";
 import { pendingOf } from "#registry/pending/current.ts";
-import { NO_CHANGE, type StepChange } from "#registry/pending/pending-change.ts";
-import type { PendingChanges, StepRefusal } from "#registry/pending/pending-changes.ts";
+import { NO_CHANGE, type PendingTransition } from "#registry/pending/pending-change.ts";
+import type { PendingChanges, PendingRefusal } from "#registry/pending/pending-changes.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
 import { keyOf, type MeshState, type StepRecord, type Store } from "#registry/store/store.ts";
@@ -83,7 +83,7 @@ export class AdoptController {
   async start(
     request: StepRequest,
     { by, credential }: Pick<StepRecord, "by" | "credential">,
-  ): Promise<Result<StepView, StepRefusal>> {
+  ): Promise<Result<StepView, PendingRefusal>> {
     const { mesh, hub, store, clock } = this.#deps;
     const { put: given, remove: names, ...checks } = request;
     const { documents, problems } = await checkDocuments(given);
@@ -204,8 +204,8 @@ export class AdoptController {
   async #commit(
     user: string,
     id: string,
-    compute: (state: MeshState) => StepChange | string,
-  ): Promise<Result<StepView, StepRefusal>> {
+    compute: (state: MeshState) => PendingTransition | string,
+  ): Promise<Result<StepView, PendingRefusal>> {
     const done = await this.#deps.pending.commit({ user }, id, compute);
     if (!done.ok) return done;
     const view = (await this.views()).find((one) => one.id === id);

@@ -18,7 +18,7 @@ import {
   commitPending,
   NO_CHANGE,
   type PendingChange,
-  type StepChange,
+  type PendingTransition,
 } from "#registry/pending/pending-change.ts";
 import type { HostRecord, MeshState, StepHistoryEntry, StepRecord } from "#registry/store/store.ts";
 
@@ -83,14 +83,18 @@ export const historyOf = ({ step }: HostRecord, leftMs = 0): readonly StepHistor
     ? []
     : [{ sinceMs: step.sinceMs, view: viewOf(step, leftMs) }, ...step.history];
 
-export function updateStep(host: StepHost, change: Partial<StepRecord>, what: string): StepChange {
+export function updateStep(
+  host: StepHost,
+  change: Partial<StepRecord>,
+  what: string,
+): PendingTransition {
   const step = { ...host.step, ...change };
   const line = `adopt ${stepTitle(step.checks)}: ${what}`;
   return { put: [], remove: [], putHosts: [{ ...host, step }], actions: [line] };
 }
 
 /** Undoes a step, and revokes the grant that it made. */
-export function undoStep(host: StepHost, notes: readonly string[]): StepChange {
+export function undoStep(host: StepHost, notes: readonly string[]): PendingTransition {
   const serviceAccounts = host.serviceAccounts.filter((one) => one !== host.step.granted);
   const change = { phase: "rolled_back", put: [], remove: [], notes } as const;
   return updateStep(
@@ -148,7 +152,7 @@ export function applyStepReport(
   from: string,
   { event, notes, listenAddresses = [] }: StepReport,
   nowMs: number,
-): StepChange {
+): PendingTransition {
   const { step } = host;
   const isOwn = from === host.name;
   const allNotes = [...step.notes, ...notes].slice(0, NOTES_MAX);
@@ -177,7 +181,7 @@ export function applyStepReport(
 function located(
   host: StepHost,
   listenAddresses: NonNullable<StepReport["listenAddresses"]>,
-): StepChange {
+): PendingTransition {
   const { checks } = host.step;
   const ports = checks.ports.map((one) => {
     const { address = host.addresses[0] ?? "" } =
@@ -194,13 +198,13 @@ function located(
 }
 
 /** Handles a failure report. An operator's confirmation overrules other hosts' probes. */
-function failed(host: StepHost, from: string, notes: readonly string[]): StepChange {
+function failed(host: StepHost, from: string, notes: readonly string[]): PendingTransition {
   if (from === host.name) return undoStep(host, notes);
   if (host.step.confirmedBy !== undefined) return NO_CHANGE;
   return undoStep(host, [...notes, `reported by ${from}`]);
 }
 
-function armed(host: StepHost, nowMs: number): StepChange {
+function armed(host: StepHost, nowMs: number): PendingTransition {
   const { checks, ready } = host.step;
   const account = `${checks.workload.namespace}/${checks.workload.serviceAccount}`;
   const granted = host.serviceAccounts.includes(account) ? undefined : account;

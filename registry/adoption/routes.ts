@@ -27,7 +27,7 @@ import { type HostEnv, onlyHosts } from "#registry/http/only-hosts.ts";
 import { reply } from "#registry/http/reply.ts";
 import { credentialOf, type OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody, queryParams } from "#registry/http/validation.ts";
-import type { StepRefusal } from "#registry/pending/pending-changes.ts";
+import type { PendingRefusal } from "#registry/pending/pending-changes.ts";
 import type { AdoptController } from "./adopt-controller.ts";
 import type { Observations } from "./observations.ts";
 
@@ -118,7 +118,7 @@ export function adoptionRoutes({ store, steps, observations }: AdoptionDeps) {
     );
 }
 
-function respond(c: Context, outcome: Result<StepView, StepRefusal>) {
+function respond(c: Context, outcome: Result<StepView, PendingRefusal>) {
   if (outcome.ok) return reply(c, outcome.value);
   const { message, problems = [] } = outcome.error;
   return refuse(c, 409, "step_refused", message, { problems });

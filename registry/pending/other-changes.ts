@@ -6,10 +6,15 @@ import { type DeletionRequest, planDeletions } from "#registry/changes/review/de
 import { type EditCheck, editsOf, refusedEdits } from "#registry/model/edits.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import { pendingOf } from "./current.ts";
-import { NO_CHANGE, type PendingChange, type StepChange, withOverlay } from "./pending-change.ts";
+import {
+  NO_CHANGE,
+  type PendingChange,
+  type PendingTransition,
+  withOverlay,
+} from "./pending-change.ts";
 
 export interface OtherChange {
-  readonly change: StepChange;
+  readonly change: PendingTransition;
   readonly problems: readonly Problem[];
   /** All resources of an apply, including unchanged ones and those of deletedWithPending(). */
   readonly applied?: readonly ResourceDocument[];
@@ -20,21 +25,21 @@ export interface OtherChange {
 }
 
 /** The pending changes whose records `change` does not write. */
-export const pendingBeside = (state: MeshState, change: StepChange): PendingChange[] =>
+export const pendingBeside = (state: MeshState, change: PendingTransition): PendingChange[] =>
   pendingOf(state).filter((pending) => recordIn(change, pending) === undefined);
 
 /** The undos of pending changes that `change` contains, without the rest of it. */
-export function undoIn(state: MeshState, change: StepChange): StepChange | undefined {
+export function undoIn(state: MeshState, change: PendingTransition): PendingTransition | undefined {
   const undos = pendingOf(state)
     .filter((pending) => recordIn(change, pending)?.phase === "rolled_back")
     .map((pending) => pending.end("rolled_back", [], 0));
   return undos.length === 0 ? undefined : undos.reduce(withRecords, NO_CHANGE);
 }
 
-const recordIn = ({ putStaged = [], putHosts }: StepChange, { record }: PendingChange) =>
+const recordIn = ({ putStaged = [], putHosts }: PendingTransition, { record }: PendingChange) =>
   [...putStaged, ...putHosts.map(({ step }) => step)].find((one) => one?.id === record.id);
 
-const withRecords = <T extends StepChange>(change: T, undo: StepChange): T => ({
+const withRecords = <T extends PendingTransition>(change: T, undo: PendingTransition): T => ({
   ...change,
   putStaged: [...(change.putStaged ?? []), ...(undo.putStaged ?? [])],
   putHosts: [...change.putHosts, ...undo.putHosts],

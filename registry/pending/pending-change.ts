@@ -21,7 +21,7 @@ import {
   type TableChanges,
 } from "#registry/store/store.ts";
 
-export interface StepChange extends TableChanges<"staged"> {
+export interface PendingTransition extends TableChanges<"staged"> {
   readonly put: readonly ResourceDocument[];
   readonly remove: readonly ResourceKey[];
   readonly putHosts: readonly HostRecord[];
@@ -29,7 +29,7 @@ export interface StepChange extends TableChanges<"staged"> {
   readonly actions: readonly string[];
 }
 
-export const NO_CHANGE: StepChange = { put: [], remove: [], putHosts: [], actions: [] };
+export const NO_CHANGE: PendingTransition = { put: [], remove: [], putHosts: [], actions: [] };
 
 /** The parts that differ between the two kinds. */
 export interface PendingChange {
@@ -46,7 +46,7 @@ export interface PendingChange {
   /** True if an edit of another resource invalidates the checks. */
   dependsOn(document: ResourceDocument): boolean;
   /** Ends the record, and changes no resource. */
-  end(phase: FinalPhase, notes: readonly string[], nowMs: number): StepChange;
+  end(phase: FinalPhase, notes: readonly string[], nowMs: number): PendingTransition;
 }
 
 /**
@@ -75,7 +75,7 @@ export function commitPending(
   pending: PendingChange,
   notes: readonly string[],
   nowMs: number,
-): StepChange {
+): PendingTransition {
   const { put, remove } = pending.record;
   const change = pending.end("promoted", notes, nowMs);
   const edits = editLines(editsOf(state, put, remove));
@@ -89,7 +89,7 @@ export function commitPending(
 export function conflictWith(
   pending: PendingChange,
   state: MeshState,
-  { put, remove }: Pick<StepChange, "put" | "remove">,
+  { put, remove }: Pick<PendingTransition, "put" | "remove">,
   unchanged: readonly ResourceDocument[] = [],
 ): string | undefined {
   const own = new Set([...pending.record.put.map(keyOf), ...pending.record.remove].map(keyText));

@@ -9,7 +9,7 @@ import type { Mesh } from "#registry/changes/mesh.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import { type MeshState, StoreDiskFault } from "#registry/store/store.ts";
 import { pendingOf } from "./current.ts";
-import { NO_CHANGE, type PendingChange, type StepChange } from "./pending-change.ts";
+import { NO_CHANGE, type PendingChange, type PendingTransition } from "./pending-change.ts";
 import { PendingClock } from "./pending-clock.ts";
 
 const CHECK_MS = 500;
@@ -19,7 +19,7 @@ export interface PendingDeps extends AuthorDeps, RuntimeDeps {
   readonly hub: Hub;
 }
 
-export interface StepRefusal {
+export interface PendingRefusal {
   readonly message: string;
   readonly problems?: readonly Problem[];
 }
@@ -82,8 +82,8 @@ export class PendingChanges {
   async commit(
     author: { readonly user: string; readonly isByWriter?: boolean },
     id: string,
-    compute: (state: MeshState) => StepChange | string,
-  ): Promise<Result<undefined, StepRefusal>> {
+    compute: (state: MeshState) => PendingTransition | string,
+  ): Promise<Result<undefined, PendingRefusal>> {
     const { mesh, clock } = this.#deps;
     let refusal: string | undefined;
     const stored = mesh.change({ ...author, isDryRun: false }, async (state) => {

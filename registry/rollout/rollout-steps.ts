@@ -10,7 +10,7 @@ import { parseDuration } from "#agent/api/schema/duration.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
 import {
-  evaluateCanary,
+  evaluateNewVersion,
   FAILED,
   type Group,
   latencyQuantile,
@@ -103,7 +103,7 @@ export function advance(
     ongoing.is === "promote" || (ongoing.is === "wait" && ongoing.because !== "few_requests");
   const isDue = status.phase === "running" && isOver && isComplete && hasEnough;
   // A step ends only once, so that check needs less evidence than the ongoing one.
-  const verdict = isDue ? evaluateCanary(seen.before, seen.now, 0, DEFAULT_CRITERIA) : ongoing;
+  const verdict = isDue ? evaluateNewVersion(seen.before, seen.now, 0, DEFAULT_CRITERIA) : ongoing;
   const reason = rollbackReason(verdict, seen);
   if (reason !== undefined)
     return rolledBack(status, nowMs, `${reason} at ${status.weight} %: ${figuresOf(seen)}`);
@@ -153,8 +153,10 @@ export function waitsFor(
 
 /** Either the recent counts or the totals since the step began can trigger a rollback. */
 function verdictOn({ stepRequests = STEP_REQUESTS }: RolloutSpec, seen: RolloutCounts): Verdict {
-  const recent = evaluateCanary(seen.recent.before, seen.recent.now, 0);
-  return recent.is === "roll_back" ? recent : evaluateCanary(seen.before, seen.now, stepRequests);
+  const recent = evaluateNewVersion(seen.recent.before, seen.recent.now, 0);
+  return recent.is === "roll_back"
+    ? recent
+    : evaluateNewVersion(seen.before, seen.now, stepRequests);
 }
 
 /** Applies an operator's command. The error states why it is not possible. */

@@ -6,7 +6,7 @@ import type { HostReport } from "./reports.ts";
 
 /** Limit on the hosts that report after the baseline. */
 const REPORTERS_MAX = 64;
-const CANARIES_MAX = 8;
+const CANARY_HOSTS_MAX = 8;
 
 export function chooseHosts(
   checks: StageChecks,
@@ -16,7 +16,7 @@ export function chooseHosts(
   const busy = reports
     .filter((one) => callsOf(one) > 0)
     .sort((a, b) => callsOf(b) - callsOf(a) || (a.host < b.host ? -1 : 1));
-  const canaries = checks.withoutCanaries === undefined ? canariesOf(checks, busy) : [];
+  const canaries = checks.withoutCanaries === undefined ? chooseCanaryHosts(checks, busy) : [];
   const clients = busy.filter(({ edges }) => edges.some((one) => one.reporter === "source"));
   const { scope } = checks;
   const changed = busy.filter(({ edges }) => edges.some((edge) => !isToCaller(edge, scope)));
@@ -31,7 +31,7 @@ export function chooseHosts(
  * Takes a quarter of the hosts that enforce the change on live traffic. It takes up to half of them
  * to cover more edges.
  */
-function canariesOf({ scope }: StageChecks, busy: readonly HostReport[]): string[] {
+function chooseCanaryHosts({ scope }: StageChecks, busy: readonly HostReport[]): string[] {
   const candidates = busy
     .map(({ host, edges }) => {
       const enforced = edges.filter((one) => isEnforcedOn(one, scope));
@@ -40,7 +40,7 @@ function canariesOf({ scope }: StageChecks, busy: readonly HostReport[]): string
     })
     .filter(({ uncovered }) => uncovered.size > 0);
   const least = Math.ceil(candidates.length / 4);
-  const most = Math.min(CANARIES_MAX, Math.ceil(candidates.length / 2));
+  const most = Math.min(CANARY_HOSTS_MAX, Math.ceil(candidates.length / 2));
   const chosen: string[] = [];
   while (chosen.length < most) {
     const best = candidates.sort((a, b) => b.uncovered.size - a.uncovered.size).shift();

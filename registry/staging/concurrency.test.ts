@@ -4,7 +4,7 @@ import { afterAll, afterEach, beforeAll, expect, spyOn, test } from "bun:test";
 import type { ApplyResponse, ListResponse } from "#agent/api/operator/operator-api.ts";
 import type { ConfigUnit } from "#agent/api/session/session.ts";
 import type { StagedChanges } from "#agent/api/staging/staged-change.ts";
-import { withoutStep } from "#agent/control/config/without-step.ts";
+import { withoutPending } from "#agent/control/config/without-step.ts";
 import { ANNOUNCED } from "#agent/policy/fail-closed/enforced-fields.ts";
 import { Candidates } from "#registry/changes/candidates.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
@@ -157,6 +157,6 @@ test("a long change outlasts the records of later ones", async () => {
 function storedOf(units: readonly ConfigUnit[]): ConfigUnit[] {
   const core = new Map(units.map((unit) => [unit.hash, unit]));
   const { hashes = [], restored } =
-    withoutStep({ hashes: [...core.keys()], core }, undefined) ?? {};
+    withoutPending({ hashes: [...core.keys()], core }, undefined) ?? {};
   return hashes.map((hash) => (restored?.get(hash) ?? core.get(hash)) as ConfigUnit);
 }

@@ -6,15 +6,19 @@ import type { StagedView } from "#agent/api/staging/staged-change.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
 import type { Result } from "#agent/base/result.ts";
-import { commitPending, NO_CHANGE, type StepChange } from "#registry/pending/pending-change.ts";
-import type { PendingChanges, StepRefusal } from "#registry/pending/pending-changes.ts";
+import {
+  commitPending,
+  NO_CHANGE,
+  type PendingTransition,
+} from "#registry/pending/pending-change.ts";
+import type { PendingChanges, PendingRefusal } from "#registry/pending/pending-changes.ts";
 import type { MeshState, StagedRecord, Store } from "#registry/store/store.ts";
 import { chooseHosts } from "./canaries.ts";
 import { type HostReport, type ReportsDeps, StageReports } from "./reports.ts";
 import {
   deadlineMsOf,
   newestFirst,
-  pendingStage,
+  stagedChange,
   stagedIn,
   stagedViewOf,
   updateStaged,
@@ -28,7 +32,7 @@ export interface StageControllerDeps extends ReportsDeps {
   readonly log: Log;
 }
 
-type Transition = (state: MeshState) => StepChange;
+type Transition = (state: MeshState) => PendingTransition;
 
 export class StageController {
   readonly reports: StageReports;
@@ -57,14 +61,14 @@ export class StageController {
     id: string,
     action: ChangeAction,
     author: { readonly user: string; readonly isByWriter: boolean },
-  ): Promise<Result<undefined, StepRefusal>> {
+  ): Promise<Result<undefined, PendingRefusal>> {
     const { pending, clock } = this.#deps;
     return pending.commit(author, id, (state) => {
       const record = state.staged?.find((one) => one.id === id);
       if (record === undefined) return `there is no staged change ${id}`;
       if (!isPendingPhase(record.phase))
         return `too late: the change ${id} is already ${record.phase}`;
-      const change = pendingStage(state, record);
+      const change = stagedChange(state, record);
       return action === "abort"
         ? change.end("rolled_back", [`aborted by ${author.user}`], clock.wallMs())
         : commitPending(state, change, [`promoted by ${author.user}`], clock.wallMs());
@@ -149,14 +153,14 @@ export class StageController {
     if (record.phase === "applying") return toAllHosts(record);
     for (const rise of verdict.ignored ?? [])
       this.#deps.log.debug("ignored a rise during a staged change", { id: record.id, rise });
-    return (state) => commitPending(state, pendingStage(state, record), verdict.notes, nowMs);
+    return (state) => commitPending(state, stagedChange(state, record), verdict.notes, nowMs);
   }
 }
 
 const rollBack =
   (record: StagedRecord, notes: readonly string[], nowMs: number): Transition =>
   (state) =>
-    pendingStage(state, record).end("rolled_back", notes, nowMs);
+    stagedChange(state, record).end("rolled_back", notes, nowMs);
 
 const toAllHosts =
   (record: StagedRecord): Transition =>

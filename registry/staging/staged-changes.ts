@@ -10,7 +10,7 @@ import { editsOf } from "#registry/model/edits.ts";
 import {
   NO_CHANGE,
   type PendingChange,
-  type StepChange,
+  type PendingTransition,
 } from "#registry/pending/pending-change.ts";
 import type { MeshState, StageChecks, StagedRecord } from "#registry/store/store.ts";
 
@@ -36,7 +36,7 @@ export type StagedStart = Pick<
   "id" | "by" | "credential" | "isByWriter" | "put" | "remove" | "stageMs" | "checks" | "sinceMs"
 >;
 
-export function startStaged(state: MeshState, start: StagedStart): StepChange {
+export function startStaged(state: MeshState, start: StagedStart): PendingTransition {
   const edits = editsOf(state, start.put, start.remove);
   const record: StagedRecord = {
     ...start,
@@ -62,7 +62,11 @@ export function startStaged(state: MeshState, start: StagedStart): StepChange {
   };
 }
 
-export function updateStaged(state: MeshState, record: StagedRecord, what: string): StepChange {
+export function updateStaged(
+  state: MeshState,
+  record: StagedRecord,
+  what: string,
+): PendingTransition {
   const before = stagedIn(state).find(({ id }) => id === record.id);
   assert(before !== undefined, "a staged change that has ended never changes");
   assert(record.phase !== "preparing" && record.phase !== before.phase, "no stage runs twice");
@@ -73,7 +77,7 @@ export function updateStaged(state: MeshState, record: StagedRecord, what: strin
   };
 }
 
-export function pendingStage(state: MeshState, record: StagedRecord): PendingChange {
+export function stagedChange(state: MeshState, record: StagedRecord): PendingChange {
   const { id, by, stageMs, canaries, reporters, checks } = record;
   const phase = isPendingPhase(record.phase) ? record.phase : "preparing";
   return {

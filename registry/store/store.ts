@@ -11,7 +11,12 @@ import type { TokenGroup } from "#agent/api/operator/operator-api.ts";
 import type { ChangedSettings, PredictedEffect } from "#agent/api/operator/prediction.ts";
 import type { Role } from "#agent/api/operator/roles.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import type { StepChecks, StepContent, StepPhase, StepView } from "#agent/api/session/adoption.ts";
+import type {
+  PendingChangePhase,
+  StepChecks,
+  StepContent,
+  StepView,
+} from "#agent/api/session/adoption.ts";
 import { matchesPattern } from "#agent/api/session/join-token.ts";
 import { revocationKey } from "#agent/api/session/revocations.ts";
 import type { AddressClaim } from "#agent/api/session/session.ts";
@@ -158,7 +163,7 @@ export interface PendingRecord {
   readonly by: string;
   /** The hash of the author's token, and its roles at the start. */
   readonly credential: { readonly sha256: string; readonly roles: readonly Role[] };
-  readonly phase: StepPhase;
+  readonly phase: PendingChangePhase;
   /** Both are empty once it has ended. */
   readonly put: readonly ResourceDocument[];
   readonly remove: readonly ResourceKey[];

@@ -14,7 +14,7 @@ export const ROUTES_MAX = 8;
 export const NOTES_MAX = 16;
 export const NOTE_CHARS_MAX = 300;
 
-export type StepPhase = "preparing" | "applying" | "watching" | FinalPhase;
+export type PendingChangePhase = "preparing" | "applying" | "watching" | FinalPhase;
 
 /** With `greeting`, the probe sends nothing and reads the server's first bytes. */
 export const PROBE_KINDS = ["http", "http2", "tls", "postgres", "redis", "greeting"] as const;
@@ -83,7 +83,7 @@ export interface StepContent {
 /** The config unit that every agent receives while a step is pending. */
 export interface PendingStep extends StepChecks {
   readonly id: string;
-  readonly phase: Exclude<StepPhase, FinalPhase>;
+  readonly phase: Exclude<PendingChangePhase, FinalPhase>;
   /** The address of the host that changes. */
   readonly address: string;
   /** An operator has confirmed the step. The host commits it as soon as it reaches the server. */
@@ -106,7 +106,7 @@ export const STEP_EVENTS = [
 export const STEP_REPORT_PATH = "/v1/adoption/reports";
 
 export interface StepReportResponse {
-  readonly phase: StepPhase;
+  readonly phase: PendingChangePhase;
   /** After `ready` and `passed`: the server waits for no other host. */
   readonly mayProceed: boolean;
   /** After `running`, if the step is applied: the time until its undo. */
@@ -124,7 +124,7 @@ export interface StepsResponse {
   readonly steps: readonly StepView[];
 }
 
-export const isPendingPhase = (phase: StepPhase): phase is PendingStep["phase"] =>
+export const isPendingPhase = (phase: PendingChangePhase): phase is PendingStep["phase"] =>
   phase !== "promoted" && phase !== "rolled_back";
 
 /** The undo begins this long after the step, so that it is complete within `withinMs`. */

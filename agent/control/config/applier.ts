@@ -73,10 +73,10 @@ export interface ConfigApplierDeps extends VersionWriterDeps {
   /** Resolves when the snapshot is served. The ack to the server follows. */
   onSnapshot(snapshot: Snapshot): Promise<void> | void;
   /** If absent, versions with a pending change are rejected. */
-  readonly steps?: StepGate | undefined;
+  readonly steps?: PendingGate | undefined;
 }
 
-export interface StepGate {
+export interface PendingGate {
   /** `pending` means that the version runs, but is not written to disk until persist(). */
   evaluate(
     steps: readonly PendingUnit[],
@@ -106,9 +106,9 @@ export class ConfigApplier {
   /** Set between bootCompiled() and bootSources(). */
   #booted: Pick<CompiledSources, "manifestHash" | "packed"> | undefined;
   readonly #writer: VersionWriter;
-  /** The last version without a pending step. */
+  /** The last version without a pending change. */
   #settled: RunningVersion | undefined;
-  /** Persists the running version. Undefined if that version has no pending step. */
+  /** Persists the running version. Undefined if that version has no pending change. */
   #persistPending: (() => void) | undefined;
   /** Serializes the processing of versions, across all connections. */
   readonly #queue = new Serial();
@@ -290,7 +290,7 @@ export class ConfigApplier {
     const change = this.#changeTo(manifest, (hash) => arrived.get(hash) ?? this.unit(hash));
     if (!change.ok) return change;
     const { steps } = this.#deps;
-    const pending = stepsIn(change.value);
+    const pending = pendingUnitsIn(change.value);
     const verdict = pending.length === 0 ? "settled" : await steps?.evaluate(pending);
     if (typeof verdict !== "string")
       return err({
@@ -305,15 +305,15 @@ export class ConfigApplier {
   }
 
   /**
-   * Persists the running version without its pending step. The result has an older version number
+   * Persists the running version without its pending change. The result has an older version number
    * and no signature, because the server never issued it.
    */
   async #storeWithout(pending: Manifest): Promise<void> {
-    const { withoutStep } = await import("./without-step.ts");
+    const { withoutPending } = await import("./without-step.ts");
     const [running, settled] = [this.#running, this.#settled].map(
       (version) => version && { hashes: version.manifest.parsed.units, core: version.cache.core },
     );
-    const without = running && withoutStep(running, settled);
+    const without = running && withoutPending(running, settled);
     if (without === undefined) return;
     const older = this.#settled?.manifest.parsed ?? { ...pending, version: pending.version - 1 };
     const manifest = { ...older, units: without.hashes };
@@ -338,14 +338,14 @@ export class ConfigApplier {
     return ok({ manifest, added, removed, running: this.#running });
   }
 
-  /** Persists the running version although its step is pending. Resolves when it is on disk. */
+  /** Persists the running version although its change is pending. Resolves when it is on disk. */
   async persist(): Promise<void> {
     await this.#queue.run(async () => this.#persistPending?.());
     await this.#writer.written();
   }
 
   /**
-   * Reverts to the last version without a pending step. Resolves to false if that version already
+   * Reverts to the last version without a pending change. Resolves to false if that version already
    * runs.
    */
   fallBack(): Promise<boolean> {
@@ -365,7 +365,7 @@ export class ConfigApplier {
     return this.#writer.complete();
   }
 
-  /** Resumes after flush() when the successor has failed. Also undoes a pending step. */
+  /** Resumes after flush() when the successor has failed. Also undoes a pending change. */
   resume(): void {
     this.#deps.threadCompiler?.resume();
     void this.fallBack();
@@ -444,7 +444,7 @@ export const reasonsOf = (rejection: VersionRejection): readonly string[] =>
     ? rejection.reasons
     : [`${rejection.count} units of the version are missing`];
 
-function stepsIn({ added, removed, running }: VersionChange): readonly PendingUnit[] {
+function pendingUnitsIn({ added, removed, running }: VersionChange): readonly PendingUnit[] {
   const unit = [...added, ...(running?.cache.core.values() ?? [])].find(
     ({ hash, body }) => body.startsWith(STEP_PREFIX) && !removed.includes(hash),
   );

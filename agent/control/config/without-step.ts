@@ -21,7 +21,7 @@ interface Version {
  * `settled` is the last version without the change. Returns undefined if it is still current. `restored`
  * has the units that the change replaces, by hash.
  */
-export function withoutStep(pending: Version, settled: Version | undefined) {
+export function withoutPending(pending: Version, settled: Version | undefined) {
   const core = [...pending.core.values()];
   const dropped = new Set(core.filter(isStep).flatMap((unit) => [unit.hash, ...addedBy(unit)]));
   const fallbacks = core.filter(({ body }) => body.startsWith(FALLBACK_PREFIX));

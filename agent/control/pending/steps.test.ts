@@ -6,7 +6,7 @@ import type { Listening } from "#agent/os/host/listening.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { appAddressesOf } from "./app-addresses.ts";
 import type { StepDeps } from "./step-run.ts";
-import { Steps } from "./steps.ts";
+import { PendingRunner } from "./steps.ts";
 
 const STEP = {
   id: "1",
@@ -25,7 +25,7 @@ function caller(leftMs: number | undefined) {
   const clock = new VirtualClock();
   const beganMs = clock.nowMs();
   const fallBacksAtMs: number[] = [];
-  const steps = new Steps({
+  const steps = new PendingRunner({
     host: "web",
     clock,
     timers: clock,

@@ -10,7 +10,7 @@ import { report, type StepDeps, StepOver, StepRun } from "./step-run.ts";
 import { StepVerification } from "./step-verification.ts";
 
 /** `pending` means: run the version, but do not persist it. */
-export type StepVerdict = "settled" | "pending" | { readonly refusal: string };
+export type PendingVerdict = "settled" | "pending" | { readonly refusal: string };
 
 const NOT_ARMED =
   "this host has rolled back the step, or its agent has restarted since the step began";
@@ -27,7 +27,7 @@ interface Running {
   deadline?: Timer;
 }
 
-export class Steps {
+export class PendingRunner {
   readonly #deps: StepDeps;
   readonly #saved: SavedStages;
   /** By id. */
@@ -44,13 +44,13 @@ export class Steps {
   }
 
   /** Call before a version with these steps runs. */
-  evaluate(steps: readonly PendingUnit[]): StepVerdict {
+  evaluate(steps: readonly PendingUnit[]): PendingVerdict {
     const verdicts = steps.map((step) => this.#evaluateOne(step));
     const refusal = verdicts.find((verdict) => typeof verdict !== "string");
     return refusal ?? (verdicts.includes("pending") ? "pending" : "settled");
   }
 
-  #evaluateOne(step: PendingUnit): StepVerdict {
+  #evaluateOne(step: PendingUnit): PendingVerdict {
     if (step.phase === "preparing") return "settled"; // it changes no resource yet
     if (step.id === this.#overdueId) return { refusal: OVERDUE };
     if (!this.#isOwn(step)) return "pending";

@@ -1,7 +1,7 @@
 // Simulates two versions of a service under one stream of requests, as an agent's rollout guard
 // sees them. Used to measure the error rates of agent/policy/canary-analysis.ts.
 import { SeededRandom } from "#agent/base/clock.ts";
-import { evaluateCanary, GROUP_SIZE, latencyIndex } from "#agent/policy/canary-analysis.ts";
+import { evaluateNewVersion, GROUP_SIZE, latencyIndex } from "#agent/policy/canary-analysis.ts";
 
 export interface Version {
   /** Share of requests that fail. */
@@ -42,7 +42,7 @@ export function stoppedAfter(
     if (!isNew) continue;
     requests++;
     if (hasFailed) failed++;
-    if (evaluateCanary(before, now, 0).is === "roll_back") return { requests, failed };
+    if (evaluateNewVersion(before, now, 0).is === "roll_back") return { requests, failed };
     if (requests % REQUESTS_KEPT === 0) groups = [noRequests(), noRequests()];
   }
   return undefined;
