@@ -1,13 +1,16 @@
 // Schemas of Gateway API route filters: header modification, redirect, URL rewrite, mirroring,
 // CORS and external authorization.
 // https://gateway-api.sigs.k8s.io/reference/spec/#httproutefilter
+
 import * as z from "zod";
+import { CORS_FIELDS } from "#agent/api/networking/cors-policy.ts";
 import { plainHeaderValue } from "#agent/api/schema/header-text.ts";
 import {
   bytesOfEdits,
   EDITS_BYTES_MAX,
   editableHeader,
   headerName,
+  redirectStatus,
 } from "#agent/api/schema/http-fields.ts";
 import { backend, hostname } from "#agent/api/schema/route-refs.ts";
 import {
@@ -80,13 +83,7 @@ const redirect = fields({
     .describe(
       "Default: the standard port of `scheme`, or without a scheme, the port that the client called.",
     ),
-  statusCode: z
-    .int()
-    .refine((v) => [301, 302, 303, 307, 308].includes(v), {
-      error: "must be 301, 302, 303, 307 or 308",
-    })
-    .optional()
-    .describe("Default 302."),
+  statusCode: redirectStatus.optional().describe("Default 302."),
 });
 export type RedirectFilterSpec = z.infer<typeof redirect>;
 
@@ -122,26 +119,13 @@ const cors = fields({
   )
     .optional()
     .describe("Origins that may send cross-origin requests. Any entry may match."),
-  allowMethods: list(
-    z.enum(["*", "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "CONNECT", "OPTIONS", "TRACE"]),
-  )
-    .optional()
-    .describe("Methods listed in the preflight response. `*` echoes the requested method."),
-  allowHeaders: list(headerName)
-    .optional()
-    .describe(
-      "Request headers listed in the preflight response. `*` echoes the requested headers.",
-    ),
+  allowMethods: CORS_FIELDS.allowMethods,
+  allowHeaders: CORS_FIELDS.allowHeaders,
   exposeHeaders: list(headerName).optional().describe("Response headers that scripts may read."),
   maxAge: atLeast(1)
     .optional()
     .describe("Seconds for which browsers may cache the preflight response. Default 5."),
-  allowCredentials: z
-    .boolean()
-    .optional()
-    .describe(
-      "Whether cross-origin requests may include credentials, such as cookies. Default false.",
-    ),
+  allowCredentials: CORS_FIELDS.allowCredentials,
 });
 export type CorsFilterSpec = z.infer<typeof cors>;
 

@@ -7,6 +7,7 @@ import { REGISTRY } from "#agent/api/extensions/module-source.ts";
 import { tcpKeepalive } from "#agent/api/networking/destination-rule.ts";
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import { headerFormat } from "#agent/api/schema/header-text.ts";
+import { requestPath } from "#agent/api/schema/http-fields.ts";
 import {
   across,
   choice,
@@ -95,11 +96,7 @@ const extensionProvider = fields(
     envoyExtAuthzHttp: fields(
       {
         ...extAuthzFields,
-        pathPrefix: z
-          .string()
-          .regex(/^\/[\x21-\x22\x24-\x7e]{0,1024}$/, {
-            error: "must begin with / and contain no spaces",
-          })
+        pathPrefix: requestPath
           .optional()
           .describe("Prefix added to the path of the check request."),
         includeRequestHeadersInCheck: headerNames

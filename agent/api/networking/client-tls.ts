@@ -14,6 +14,15 @@ const path = z
   .string()
   .regex(/^\/./, { error: "must be the absolute path of a file on the clients' hosts" });
 
+const SERVER_FIELDS = [
+  "credentialName",
+  "caCertificates",
+  "caCrl",
+  "subjectAltNames",
+  "sni",
+  "insecureSkipVerify",
+] as const;
+
 /**
  * The fields that each mode uses. Istio also ignores the others, except `sni` with ISTIO_MUTUAL.
  * Here, agents set that server name themselves.
@@ -21,24 +30,8 @@ const path = z
 const READ_BY = {
   DISABLE: [],
   ISTIO_MUTUAL: ["subjectAltNames"],
-  SIMPLE: [
-    "credentialName",
-    "caCertificates",
-    "caCrl",
-    "subjectAltNames",
-    "sni",
-    "insecureSkipVerify",
-  ],
-  MUTUAL: [
-    "credentialName",
-    "caCertificates",
-    "caCrl",
-    "subjectAltNames",
-    "sni",
-    "insecureSkipVerify",
-    "clientCertificate",
-    "privateKey",
-  ],
+  SIMPLE: SERVER_FIELDS,
+  MUTUAL: [...SERVER_FIELDS, "clientCertificate", "privateKey"],
 } as const satisfies Readonly<Record<string, readonly string[]>>;
 
 const tlsFields = fields(

@@ -17,6 +17,24 @@ const METHODS = [
  */
 const EXPOSED_CHARS_MAX = 640;
 
+/** The Gateway API's CORS filter has them too. */
+export const CORS_FIELDS = {
+  allowMethods: list(z.enum(METHODS))
+    .optional()
+    .describe("Methods listed in the preflight response. `*` echoes the requested method."),
+  allowHeaders: list(headerName)
+    .optional()
+    .describe(
+      "Request headers listed in the preflight response. `*` echoes the requested headers.",
+    ),
+  allowCredentials: z
+    .boolean()
+    .optional()
+    .describe(
+      "Whether cross-origin requests may include credentials, such as cookies. Default false.",
+    ),
+};
+
 export const corsPolicy = fields({
   allowOrigins: list(
     singleStringMatch.refine(({ exact }) => exact !== "", { error: "must not be empty" }),
@@ -26,14 +44,8 @@ export const corsPolicy = fields({
   allowOrigin: list(z.string())
     .optional()
     .describe("Older form that lists exact origins. Ignored if `allowOrigins` is set."),
-  allowMethods: list(z.enum(METHODS))
-    .optional()
-    .describe("Methods listed in the preflight response. `*` echoes the requested method."),
-  allowHeaders: list(headerName)
-    .optional()
-    .describe(
-      "Request headers listed in the preflight response. `*` echoes the requested headers.",
-    ),
+  allowMethods: CORS_FIELDS.allowMethods,
+  allowHeaders: CORS_FIELDS.allowHeaders,
   exposeHeaders: list(headerName)
     .check(
       across((names, report) => {
@@ -51,12 +63,7 @@ export const corsPolicy = fields({
     )
     .optional()
     .describe("How long browsers may cache the preflight response."),
-  allowCredentials: z
-    .boolean()
-    .optional()
-    .describe(
-      "Whether cross-origin requests may include credentials, such as cookies. Default false.",
-    ),
+  allowCredentials: CORS_FIELDS.allowCredentials,
   unmatchedPreflights: z
     .enum(["UNSPECIFIED", "FORWARD", "IGNORE"])
     .optional()

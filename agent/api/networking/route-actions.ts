@@ -1,7 +1,7 @@
 // Schemas of the actions of a VirtualService's HTTP route: redirects, direct responses, rewrites,
 // retries and fault injection.
 import * as z from "zod";
-import { authorityText, retryOn } from "#agent/api/schema/http-fields.ts";
+import { authorityText, redirectStatus, retryOn } from "#agent/api/schema/http-fields.ts";
 import {
   across,
   atLeast,
@@ -91,13 +91,7 @@ export const redirect = fields({
     .enum(["FROM_PROTOCOL_DEFAULT", "FROM_REQUEST_PORT"])
     .optional()
     .describe("FROM_PROTOCOL_DEFAULT: 80 or 443 by scheme. FROM_REQUEST_PORT: as requested."),
-  redirectCode: z
-    .int()
-    .refine((v) => [301, 302, 303, 307, 308].includes(v), {
-      error: "must be 301, 302, 303, 307 or 308",
-    })
-    .optional()
-    .describe("Status of the response. Default 301."),
+  redirectCode: redirectStatus.optional().describe("Status of the response. Default 301."),
 }).check(
   across((value, report) => {
     if (value.port !== undefined && value.derivePort !== undefined)

@@ -141,3 +141,11 @@ function retryReason(word: string): string | undefined {
       : `has ${word}, which is not a status from 100 to 599`;
   return `has ${JSON.stringify(word)}, which is not a retry condition; known are ${RETRY_CONDITIONS.join(", ")} and status codes`;
 }
+
+export const redirectStatus = z.int().refine((v) => [301, 302, 303, 307, 308].includes(v), {
+  error: "must be 301, 302, 303, 307 or 308",
+});
+
+export const requestPath = z.string().regex(/^\/[\x21-\x22\x24-\x7e]{0,1024}$/, {
+  error: "must begin with / and contain no spaces",
+});

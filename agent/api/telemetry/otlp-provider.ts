@@ -1,6 +1,8 @@
 // Schema of `extensionProviders[].opentelemetry` in the MeshConfig: a collector that receives OTLP.
 // https://istio.io/latest/docs/reference/config/istio.mesh.v1alpha1/#MeshConfig-ExtensionProvider-OpenTelemetryTracingProvider
+
 import * as z from "zod";
+import { requestPath } from "#agent/api/schema/http-fields.ts";
 import { across, duration, fields, list, nonEmptyList } from "#agent/api/schema/schema-parts.ts";
 import { HIDDEN_REASON, HIDDEN_VALUE } from "./provider-headers.ts";
 import { providerService } from "./provider-service.ts";
@@ -45,11 +47,7 @@ export const otlpEndpoint = {
     .optional()
     .describe("Export by gRPC, the default. The port must be of protocol GRPC or HTTP2."),
   http: fields({
-    path: z
-      .string()
-      .regex(/^\/[\x21-\x22\x24-\x7e]{0,1024}$/, {
-        error: "must begin with / and contain no spaces",
-      })
+    path: requestPath
       .optional()
       .describe("Default: OTLP's path of the signal, such as `/v1/traces`."),
     timeout,
