@@ -1,8 +1,116 @@
 // Generated from the resource schemas by `npm run generate` (derive-fields.ts). Do not edit.
+// biome-ignore-all format: generated, with one field on each line
 import type { FieldForm } from "./value-forms.ts";
 
-// biome-ignore format: generated, with one field on each line
-export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, FieldForm>>>> = {
+type Fields = Readonly<Record<string, FieldForm>>;
+
+const VIRTUAL_SERVICE_TCP: Fields = {
+  route: "destinations",
+};
+const DESTINATION_RULE_TRAFFIC_POLICY: Fields = {
+  loadBalancer: "mapping",
+  connectionPool: "mapping",
+  outlierDetection: "mapping",
+  retryBudget: "mapping",
+  tunnel: "mapping",
+  proxyProtocol: "mapping",
+};
+const DESTINATION_RULE_TRAFFIC_POLICY_TLS: Fields = {
+  mode: ["DISABLE","SIMPLE","MUTUAL","ISTIO_MUTUAL"],
+  caCertificates: "text",
+  caCrl: "text",
+  clientCertificate: "text",
+  privateKey: "text",
+  credentialName: "text",
+  sni: "text",
+  subjectAltNames: "texts",
+  insecureSkipVerify: "boolean",
+};
+const DESTINATION_RULE_TRAFFIC_POLICY_PORT_LEVEL_SETTINGS_PORT: Fields = {
+  number: "port",
+};
+const DESTINATION_RULE_TRAFFIC_POLICY_PORT_LEVEL_SETTINGS: Fields = {
+  loadBalancer: "mapping",
+  connectionPool: "mapping",
+  outlierDetection: "mapping",
+  retryBudget: "mapping",
+};
+const DESTINATION_RULE_WORKLOAD_SELECTOR: Fields = {
+  matchLabels: "labels",
+};
+const SERVICE_ENTRY_ENDPOINTS: Fields = {
+  address: "text",
+  ports: "mapping",
+  labels: "labels",
+  weight: "id",
+  locality: "text",
+  network: "text",
+  serviceAccount: "text",
+};
+const SERVICE_ENTRY_WORKLOAD_SELECTOR: Fields = {
+  labels: "labels",
+};
+const SIDECAR_INGRESS_PORT: Fields = {
+  number: "port",
+  name: "text",
+  protocol: "text",
+};
+const PEER_AUTHENTICATION_MTLS: Fields = {
+  mode: ["UNSET","DISABLE","PERMISSIVE","STRICT"],
+};
+const REQUEST_AUTHENTICATION_TARGET_REFS: Fields = {
+  kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
+  group: "string",
+  name: "text",
+};
+const REQUEST_AUTHENTICATION_JWT_RULES_OUTPUT_CLAIM_TO_HEADERS: Fields = {
+  header: "text",
+  claim: "text",
+};
+const OIDCAUTHENTICATION_TO_OPERATION: Fields = {
+  hosts: "texts",
+  notHosts: "texts",
+  ports: "ports",
+  notPorts: "ports",
+  methods: "texts",
+  notMethods: "texts",
+  paths: "paths",
+  notPaths: "paths",
+};
+const OIDCAUTHENTICATION_AUTHORIZATION_PARAMS: Fields = {
+  name: "text",
+  value: "text",
+};
+const AUTHORIZATION_POLICY_PROVIDER: Fields = {
+  name: "text",
+};
+const AUTHORIZATION_POLICY_RULES_WHEN: Fields = {
+  key: ["request.headers[NAME]","request.headers[:authority]","request.auth.claims[NAME]","connection.sni","destination.ip","destination.port","remote.ip","request.auth.audiences","request.auth.presenter","request.auth.principal","source.ip","source.namespace","source.principal","source.serviceAccount","source.trustDomain"],
+  values: "texts",
+  notValues: "texts",
+};
+const TRAFFIC_EXTENSION_MATCH: Fields = {
+  mode: ["UNDEFINED","CLIENT","SERVER","CLIENT_AND_SERVER"],
+};
+const TRAFFIC_EXTENSION_WASM_VM_CONFIG_ENV: Fields = {
+  name: "text",
+  valueFrom: ["INLINE","HOST"],
+  value: "string",
+};
+const BODY_LIMIT: Fields = {
+  maxSize: "sizeLimit",
+};
+const HTTPROUTE: Fields = {
+  parentRefs: "list",
+  hostnames: "list",
+  rules: "routeRules",
+};
+const TCPROUTE: Fields = {
+  parentRefs: "list",
+  rules: "routeRules",
+};
+
+export const SCHEMA_FIELDS: Readonly<Record<string, Fields>> = {
   "VirtualService": {
     hosts: "list",
     gateways: "list",
@@ -50,9 +158,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     sourceNamespace: "string",
     gateways: "list",
   },
-  "VirtualService.tcp": {
-    route: "destinations",
-  },
+  "VirtualService.tcp": VIRTUAL_SERVICE_TCP,
   "VirtualService.tls.match": {
     sniHosts: "texts",
     destinationSubnets: "list",
@@ -61,98 +167,26 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     sourceNamespace: "string",
     gateways: "list",
   },
-  "VirtualService.tls": {
-    route: "destinations",
-  },
+  "VirtualService.tls": VIRTUAL_SERVICE_TCP,
   "DestinationRule": {
     host: "text",
     exportTo: "list",
   },
-  "DestinationRule.trafficPolicy": {
-    loadBalancer: "mapping",
-    connectionPool: "mapping",
-    outlierDetection: "mapping",
-    retryBudget: "mapping",
-    tunnel: "mapping",
-    proxyProtocol: "mapping",
-  },
-  "DestinationRule.trafficPolicy.tls": {
-    mode: ["DISABLE","SIMPLE","MUTUAL","ISTIO_MUTUAL"],
-    caCertificates: "text",
-    caCrl: "text",
-    clientCertificate: "text",
-    privateKey: "text",
-    credentialName: "text",
-    sni: "text",
-    subjectAltNames: "texts",
-    insecureSkipVerify: "boolean",
-  },
-  "DestinationRule.trafficPolicy.portLevelSettings.port": {
-    number: "port",
-  },
-  "DestinationRule.trafficPolicy.portLevelSettings": {
-    loadBalancer: "mapping",
-    connectionPool: "mapping",
-    outlierDetection: "mapping",
-    retryBudget: "mapping",
-  },
-  "DestinationRule.trafficPolicy.portLevelSettings.tls": {
-    mode: ["DISABLE","SIMPLE","MUTUAL","ISTIO_MUTUAL"],
-    caCertificates: "text",
-    caCrl: "text",
-    clientCertificate: "text",
-    privateKey: "text",
-    credentialName: "text",
-    sni: "text",
-    subjectAltNames: "texts",
-    insecureSkipVerify: "boolean",
-  },
+  "DestinationRule.trafficPolicy": DESTINATION_RULE_TRAFFIC_POLICY,
+  "DestinationRule.trafficPolicy.tls": DESTINATION_RULE_TRAFFIC_POLICY_TLS,
+  "DestinationRule.trafficPolicy.portLevelSettings.port": DESTINATION_RULE_TRAFFIC_POLICY_PORT_LEVEL_SETTINGS_PORT,
+  "DestinationRule.trafficPolicy.portLevelSettings": DESTINATION_RULE_TRAFFIC_POLICY_PORT_LEVEL_SETTINGS,
+  "DestinationRule.trafficPolicy.portLevelSettings.tls": DESTINATION_RULE_TRAFFIC_POLICY_TLS,
   "DestinationRule.subsets": {
     name: "text",
     labels: "labels",
   },
-  "DestinationRule.subsets.trafficPolicy": {
-    loadBalancer: "mapping",
-    connectionPool: "mapping",
-    outlierDetection: "mapping",
-    retryBudget: "mapping",
-    tunnel: "mapping",
-    proxyProtocol: "mapping",
-  },
-  "DestinationRule.subsets.trafficPolicy.tls": {
-    mode: ["DISABLE","SIMPLE","MUTUAL","ISTIO_MUTUAL"],
-    caCertificates: "text",
-    caCrl: "text",
-    clientCertificate: "text",
-    privateKey: "text",
-    credentialName: "text",
-    sni: "text",
-    subjectAltNames: "texts",
-    insecureSkipVerify: "boolean",
-  },
-  "DestinationRule.subsets.trafficPolicy.portLevelSettings.port": {
-    number: "port",
-  },
-  "DestinationRule.subsets.trafficPolicy.portLevelSettings": {
-    loadBalancer: "mapping",
-    connectionPool: "mapping",
-    outlierDetection: "mapping",
-    retryBudget: "mapping",
-  },
-  "DestinationRule.subsets.trafficPolicy.portLevelSettings.tls": {
-    mode: ["DISABLE","SIMPLE","MUTUAL","ISTIO_MUTUAL"],
-    caCertificates: "text",
-    caCrl: "text",
-    clientCertificate: "text",
-    privateKey: "text",
-    credentialName: "text",
-    sni: "text",
-    subjectAltNames: "texts",
-    insecureSkipVerify: "boolean",
-  },
-  "DestinationRule.workloadSelector": {
-    matchLabels: "labels",
-  },
+  "DestinationRule.subsets.trafficPolicy": DESTINATION_RULE_TRAFFIC_POLICY,
+  "DestinationRule.subsets.trafficPolicy.tls": DESTINATION_RULE_TRAFFIC_POLICY_TLS,
+  "DestinationRule.subsets.trafficPolicy.portLevelSettings.port": DESTINATION_RULE_TRAFFIC_POLICY_PORT_LEVEL_SETTINGS_PORT,
+  "DestinationRule.subsets.trafficPolicy.portLevelSettings": DESTINATION_RULE_TRAFFIC_POLICY_PORT_LEVEL_SETTINGS,
+  "DestinationRule.subsets.trafficPolicy.portLevelSettings.tls": DESTINATION_RULE_TRAFFIC_POLICY_TLS,
+  "DestinationRule.workloadSelector": DESTINATION_RULE_WORKLOAD_SELECTOR,
   "Gateway": {
     selector: "labels",
     servers: "gatewayServers",
@@ -171,35 +205,11 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     protocol: "text",
     targetPort: "port",
   },
-  "ServiceEntry.endpoints": {
-    address: "text",
-    ports: "mapping",
-    labels: "labels",
-    weight: "id",
-    locality: "text",
-    network: "text",
-    serviceAccount: "text",
-  },
-  "ServiceEntry.workloadSelector": {
-    labels: "labels",
-  },
-  "WorkloadEntry": {
-    address: "text",
-    ports: "mapping",
-    labels: "labels",
-    weight: "id",
-    locality: "text",
-    network: "text",
-    serviceAccount: "text",
-  },
-  "Sidecar.workloadSelector": {
-    labels: "labels",
-  },
-  "Sidecar.ingress.port": {
-    number: "port",
-    name: "text",
-    protocol: "text",
-  },
+  "ServiceEntry.endpoints": SERVICE_ENTRY_ENDPOINTS,
+  "ServiceEntry.workloadSelector": SERVICE_ENTRY_WORKLOAD_SELECTOR,
+  "WorkloadEntry": SERVICE_ENTRY_ENDPOINTS,
+  "Sidecar.workloadSelector": SERVICE_ENTRY_WORKLOAD_SELECTOR,
+  "Sidecar.ingress.port": SIDECAR_INGRESS_PORT,
   "Sidecar.ingress": {
     captureMode: ["DEFAULT","IPTABLES","NONE"],
     bind: "text",
@@ -230,11 +240,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     serverCertificate: "text",
     privateKey: "text",
   },
-  "Sidecar.egress.port": {
-    number: "port",
-    name: "text",
-    protocol: "text",
-  },
+  "Sidecar.egress.port": SIDECAR_INGRESS_PORT,
   "Sidecar.egress": {
     captureMode: ["DEFAULT","IPTABLES","NONE"],
     bind: "text",
@@ -246,9 +252,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
   "Sidecar": {
     inboundConnectionPool: "mapping",
   },
-  "ProxyConfig.selector": {
-    matchLabels: "labels",
-  },
+  "ProxyConfig.selector": DESTINATION_RULE_WORKLOAD_SELECTOR,
   "ProxyConfig": {
     concurrency: "id",
     environmentVariables: "mapping",
@@ -256,23 +260,11 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
   "ProxyConfig.image": {
     imageType: "string",
   },
-  "PeerAuthentication.selector": {
-    matchLabels: "labels",
-  },
-  "PeerAuthentication.mtls": {
-    mode: ["UNSET","DISABLE","PERMISSIVE","STRICT"],
-  },
-  "PeerAuthentication.portLevelMtls": {
-    mode: ["UNSET","DISABLE","PERMISSIVE","STRICT"],
-  },
-  "RequestAuthentication.selector": {
-    matchLabels: "labels",
-  },
-  "RequestAuthentication.targetRefs": {
-    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
-    group: "string",
-    name: "text",
-  },
+  "PeerAuthentication.selector": DESTINATION_RULE_WORKLOAD_SELECTOR,
+  "PeerAuthentication.mtls": PEER_AUTHENTICATION_MTLS,
+  "PeerAuthentication.portLevelMtls": PEER_AUTHENTICATION_MTLS,
+  "RequestAuthentication.selector": DESTINATION_RULE_WORKLOAD_SELECTOR,
+  "RequestAuthentication.targetRefs": REQUEST_AUTHENTICATION_TARGET_REFS,
   "RequestAuthentication.jwtRules": {
     issuer: "text",
     audiences: "texts",
@@ -291,28 +283,10 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     name: "text",
     prefix: "string",
   },
-  "RequestAuthentication.jwtRules.outputClaimToHeaders": {
-    header: "text",
-    claim: "text",
-  },
-  "OIDCAuthentication.selector": {
-    matchLabels: "labels",
-  },
-  "OIDCAuthentication.targetRefs": {
-    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
-    group: "string",
-    name: "text",
-  },
-  "OIDCAuthentication.to.operation": {
-    hosts: "texts",
-    notHosts: "texts",
-    ports: "ports",
-    notPorts: "ports",
-    methods: "texts",
-    notMethods: "texts",
-    paths: "paths",
-    notPaths: "paths",
-  },
+  "RequestAuthentication.jwtRules.outputClaimToHeaders": REQUEST_AUTHENTICATION_JWT_RULES_OUTPUT_CLAIM_TO_HEADERS,
+  "OIDCAuthentication.selector": DESTINATION_RULE_WORKLOAD_SELECTOR,
+  "OIDCAuthentication.targetRefs": REQUEST_AUTHENTICATION_TARGET_REFS,
+  "OIDCAuthentication.to.operation": OIDCAUTHENTICATION_TO_OPERATION,
   "OIDCAuthentication": {
     issuer: "text",
     clientId: "text",
@@ -326,33 +300,19 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     logoutPath: "text",
     postLogoutRedirectUri: "text",
   },
-  "OIDCAuthentication.authorizationParams": {
-    name: "text",
-    value: "text",
-  },
-  "OIDCAuthentication.outputClaimToHeaders": {
-    header: "text",
-    claim: "text",
-  },
+  "OIDCAuthentication.authorizationParams": OIDCAUTHENTICATION_AUTHORIZATION_PARAMS,
+  "OIDCAuthentication.outputClaimToHeaders": REQUEST_AUTHENTICATION_JWT_RULES_OUTPUT_CLAIM_TO_HEADERS,
   "OIDCAuthentication.session": {
     lifetime: "time",
     refreshInterval: "time",
     gracePeriod: "time",
   },
-  "AuthorizationPolicy.selector": {
-    matchLabels: "labels",
-  },
-  "AuthorizationPolicy.targetRefs": {
-    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
-    group: "string",
-    name: "text",
-  },
+  "AuthorizationPolicy.selector": DESTINATION_RULE_WORKLOAD_SELECTOR,
+  "AuthorizationPolicy.targetRefs": REQUEST_AUTHENTICATION_TARGET_REFS,
   "AuthorizationPolicy": {
     action: ["ALLOW","DENY","AUDIT","CUSTOM"],
   },
-  "AuthorizationPolicy.provider": {
-    name: "text",
-  },
+  "AuthorizationPolicy.provider": AUTHORIZATION_POLICY_PROVIDER,
   "AuthorizationPolicy.rules.from.source": {
     principals: "texts",
     notPrincipals: "texts",
@@ -369,21 +329,8 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     remoteIpBlocks: "blocks",
     notRemoteIpBlocks: "blocks",
   },
-  "AuthorizationPolicy.rules.to.operation": {
-    hosts: "texts",
-    notHosts: "texts",
-    ports: "ports",
-    notPorts: "ports",
-    methods: "texts",
-    notMethods: "texts",
-    paths: "paths",
-    notPaths: "paths",
-  },
-  "AuthorizationPolicy.rules.when": {
-    key: ["request.headers[NAME]","request.headers[:authority]","request.auth.claims[NAME]","connection.sni","destination.ip","destination.port","remote.ip","request.auth.audiences","request.auth.presenter","request.auth.principal","source.ip","source.namespace","source.principal","source.serviceAccount","source.trustDomain"],
-    values: "texts",
-    notValues: "texts",
-  },
+  "AuthorizationPolicy.rules.to.operation": OIDCAUTHENTICATION_TO_OPERATION,
+  "AuthorizationPolicy.rules.when": AUTHORIZATION_POLICY_RULES_WHEN,
   "Telemetry": {
     selector: "mapping",
     targetRefs: "list",
@@ -391,24 +338,14 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     tracing: "list",
     accessLogging: "list",
   },
-  "TrafficExtension.selector": {
-    matchLabels: "labels",
-  },
-  "TrafficExtension.targetRefs": {
-    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
-    group: "string",
-    name: "text",
-  },
+  "TrafficExtension.selector": DESTINATION_RULE_WORKLOAD_SELECTOR,
+  "TrafficExtension.targetRefs": REQUEST_AUTHENTICATION_TARGET_REFS,
   "TrafficExtension": {
     phase: ["UNSPECIFIED","UNSPECIFIED_PHASE","AUTHN","AUTHZ","STATS"],
     priority: "integer",
   },
-  "TrafficExtension.match": {
-    mode: ["UNDEFINED","CLIENT","SERVER","CLIENT_AND_SERVER"],
-  },
-  "TrafficExtension.match.ports": {
-    number: "port",
-  },
+  "TrafficExtension.match": TRAFFIC_EXTENSION_MATCH,
+  "TrafficExtension.match.ports": DESTINATION_RULE_TRAFFIC_POLICY_PORT_LEVEL_SETTINGS_PORT,
   "TrafficExtension.wasm": {
     url: "text",
     sha256: "string",
@@ -419,23 +356,13 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     type: ["UNSPECIFIED_PLUGIN_TYPE","HTTP"],
     failStrategy: ["FAIL_CLOSE","FAIL_OPEN","FAIL_RELOAD"],
   },
-  "TrafficExtension.wasm.vmConfig.env": {
-    name: "text",
-    valueFrom: ["INLINE","HOST"],
-    value: "string",
-  },
+  "TrafficExtension.wasm.vmConfig.env": TRAFFIC_EXTENSION_WASM_VM_CONFIG_ENV,
   "TrafficExtension.lua": {
     inlineCode: "text",
     failStrategy: ["FAIL_CLOSE","FAIL_OPEN","FAIL_RELOAD"],
   },
-  "WasmPlugin.selector": {
-    matchLabels: "labels",
-  },
-  "WasmPlugin.targetRefs": {
-    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
-    group: "string",
-    name: "text",
-  },
+  "WasmPlugin.selector": DESTINATION_RULE_WORKLOAD_SELECTOR,
+  "WasmPlugin.targetRefs": REQUEST_AUTHENTICATION_TARGET_REFS,
   "WasmPlugin": {
     phase: ["UNSPECIFIED","UNSPECIFIED_PHASE","AUTHN","AUTHZ","STATS"],
     priority: "integer",
@@ -448,32 +375,16 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     type: ["UNSPECIFIED_PLUGIN_TYPE","HTTP"],
     failStrategy: ["FAIL_CLOSE","FAIL_OPEN","FAIL_RELOAD"],
   },
-  "WasmPlugin.match": {
-    mode: ["UNDEFINED","CLIENT","SERVER","CLIENT_AND_SERVER"],
-  },
-  "WasmPlugin.match.ports": {
-    number: "port",
-  },
-  "WasmPlugin.vmConfig.env": {
-    name: "text",
-    valueFrom: ["INLINE","HOST"],
-    value: "string",
-  },
-  "EnvoyFilter.workloadSelector": {
-    labels: "labels",
-  },
-  "EnvoyFilter.targetRefs": {
-    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
-    group: "string",
-    name: "text",
-  },
+  "WasmPlugin.match": TRAFFIC_EXTENSION_MATCH,
+  "WasmPlugin.match.ports": DESTINATION_RULE_TRAFFIC_POLICY_PORT_LEVEL_SETTINGS_PORT,
+  "WasmPlugin.vmConfig.env": TRAFFIC_EXTENSION_WASM_VM_CONFIG_ENV,
+  "EnvoyFilter.workloadSelector": SERVICE_ENTRY_WORKLOAD_SELECTOR,
+  "EnvoyFilter.targetRefs": REQUEST_AUTHENTICATION_TARGET_REFS,
   "EnvoyFilter": {
     priority: "integer",
     configPatches: "list",
   },
-  "RateLimit.selector": {
-    matchLabels: "labels",
-  },
+  "RateLimit.selector": DESTINATION_RULE_WORKLOAD_SELECTOR,
   "RateLimit.limits": {
     name: "text",
     scope: ["HOST","MESH"],
@@ -488,21 +399,8 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
   "RateLimit.limits.outbound": {
     hosts: "texts",
   },
-  "RateLimit.limits.to.operation": {
-    hosts: "texts",
-    notHosts: "texts",
-    ports: "ports",
-    notPorts: "ports",
-    methods: "texts",
-    notMethods: "texts",
-    paths: "paths",
-    notPaths: "paths",
-  },
-  "RateLimit.limits.when": {
-    key: ["request.headers[NAME]","request.headers[:authority]","request.auth.claims[NAME]","connection.sni","destination.ip","destination.port","remote.ip","request.auth.audiences","request.auth.presenter","request.auth.principal","source.ip","source.namespace","source.principal","source.serviceAccount","source.trustDomain"],
-    values: "texts",
-    notValues: "texts",
-  },
+  "RateLimit.limits.to.operation": OIDCAUTHENTICATION_TO_OPERATION,
+  "RateLimit.limits.when": AUTHORIZATION_POLICY_RULES_WHEN,
   "RateLimit.limits.by": {
     identity: "true",
     address: "true",
@@ -512,33 +410,15 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
   "RateLimit.limits.cost": {
     responseHeader: "text",
   },
-  "RateLimit.limits.denialHeaders": {
-    name: "text",
-    value: "text",
-  },
-  "RateLimit.external.provider": {
-    name: "text",
-  },
+  "RateLimit.limits.denialHeaders": OIDCAUTHENTICATION_AUTHORIZATION_PARAMS,
+  "RateLimit.external.provider": AUTHORIZATION_POLICY_PROVIDER,
   "RateLimit.external": {
     domain: "text",
     dryRun: "boolean",
     responseHeaders: "boolean",
   },
-  "RateLimit.external.descriptors.to.operation": {
-    hosts: "texts",
-    notHosts: "texts",
-    ports: "ports",
-    notPorts: "ports",
-    methods: "texts",
-    notMethods: "texts",
-    paths: "paths",
-    notPaths: "paths",
-  },
-  "RateLimit.external.descriptors.when": {
-    key: ["request.headers[NAME]","request.headers[:authority]","request.auth.claims[NAME]","connection.sni","destination.ip","destination.port","remote.ip","request.auth.audiences","request.auth.presenter","request.auth.principal","source.ip","source.namespace","source.principal","source.serviceAccount","source.trustDomain"],
-    values: "texts",
-    notValues: "texts",
-  },
+  "RateLimit.external.descriptors.to.operation": OIDCAUTHENTICATION_TO_OPERATION,
+  "RateLimit.external.descriptors.when": AUTHORIZATION_POLICY_RULES_WHEN,
   "RateLimit.external.descriptors.entries": {
     key: "text",
     value: "text",
@@ -547,72 +427,23 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     address: "true",
     identity: "true",
   },
-  "BodyLimit.selector": {
-    matchLabels: "labels",
-  },
-  "BodyLimit.targetRefs": {
-    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
-    group: "string",
-    name: "text",
-  },
-  "BodyLimit": {
-    maxSize: "sizeLimit",
-  },
-  "BodyLimit.rules.to.operation": {
-    hosts: "texts",
-    notHosts: "texts",
-    ports: "ports",
-    notPorts: "ports",
-    methods: "texts",
-    notMethods: "texts",
-    paths: "paths",
-    notPaths: "paths",
-  },
-  "BodyLimit.rules": {
-    maxSize: "sizeLimit",
-  },
-  "ErrorPage.selector": {
-    matchLabels: "labels",
-  },
-  "ErrorPage.targetRefs": {
-    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
-    group: "string",
-    name: "text",
-  },
-  "ErrorPage.pages.to.operation": {
-    hosts: "texts",
-    notHosts: "texts",
-    ports: "ports",
-    notPorts: "ports",
-    methods: "texts",
-    notMethods: "texts",
-    paths: "paths",
-    notPaths: "paths",
-  },
+  "BodyLimit.selector": DESTINATION_RULE_WORKLOAD_SELECTOR,
+  "BodyLimit.targetRefs": REQUEST_AUTHENTICATION_TARGET_REFS,
+  "BodyLimit": BODY_LIMIT,
+  "BodyLimit.rules.to.operation": OIDCAUTHENTICATION_TO_OPERATION,
+  "BodyLimit.rules": BODY_LIMIT,
+  "ErrorPage.selector": DESTINATION_RULE_WORKLOAD_SELECTOR,
+  "ErrorPage.targetRefs": REQUEST_AUTHENTICATION_TARGET_REFS,
+  "ErrorPage.pages.to.operation": OIDCAUTHENTICATION_TO_OPERATION,
   "ErrorPage.pages": {
     statuses: "list",
     contentType: "text",
     body: "text",
     interceptErrors: "boolean",
   },
-  "Compression.selector": {
-    matchLabels: "labels",
-  },
-  "Compression.targetRefs": {
-    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
-    group: "string",
-    name: "text",
-  },
-  "Compression.to.operation": {
-    hosts: "texts",
-    notHosts: "texts",
-    ports: "ports",
-    notPorts: "ports",
-    methods: "texts",
-    notMethods: "texts",
-    paths: "paths",
-    notPaths: "paths",
-  },
+  "Compression.selector": DESTINATION_RULE_WORKLOAD_SELECTOR,
+  "Compression.targetRefs": REQUEST_AUTHENTICATION_TARGET_REFS,
+  "Compression.to.operation": OIDCAUTHENTICATION_TO_OPERATION,
   "Compression.encodings": {
     name: ["zstd","br","gzip"],
     level: "count",
@@ -622,14 +453,8 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     minBytes: "count",
     disabled: "boolean",
   },
-  "ListenerPolicy.selector": {
-    matchLabels: "labels",
-  },
-  "ListenerPolicy.targetRefs": {
-    kind: ["Service","ServiceEntry","Gateway","GatewayClass"],
-    group: "string",
-    name: "text",
-  },
+  "ListenerPolicy.selector": DESTINATION_RULE_WORKLOAD_SELECTOR,
+  "ListenerPolicy.targetRefs": REQUEST_AUTHENTICATION_TARGET_REFS,
   "ListenerPolicy": {
     listeners: "list",
     ports: "list",
@@ -645,9 +470,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     tcpIdleTimeout: "text",
     grpcWeb: "boolean",
   },
-  "ConcurrencyLimit.selector": {
-    matchLabels: "labels",
-  },
+  "ConcurrencyLimit.selector": DESTINATION_RULE_WORKLOAD_SELECTOR,
   "ConcurrencyLimit": {
     maxRequests: "count",
   },
@@ -760,11 +583,7 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     controllerName: "text",
     description: "string",
   },
-  "HTTPRoute": {
-    parentRefs: "list",
-    hostnames: "list",
-    rules: "routeRules",
-  },
+  "HTTPRoute": HTTPROUTE,
   "ReferenceGrant.from": {
     group: "string",
     kind: "text",
@@ -775,24 +594,10 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Readonly<Record<string, Fiel
     kind: "text",
     name: "text",
   },
-  "GRPCRoute": {
-    parentRefs: "list",
-    hostnames: "list",
-    rules: "routeRules",
-  },
-  "TCPRoute": {
-    parentRefs: "list",
-    rules: "routeRules",
-  },
-  "TLSRoute": {
-    parentRefs: "list",
-    hostnames: "list",
-    rules: "routeRules",
-  },
-  "UDPRoute": {
-    parentRefs: "list",
-    rules: "routeRules",
-  },
+  "GRPCRoute": HTTPROUTE,
+  "TCPRoute": TCPROUTE,
+  "TLSRoute": HTTPROUTE,
+  "UDPRoute": TCPROUTE,
   "BackendTLSPolicy": {
     targetRefs: "targets",
     validation: "backendValidation",
