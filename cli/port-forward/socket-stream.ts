@@ -28,7 +28,9 @@ export class SocketStream implements Stream {
 
   write(bytes: Uint8Array, start: number, end: number): number {
     if (!this.#socket.writable || this.#socket.writableNeedDrain) return 0;
-    this.#socket.write(Buffer.from(bytes.subarray(start, end))); // the socket keeps a reference
+    const copy = Buffer.allocUnsafe(end - start); // the socket keeps a reference
+    copy.set(bytes.subarray(start, end));
+    this.#socket.write(copy);
     return end - start;
   }
 
