@@ -7,6 +7,7 @@ import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { GossipPeer } from "#agent/api/session/gossip.ts";
+import { assert } from "#agent/base/assert.ts";
 import { SeededRandom, type Timers } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
@@ -55,7 +56,11 @@ async function node(
       timers,
       heartbeats: undefined,
       random: new SeededRandom(port),
-      log: SILENT_LOG,
+      log: { ...SILENT_LOG, error: (message) => void events.push(message) },
+      onCheckMessage: (text) => {
+        assert(text !== "bug", "the test's handler is broken");
+        events.push(text);
+      },
       onHealth: (host, health) => {
         events.push(`${host} ${health}`);
         if (health === "up" || health === "removed") down.delete(host);
@@ -112,6 +117,14 @@ test("members discover each other, mark a crashed member down, and mark it up wh
   const back = await node("c");
   introduce([a, b, back]);
   await until(() => a.down.size + b.down.size === 0 && knowsAll([a, b, back]));
+});
+
+test("a failed assertion ends only the handling of its datagram", async () => {
+  const [a, b] = [await node("a"), await node("b")];
+  introduce([a, b]);
+  for (const text of ["bug", "hint a"]) a.session.sendCheckMessage(b.peer, text);
+  await until(() => b.events.includes("hint a"));
+  expect(b.events).toContain("internal error in gossip");
 });
 
 test("keys rotate without an outage, and a member without a valid key is ignored", async () => {
