@@ -1,7 +1,7 @@
 // The listeners of one data thread. All threads open the same ports (SO_REUSEPORT); the kernel spreads connections over them.
 import type { Timer } from "#agent/base/clock.ts";
-import type { DemoHostConfig } from "#agent/base/net/demo-address.ts";
 import type { MeshRefusal, OriginalDestination, Stream } from "#agent/base/net/net.ts";
+import type { DemoHostConfig } from "#agent/contracts/hosts/demo-address.ts";
 import { ContainerCalls } from "./container-conntrack.ts";
 import type { Loop } from "./loop/loop.ts";
 import { localEnd } from "./loop/socket.ts";

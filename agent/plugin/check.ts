@@ -1,7 +1,7 @@
 // Validates a plug-in before it is stored, by starting it in the sandbox.
 
 import { type LogFields, SILENT_LOG } from "#agent/base/log.ts";
-import { PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
+import { PLUGIN_LIMITS } from "#agent/contracts/filters/plugin-limits.ts";
 import type { LuaCode, WasmCode } from "#agent/policy/plugins.ts";
 import type { PluginDeps } from "./deps.ts";
 import type { GrpcStream, PluginFailure, PluginHost } from "./plugin.ts";

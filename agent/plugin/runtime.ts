@@ -1,6 +1,6 @@
 // The plug-ins of one thread, and the memory budgets that they share.
 
-import type { PluginLimits } from "#agent/base/plugin-limits.ts";
+import type { PluginLimits } from "#agent/contracts/filters/plugin-limits.ts";
 import type { LuaCode, SandboxConfig, WasmCode } from "#agent/policy/plugins.ts";
 import type { PluginDeps } from "./deps.ts";
 import type { Plugin, PluginHost, PluginRuntime } from "./plugin.ts";

@@ -7,7 +7,7 @@
 
 import { Backoff } from "#agent/base/backoff.ts";
 import type { Timer } from "#agent/base/clock.ts";
-import { limitExceeded, MIB, type PluginLimits } from "#agent/base/plugin-limits.ts";
+import { limitExceeded, MIB, type PluginLimits } from "#agent/contracts/filters/plugin-limits.ts";
 import type { LuaCode, SandboxConfig, WasmCode } from "#agent/policy/plugins.ts";
 import type { PluginDeps } from "./deps.ts";
 import { LuaVm } from "./lua/lua-vm.ts";

@@ -2,7 +2,7 @@
 
 import { readText } from "#agent/base/bytes.ts";
 import type { LogFields, LogLevel } from "#agent/base/log.ts";
-import type { PluginLimits } from "#agent/base/plugin-limits.ts";
+import type { PluginLimits } from "#agent/contracts/filters/plugin-limits.ts";
 import type { PluginDeps } from "./deps.ts";
 import type { PluginFailure } from "./plugin.ts";
 import type { UsageObserver } from "./sandbox/budget.ts";

@@ -1,8 +1,8 @@
 // The parts that Wasm and Lua plug-ins share: a sandbox, its open streams, its HTTP calls, and the
 // accounting of memory that the host holds for them. As in Envoy, one running instance is a VM.
 
-import { limitExceeded, type PluginLimits } from "#agent/base/plugin-limits.ts";
-import { WORKLOAD_VARIABLES } from "#agent/base/plugin-variables.ts";
+import { limitExceeded, type PluginLimits } from "#agent/contracts/filters/plugin-limits.ts";
+import { WORKLOAD_VARIABLES } from "#agent/contracts/filters/plugin-variables.ts";
 import { CoarseClock } from "./coarse-clock.ts";
 import type { PluginDeps } from "./deps.ts";
 import type {

@@ -3,14 +3,14 @@
 // time. It may be re-run after every response (docs/design/safe-changes.md).
 
 import { ROLLOUT_COUNTERS } from "#agent/api/ironmesh/rollout-status.ts";
+import { bucketIndex, histogramQuantile } from "#agent/base/quantile.ts";
 import {
   CONFIDENCE,
   type Criteria,
   compareSamples,
   DEFAULT_CRITERIA,
-} from "#agent/base/statistics/compare-samples.ts";
-import { isVerified, SUCCESSES_MIN } from "#agent/base/statistics/health.ts";
-import { bucketIndex, histogramQuantile } from "#agent/base/statistics/quantile.ts";
+} from "#agent/contracts/health/compare-samples.ts";
+import { isVerified, SUCCESSES_MIN } from "#agent/contracts/health/health.ts";
 
 /**
  * Request counts by index: harmful calls, neutral calls (call-outcome.ts), then one count per latency

@@ -3,7 +3,7 @@ import type { NamedProbe } from "#agent/api/ironmesh/workload-probes.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import { isInRanges, type PortRange } from "#agent/base/net/port-ranges.ts";
 import type { TlsSettings } from "#agent/base/net/tls-settings.ts";
-import type { TaskLocations } from "#agent/base/task-mark.ts";
+import type { TaskLocations } from "#agent/contracts/hosts/task-mark.ts";
 import type { Authorization, ConditionMatch, OperationMatch } from "./authorization-rules.ts";
 import type { AppPool } from "./clusters.ts";
 import type { TokenRule } from "./jwt-rules.ts";

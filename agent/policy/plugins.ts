@@ -1,7 +1,11 @@
 // A plug-in in the snapshot. TrafficExtension, WasmPlugin and EnvoyFilter all compile to this form.
 
-import type { ExtProcSettings } from "#agent/base/ext-proc.ts";
-import { type LimitName, PLUGIN_LIMITS, type PluginLimits } from "#agent/base/plugin-limits.ts";
+import type { ExtProcSettings } from "#agent/contracts/filters/ext-proc.ts";
+import {
+  type LimitName,
+  PLUGIN_LIMITS,
+  type PluginLimits,
+} from "#agent/contracts/filters/plugin-limits.ts";
 import type { PolicyScope } from "./policy-scope.ts";
 
 /**

@@ -68,7 +68,7 @@ export interface HeaderOps {
   readonly response: HeaderEdit;
 }
 export interface HeaderEdit {
-  /** Values of `set` and `add` contain command operators (agent/base/format/field-format.ts). */
+  /** Values of `set` and `add` contain command operators (agent/contracts/logs/field-format.ts). */
   readonly isFormat?: true | undefined;
   readonly set: readonly HeaderField[];
   readonly add: readonly HeaderField[];

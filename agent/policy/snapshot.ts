@@ -9,7 +9,7 @@ import type { FailClosedResource, ReleasedAddress } from "#agent/api/session/ses
 import type { AuditSettings } from "#agent/api/telemetry/audit-sinks.ts";
 import type { KeepaliveTimes } from "#agent/base/net/net.ts";
 import type { PortRange } from "#agent/base/net/port-ranges.ts";
-import type { TaskHost } from "#agent/base/task-host.ts";
+import type { TaskHost } from "#agent/contracts/hosts/task-host.ts";
 import type { Cluster, Endpoint } from "./clusters.ts";
 import type { GatewayDatagrams, GatewayPort } from "./gateway-ports.ts";
 import type { FailingByCheck, HealthCheck } from "./health-checks.ts";

@@ -2,7 +2,7 @@
 // gateway path. Each public method serves one kind of listener.
 
 import type { MeshPeer, OriginalDestination, Stream } from "#agent/base/net/net.ts";
-import { faultOfDenial } from "#agent/base/statistics/call-fault.ts";
+import { faultOfDenial } from "#agent/contracts/health/call-fault.ts";
 import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
 import { isViaGateway } from "#agent/policy/networks.ts";
 import type { DynamicPeer } from "#agent/policy/snapshot.ts";

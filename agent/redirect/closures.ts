@@ -2,7 +2,7 @@
 import { existsSync } from "node:fs";
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import { isInRanges } from "#agent/base/net/port-ranges.ts";
-import { taskIdOf } from "#agent/base/task-host.ts";
+import { taskIdOf } from "#agent/contracts/hosts/task-host.ts";
 import { cgroupMounts, readCgroup } from "#agent/os/host/cgroup.ts";
 import { knownUidOf, usesDirectory } from "#agent/os/host/host-users.ts";
 import { ListeningSockets } from "#agent/os/host/listening.ts";

@@ -2,11 +2,11 @@
 // host, and which ports and endpoints are captured.
 
 import { LISTENER_RANGE } from "#agent/api/schema/constants.ts";
-import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import { parseListenAddress } from "#agent/base/net/listen-address.ts";
 import type { PortRange } from "#agent/base/net/port-ranges.ts";
-import type { TaskHost } from "#agent/base/task-host.ts";
+import { isCgroupPath } from "#agent/contracts/hosts/cgroup-path.ts";
+import type { TaskHost } from "#agent/contracts/hosts/task-host.ts";
 import type { Owner } from "#agent/os/host/cgroup.ts";
 import type { ContainerBridge } from "#agent/os/host/container-bridges.ts";
 import type { SliceState } from "#agent/os/host/slice.ts";

@@ -3,7 +3,7 @@
 // together. Only a later step of the rollout lets requests through again.
 
 import type { Slots } from "#agent/base/slots.ts";
-import { type Outcome, weightOf } from "#agent/base/statistics/call-outcome.ts";
+import { type Outcome, weightOf } from "#agent/contracts/health/call-outcome.ts";
 import {
   evaluateNewVersion,
   FAILED,

@@ -2,7 +2,7 @@
 // waits in connect(). worker.ts loads this once it serves. Until then, all connections are
 // accepted.
 
-import type { PendingConnect } from "#agent/base/net/pending-connect.ts";
+import type { PendingConnect } from "#agent/contracts/mesh/pending-connect.ts";
 import { ConntrackRestorer, type ConntrackRestorerDeps } from "#agent/os/container-conntrack.ts";
 import { preloadUsers, uidOf } from "#agent/os/host/host-facts.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";

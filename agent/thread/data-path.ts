@@ -11,7 +11,7 @@ import {
   WINDOW_BUDGET_LIMITS,
 } from "#agent/base/net/window-budget.ts";
 import { SharedSlots } from "#agent/base/slots.ts";
-import { taskWorkloadOf } from "#agent/base/task-mark.ts";
+import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
 import type { FromThread, ThreadConfig } from "#agent/control/supervisor/thread-messages.ts";
 import type { DenialLogConfig } from "#agent/observe/logs/denial-log.ts";
 import { DenialLog } from "#agent/observe/logs/denial-log.ts";

@@ -1,6 +1,7 @@
 // Explicit listeners for the demo's rootless mode. Each port supplies the original destination and the workload that the redirect would.
-import type { DemoHostConfig, DemoPort } from "#agent/base/net/demo-address.ts";
+
 import type { Stream } from "#agent/base/net/net.ts";
+import type { DemoHostConfig, DemoPort } from "#agent/contracts/hosts/demo-address.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";
 import { listenOn, type TcpListener } from "#agent/os/tcp/tcp-listener.ts";
 import type { DataPlane } from "#agent/proxy/data-plane.ts";

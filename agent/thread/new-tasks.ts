@@ -1,6 +1,6 @@
 // Wires the hold for new tasks' connections to the data plane and the kernel.
 import { isVirtual } from "#agent/base/net/ip-text.ts";
-import type { PendingConnect } from "#agent/base/net/pending-connect.ts";
+import type { PendingConnect } from "#agent/contracts/mesh/pending-connect.ts";
 import { NetworkNamespaces } from "#agent/os/host/network-namespaces.ts";
 import { networkOwnerOf, TaskCgroups } from "#agent/os/host/task-cgroups.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";

@@ -1,6 +1,7 @@
 // Connects a data thread's OpenID Connect filter to the main thread.
-import { PendingQueries } from "#agent/base/pending-queries.ts";
+
 import { err } from "#agent/base/result.ts";
+import { PendingQueries } from "#agent/contracts/mesh/pending-queries.ts";
 import type { FromThread } from "#agent/control/supervisor/thread-messages.ts";
 import { cookieCipher } from "#agent/pki/oidc/cookie-cipher.ts";
 import type { OidcResult } from "#agent/policy/oidc/session.ts";

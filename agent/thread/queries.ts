@@ -1,7 +1,7 @@
 // A data thread's handlers of the main thread's queries (agent/control/supervisor/thread-queries.ts).
 
 import type { CredentialState } from "#agent/base/net/tls-settings.ts";
-import type { Query } from "#agent/base/pending-queries.ts";
+import type { Query } from "#agent/contracts/mesh/pending-queries.ts";
 import type { ThreadQueries, ThreadQueryName } from "#agent/control/supervisor/thread-queries.ts";
 import { CONNECT_QUEUE } from "#agent/os/tcp/listener-names.ts";
 import { findListeningPorts } from "#agent/proxy/connect-check/listening-apps.ts";

@@ -7,7 +7,7 @@ import {
   type MovedRelay,
   type MovedSocket,
   mapSockets,
-} from "#agent/base/net/relay-state.ts";
+} from "#agent/contracts/mesh/relay-state.ts";
 import type {
   HandoverFromThread,
   HandoverToThread,

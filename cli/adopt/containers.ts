@@ -1,7 +1,7 @@
 // Attributes observed traffic to containers. The kernel counts by address, and Docker or podman
 // supply the names.
 import type { Listener, Observation } from "#agent/api/operator/observation.ts";
-import type { ContainersLine } from "#agent/base/net/containers-line.ts";
+import type { ContainersLine } from "#agent/contracts/hosts/containers-line.ts";
 import type { CallCounts, Counted } from "./counters.ts";
 
 export class Containers {

@@ -4,7 +4,7 @@
 // open sockets would miss.
 import { type ChildProcess, spawn } from "node:child_process";
 import { type Observation, OPENINGS, type Opening } from "#agent/api/operator/observation.ts";
-import { type ListedTable, parseListing } from "#agent/base/format/nft-listing.ts";
+import { type ListedTable, parseListing } from "#agent/io/nft-listing.ts";
 import { childDirectory, runProgram } from "#agent/io/program.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import { publishedText, tableText } from "./counter-rules.ts";

@@ -4,7 +4,7 @@
 import type { HostTraffic, HostUpgrade } from "#agent/api/messages/upgrade-report.ts";
 import { EXIT_ROLLED_BACK } from "#agent/api/operator/change-phases.ts";
 import { TRAFFIC_WINDOW_SECONDS_MAX, type UpgradeOrder } from "#agent/api/session/upgrades.ts";
-import { isVerified } from "#agent/base/statistics/health.ts";
+import { isVerified } from "#agent/contracts/health/health.ts";
 import { CommandFailure, EXIT_FAILED } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { Refusal } from "#cli/client/server-client.ts";

@@ -10,8 +10,8 @@ import {
   type CallCounts,
   compareSamples,
   DEFAULT_CRITERIA,
-} from "#agent/base/statistics/compare-samples.ts";
-import { evaluateSilence, SENSITIVITY } from "#agent/base/statistics/vanished-traffic.ts";
+} from "#agent/contracts/health/compare-samples.ts";
+import { evaluateSilence, SENSITIVITY } from "#agent/contracts/health/vanished-traffic.ts";
 
 export interface Comparison {
   readonly wave: readonly { readonly host: string; readonly services: readonly string[] }[];

@@ -5,7 +5,7 @@ import type { HostCalls, TappedCalls } from "#agent/api/messages/tap-result.ts";
 import type { TapRequest, TapResponse } from "#agent/api/session/taps.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
-import type { AccessRecord } from "#agent/base/format/logged-call.ts";
+import type { AccessRecord } from "#agent/contracts/logs/logged-call.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Context } from "./contexts.ts";
 import { Refusal, ServerClient } from "./server-client.ts";

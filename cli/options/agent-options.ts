@@ -17,8 +17,8 @@ import {
   parseOptions,
 } from "#agent/api/options/option-table.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import { isDemoAddress } from "#agent/base/net/demo-address.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { isDemoAddress } from "#agent/contracts/hosts/demo-address.ts";
 import { orUsage, usage } from "#cli/base/failure.ts";
 import { withConfigFile } from "./config-file.ts";
 

@@ -5,8 +5,8 @@ import type { PluginTestReport, Sample } from "#agent/api/extensions/plugin-samp
 import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import type { ClientPath } from "#agent/base/net/firewall-probe.ts";
 import type { Problem, Result } from "#agent/base/result.ts";
+import type { ClientPath } from "#agent/contracts/hosts/firewall-probe.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { RedirectVerb } from "#agent/redirect/auto-revert.ts";
 import type { Closures } from "#agent/redirect/closures.ts";

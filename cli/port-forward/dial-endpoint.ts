@@ -1,11 +1,11 @@
 // Opens TLS to a destination's agent. A gateway forwards it by its SNI, so mTLS runs from end to end
-// (agent/base/net/user-tunnel.ts).
+// (agent/contracts/mesh/user-tunnel.ts).
 import { connect as connectTls, type TLSSocket } from "node:tls";
 import type { ForwardedEndpoint } from "#agent/api/operator/port-forward.ts";
 import { codeOf, messageOf } from "#agent/base/errors.ts";
 import { addressText } from "#agent/base/net/address-text.ts";
 import type { GatewayAddress } from "#agent/base/net/net.ts";
-import { USER_ALPN } from "#agent/base/net/user-tunnel.ts";
+import { USER_ALPN } from "#agent/contracts/mesh/user-tunnel.ts";
 import { dialTcp } from "#agent/io/external/forward-proxy.ts";
 import { destinationOf } from "#agent/io/external/proxy-environment.ts";
 import { isEndorsed, rootOf } from "#agent/io/trust-anchor.ts";

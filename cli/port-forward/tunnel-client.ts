@@ -4,7 +4,7 @@ import type { Duplex } from "node:stream";
 import type { ForwardedService } from "#agent/api/operator/port-forward.ts";
 import { messageOf } from "#agent/base/errors.ts";
 import type { GatewayAddress } from "#agent/base/net/net.ts";
-import { USER_DENIED, USER_TUNNEL } from "#agent/base/net/user-tunnel.ts";
+import { USER_DENIED, USER_TUNNEL } from "#agent/contracts/mesh/user-tunnel.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
 import { dialEndpoint, GatewayUnreachable, type Route, routeText } from "./dial-endpoint.ts";

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import type { Socket } from "node:net";
 import { Duplex } from "node:stream";
-import { REASON_FIELD } from "#agent/base/net/user-tunnel.ts";
+import { REASON_FIELD } from "#agent/contracts/mesh/user-tunnel.ts";
 import {
   CODE,
   FLAG,

@@ -3,8 +3,8 @@
 
 import type { ConnectionAttributes } from "#agent/api/messages/call-record.ts";
 import { isUserPrincipal } from "#agent/api/security/user-principals.ts";
-import type { ClientPath } from "#agent/base/net/firewall-probe.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
+import type { ClientPath } from "#agent/contracts/hosts/firewall-probe.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
 import { principalOf } from "#agent/policy/authz/identity-parts.ts";
 import {

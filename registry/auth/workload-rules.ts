@@ -8,7 +8,7 @@ import { APPLY_SET } from "#agent/api/operator/apply-set.ts";
 import { canonicalJson, readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
-import { LOCATIONS_ANNOTATION, TASK_LABEL } from "#agent/base/task-mark.ts";
+import { LOCATIONS_ANNOTATION, TASK_LABEL } from "#agent/contracts/hosts/task-mark.ts";
 import type { Placements } from "./placement-rules.ts";
 import type { Violation } from "./route-rules.ts";
 

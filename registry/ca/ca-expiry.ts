@@ -3,7 +3,7 @@
 import { X509Certificate } from "node:crypto";
 import type { CaWarning } from "#agent/api/session/session.ts";
 import { BACKDATE_MS } from "#agent/base/clock.ts";
-import { LEAF_LIFETIME_MAX_MS, warningPeriodMs } from "#agent/base/expiry.ts";
+import { LEAF_LIFETIME_MAX_MS, warningPeriodMs } from "#agent/contracts/certificates/expiry.ts";
 import { type CaChain, type Intermediate, subjectOf } from "./ca-chain.ts";
 
 /** A new root may need a decision of the security team, so the warning comes early. */

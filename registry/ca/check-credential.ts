@@ -7,9 +7,9 @@ import {
   type CredentialRequest,
   EXPIRES_SOON_MS,
 } from "#agent/api/session/credentials.ts";
-import { warningPeriodMs } from "#agent/base/expiry.ts";
-import { inChainOrder } from "#agent/base/net/chain-order.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { inChainOrder } from "#agent/contracts/certificates/chain-order.ts";
+import { warningPeriodMs } from "#agent/contracts/certificates/expiry.ts";
 import { x509 } from "#agent/pki/x509-package.ts";
 
 export interface CheckedCredential {

@@ -5,7 +5,7 @@ import {
   GRANT_ID_CHARS,
   MEMBERSHIP_ID_CHARS,
   SERIAL_CHARS,
-} from "#agent/base/net/revoked-serials.ts";
+} from "#agent/contracts/certificates/revoked-serials.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 
 /** The fields of a HostRecord that determine its ids. */

@@ -3,8 +3,8 @@
 import type { Authorization } from "acme-client";
 import { retryAfterMs } from "#agent/base/backoff.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import { CHALLENGE_TOKEN } from "#agent/base/net/acme-challenge.ts";
 import { Serial } from "#agent/base/serial.ts";
+import { CHALLENGE_TOKEN } from "#agent/contracts/certificates/acme-challenge.ts";
 import { readHostCas } from "#agent/io/external/host-cas.ts";
 import { httpRequest, targetOf } from "#agent/io/http-client.ts";
 

@@ -1,6 +1,6 @@
 // Decides when an ACME certificate is due for renewal, and for which hosts.
 import { type CertificateView, EXPIRES_SOON_MS } from "#agent/api/session/credentials.ts";
-import { warningPeriodMs } from "#agent/base/expiry.ts";
+import { warningPeriodMs } from "#agent/contracts/certificates/expiry.ts";
 import { gatewayHostsOf } from "#registry/model/gateway-secrets.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import type { AcmeServer } from "./acme-order.ts";

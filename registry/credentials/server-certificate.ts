@@ -1,8 +1,8 @@
 // The config server's own certificate: renews it, and signs agents' manifests with its key.
 import type { Timer } from "#agent/base/clock.ts";
-import { renewalAgeMs } from "#agent/base/expiry.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
+import { renewalAgeMs } from "#agent/contracts/certificates/expiry.ts";
 import { openSigningKey, signText } from "#agent/pki/signature.ts";
 import type { Issuer, ServerCredentials } from "#registry/ca/issuer.ts";
 import type { ManifestSigner } from "#registry/push/batch-signer.ts";

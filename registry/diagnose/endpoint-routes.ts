@@ -19,7 +19,7 @@ import { ofKind } from "#registry/model/document-index.ts";
 import { EMPTY_MESH_INDEX, type MeshIndex } from "#registry/model/mesh-index.ts";
 import { blockedPaths } from "#registry/push/blocked-hosts.ts";
 import { queryHosts } from "#registry/push/host-queries.ts";
-import type { TrafficMonitor } from "#registry/traffic/traffic-monitor.ts";
+import type { TrafficMonitor } from "#registry/traffic/outages/traffic-monitor.ts";
 import { type HostFacts, stateOf } from "./endpoint-states.ts";
 
 type Deps = ServerCore & { readonly monitor: TrafficMonitor };

@@ -3,7 +3,7 @@ import type { HostStatus, MeshStatus } from "#agent/api/operator/operator-api.ts
 import type { MemberReport } from "#agent/api/session/gossip.ts";
 import type { WorkloadFacts } from "#registry/model/mesh-index.ts";
 import type { HostRecord } from "#registry/store/store.ts";
-import type { DatedFinding, Incident } from "#registry/traffic/incidents.ts";
+import type { DatedFinding, Incident } from "#registry/traffic/outages/incidents.ts";
 import { ReportingMesh } from "#test/support/server/reporting-mesh.ts";
 import { listProblems, PROBLEMS_MAX } from "./mesh-problems.ts";
 

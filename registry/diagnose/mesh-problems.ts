@@ -13,8 +13,8 @@ import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import { type BlockedPath, blockedHosts, blockedPaths } from "#registry/push/blocked-hosts.ts";
 import type { HostRefusal } from "#registry/push/host-refusals.ts";
 import type { HostRecord } from "#registry/store/store.ts";
-import { affectedBy, type Incident } from "#registry/traffic/incidents.ts";
-import type { TrafficMonitor } from "#registry/traffic/traffic-monitor.ts";
+import { affectedBy, type Incident } from "#registry/traffic/outages/incidents.ts";
+import type { TrafficMonitor } from "#registry/traffic/outages/traffic-monitor.ts";
 import { unreadyService } from "./endpoint-states.ts";
 import { silencer } from "./silences.ts";
 

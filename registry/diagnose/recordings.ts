@@ -9,7 +9,7 @@ import { EDGE_REPORT_INTERVAL_MS, UNKNOWN } from "#agent/api/session/edges.ts";
 import { edgeKeyOf } from "#agent/api/session/recordings.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
-import { DENIALS } from "#agent/base/statistics/call-outcome.ts";
+import { DENIALS } from "#agent/contracts/health/call-outcome.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
 import { type RedEdge, redEdges } from "#registry/traffic/edge-graph.ts";
 import type { EdgeHistory } from "#registry/traffic/edge-history.ts";

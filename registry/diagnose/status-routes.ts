@@ -18,7 +18,7 @@ import type { RootRotation } from "#registry/rotation/root-rotation.ts";
 import { serverRollback } from "#registry/store/requirements.ts";
 import { type MeshState, StoreUnavailable } from "#registry/store/store.ts";
 import type { EdgeHistory } from "#registry/traffic/edge-history.ts";
-import type { TrafficMonitor } from "#registry/traffic/traffic-monitor.ts";
+import type { TrafficMonitor } from "#registry/traffic/outages/traffic-monitor.ts";
 import { endpointRoutes } from "./endpoint-routes.ts";
 import { gatewaysView } from "./gateways-view.ts";
 import { listGaps } from "./mesh-notices.ts";

@@ -8,7 +8,7 @@ import type { ExplainError } from "#agent/api/session/explain.ts";
 import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import type { Tap, TapFilter, TapRequest, TapSide } from "#agent/api/session/taps.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { taskWorkloadOf } from "#agent/base/task-mark.ts";
+import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
 import {
   type Directory,
   findCaller,

@@ -20,8 +20,8 @@ import {
   type TapRequest,
   type TapResponse,
 } from "#agent/api/session/taps.ts";
-import { LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { LINE_BYTES_MAX } from "#agent/contracts/logs/logged-call.ts";
 import { hashOfSecret } from "#registry/ca/secrets.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { type ErrorResponse, noVersion, refuse, tooSoon } from "#registry/http/errors.ts";

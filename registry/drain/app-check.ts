@@ -8,8 +8,8 @@ import {
   CONFIDENCE,
   compareSamples,
   DEFAULT_CRITERIA,
-} from "#agent/base/statistics/compare-samples.ts";
-import { FAILING_RATIO, isVerified } from "#agent/base/statistics/health.ts";
+} from "#agent/contracts/health/compare-samples.ts";
+import { FAILING_RATIO, isVerified } from "#agent/contracts/health/health.ts";
 
 /** How long an app with unread input or failed calls has to show progress. */
 const PROGRESS_WAIT_MS = 5_000;

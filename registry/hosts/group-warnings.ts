@@ -2,7 +2,7 @@
 // surface only at the next scale-out.
 import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
 import type { Clock } from "#agent/base/clock.ts";
-import { warningPeriodMs } from "#agent/base/expiry.ts";
+import { warningPeriodMs } from "#agent/contracts/certificates/expiry.ts";
 import { isUsable } from "#registry/auth/operator-access.ts";
 import { clashesIn } from "#registry/model/selected-hosts.ts";
 import type { HostRecord, MeshState, TokenRecord } from "#registry/store/store.ts";

@@ -7,9 +7,9 @@ import { HTTPException } from "hono/http-exception";
 import { EXPIRES_FIELD, type LoginResponse } from "#agent/api/operator/operator-api.ts";
 import type { Role } from "#agent/api/operator/roles.ts";
 import type { Clock } from "#agent/base/clock.ts";
-import { warningPeriodMs } from "#agent/base/expiry.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { warningPeriodMs } from "#agent/contracts/certificates/expiry.ts";
 import { isAuthorized } from "#registry/auth/author-access.ts";
 import {
   NEW_OPERATOR_TOKEN,

@@ -2,7 +2,7 @@
 // host, because the ports would then be undeclared and open. Pure.
 import { readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import { CLOSED_ANNOTATION } from "#agent/base/task-mark.ts";
+import { CLOSED_ANNOTATION } from "#agent/contracts/hosts/task-mark.ts";
 import type { HostRecord, MeshState } from "#registry/store/store.ts";
 
 /** True if the host has the grant, or has lost it since this WorkloadGroup or TaskWorkload was created. */

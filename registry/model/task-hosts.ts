@@ -7,7 +7,7 @@ import {
   type TaskHost,
   type TaskPorts,
   taskIdOf,
-} from "#agent/base/task-host.ts";
+} from "#agent/contracts/hosts/task-host.ts";
 import { grantedRules, selectsTask } from "#registry/catalog/task-selection.ts";
 import type { MeshState } from "#registry/store/store.ts";
 

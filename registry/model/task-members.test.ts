@@ -5,7 +5,11 @@ import { checkResource } from "#agent/api/parse-resource.ts";
 import { readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
-import { LOCATIONS_ANNOTATION, readTaskLocations, TASK_LABEL } from "#agent/base/task-mark.ts";
+import {
+  LOCATIONS_ANNOTATION,
+  readTaskLocations,
+  TASK_LABEL,
+} from "#agent/contracts/hosts/task-mark.ts";
 import { compile } from "#agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
 import { buildCatalog } from "#registry/catalog/embedded.ts";

@@ -18,7 +18,7 @@ import {
 import { isAgentPort, WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
-import { LOCATIONS_ANNOTATION, TASK_LABEL, taskName } from "#agent/base/task-mark.ts";
+import { LOCATIONS_ANNOTATION, TASK_LABEL, taskName } from "#agent/contracts/hosts/task-mark.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { fairShares } from "#registry/catalog/fair-shares.ts";

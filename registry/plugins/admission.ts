@@ -16,8 +16,12 @@ import { pluginCodesOf, withModuleDigests } from "#agent/api/extensions/plugin-r
 import { pathText } from "#agent/api/parse-resource.ts";
 import { refOf, specOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import { limitExceeded, PLUGIN_LIMITS, type PluginLimits } from "#agent/base/plugin-limits.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import {
+  limitExceeded,
+  PLUGIN_LIMITS,
+  type PluginLimits,
+} from "#agent/contracts/filters/plugin-limits.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import { compileCode } from "#agent/policy/compile/workloads/plugins.ts";
 import type { SandboxCode } from "#agent/policy/plugins.ts";

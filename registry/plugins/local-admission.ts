@@ -2,8 +2,8 @@
 // `npm run local`.
 
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import type { PluginLimits } from "#agent/base/plugin-limits.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
+import type { PluginLimits } from "#agent/contracts/filters/plugin-limits.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import type { PreparedModule } from "#agent/plugin/sandbox/module.ts";
 import { LUA_MODULE, type SandboxCode } from "#agent/policy/plugins.ts";

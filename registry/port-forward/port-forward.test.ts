@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { ForwardedService, UserCertificate } from "#agent/api/operator/port-forward.ts";
 import { HOUR_MS, type RevocationsResponse } from "#agent/api/session/revocations.ts";
-import { isRevoked } from "#agent/base/net/revoked-serials.ts";
+import { isRevoked } from "#agent/contracts/certificates/revoked-serials.ts";
 import { readUser } from "#agent/io/user-certificate.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { apiRequest } from "#test/support/server/config-server-client.ts";

@@ -4,10 +4,13 @@
 import { randomBytes } from "node:crypto";
 import type { UserCertificate } from "#agent/api/operator/port-forward.ts";
 import { HOUR_MS, type Revocation, revocationKey } from "#agent/api/session/revocations.ts";
-import { MEMBERSHIP_ID_CHARS, SERIAL_CHARS } from "#agent/base/net/revoked-serials.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
+import {
+  MEMBERSHIP_ID_CHARS,
+  SERIAL_CHARS,
+} from "#agent/contracts/certificates/revoked-serials.ts";
 import { type User, writeUserUri } from "#agent/io/user-certificate.ts";
 import type { SessionStore } from "#registry/auth/session-store.ts";
 import type { Issuer } from "#registry/ca/issuer.ts";

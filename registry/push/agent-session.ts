@@ -39,10 +39,14 @@ import type { TrustUpdate } from "#agent/api/session/trust.ts";
 import { assert } from "#agent/base/assert.ts";
 import type { Timer } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import { PendingQueries, type QueryFailure, type Reply } from "#agent/base/pending-queries.ts";
 import { VERSION } from "#agent/base/release.ts";
 import { err, ok } from "#agent/base/result.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
+import {
+  PendingQueries,
+  type QueryFailure,
+  type Reply,
+} from "#agent/contracts/mesh/pending-queries.ts";
 import type { HostView } from "#registry/model/host-view.ts";
 import { withoutUrlSecrets } from "#registry/model/redact.ts";
 import type { Publication } from "#registry/model/units.ts";

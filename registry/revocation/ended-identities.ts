@@ -1,7 +1,7 @@
 // The one place that turns a change of a host's record into revocations. Every commit and every join
 // passes through it, and stores the result in the same transaction. Pure.
 import { HOUR_MS, type Revocation } from "#agent/api/session/revocations.ts";
-import { LEAF_LIFETIME_MAX_MS } from "#agent/base/expiry.ts";
+import { LEAF_LIFETIME_MAX_MS } from "#agent/contracts/certificates/expiry.ts";
 import { generationOf, grantIdOf, membershipIdOf } from "#registry/ca/membership-serial.ts";
 import type { HostRecord } from "#registry/store/store.ts";
 

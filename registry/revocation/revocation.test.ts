@@ -11,7 +11,7 @@ import {
   type RevocationsResponse,
 } from "#agent/api/session/revocations.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
-import { isRevoked } from "#agent/base/net/revoked-serials.ts";
+import { isRevoked } from "#agent/contracts/certificates/revoked-serials.ts";
 import { HostRevocations } from "#agent/control/state/host-revocations.ts";
 import { StateFiles } from "#agent/io/state-files.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";

@@ -8,7 +8,7 @@ import { canonicalJson, readRollout, refOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
+import { DEFAULT_CRITERIA } from "#agent/contracts/health/compare-samples.ts";
 import {
   evaluateNewVersion,
   FAILED,

@@ -2,9 +2,9 @@
 // to a discovered task. Pure. See https://developer.hashicorp.com/nomad/api-docs/allocations
 import * as z from "zod";
 import type { TaskProcesses } from "#agent/api/operator/discovered.ts";
-import { CGROUPS_MAX, isCgroupPath } from "#agent/base/net/cgroup-path.ts";
-import { isContainerName } from "#agent/base/net/containers-line.ts";
 import { subtractRanges } from "#agent/base/net/port-ranges.ts";
+import { CGROUPS_MAX, isCgroupPath } from "#agent/contracts/hosts/cgroup-path.ts";
+import { isContainerName } from "#agent/contracts/hosts/containers-line.ts";
 import { advertisableAddress } from "#registry/catalog/addresses.ts";
 import { listOf, mapOf } from "./go-json.ts";
 import type { Task } from "./source.ts";

@@ -12,7 +12,7 @@ import {
   nonEmpty,
   nonEmptyList,
 } from "#agent/api/schema/schema-parts.ts";
-import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
+import { isCgroupPath } from "#agent/contracts/hosts/cgroup-path.ts";
 import { isConsulUrl } from "#agent/io/consul/access.ts";
 import { parseYamlFile, readBounded } from "./yaml-file.ts";
 

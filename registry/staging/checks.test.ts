@@ -1,6 +1,6 @@
 // Tests the names by which a staged change finds its traffic.
 import { expect, test } from "bun:test";
-import { TASK_LABEL, taskName } from "#agent/base/task-mark.ts";
+import { TASK_LABEL, taskName } from "#agent/contracts/hosts/task-mark.ts";
 import { type ChecksInput, checksOf } from "./checks.ts";
 
 test("the traffic of a task is that of its TaskWorkload", () => {

@@ -8,7 +8,7 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { accountOf } from "#agent/api/schema/spiffe.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
-import { taskWorkloadOf } from "#agent/base/task-mark.ts";
+import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
 import type { Edit } from "#registry/model/edits.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import type { Publication } from "#registry/model/units.ts";

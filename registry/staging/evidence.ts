@@ -3,9 +3,13 @@
 import type { PoolTest } from "#agent/api/messages/stage-report.ts";
 import type { ChangedEdge, ChangedSettings } from "#agent/api/operator/prediction.ts";
 import { isLocalReply, SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
-import { DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
-import { isVerified } from "#agent/base/statistics/health.ts";
-import { evaluateSilence, isSteady, SENSITIVITY } from "#agent/base/statistics/vanished-traffic.ts";
+import { DEFAULT_CRITERIA } from "#agent/contracts/health/compare-samples.ts";
+import { isVerified } from "#agent/contracts/health/health.ts";
+import {
+  evaluateSilence,
+  isSteady,
+  SENSITIVITY,
+} from "#agent/contracts/health/vanished-traffic.ts";
 import type { StageChecks } from "#registry/store/store.ts";
 import { edgesText, type Harm, listed, sum } from "./harm.ts";
 import type { HostReport } from "./reports.ts";

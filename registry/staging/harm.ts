@@ -9,7 +9,7 @@ import {
   CONFIDENCE,
   compareSamples,
   DEFAULT_CRITERIA,
-} from "#agent/base/statistics/compare-samples.ts";
+} from "#agent/contracts/health/compare-samples.ts";
 import type { Period, Sample, Samples } from "./samples.ts";
 
 /** For each class of outcome: the least rise of its share, and the least number of samples with it. */

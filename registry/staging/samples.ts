@@ -11,7 +11,7 @@ import {
   scopedEdge,
 } from "#agent/api/staging/stage-report.ts";
 import { STAGES, type Stage } from "#agent/api/staging/staged-change.ts";
-import type { Activity, SilenceSample } from "#agent/base/statistics/vanished-traffic.ts";
+import type { Activity, SilenceSample } from "#agent/contracts/health/vanished-traffic.ts";
 import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
 import type { HostReport } from "./reports.ts";
 

@@ -4,7 +4,7 @@ import type { StageOutage } from "#agent/api/messages/stage-report.ts";
 import { isBreaking } from "#agent/api/operator/prediction.ts";
 import { type NewProbe, SAMPLE_INTERVAL_MS } from "#agent/api/staging/stage-report.ts";
 import { NOT_VERIFIED, POSSIBLE_HARM } from "#agent/api/staging/staged-change.ts";
-import { CONFIDENCE } from "#agent/base/statistics/compare-samples.ts";
+import { CONFIDENCE } from "#agent/contracts/health/compare-samples.ts";
 import type { StageChecks, StagedRecord } from "#registry/store/store.ts";
 import {
   type Doubt,

@@ -6,7 +6,7 @@ import type { EdgeEnd, EdgeSample } from "#agent/api/messages/edge-report.ts";
 import { namespaceOfIdentity } from "#agent/api/security/trusted-namespaces.ts";
 import { USER_IDENTITY } from "#agent/api/security/user-principals.ts";
 import { isIngress, UNKNOWN } from "#agent/api/session/edges.ts";
-import { taskWorkloadOf } from "#agent/base/task-mark.ts";
+import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
 import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";
 
 export type EdgeRefusal =

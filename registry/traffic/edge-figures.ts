@@ -8,10 +8,10 @@ import {
   type Health,
   LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
-import { classifyCall, remainder } from "#agent/base/statistics/call-outcome.ts";
-import { DEFAULT_CRITERIA } from "#agent/base/statistics/compare-samples.ts";
-import { DEGRADED_RATIO, healthOf } from "#agent/base/statistics/health.ts";
-import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
+import { histogramQuantile } from "#agent/base/quantile.ts";
+import { classifyCall, remainder } from "#agent/contracts/health/call-outcome.ts";
+import { DEFAULT_CRITERIA } from "#agent/contracts/health/compare-samples.ts";
+import { DEGRADED_RATIO, healthOf } from "#agent/contracts/health/health.ts";
 import { hasSuccess } from "./edge-outcomes.ts";
 import { countDenials, FIELD, type ReportedFault } from "./edge-record.ts";
 import { describeFault, isInGroup, mainFault, type OutcomeGroup } from "./fault-texts.ts";

@@ -17,9 +17,9 @@ import {
   UNKNOWN,
   WINDOW_SECONDS_MIN,
 } from "#agent/api/session/edges.ts";
-import { remainder } from "#agent/base/statistics/call-outcome.ts";
-import { DENIED_RATIO } from "#agent/base/statistics/health.ts";
-import { taskWorkloadOf } from "#agent/base/task-mark.ts";
+import { remainder } from "#agent/contracts/health/call-outcome.ts";
+import { DENIED_RATIO } from "#agent/contracts/health/health.ts";
+import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
 import { mapSteps, type Steps } from "#agent/io/slices.ts";
 import { PLAINTEXT } from "#agent/policy/explain/directory.ts";
 import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";

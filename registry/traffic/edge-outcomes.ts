@@ -1,9 +1,9 @@
 // Classifies an edge's sums as evidence for the model of health.
 
 import type { EdgeProtocol } from "#agent/api/session/edges.ts";
-import { remainder, weighCalls } from "#agent/base/statistics/call-outcome.ts";
+import { remainder, weighCalls } from "#agent/contracts/health/call-outcome.ts";
+import { NO_OUTCOMES, type Outcomes } from "#registry/traffic/outages/outage-history.ts";
 import { countDenials, FIELD, requestCounts } from "./edge-record.ts";
-import { NO_OUTCOMES, type Outcomes } from "./outage-history.ts";
 
 const at = (sum: Float64Array, name: keyof typeof FIELD): number => sum[FIELD[name]] ?? 0;
 

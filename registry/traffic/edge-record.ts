@@ -13,7 +13,7 @@ import {
   COUNTED_OUTCOMES,
   DENIALS,
   type RequestCounts,
-} from "#agent/base/statistics/call-outcome.ts";
+} from "#agent/contracts/health/call-outcome.ts";
 
 export const SLOT_MS = 5_000;
 const SLOTS = 64;

@@ -2,7 +2,7 @@
 
 import type { TrafficCounts } from "#agent/api/messages/edge-report.ts";
 import { CLIENT_CLOSED } from "#agent/api/schema/expected-statuses.ts";
-import { classifyCall } from "#agent/base/statistics/call-outcome.ts";
+import { classifyCall } from "#agent/contracts/health/call-outcome.ts";
 
 export function withoutExpected<Sample extends TrafficCounts>(
   sample: Sample,

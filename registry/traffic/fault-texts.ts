@@ -1,8 +1,8 @@
 // Describes the faults that agents report (docs/reference/status.md#reasons). Pure. A newer agent's
 // unknown reason appears by its name.
 
-import { PEER_FAULT } from "#agent/base/statistics/call-fault.ts";
-import { isDenied, type Outcome } from "#agent/base/statistics/call-outcome.ts";
+import { PEER_FAULT } from "#agent/contracts/health/call-fault.ts";
+import { isDenied, type Outcome } from "#agent/contracts/health/call-outcome.ts";
 import { isKeptOutBy, KEPT_OUT } from "#agent/policy/authz/kept-out.ts";
 import type { ReportedFault } from "./edge-record.ts";
 

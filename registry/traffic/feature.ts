@@ -5,13 +5,13 @@ import * as z from "zod";
 import type { ServerCore } from "#registry/core/core.ts";
 import { minuteQuery, topic } from "#registry/http/peers.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
+import { TrafficMonitor } from "#registry/traffic/outages/traffic-monitor.ts";
 import { AgentShares, agentSharesQuery } from "./agent-shares.ts";
 import { breakdownQuery, breakdownShareOf } from "./breakdown-view.ts";
 import { EdgeHistory } from "./edge-history.ts";
 import { MeshTraffic } from "./mesh-traffic.ts";
 import { graphRoutes } from "./routes.ts";
 import { readSeries, writeSeries } from "./series-file.ts";
-import { TrafficMonitor } from "./traffic-monitor.ts";
 import { TrafficSeries } from "./traffic-series.ts";
 import { trafficShareOf, windowShape } from "./traffic-share.ts";
 

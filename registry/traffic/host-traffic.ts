@@ -10,7 +10,7 @@ import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
 import type { HostTrafficRequest } from "#agent/api/session/upgrades.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { weighCalls } from "#agent/base/statistics/call-outcome.ts";
+import { weighCalls } from "#agent/contracts/health/call-outcome.ts";
 import { BULK_BYTES_MAX, type OtherServers } from "#registry/peers/other-servers.ts";
 import {
   type EdgeRecord,

@@ -2,11 +2,11 @@
 import { expect, test } from "bun:test";
 import { LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
-import { bucketIndex } from "#agent/base/statistics/quantile.ts";
+import { bucketIndex } from "#agent/base/quantile.ts";
+import { SLOWDOWNS, Slowdown } from "#registry/traffic/outages/slowdown.ts";
 import { addTo } from "./edge-graph.ts";
 import { FIELD, FIELDS } from "./edge-record.ts";
 import { LatencyBaselines, SLOW_MINUTES_MAX } from "./latency-baselines.ts";
-import { SLOWDOWNS, Slowdown } from "./slowdown.ts";
 
 const SLOTS = 12;
 

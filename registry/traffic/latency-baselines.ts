@@ -4,8 +4,8 @@
 // a restart.
 
 import { HISTOGRAM_BOUNDS, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
-import type { CallCounts } from "#agent/base/statistics/compare-samples.ts";
-import { SLOW_RESPONSE_MIN_MS } from "#agent/base/statistics/quantile.ts";
+import { SLOW_RESPONSE_MIN_MS } from "#agent/base/quantile.ts";
+import type { CallCounts } from "#agent/contracts/health/compare-samples.ts";
 import { quantileOf } from "./edge-figures.ts";
 import { countDenials, countFrom, FIELD, FIELDS } from "./edge-record.ts";
 

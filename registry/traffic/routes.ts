@@ -18,11 +18,11 @@ import type { Bindings } from "#registry/http/peer.ts";
 import { reply } from "#registry/http/reply.ts";
 import { queryNumber, queryParams } from "#registry/http/validation.ts";
 import { EMPTY_MESH_INDEX } from "#registry/model/mesh-index.ts";
+import type { TrafficMonitor } from "#registry/traffic/outages/traffic-monitor.ts";
 import { type AgentShares, agentSharesQuery } from "./agent-shares.ts";
 import { graphOf } from "./edge-graph.ts";
 import { coveredSeconds, windowBefore } from "./edge-record.ts";
 import type { MeshTraffic } from "./mesh-traffic.ts";
-import type { TrafficMonitor } from "./traffic-monitor.ts";
 
 export interface GraphDeps extends ServerCore {
   readonly traffic: MeshTraffic;

@@ -5,7 +5,7 @@ import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
 import { isError } from "#agent/api/staging/stage-report.ts";
-import { classifyCall, type Weight } from "#agent/base/statistics/call-outcome.ts";
+import { classifyCall, type Weight } from "#agent/contracts/health/call-outcome.ts";
 import { sumRecentCalls } from "#agent/control/admin/drain-reports.ts";
 import { StageTraffic } from "#agent/control/pending/stage-traffic.ts";
 import { StepTraffic } from "#agent/control/pending/step-traffic.ts";

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
-import { compareSamples } from "#agent/base/statistics/compare-samples.ts";
+import { compareSamples } from "#agent/contracts/health/compare-samples.ts";
 import { StepTraffic } from "#agent/control/pending/step-traffic.ts";
 import { FAILED, latencyIndex, NO_REQUESTS } from "#agent/policy/canary-analysis.ts";
 import { findRegressions } from "#cli/canary/verdict.ts";

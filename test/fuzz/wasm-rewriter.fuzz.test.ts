@@ -3,8 +3,8 @@
 
 import { expect, spyOn, test } from "bun:test";
 import { SeededRandom } from "#agent/base/clock.ts";
-import { MIB, PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
 import { standaloneScheduler } from "#agent/base/scheduler.ts";
+import { MIB, PLUGIN_LIMITS } from "#agent/contracts/filters/plugin-limits.ts";
 import { type GuestFunction, NO_RESULT } from "#agent/plugin/sandbox/adapters.ts";
 import { Reader, UnsupportedModule } from "#agent/plugin/sandbox/binary.ts";
 import { Account } from "#agent/plugin/sandbox/budget.ts";

@@ -47,7 +47,7 @@ export const AREAS: Readonly<Record<string, Area>> = {
   },
   revocation: {
     sources: [
-      "agent/base/net/revoked-serials.ts",
+      "agent/contracts/certificates/revoked-serials.ts",
       "agent/pki/revocation-list.ts",
       "agent/control/state/host-revocations.ts",
       "registry/ca/membership-serial.ts",

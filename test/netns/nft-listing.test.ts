@@ -1,6 +1,6 @@
 // Tests the parser of nft's listings against the real nft.
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { type ListedTable, parseListing } from "#agent/base/format/nft-listing.ts";
+import { type ListedTable, parseListing } from "#agent/io/nft-listing.ts";
 import { readTable } from "#agent/redirect/backends/nft-kernel.ts";
 import { canRun, eventually, Lab } from "./support/lab.ts";
 

@@ -24,7 +24,7 @@ export const SWEEPS = files(
   "agent/{live-heap,resilience/fair-shares}",
   "agent/{proxy/tests/http2-garbage,proxy/tests/snapshot-memory,os/tls/tests/snapshot-memory}",
   "registry/{push/tests/deltas,push/tests/change-cost,sources/kubernetes/pod-changes}",
-  "registry/{traffic/outage-detector,dashboard/page/graph/layout}",
+  "registry/{traffic/outages/outage-detector,dashboard/page/graph/layout}",
   // More of Consul and of an OpenID provider, and the checks of benchmarks and stand-ins.
   "registry/{store/consul,tests/catalog-on-consul,tests/restored-store}",
   "agent/proxy/filters/oidc/tests/{sessions,claims}",

@@ -1,5 +1,6 @@
 // Reads the configuration of Envoy's ext_proc filter, and the patches that override it for routes.
 import { parseDuration } from "#agent/api/schema/duration.ts";
+import { ipFamily } from "#agent/base/net/ip-text.ts";
 import {
   BODY_MODES,
   type ExtProcSettings,
@@ -8,8 +9,7 @@ import {
   type ProcessingMode,
   type RouteOverride,
   type RouteSettings,
-} from "#agent/base/ext-proc.ts";
-import { ipFamily } from "#agent/base/net/ip-text.ts";
+} from "#agent/contracts/filters/ext-proc.ts";
 import type { PluginCode } from "./plugin-code.ts";
 import type { ProtoMessage } from "./proto-json.ts";
 

@@ -3,7 +3,10 @@
 // https://www.envoyproxy.io/docs/envoy/latest/api-v3/extensions/wasm/v3/wasm.proto
 
 import { isMapping } from "#agent/api/schema/document.ts";
-import { ONLY_WORKLOAD_VARIABLES, WORKLOAD_VARIABLES } from "#agent/base/plugin-variables.ts";
+import {
+  ONLY_WORKLOAD_VARIABLES,
+  WORKLOAD_VARIABLES,
+} from "#agent/contracts/filters/plugin-variables.ts";
 import { EXT_PROC, readProcessor } from "./envoy-ext-proc.ts";
 import { parseModuleUrl, SHA256 } from "./module-source.ts";
 import { type PluginCode, SCRIPT_CHARS_MAX } from "./plugin-code.ts";

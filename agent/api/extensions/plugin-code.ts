@@ -1,6 +1,6 @@
 // The code of a plug-in as a resource states it, in one form for all three kinds.
 
-import type { ExtProcSettings } from "#agent/base/ext-proc.ts";
+import type { ExtProcSettings } from "#agent/contracts/filters/ext-proc.ts";
 import type { ModuleSource } from "./module-source.ts";
 
 /** Istio's limit for `inlineCode`. */

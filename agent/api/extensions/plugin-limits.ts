@@ -6,7 +6,7 @@ import {
   LIMIT_NAMES,
   type LimitName,
   type PluginLimits,
-} from "#agent/base/plugin-limits.ts";
+} from "#agent/contracts/filters/plugin-limits.ts";
 
 type WrittenLimits = Readonly<Record<string, unknown>>;
 export type PluginLimitsSpec = WrittenLimits & {

@@ -12,7 +12,10 @@ import {
 } from "#agent/api/schema/schema-parts.ts";
 import { checkSelectorOrTargets, targetRefs } from "#agent/api/schema/target-refs.ts";
 import { selector } from "#agent/api/security/security.ts";
-import { ONLY_WORKLOAD_VARIABLES, WORKLOAD_VARIABLES } from "#agent/base/plugin-variables.ts";
+import {
+  ONLY_WORKLOAD_VARIABLES,
+  WORKLOAD_VARIABLES,
+} from "#agent/contracts/filters/plugin-variables.ts";
 import { parseModuleUrl, SHA256 } from "./module-source.ts";
 import { FAIL_STRATEGIES, SCRIPT_CHARS_MAX } from "./plugin-code.ts";
 

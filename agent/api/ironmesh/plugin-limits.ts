@@ -12,7 +12,7 @@ import {
   type LimitName,
   limitText,
   PLUGIN_LIMITS,
-} from "#agent/base/plugin-limits.ts";
+} from "#agent/contracts/filters/plugin-limits.ts";
 
 function limitField(name: LimitName, defaultText: string) {
   const { field, byDefault, max, of } = LIMIT_FIELDS[name];

@@ -19,8 +19,8 @@ import {
   portProtocolName,
   repeats,
 } from "#agent/api/schema/schema-parts.ts";
-import { CGROUPS_MAX, isCgroupPath } from "#agent/base/net/cgroup-path.ts";
 import { isInRanges } from "#agent/base/net/port-ranges.ts";
+import { CGROUPS_MAX, isCgroupPath } from "#agent/contracts/hosts/cgroup-path.ts";
 import { dynamicRangesOf } from "./dynamic-ports.ts";
 import { servicePortNumber, servicesWith } from "./workload-services.ts";
 

@@ -15,8 +15,8 @@ import {
   FAULT_SUBJECT,
   FAULT_WORD,
   FAULTS_PER_EDGE_MAX,
-} from "#agent/base/statistics/call-fault.ts";
-import { COUNTED_OUTCOMES, type CountedOutcome } from "#agent/base/statistics/call-outcome.ts";
+} from "#agent/contracts/health/call-fault.ts";
+import { COUNTED_OUTCOMES, type CountedOutcome } from "#agent/contracts/health/call-outcome.ts";
 import type { Parsed } from "./parsed.ts";
 
 /**

@@ -10,7 +10,7 @@ import {
   UNREACHABLE_PEERS_MAX,
   WARNINGS_MAX,
 } from "#agent/api/session/host-report.ts";
-import { FAULT_WORD } from "#agent/base/statistics/call-fault.ts";
+import { FAULT_WORD } from "#agent/contracts/health/call-fault.ts";
 import type { Parsed } from "./parsed.ts";
 
 /** The bound also keeps a time within the range of a Date. */

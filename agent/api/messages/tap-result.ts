@@ -3,7 +3,7 @@
 import * as z from "zod";
 import { TAP_CHARS_MAX, TAP_RATE_MAX, type TapResponse } from "#agent/api/session/taps.ts";
 import { tryParseJson } from "#agent/base/format/json.ts";
-import { type AccessRecord, LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
+import { type AccessRecord, LINE_BYTES_MAX } from "#agent/contracts/logs/logged-call.ts";
 import type { Parsed } from "./parsed.ts";
 
 export const tapResult = z.object({

@@ -2,7 +2,7 @@
 // report. Each source owns its part of the server's store. The data is persisted, so traffic does
 // not change while a source is unavailable. See docs/tasks/platforms.md.
 import type { PortRange } from "#agent/base/net/port-ranges.ts";
-import type { TaskLocations } from "#agent/base/task-mark.ts";
+import type { TaskLocations } from "#agent/contracts/hosts/task-mark.ts";
 
 type Labels = { readonly [name: string]: string };
 

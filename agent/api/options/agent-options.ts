@@ -3,9 +3,9 @@ import { METRICS_PORT } from "#agent/api/schema/constants.ts";
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 import { WORKLOAD_API_SOCKET } from "#agent/api/security/svid.ts";
 import { ADMIN_SOCKET, LOG_DIR } from "#agent/api/session/admin.ts";
-import type { DemoHostConfig, DemoPort } from "#agent/base/net/demo-address.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
 import type { Result } from "#agent/base/result.ts";
+import type { DemoHostConfig, DemoPort } from "#agent/contracts/hosts/demo-address.ts";
 import { duration } from "./duration-type.ts";
 import {
   CONFIG_OPTION,

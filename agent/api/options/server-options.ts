@@ -1,7 +1,7 @@
 // The options of `meshctl server`. cli/options/server-options.ts reads them.
 
 import { SERVER_PORT } from "#agent/api/session/session.ts";
-import { LEAF_LIFETIME_MAX_MS } from "#agent/base/expiry.ts";
+import { LEAF_LIFETIME_MAX_MS } from "#agent/contracts/certificates/expiry.ts";
 import { duration } from "./duration-type.ts";
 import { choice, LOG_LEVEL_OPTION, type OptionTable } from "./option-table.ts";
 

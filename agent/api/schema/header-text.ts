@@ -1,7 +1,7 @@
 // Validates header values and the Envoy command operators in them.
 import * as z from "zod";
-import { type Operator, operatorsIn } from "#agent/base/format/field-format.ts";
 import { unknownTimeSpecifier } from "#agent/base/format/time-format.ts";
+import { type Operator, operatorsIn } from "#agent/contracts/logs/field-format.ts";
 import { across } from "./schema-parts.ts";
 
 const VALUE = /^[\t\x20-\x7e\x80-\uffff]*$/;

@@ -7,7 +7,7 @@ import { APPLY_SET } from "#agent/api/operator/apply-set.ts";
 import { REGISTRY_SOURCE } from "#agent/api/operator/discovered.ts";
 import { EXPIRES, parseExpiry } from "#agent/api/security/user-principals.ts";
 import type { Problem } from "#agent/base/result.ts";
-import { CLOSED_ANNOTATION, LOCATIONS_ANNOTATION } from "#agent/base/task-mark.ts";
+import { CLOSED_ANNOTATION, LOCATIONS_ANNOTATION } from "#agent/contracts/hosts/task-mark.ts";
 import { DEFAULT_NAMESPACE, MESH_CONFIG_NAME, ROOT_NAMESPACE } from "./constants.ts";
 import type { ResourceDocument } from "./document.ts";
 import { isMapping, type Mapping } from "./document.ts";

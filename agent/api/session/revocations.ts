@@ -9,7 +9,7 @@ export const LINES_PER_MESSAGE_MAX = 500;
 const SUMMARY_HOURS_MAX = 10_000;
 
 export interface Revocation {
-  /** A prefix of serial numbers: see agent/base/net/revoked-serials.ts. */
+  /** A prefix of serial numbers: see agent/contracts/certificates/revoked-serials.ts. */
   readonly id: string;
   /** A host's name, or `user:NAME`. */
   readonly host: string;

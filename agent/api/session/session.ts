@@ -5,8 +5,8 @@
 import type { IstioPeer } from "#agent/api/operator/discovered.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
-import type { Query } from "#agent/base/pending-queries.ts";
-import type { TaskHost } from "#agent/base/task-host.ts";
+import type { TaskHost } from "#agent/contracts/hosts/task-host.ts";
+import type { Query } from "#agent/contracts/mesh/pending-queries.ts";
 import type { AcmeChallenge, HostCredential } from "./credentials.ts";
 import type { DeltaMessage, PacksMessage } from "./deltas.ts";
 import type { MemberChange } from "./gossip.ts";

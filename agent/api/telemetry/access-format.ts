@@ -2,8 +2,12 @@
 // it imports no schema.
 // https://www.envoyproxy.io/docs/envoy/latest/configuration/observability/access_log/usage#command-operators
 
-import { certificatePart } from "#agent/base/format/certificate-parts.ts";
-import { addressIn, type Operator, partsOf, portIn } from "#agent/base/format/field-format.ts";
+import { PHASES, phaseField } from "#agent/base/format/phases.ts";
+import { formatTime, unknownTimeSpecifier } from "#agent/base/format/time-format.ts";
+import { GRPC_STATUSES } from "#agent/base/net/grpc-status.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { certificatePart } from "#agent/contracts/filters/certificate-parts.ts";
+import { addressIn, type Operator, partsOf, portIn } from "#agent/contracts/logs/field-format.ts";
 import {
   compileEscaping,
   compileLiteral,
@@ -13,7 +17,7 @@ import {
   type Literal,
   type Render,
   renderCall,
-} from "#agent/base/format/log-line.ts";
+} from "#agent/contracts/logs/log-line.ts";
 import {
   calledIdentityOf,
   directionOf,
@@ -22,11 +26,7 @@ import {
   type LoggedCall,
   ownWorkloadOf,
   withoutQuery,
-} from "#agent/base/format/logged-call.ts";
-import { PHASES, phaseField } from "#agent/base/format/phases.ts";
-import { formatTime, unknownTimeSpecifier } from "#agent/base/format/time-format.ts";
-import { GRPC_STATUSES } from "#agent/base/net/grpc-status.ts";
-import { err, ok, type Result } from "#agent/base/result.ts";
+} from "#agent/contracts/logs/logged-call.ts";
 import { headerReader } from "./call-attributes.ts";
 
 /** Istio's default: https://istio.io/latest/docs/tasks/observability/logs/access-log/#default-access-log-format */

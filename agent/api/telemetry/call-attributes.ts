@@ -2,7 +2,8 @@
 // Data threads load this file, so it imports no schema. Attribute names are Envoy's:
 // https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/advanced/attributes
 
-import { portIn } from "#agent/base/format/field-format.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
+import { portIn } from "#agent/contracts/logs/field-format.ts";
 import {
   calledIdentityOf,
   directionOf,
@@ -10,9 +11,8 @@ import {
   type LoggedCall,
   ownWorkloadOf,
   withoutQuery,
-} from "#agent/base/format/logged-call.ts";
-import { flagBits } from "#agent/base/format/response-flags.ts";
-import { err, ok, type Result } from "#agent/base/result.ts";
+} from "#agent/contracts/logs/logged-call.ts";
+import { flagBits } from "#agent/contracts/logs/response-flags.ts";
 
 /** Undefined if the call does not have the attribute. A duration is in milliseconds. */
 export type AttributeValue = boolean | number | string | undefined;

@@ -8,7 +8,7 @@ import { REPORT_TEXT_CHARS_MAX } from "#agent/api/session/host-report.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Lazy } from "#agent/base/lazy.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { weighCalls } from "#agent/base/statistics/call-outcome.ts";
+import { weighCalls } from "#agent/contracts/health/call-outcome.ts";
 import type { HostComponents } from "#agent/control/host/host-components.ts";
 import { type QueriedThreads, queryThreads } from "#agent/control/supervisor/thread-queries.ts";
 import { readReceiveQueues, readSocketTable } from "#agent/io/socket-table.ts";

@@ -4,7 +4,7 @@
 // (agent/os/host/container-runtimes.ts) and reports nothing else to the agent.
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
-import type { ContainersLine } from "#agent/base/net/containers-line.ts";
+import type { ContainersLine } from "#agent/contracts/hosts/containers-line.ts";
 import type { Subsystem } from "#agent/control/state/subsystem.ts";
 import type { ContainerCgroups } from "#agent/os/host/container-cgroups.ts";
 import type { ContainerEvents } from "#agent/os/host/container-names.ts";

@@ -13,8 +13,8 @@ import type { OidcCredential } from "#agent/api/session/oidc.ts";
 import type { ServerMessage } from "#agent/api/session/session.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
-import { CHALLENGE_TOKEN } from "#agent/base/net/acme-challenge.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { CHALLENGE_TOKEN } from "#agent/contracts/certificates/acme-challenge.ts";
 import type { FileContent, StateFiles } from "#agent/io/state-files.ts";
 
 export type CredentialsMessage = Extract<ServerMessage, { type: "credentials" }>;

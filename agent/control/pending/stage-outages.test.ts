@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import type { StageEdge } from "#agent/api/messages/stage-report.ts";
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { PendingStage } from "#agent/api/staging/stage-report.ts";
-import type { ConnectResult } from "#agent/base/net/pending-connect.ts";
+import type { ConnectResult } from "#agent/contracts/mesh/pending-connect.ts";
 import type { LocalWorkload, ProcessSelector } from "#agent/policy/local-workload.ts";
 import { type HostChecks, StageOutages } from "./stage-outages.ts";
 

@@ -5,8 +5,8 @@ import type { StageEdge, StageOutage } from "#agent/api/messages/stage-report.ts
 import type { AgentWarning } from "#agent/api/session/admin.ts";
 import { isEnforcedFor, type PendingStage } from "#agent/api/staging/stage-report.ts";
 import { OUTAGES_MAX } from "#agent/api/staging/staged-change.ts";
-import type { PortProbe } from "#agent/base/net/pending-connect.ts";
-import { taskWorkloadOf } from "#agent/base/task-mark.ts";
+import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
+import type { PortProbe } from "#agent/contracts/mesh/pending-connect.ts";
 import type { RunProbe } from "#agent/control/host/run-probe.ts";
 import type { LocalWorkload, ProcessSelector } from "#agent/policy/local-workload.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";

@@ -13,8 +13,8 @@ import {
   scopedEdge,
 } from "#agent/api/staging/stage-report.ts";
 import { OUTCOMES_MAX, STAGE_EDGES_MAX, type Stage } from "#agent/api/staging/staged-change.ts";
-import { classifyCall, equivalentStatus, weightOf } from "#agent/base/statistics/call-outcome.ts";
-import { histogramQuantile } from "#agent/base/statistics/quantile.ts";
+import { histogramQuantile } from "#agent/base/quantile.ts";
+import { classifyCall, equivalentStatus, weightOf } from "#agent/contracts/health/call-outcome.ts";
 import { closeOutcomeOf } from "#agent/observe/metrics/breakdown.ts";
 import { GATEWAY_HANDSHAKES } from "#agent/observe/metrics/gateway-metrics.ts";
 import { isOverflow, isTagged, type SeriesLabels } from "#agent/observe/metrics/series.ts";

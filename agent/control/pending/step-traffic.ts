@@ -4,9 +4,9 @@
 import type { EdgeSample } from "#agent/api/messages/edge-report.ts";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
-import { classifyCall, weighCalls, weightOf } from "#agent/base/statistics/call-outcome.ts";
-import { ASSUMED_BASELINE, compareSamples } from "#agent/base/statistics/compare-samples.ts";
-import { isVerified } from "#agent/base/statistics/health.ts";
+import { classifyCall, weighCalls, weightOf } from "#agent/contracts/health/call-outcome.ts";
+import { ASSUMED_BASELINE, compareSamples } from "#agent/contracts/health/compare-samples.ts";
+import { isVerified } from "#agent/contracts/health/health.ts";
 import { EdgeSummary } from "#agent/observe/metrics/edges.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 import type { SeriesAnnouncement } from "#agent/observe/metrics/series.ts";

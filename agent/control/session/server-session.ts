@@ -29,10 +29,10 @@ import {
 import type { TrustUpdate } from "#agent/api/session/trust.ts";
 import { type Random, SLACK_MS, type Timer } from "#agent/base/clock.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import type { Query } from "#agent/base/pending-queries.ts";
 import { err } from "#agent/base/result.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
 import { Serial } from "#agent/base/serial.ts";
+import type { Query } from "#agent/contracts/mesh/pending-queries.ts";
 import { type ConfigApplier, isAbandoned, reasonsOf } from "#agent/control/config/applier.ts";
 import type { PoolList } from "#agent/control/gossip/member-list.ts";
 import type { GatewaySecrets } from "#agent/control/identity/gateway-secrets.ts";

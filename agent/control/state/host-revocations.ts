@@ -12,7 +12,7 @@ import {
 } from "#agent/api/session/revocations.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
-import { isRevoked } from "#agent/base/net/revoked-serials.ts";
+import { isRevoked } from "#agent/contracts/certificates/revoked-serials.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import { RevocationList } from "#agent/pki/revocation-list.ts";
 

@@ -2,7 +2,7 @@
 
 import type { Clock, Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
-import { PendingQueries } from "#agent/base/pending-queries.ts";
+import { PendingQueries } from "#agent/contracts/mesh/pending-queries.ts";
 import type { LineConsumer } from "#agent/observe/logs/line-consumer.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 import type { SeriesAnnouncement } from "#agent/observe/metrics/series.ts";

@@ -4,9 +4,9 @@
 
 import { assert } from "#agent/base/assert.ts";
 import { SLACK_MS } from "#agent/base/clock.ts";
-import type { LinkHolder } from "#agent/base/net/relay-state.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import { releaseThreadSlots } from "#agent/base/slots.ts";
+import type { LinkHolder } from "#agent/contracts/mesh/relay-state.ts";
 import type { FileContent } from "#agent/io/state-files.ts";
 import type { HeartbeatPlan } from "#agent/membership/heartbeats.ts";
 import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";

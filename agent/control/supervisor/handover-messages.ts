@@ -1,7 +1,7 @@
 // Messages between the main thread and a data thread for handing relays over to another process
 // (agent/control/upgrade/relay-moves.ts, agent/thread/relay-handover.ts).
-import type { ProbeResult } from "#agent/base/net/peer-waits.ts";
-import type { LinkClaim, LinkHolder, MovedRelay } from "#agent/base/net/relay-state.ts";
+import type { ProbeResult } from "#agent/contracts/mesh/peer-waits.ts";
+import type { LinkClaim, LinkHolder, MovedRelay } from "#agent/contracts/mesh/relay-state.ts";
 
 export type HandoverToThread =
   /** See RelayMover.moveOut(). */

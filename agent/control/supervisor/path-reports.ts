@@ -4,7 +4,7 @@ import type { AgentWarning } from "#agent/api/session/admin.ts";
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import type { Log } from "#agent/base/log.ts";
-import { BLACK_HOLE_MS, SMALL_MSS } from "#agent/base/net/small-mss.ts";
+import { BLACK_HOLE_MS, SMALL_MSS } from "#agent/contracts/mesh/small-mss.ts";
 
 const LISTED_MAX = 5;
 

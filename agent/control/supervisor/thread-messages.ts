@@ -12,7 +12,7 @@ import type {
   SessionRekey,
 } from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
-import type { Query, Reply } from "#agent/base/pending-queries.ts";
+import type { Query, Reply } from "#agent/contracts/mesh/pending-queries.ts";
 import type { FileContent } from "#agent/io/state-files.ts";
 import type { HeartbeatPlan } from "#agent/membership/heartbeats.ts";
 import type { AccessLogMode } from "#agent/observe/logs/access-log.ts";

@@ -1,5 +1,5 @@
 // Selects the peer for a UDP reply that names only an address and a port
-// (agent/proxy/udp/addressed-replies.ts). Several identities or hosts can share that address, and
+// (agent/proxy/udp/protocols/addressed-replies.ts). Several identities or hosts can share that address, and
 // their sessions can be on any data thread.
 import type { CapturedDatagram, ReplyCandidate, ReplyEnds } from "#agent/base/net/datagrams.ts";
 

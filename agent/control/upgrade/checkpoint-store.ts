@@ -5,7 +5,7 @@
 //   stored --its relays end or are repacked--> discarded
 //      \--one has moved--> retained --RETAIN_MS--> discarded
 import type { Timers } from "#agent/base/clock.ts";
-import type { MovedRelay } from "#agent/base/net/relay-state.ts";
+import type { MovedRelay } from "#agent/contracts/mesh/relay-state.ts";
 import type { Notifier } from "#agent/os/process/sd-notify.ts";
 import type { FdPassing } from "#agent/os/tcp/fd-passing.ts";
 

@@ -2,7 +2,7 @@
 // agent/proxy/handover/relay-mover.test.ts.
 import { expect, test } from "bun:test";
 import { NO_BYTES } from "#agent/base/bytes.ts";
-import type { MovedRelay } from "#agent/base/net/relay-state.ts";
+import type { MovedRelay } from "#agent/contracts/mesh/relay-state.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { PARKED_BYTES_MAX, ParkedRelays } from "./parked-relays.ts";
 

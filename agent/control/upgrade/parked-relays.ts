@@ -6,7 +6,8 @@
 import { assert } from "#agent/base/assert.ts";
 import type { Timer } from "#agent/base/clock.ts";
 import { FairSet } from "#agent/base/fair-set.ts";
-import { PeerWaits, type PeerWaitsDeps } from "#agent/base/net/peer-waits.ts";
+import type { Slots } from "#agent/base/slots.ts";
+import { PeerWaits, type PeerWaitsDeps } from "#agent/contracts/mesh/peer-waits.ts";
 import {
   bytesIn,
   claimKey,
@@ -14,9 +15,8 @@ import {
   type LinkClaim,
   type LinkHolder,
   type MovedRelay,
-} from "#agent/base/net/relay-state.ts";
-import { userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
-import type { Slots } from "#agent/base/slots.ts";
+} from "#agent/contracts/mesh/relay-state.ts";
+import { userTimeoutMsOf } from "#agent/contracts/mesh/user-timeout.ts";
 
 export interface ParkedRelaysDeps extends PeerWaitsDeps {
   readonly slots: Pick<Slots, "add">;

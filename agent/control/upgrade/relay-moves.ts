@@ -4,14 +4,14 @@
 import { assert } from "#agent/base/assert.ts";
 import { type Clock, SLACK_MS, type Timer, type Timers } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
+import { PeriodicTask } from "#agent/base/periodic-task.ts";
+import type { Slots } from "#agent/base/slots.ts";
 import {
   type LinkClaim,
   type LinkHolder,
   type MovedRelay,
   withoutBytes,
-} from "#agent/base/net/relay-state.ts";
-import { PeriodicTask } from "#agent/base/periodic-task.ts";
-import type { Slots } from "#agent/base/slots.ts";
+} from "#agent/contracts/mesh/relay-state.ts";
 import type {
   HandoverFromThread,
   HandoverToThread,

@@ -3,7 +3,7 @@
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { TRUST_DOMAIN_DEFAULT } from "#agent/api/options/server-options.ts";
-import { recordedCall } from "#agent/base/format/logged-call.ts";
+import { recordedCall } from "#agent/contracts/logs/logged-call.ts";
 import { UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
 import { Evaluator } from "./evaluator.ts";
 

@@ -19,8 +19,8 @@ import {
   type ExpressionUse,
   parseExpression,
 } from "#agent/api/telemetry/expression.ts";
-import type { LoggedCall } from "#agent/base/format/logged-call.ts";
 import { ok, type Result } from "#agent/base/result.ts";
+import type { LoggedCall } from "#agent/contracts/logs/logged-call.ts";
 import { CHARS_PER_STEP, stepsToRead } from "#agent/policy/match/matching-steps.ts";
 import { RegexBudget, RegexProgram } from "#agent/policy/match/regex-program.ts";
 

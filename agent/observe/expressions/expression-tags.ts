@@ -3,7 +3,7 @@
 // the other (metric-rules.ts), and the table limits their number (series.ts).
 import { HISTOGRAM_BOUNDS } from "#agent/api/session/edges.ts";
 import { ISTIO_METRICS } from "#agent/api/telemetry/metric-tags.ts";
-import { type LoggedCall, ownWorkloadOf, truncate } from "#agent/base/format/logged-call.ts";
+import { type LoggedCall, ownWorkloadOf, truncate } from "#agent/contracts/logs/logged-call.ts";
 import { expressionTagsOf, MetricRules } from "#agent/observe/metrics/metric-rules.ts";
 import {
   type CallTags,

@@ -1,8 +1,8 @@
 // The access log of a data thread (`--access-log`): one record per request or connection, written
 // when it ends. Logs configured by resources, and operators' taps, are in access-outputs.ts, which
 // is loaded on demand.
-import { LogLine, renderCall, renderRecord } from "#agent/base/format/log-line.ts";
-import type { AccessRecord, LoggedCall } from "#agent/base/format/logged-call.ts";
+import { LogLine, renderCall, renderRecord } from "#agent/contracts/logs/log-line.ts";
+import type { AccessRecord, LoggedCall } from "#agent/contracts/logs/logged-call.ts";
 import type { CallTags } from "#agent/observe/metrics/request-metrics.ts";
 
 export type AccessLogMode = "off" | "on" | "errors";

@@ -3,7 +3,7 @@
 import { expect, test } from "bun:test";
 import { readResources } from "#agent/api/read-yaml.ts";
 import { TAIL_MAX, TAP_LEASE_MS, type Tap } from "#agent/api/session/taps.ts";
-import { LINE_BYTES_MAX } from "#agent/base/format/logged-call.ts";
+import { LINE_BYTES_MAX } from "#agent/contracts/logs/logged-call.ts";
 import { Evaluator } from "#agent/observe/expressions/evaluator.ts";
 import { failClosedForm } from "#agent/policy/fail-closed/closed-form.ts";
 import { Capabilities } from "#agent/policy/fail-closed/document-reader.ts";

@@ -4,10 +4,10 @@
 import type { Tap } from "#agent/api/session/taps.ts";
 import { compileFormat } from "#agent/api/telemetry/access-format.ts";
 import type { Clock, Timers } from "#agent/base/clock.ts";
-import { LogLine, type Render } from "#agent/base/format/log-line.ts";
-import { directionOf, type LoggedCall, ownWorkloadOf } from "#agent/base/format/logged-call.ts";
 import type { Result } from "#agent/base/result.ts";
-import { taskWorkloadOf } from "#agent/base/task-mark.ts";
+import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
+import { LogLine, type Render } from "#agent/contracts/logs/log-line.ts";
+import { directionOf, type LoggedCall, ownWorkloadOf } from "#agent/contracts/logs/logged-call.ts";
 import type { Evaluator } from "#agent/observe/expressions/evaluator.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { AccessRule, LogCollector, LogDestination } from "#agent/policy/telemetry.ts";

@@ -3,13 +3,13 @@
 import { TAIL_MAX } from "#agent/api/session/taps.ts";
 import { NO_BYTES, readText } from "#agent/base/bytes.ts";
 import { copyBytes } from "#agent/base/copy-bytes.ts";
-import { LogLine, renderRecord } from "#agent/base/format/log-line.ts";
+import { LogLine, renderRecord } from "#agent/contracts/logs/log-line.ts";
 import {
   type AccessRecord,
   LINE_BYTES_MAX,
   type LoggedCall,
   recordedCall,
-} from "#agent/base/format/logged-call.ts";
+} from "#agent/contracts/logs/logged-call.ts";
 
 export class CallHistory {
   readonly #calls: StoredCall[] = [];

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import type { FailedCall } from "#agent/api/messages/failed-call.ts";
 import { edgeKeyOf, type RecordingQuery } from "#agent/api/session/recordings.ts";
-import { recordedCall } from "#agent/base/format/logged-call.ts";
+import { recordedCall } from "#agent/contracts/logs/logged-call.ts";
 import { UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { Hop, OK, respondEach } from "#test/support/http/one-hop.ts";

@@ -10,9 +10,9 @@ import {
   withoutParameters,
 } from "#agent/api/session/recordings.ts";
 import type { Clock } from "#agent/base/clock.ts";
-import { LINE_BYTES_MAX, type LoggedCall, truncate } from "#agent/base/format/logged-call.ts";
 import { interleave } from "#agent/base/interleave.ts";
-import { classifyCall, isDenied } from "#agent/base/statistics/call-outcome.ts";
+import { classifyCall, isDenied } from "#agent/contracts/health/call-outcome.ts";
+import { LINE_BYTES_MAX, type LoggedCall, truncate } from "#agent/contracts/logs/logged-call.ts";
 import type { DenialLog } from "./denial-log.ts";
 
 /**

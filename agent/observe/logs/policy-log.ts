@@ -2,7 +2,7 @@
 // these policies for their output, so the lines are written in every access log mode.
 
 import type { Clock } from "#agent/base/clock.ts";
-import type { AccessRecord } from "#agent/base/format/logged-call.ts";
+import type { AccessRecord } from "#agent/contracts/logs/logged-call.ts";
 import type { SeriesTable } from "#agent/observe/metrics/series.ts";
 import type { Authorization } from "#agent/policy/authorization-rules.ts";
 import { hasAuditOrDryRun } from "#agent/policy/authorization-rules.ts";

@@ -7,7 +7,7 @@
 //
 // The main thread polls until it finds no lines. Only the next line after that needs a message.
 import { copyBytes } from "#agent/base/copy-bytes.ts";
-import type { LogLine } from "#agent/base/format/log-line.ts";
+import type { LogLine } from "#agent/contracts/logs/log-line.ts";
 
 /** The header's words. */
 const STATE = 0;

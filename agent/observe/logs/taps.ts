@@ -4,8 +4,10 @@
 import { TAP_CHARS_MAX, TAP_LEASE_MS, type Tap } from "#agent/api/session/taps.ts";
 import { BoundedMap } from "#agent/base/bounded-map.ts";
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
-import { portIn } from "#agent/base/format/field-format.ts";
-import { LogLine, renderCall } from "#agent/base/format/log-line.ts";
+import { PHASES, phaseField } from "#agent/base/format/phases.ts";
+import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+import { portIn } from "#agent/contracts/logs/field-format.ts";
+import { LogLine, renderCall } from "#agent/contracts/logs/log-line.ts";
 import {
   type AccessRecord,
   directionOf,
@@ -13,9 +15,7 @@ import {
   ownWorkloadOf,
   recordedCall,
   withoutQuery,
-} from "#agent/base/format/logged-call.ts";
-import { PHASES, phaseField } from "#agent/base/format/phases.ts";
-import { KeyedRateLimiter } from "#agent/base/keyed-rate-limiter.ts";
+} from "#agent/contracts/logs/logged-call.ts";
 import { CallHistory } from "./call-history.ts";
 
 export interface ThreadCalls {

@@ -1,6 +1,6 @@
 // Tests the series by endpoint and route, from the data thread's table to the edge report.
 import { expect, test } from "bun:test";
-import { classifyCall } from "#agent/base/statistics/call-outcome.ts";
+import { classifyCall } from "#agent/contracts/health/call-outcome.ts";
 import { Breakdown } from "./breakdown.ts";
 import { EdgeSummary } from "./edges.ts";
 import { renderPrometheus } from "./prometheus.ts";

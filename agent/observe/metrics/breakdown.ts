@@ -8,7 +8,7 @@ import {
   DENIED_BY_PEER_FLAG,
   NORMAL_END_FLAGS,
   type Outcome,
-} from "#agent/base/statistics/call-outcome.ts";
+} from "#agent/contracts/health/call-outcome.ts";
 import {
   BREAKDOWN_SERIES,
   type Counter,

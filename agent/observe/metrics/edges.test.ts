@@ -6,9 +6,9 @@ import {
   FAILURES_PER_EDGE_MAX,
   LATENCY_BOUNDS,
 } from "#agent/api/session/edges.ts";
-import { FAULTS_PER_EDGE_MAX } from "#agent/base/statistics/call-fault.ts";
-import { classifyCall } from "#agent/base/statistics/call-outcome.ts";
-import { bucketIndex } from "#agent/base/statistics/quantile.ts";
+import { bucketIndex } from "#agent/base/quantile.ts";
+import { FAULTS_PER_EDGE_MAX } from "#agent/contracts/health/call-fault.ts";
+import { classifyCall } from "#agent/contracts/health/call-outcome.ts";
 import { EdgeSummary } from "./edges.ts";
 import { ConnectionFamily, type Party, RequestFamily, type Traffic } from "./request-metrics.ts";
 import { type SeriesAnnouncement, SeriesTable } from "./series.ts";

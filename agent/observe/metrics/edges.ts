@@ -5,7 +5,7 @@
 import type { BreakdownSample, EdgeEnd, EdgeSample } from "#agent/api/messages/edge-report.ts";
 import { OTHER } from "#agent/api/session/breakdown.ts";
 import { BREAKDOWN_NAME_CHARS_MAX, DIMENSIONS, UNKNOWN } from "#agent/api/session/edges.ts";
-import { COUNTED_OUTCOMES, equivalentStatus } from "#agent/base/statistics/call-outcome.ts";
+import { COUNTED_OUTCOMES, equivalentStatus } from "#agent/contracts/health/call-outcome.ts";
 import { CONNECTION_OUTCOMES, closeOutcomeOf } from "./breakdown.ts";
 import { addToIngress, ingressEdge } from "./ingress-edges.ts";
 import type { TableView } from "./prometheus.ts";

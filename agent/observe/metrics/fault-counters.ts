@@ -1,8 +1,8 @@
 // Counts the faults of one family's calls. Like the breakdown, these series reach the config server
 // in edge reports, and no metrics export has them.
 
-import { type CallFault, FAULT_SUBJECT, FAULT_WORD } from "#agent/base/statistics/call-fault.ts";
-import type { CountedOutcome } from "#agent/base/statistics/call-outcome.ts";
+import { type CallFault, FAULT_SUBJECT, FAULT_WORD } from "#agent/contracts/health/call-fault.ts";
+import type { CountedOutcome } from "#agent/contracts/health/call-outcome.ts";
 import { FAULT_SERIES, type SeriesLabels } from "./series.ts";
 
 type Counter = { add(): void };

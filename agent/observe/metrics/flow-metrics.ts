@@ -1,7 +1,7 @@
 // Metrics for UDP flows. Istio has none, so these use the labels of its TCP metrics with
 // request_protocol="udp".
 
-import type { CallFault } from "#agent/base/statistics/call-fault.ts";
+import type { CallFault } from "#agent/contracts/health/call-fault.ts";
 import { FaultCounters } from "./fault-counters.ts";
 import { type Traffic, trafficLabels } from "./request-metrics.ts";
 import type { Counter, SeriesLabels, SeriesTable } from "./series.ts";

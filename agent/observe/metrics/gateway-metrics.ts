@@ -2,7 +2,7 @@
 // comes from a client.
 
 import type { EdgeProtocol } from "#agent/api/session/edges.ts";
-import { equivalentStatus } from "#agent/base/statistics/call-outcome.ts";
+import { equivalentStatus } from "#agent/contracts/health/call-outcome.ts";
 import type { Counter, SeriesLabels, SeriesTable } from "./series.ts";
 
 export const GATEWAY_HANDSHAKES = "ironmesh_gateway_handshakes_total";

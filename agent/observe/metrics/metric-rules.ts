@@ -2,7 +2,7 @@
 // because the graph and `meshctl adopt` read them.
 import { accountOf, SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 import { ISTIO_METRICS } from "#agent/api/telemetry/metric-tags.ts";
-import { taskWorkloadOf } from "#agent/base/task-mark.ts";
+import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { MetricsOverride, MetricsProvider } from "#agent/policy/telemetry.ts";
 import type { Relabel } from "./prometheus.ts";

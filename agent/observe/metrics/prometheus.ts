@@ -1,7 +1,7 @@
 // Sums the series tables of all threads and renders them as Prometheus text (exposition format
 // 0.0.4). A scrape sees one agent, regardless of its thread count.
 import { HISTOGRAM_BOUNDS } from "#agent/api/session/edges.ts";
-import { bucketIndex } from "#agent/base/statistics/quantile.ts";
+import { bucketIndex } from "#agent/base/quantile.ts";
 import {
   cellsOf,
   type DroppedSeries,

@@ -4,13 +4,13 @@
 // is found without building a string.
 
 import { HISTOGRAM_BOUNDS as BUCKETS, LATENCY_BOUNDS } from "#agent/api/session/edges.ts";
-import type { LoggedCall } from "#agent/base/format/logged-call.ts";
-import type { CallFault } from "#agent/base/statistics/call-fault.ts";
+import type { CallFault } from "#agent/contracts/health/call-fault.ts";
 import {
   type CountedOutcome,
   type Outcome,
   weightOf,
-} from "#agent/base/statistics/call-outcome.ts";
+} from "#agent/contracts/health/call-outcome.ts";
+import type { LoggedCall } from "#agent/contracts/logs/logged-call.ts";
 import { type Breakdown, closeOutcomeOf } from "./breakdown.ts";
 import { FailingPaths } from "./failing-paths.ts";
 import { FaultCounters } from "./fault-counters.ts";

@@ -3,7 +3,7 @@
 // hot path; after that, counting is one addition at an index. Names and labels reach the reader
 // through `announce`, not through the memory.
 import { assert } from "#agent/base/assert.ts";
-import { bucketIndex } from "#agent/base/statistics/quantile.ts";
+import { bucketIndex } from "#agent/base/quantile.ts";
 
 export type SeriesType = "counter" | "gauge" | "histogram";
 export type SeriesLabels = { readonly [name: string]: string };

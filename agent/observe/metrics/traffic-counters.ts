@@ -10,13 +10,13 @@ import {
   EDGES_PER_REPORT_MAX,
   FAILURES_PER_EDGE_MAX,
 } from "#agent/api/session/edges.ts";
-import { FAULTS_PER_EDGE_MAX } from "#agent/base/statistics/call-fault.ts";
+import { FAULTS_PER_EDGE_MAX } from "#agent/contracts/health/call-fault.ts";
 import {
   type CountedOutcome,
   classifyCall,
   type Outcome,
   weightOf,
-} from "#agent/base/statistics/call-outcome.ts";
+} from "#agent/contracts/health/call-outcome.ts";
 
 interface Entry<Facts> {
   readonly facts: Facts;

@@ -10,7 +10,11 @@ import {
 } from "node:zlib";
 import { assert } from "#agent/base/assert.ts";
 import { concat } from "#agent/base/bytes.ts";
-import type { ContentEncoder, ContentEncoders, Encoding } from "#agent/base/content-encoder.ts";
+import type {
+  ContentEncoder,
+  ContentEncoders,
+  Encoding,
+} from "#agent/contracts/filters/content-encoder.ts";
 import { isBun } from "#agent/os/sys/runtime.ts";
 import { threadCpuMs } from "#agent/os/sys/thread-cpu.ts";
 

@@ -2,7 +2,7 @@
 import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
+import { isCgroupPath } from "#agent/contracts/hosts/cgroup-path.ts";
 import { readCgroup } from "./cgroup.ts";
 
 const netCls = mkdtempSync(`${tmpdir()}/ironmesh-cgroups-`);

@@ -2,7 +2,7 @@
 // containers`. Each path contains its container's id, so it stays valid while the cgroup exists.
 // The file lets the next agent and `meshctl host redirect` plan the same rules.
 import { existsSync } from "node:fs";
-import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
+import { isCgroupPath } from "#agent/contracts/hosts/cgroup-path.ts";
 import type { StateFiles } from "#agent/io/state-files.ts";
 import { type CgroupMounts, cgroupMounts } from "./cgroup.ts";
 

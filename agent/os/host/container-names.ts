@@ -1,6 +1,6 @@
 // The agent's client for `meshctl containers`, which systemd starts when the agent connects. If the
 // helper dies, the connection closes, so no stale name survives it.
-import type { ContainersLine } from "#agent/base/net/containers-line.ts";
+import type { ContainersLine } from "#agent/contracts/hosts/containers-line.ts";
 import { readLines } from "#agent/os/files/lines.ts";
 
 const LINE_MAX = 2 * 1_048_576;

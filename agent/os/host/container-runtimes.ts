@@ -7,9 +7,9 @@ import { existsSync } from "node:fs";
 import { connect, type Socket } from "node:net";
 import { Backoff } from "#agent/base/backoff.ts";
 import { parseExternalJson } from "#agent/base/format/external-json.ts";
-import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
-import { type ContainersLine, isContainerName } from "#agent/base/net/containers-line.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
+import { isCgroupPath } from "#agent/contracts/hosts/cgroup-path.ts";
+import { type ContainersLine, isContainerName } from "#agent/contracts/hosts/containers-line.ts";
 import { readText } from "#agent/io/host-files.ts";
 import { readLines } from "#agent/os/files/lines.ts";
 

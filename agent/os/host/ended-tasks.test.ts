@@ -1,6 +1,6 @@
 // test/e2e/platforms/nomad.test.ts has a task with a cgroup.
 import { expect, test } from "bun:test";
-import type { TaskHost } from "#agent/base/task-host.ts";
+import type { TaskHost } from "#agent/contracts/hosts/task-host.ts";
 import { EndedTasks } from "./ended-tasks.ts";
 
 const idOf = (letter: string): string => `${letter.repeat(8)}-7714-181a-9f7c-6558b33c0798`;

@@ -1,7 +1,7 @@
 // Notices the end of a task that the server still lists, as during its outage. The platform may give
 // the task's open ports to a selected task. A task that this process has never seen counts as running.
 import { type PortRange, subtractRanges } from "#agent/base/net/port-ranges.ts";
-import { type TaskHost, taskIdOf } from "#agent/base/task-host.ts";
+import { type TaskHost, taskIdOf } from "#agent/contracts/hosts/task-host.ts";
 import { TaskCgroups } from "./task-cgroups.ts";
 
 export class EndedTasks {

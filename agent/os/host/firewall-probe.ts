@@ -11,8 +11,12 @@
 // The packet carries its later addresses and ports, and the guard copies them into place
 // (agent/redirect/guard/rules/firewall-probes.ts). Needs CAP_NET_RAW and CAP_NET_ADMIN.
 
-import type { ClientPath, FirewallProbe, HostFirewall } from "#agent/base/net/firewall-probe.ts";
 import { isIpv6Text } from "#agent/base/net/ip-text.ts";
+import type {
+  ClientPath,
+  FirewallProbe,
+  HostFirewall,
+} from "#agent/contracts/hosts/firewall-probe.ts";
 import { addressBytes, writeSockaddr } from "#agent/os/loop/address.ts";
 import { ARGUMENTS_AT } from "#agent/os/loop/loop.ts";
 import { NftSocket } from "#agent/os/netlink/nft-socket.ts";

@@ -2,10 +2,10 @@
 // from them.
 import { statSync } from "node:fs";
 import { basename, join } from "node:path";
-import type { TaskCgroup } from "#agent/base/net/pending-connect.ts";
 import { isInRanges, type PortRange } from "#agent/base/net/port-ranges.ts";
-import { taskIdOf } from "#agent/base/task-host.ts";
-import type { TaskLocations } from "#agent/base/task-mark.ts";
+import { taskIdOf } from "#agent/contracts/hosts/task-host.ts";
+import type { TaskLocations } from "#agent/contracts/hosts/task-mark.ts";
+import type { TaskCgroup } from "#agent/contracts/mesh/pending-connect.ts";
 import { namesIn, readText } from "#agent/io/host-files.ts";
 import { type CgroupMounts, cgroupMounts, classIdOf } from "./cgroup.ts";
 import type { ListeningSockets } from "./listening.ts";

@@ -1,8 +1,8 @@
 // Ends and inspects connected sockets of which another process may hold a copy. close() then sends
 // nothing, so these functions end the connection explicitly.
 
-import type { SocketCounters } from "#agent/base/net/relay-state.ts";
 import type { BytesAtReset } from "#agent/base/net/stream-capabilities.ts";
+import type { SocketCounters } from "#agent/contracts/mesh/relay-state.ts";
 import { type Arena, openLibrary } from "#agent/os/sys/ffi.ts";
 import {
   openLibc,

@@ -1,7 +1,7 @@
 // Reads the NFQUEUE in which the kernel holds each connection's SYN until the agent gives a verdict
 // on the server (linux/netfilter/nfnetlink_queue.h). The client is still waiting in connect(). See
 // agent/redirect/plan/nfqueue.ts.
-import type { PendingConnect, SynVerdict } from "#agent/base/net/pending-connect.ts";
+import type { PendingConnect, SynVerdict } from "#agent/contracts/mesh/pending-connect.ts";
 import {
   ARGUMENTS_AT,
   type Loop,

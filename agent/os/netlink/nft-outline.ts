@@ -2,7 +2,7 @@
 // (linux/netfilter/nf_tables.h), in cases where nft is slow. To print a cgroup rule, nft searches
 // /sys/fs/cgroup for the cgroup's id, and scans all of it if the cgroup is gone. With thousands of
 // cgroups a listing takes many seconds.
-import type { ChainBase } from "#agent/base/format/nft-listing.ts";
+import type { ChainBase } from "#agent/io/nft-listing.ts";
 import { attributesIn, encode, HEADER_BYTES, message, netfilterSocket, text } from "./netfilter.ts";
 import {
   forEachAttribute,

@@ -2,7 +2,7 @@
 import { afterEach, expect, test } from "bun:test";
 import { createServer, type Socket } from "node:net";
 import { NO_BYTES } from "#agent/base/bytes.ts";
-import { type MovedRelay, type MovedSide, socketsOf } from "#agent/base/net/relay-state.ts";
+import { type MovedRelay, type MovedSide, socketsOf } from "#agent/contracts/mesh/relay-state.ts";
 import { writeSockaddr } from "#agent/os/loop/address.ts";
 import { endShared, readCounters, setResetByDefault } from "#agent/os/loop/shared-socket.ts";
 import { hasStopJob } from "#agent/os/process/unit-job.ts";

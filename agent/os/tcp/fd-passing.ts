@@ -11,7 +11,7 @@ import {
   type MovedSide,
   mapSockets,
   socketsOf,
-} from "#agent/base/net/relay-state.ts";
+} from "#agent/contracts/mesh/relay-state.ts";
 import { readLink } from "#agent/io/host-files.ts";
 import { moreLibc, readCounters, resetShared, type Scratch } from "#agent/os/loop/shared-socket.ts";
 import {

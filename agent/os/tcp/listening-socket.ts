@@ -3,8 +3,8 @@
 // it.
 import { chmodSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import { dirname } from "node:path";
-import { SMALL_MSS } from "#agent/base/net/small-mss.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { SMALL_MSS } from "#agent/contracts/mesh/small-mss.ts";
 import { addressBytes, readAddress, readPort, writeSockaddr } from "#agent/os/loop/address.ts";
 import { CannotListen } from "#agent/os/loop/listen-error.ts";
 import type { Scratch } from "#agent/os/loop/shared-socket.ts";

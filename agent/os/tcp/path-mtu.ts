@@ -6,7 +6,7 @@
 //
 // A busy peer is never suspected, because its kernel acknowledges every segment. After random loss
 // or an outage the first connection recovers too, and nothing is reported or remembered.
-import { BLACK_HOLE_MS, SMALL_MSS } from "#agent/base/net/small-mss.ts";
+import { BLACK_HOLE_MS, SMALL_MSS } from "#agent/contracts/mesh/small-mss.ts";
 import { ARGUMENTS_AT, type Loop } from "#agent/os/loop/loop.ts";
 import { unreadBytes } from "#agent/os/loop/shared-socket.ts";
 import { SOL_SOCKET } from "#agent/os/sys/libc.ts";

@@ -14,10 +14,10 @@
 import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { CloseReason, StreamHandler } from "#agent/base/net/net.ts";
 import { EDIT_HEADROOM, READ_BYTES_MIN } from "#agent/base/net/net.ts";
-import type { MovableStream, MovedEnd, MovedSocket } from "#agent/base/net/relay-state.ts";
 import type { BytesAtReset, SocketControl } from "#agent/base/net/stream-capabilities.ts";
 import { BUFFER_BYTES_MIN } from "#agent/base/net/window-budget.ts";
 import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
+import type { MovableStream, MovedEnd, MovedSocket } from "#agent/contracts/mesh/relay-state.ts";
 import {
   BATCHED_BYTES_MAX,
   type Receiver,

@@ -1,8 +1,8 @@
 // Selects the certificates that match a client's SNI. An RSA and an ECDSA certificate for the same
 // name are both selected, and the handshake chooses between them.
 import { unlessThrown } from "#agent/base/errors.ts";
-import { inChainOrder } from "#agent/base/net/chain-order.ts";
 import type { ServedCertificate } from "#agent/base/net/tls-settings.ts";
+import { inChainOrder } from "#agent/contracts/certificates/chain-order.ts";
 import { readCredentialFile, versionOf } from "./credential-files.ts";
 import { namesIn } from "./mesh-certificate.ts";
 

@@ -1,7 +1,7 @@
 // Reads ACME HTTP-01 challenge responses, which the agent's main thread stores in one directory,
 // one file per token. It also sends them all to the data threads.
 
-import { CHALLENGE_TOKEN } from "#agent/base/net/acme-challenge.ts";
+import { CHALLENGE_TOKEN } from "#agent/contracts/certificates/acme-challenge.ts";
 import { isInMemory, readCredentialFile } from "./credential-files.ts";
 
 /** Returns undefined if the config server issued no such token. */

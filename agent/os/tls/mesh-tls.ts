@@ -19,9 +19,9 @@ import {
   type StreamHandler,
   type TerminateMeshTls,
 } from "#agent/base/net/net.ts";
-import { isRevoked } from "#agent/base/net/revoked-serials.ts";
-import { USER_ALPN } from "#agent/base/net/user-tunnel.ts";
 import { ok } from "#agent/base/result.ts";
+import { isRevoked } from "#agent/contracts/certificates/revoked-serials.ts";
+import { USER_ALPN } from "#agent/contracts/mesh/user-tunnel.ts";
 import { isInNamespaces } from "#agent/io/trust-anchor.ts";
 import { readUser } from "#agent/io/user-certificate.ts";
 import type { Loop } from "#agent/os/loop/loop.ts";

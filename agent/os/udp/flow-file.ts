@@ -1,4 +1,4 @@
-// The file that holds the records of UDP flows (agent/proxy/udp/file-record.ts). The main thread
+// The file that holds the records of UDP flows (agent/proxy/udp/flow-file/file-record.ts). The main thread
 // opens it, so that a dead data thread leaks no descriptor. All access goes through libc, because
 // Deno's node:fs rejects the descriptors of other threads.
 import { constants } from "node:fs";

@@ -3,7 +3,7 @@
 // compares each entry with Envoy.
 
 import type { TlsDetails } from "#agent/base/net/tls-settings.ts";
-import { ONLY_WORKLOAD_VARIABLES } from "#agent/base/plugin-variables.ts";
+import { ONLY_WORKLOAD_VARIABLES } from "#agent/contracts/filters/plugin-variables.ts";
 import type { AttributeName } from "#agent/plugin/attributes.ts";
 import type { PropertyValue } from "#agent/plugin/plugin.ts";
 

@@ -1,7 +1,7 @@
 // Finds the calls of a script that cannot work, by the table of api.ts. A dry load runs only the top
 // level, so this reads the handlers' text. It goes by names, and trusts each name that the script
 // defines. It is no security boundary: the sandbox has no files or environment in any case.
-import { WORKLOAD_VARIABLES } from "#agent/base/plugin-variables.ts";
+import { WORKLOAD_VARIABLES } from "#agent/contracts/filters/plugin-variables.ts";
 import { FILTER_NAMESPACES, JWT_AUTHN } from "#agent/plugin/attributes.ts";
 import {
   type ApiEntry,

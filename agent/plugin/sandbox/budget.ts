@@ -1,6 +1,6 @@
 // Counts the CPU time and the memory of one plug-in of one workload. Its memory also counts against
 // the budgets of its workload and its namespace.
-import { limitExceeded, type PluginLimits } from "#agent/base/plugin-limits.ts";
+import { limitExceeded, type PluginLimits } from "#agent/contracts/filters/plugin-limits.ts";
 
 /** The memory that is charged for one stored entry, in addition to its bytes. */
 export const ENTRY_BYTES = 256;

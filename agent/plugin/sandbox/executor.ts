@@ -4,8 +4,9 @@
 //   idle --run(), or a turn--> running --the task ends--> idle
 //                              running <--> suspended, until its next turn
 //   any --an exception, or stop()--> stopped
-import { limitExceeded, type PluginLimits } from "#agent/base/plugin-limits.ts";
+
 import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
+import { limitExceeded, type PluginLimits } from "#agent/contracts/filters/plugin-limits.ts";
 import type { PluginDeps } from "#agent/plugin/deps.ts";
 import { type Entry, entryTo, type GuestFunction, NO_RESULT } from "./adapters.ts";
 import type { Account } from "./budget.ts";

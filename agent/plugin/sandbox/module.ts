@@ -1,8 +1,8 @@
 // Turns a module's bytes into code that the sandbox can run, without stalling the calling thread.
 
 import { sleep, type Timers } from "#agent/base/clock.ts";
-import { LIMIT_FIELDS, MIB } from "#agent/base/plugin-limits.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { LIMIT_FIELDS, MIB } from "#agent/contracts/filters/plugin-limits.ts";
 import { UnsupportedModule } from "./binary.ts";
 import { instrument } from "./instrument.ts";
 

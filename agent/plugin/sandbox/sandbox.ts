@@ -3,7 +3,7 @@
 
 import { NO_BYTES } from "#agent/base/bytes.ts";
 import { messageOf } from "#agent/base/errors.ts";
-import type { PluginLimits } from "#agent/base/plugin-limits.ts";
+import type { PluginLimits } from "#agent/contracts/filters/plugin-limits.ts";
 import type { PluginFailure } from "#agent/plugin/plugin.ts";
 import { type GuestFunction, suspendingElement, tableElement } from "./adapters.ts";
 import { HOST_FUNCTIONS } from "./appended.ts";

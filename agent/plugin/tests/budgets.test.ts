@@ -1,8 +1,8 @@
 // Scheduling, memory budgets and restarts, in virtual time.
 
 import { expect, test } from "bun:test";
-import { MIB, PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
 import { SLICE_MS } from "#agent/base/scheduler.ts";
+import { MIB, PLUGIN_LIMITS } from "#agent/contracts/filters/plugin-limits.ts";
 import type { Plugin } from "#agent/plugin/plugin.ts";
 import { CpuMeter } from "#agent/plugin/sandbox/cpu-meter.ts";
 import { Exchange, Harness, turnsUntil } from "#test/support/plugins/harness.ts";

@@ -2,8 +2,8 @@
 
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { MIB, PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
 import { SLICE_MS } from "#agent/base/scheduler.ts";
+import { MIB, PLUGIN_LIMITS } from "#agent/contracts/filters/plugin-limits.ts";
 import { systemTimers } from "#agent/os/sys/clock.ts";
 import { prepareModule } from "#agent/plugin/sandbox/module.ts";
 import { Exchange, Harness, NO_CPU_LIMITS } from "#test/support/plugins/harness.ts";

@@ -1,5 +1,5 @@
 // The cgroups and containers of a local workload: those of its selector, and those that the server adds for a task.
-import { taskIdOf } from "#agent/base/task-host.ts";
+import { taskIdOf } from "#agent/contracts/hosts/task-host.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 
 type SelectedProcesses = Pick<LocalWorkload, "selector" | "task">;

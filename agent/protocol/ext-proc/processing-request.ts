@@ -1,6 +1,6 @@
 // Writes envoy.service.ext_proc.v3.ProcessingRequest. All texts are binary strings.
 // https://www.envoyproxy.io/docs/envoy/latest/api-v3/service/ext_proc/v3/external_processor.proto
-import { BODY_MODES, type ProcessingMode } from "#agent/base/ext-proc.ts";
+import { BODY_MODES, type ProcessingMode } from "#agent/contracts/filters/ext-proc.ts";
 import { ProtobufWriter } from "#agent/protocol/protobuf/writer.ts";
 
 export const PROCESS_PATH = "/envoy.service.ext_proc.v3.ExternalProcessor/Process";

@@ -1,13 +1,13 @@
 // Parses envoy.service.ext_proc.v3.ProcessingResponse. All texts are binary strings.
 // https://www.envoyproxy.io/docs/envoy/latest/api-v3/service/ext_proc/v3/external_processor.proto
 import { asciiLowerCase, NO_BYTES, readLatin1 } from "#agent/base/bytes.ts";
+import { err, ok, type Result } from "#agent/base/result.ts";
 import {
   BODY_MODES,
   HEADER_MODES,
   type MessageMode,
   type ProcessingMode,
-} from "#agent/base/ext-proc.ts";
-import { err, ok, type Result } from "#agent/base/result.ts";
+} from "#agent/contracts/filters/ext-proc.ts";
 import { ProtobufReader } from "#agent/protocol/protobuf/reader.ts";
 
 export interface HeaderChange {

@@ -2,7 +2,7 @@
 // completes.
 import { expect, spyOn, test } from "bun:test";
 import type { Stream } from "#agent/base/net/net.ts";
-import type { ConnectResult } from "#agent/base/net/pending-connect.ts";
+import type { ConnectResult } from "#agent/contracts/mesh/pending-connect.ts";
 import type { ServicePort, Snapshot } from "#agent/policy/snapshot.ts";
 import { TextEnd } from "#test/support/base/text-stream.ts";
 import {

@@ -3,12 +3,12 @@
 
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import type { DialTarget } from "#agent/base/net/net.ts";
+import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
 import type {
   ConnectResult,
   OnConnectResult,
   PendingConnect,
-} from "#agent/base/net/pending-connect.ts";
-import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
+} from "#agent/contracts/mesh/pending-connect.ts";
 import { isIstioPeer } from "#agent/policy/clusters.ts";
 import type { InboundAt } from "#agent/policy/lookup/tables.ts";
 import type { Destination } from "#agent/policy/routing.ts";

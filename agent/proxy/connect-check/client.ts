@@ -2,8 +2,8 @@
 // `connectCheck`, and the reply is one byte. server.ts is the other end.
 
 import { hasMark, type MeshTarget, type Stream, type StreamHandler } from "#agent/base/net/net.ts";
-import type { ConnectResult } from "#agent/base/net/pending-connect.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
+import type { ConnectResult } from "#agent/contracts/mesh/pending-connect.ts";
 import { PROBE_TIMEOUT_MS, probe } from "#agent/proxy/connection/probe.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 

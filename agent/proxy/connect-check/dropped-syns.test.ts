@@ -1,6 +1,6 @@
 // Tests which results of a connection's SYNs count as a failed connect().
 import { expect, test } from "bun:test";
-import type { ConnectResult } from "#agent/base/net/pending-connect.ts";
+import type { ConnectResult } from "#agent/contracts/mesh/pending-connect.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { DroppedSyns } from "./dropped-syns.ts";
 

@@ -1,7 +1,7 @@
 // Decides when a connect() has failed. A dropped SYN is no failure yet, because the client's kernel
 // retransmits it.
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
-import type { ConnectResult, PendingConnect } from "#agent/base/net/pending-connect.ts";
+import type { ConnectResult, PendingConnect } from "#agent/contracts/mesh/pending-connect.ts";
 
 /** Covers the retransmissions after 1, 3 and 7 s. A longer wait would hide an outage. */
 const WAIT_MS = 8_000;

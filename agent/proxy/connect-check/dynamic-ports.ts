@@ -1,6 +1,6 @@
 // Decides whether a held SYN goes to a workload's dynamic port, or to another program. No result is
 // cached, because the port's next owner may be another program (docs/design/redirect.md).
-import type { PendingConnect, SynVerdict } from "#agent/base/net/pending-connect.ts";
+import type { PendingConnect, SynVerdict } from "#agent/contracts/mesh/pending-connect.ts";
 import { possibleWorkloads } from "#agent/policy/lookup/applied-selectors.ts";
 import { dynamicTarget } from "#agent/policy/lookup/dynamic-names.ts";
 import type { DynamicPeer } from "#agent/policy/snapshot.ts";

@@ -2,8 +2,8 @@
 // accepts no connection in that case. Without this report, the client's edge in the graph would
 // appear idle instead of failing.
 
-import { recordedCall } from "#agent/base/format/logged-call.ts";
-import type { ConnectResult, PendingConnect } from "#agent/base/net/pending-connect.ts";
+import { recordedCall } from "#agent/contracts/logs/logged-call.ts";
+import type { ConnectResult, PendingConnect } from "#agent/contracts/mesh/pending-connect.ts";
 import { ConnectionFamily, UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { resolveDestination, serviceOf } from "#agent/proxy/context/destination.ts";

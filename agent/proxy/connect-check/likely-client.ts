@@ -1,6 +1,6 @@
 // Predicts the workload that the redirect will give to a held SYN. The prediction only selects the
 // session and the scheduling group of the connect check, and grants nothing.
-import type { PendingConnect } from "#agent/base/net/pending-connect.ts";
+import type { PendingConnect } from "#agent/contracts/mesh/pending-connect.ts";
 import { possibleWorkloads } from "#agent/policy/lookup/applied-selectors.ts";
 import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";

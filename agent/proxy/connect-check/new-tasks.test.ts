@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import type { TaskCgroup } from "#agent/base/net/pending-connect.ts";
-import type { TaskHost } from "#agent/base/task-host.ts";
+import type { TaskHost } from "#agent/contracts/hosts/task-host.ts";
+import type { TaskCgroup } from "#agent/contracts/mesh/pending-connect.ts";
 import type { AppliedTasks } from "#agent/policy/lookup/applied-selectors.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { HELD_MAX, NewTasks, type NewTasksDeps, TASK_WAIT_MS } from "./new-tasks.ts";

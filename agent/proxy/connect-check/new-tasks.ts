@@ -3,9 +3,9 @@
 
 import type { Timer, Timers } from "#agent/base/clock.ts";
 import type { OriginalDestination, SocketOwner } from "#agent/base/net/net.ts";
-import type { PendingConnect, TaskCgroup } from "#agent/base/net/pending-connect.ts";
 import { isInRanges } from "#agent/base/net/port-ranges.ts";
-import { type TaskHost, taskIdOf } from "#agent/base/task-host.ts";
+import { type TaskHost, taskIdOf } from "#agent/contracts/hosts/task-host.ts";
+import type { PendingConnect, TaskCgroup } from "#agent/contracts/mesh/pending-connect.ts";
 import type { AppliedTasks } from "#agent/policy/lookup/applied-selectors.ts";
 import type { ContainerNames } from "#agent/policy/lookup/container-networks.ts";
 

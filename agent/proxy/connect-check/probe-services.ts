@@ -1,6 +1,6 @@
 // Checks whether a new connection to each port of some services would reach an app. Staged changes
 // use it, because a connection pool does not try that.
-import type { PortProbe } from "#agent/base/net/pending-connect.ts";
+import type { PortProbe } from "#agent/contracts/mesh/pending-connect.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { ConnectChecker } from "./checker.ts";
 

@@ -3,7 +3,7 @@
 // probe, and counts as a connection of its host. client.ts is the other end.
 
 import type { PlainTarget, Stream } from "#agent/base/net/net.ts";
-import type { ConnectResult } from "#agent/base/net/pending-connect.ts";
+import type { ConnectResult } from "#agent/contracts/mesh/pending-connect.ts";
 import { ErrorBoundary } from "#agent/proxy/connection/error-boundary.ts";
 import type { OpenConnection } from "#agent/proxy/connection/open-connections.ts";
 import { probe } from "#agent/proxy/connection/probe.ts";

@@ -3,7 +3,6 @@
 
 import type { Clock, Random } from "#agent/base/clock.ts";
 import type { Log } from "#agent/base/log.ts";
-import type { HostFirewall } from "#agent/base/net/firewall-probe.ts";
 import type {
   Network,
   OriginalDestination,
@@ -13,6 +12,7 @@ import type {
 import type { Scheduler } from "#agent/base/scheduler.ts";
 import type { Slots } from "#agent/base/slots.ts";
 import type { TimerWheel } from "#agent/base/timer-wheel.ts";
+import type { HostFirewall } from "#agent/contracts/hosts/firewall-probe.ts";
 import type { AccessLog } from "#agent/observe/logs/access-log.ts";
 import type { DenialLog } from "#agent/observe/logs/denial-log.ts";
 import type { SeriesTable } from "#agent/observe/metrics/series.ts";

@@ -3,8 +3,8 @@
 // scans for idle connections: with 5,000 of them, a timer each would use more memory than the
 // connections.
 import { MIRROR_EVERY_MS } from "#agent/base/net/liveness.ts";
-import type { MovedRelay } from "#agent/base/net/relay-state.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
+import type { MovedRelay } from "#agent/contracts/mesh/relay-state.ts";
 import type { Share, SilentConnection } from "./caller-shares.ts";
 
 /** The part of a relay that is needed to move it to another process. */

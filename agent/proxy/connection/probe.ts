@@ -6,7 +6,7 @@ import {
   type PlainTarget,
   type Stream,
 } from "#agent/base/net/net.ts";
-import type { ConnectResult, OnConnectResult } from "#agent/base/net/pending-connect.ts";
+import type { ConnectResult, OnConnectResult } from "#agent/contracts/mesh/pending-connect.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 
 /**

@@ -6,7 +6,7 @@ import {
   type Movable,
   type MovedSide,
   movableOf,
-} from "#agent/base/net/relay-state.ts";
+} from "#agent/contracts/mesh/relay-state.ts";
 import { isViaGateway } from "#agent/policy/networks.ts";
 import { SendBuffer } from "#agent/proxy/buffers/send-buffer.ts";
 import { ErrorBoundary } from "./error-boundary.ts";

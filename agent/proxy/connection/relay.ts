@@ -12,10 +12,10 @@ import {
   type Stream,
   UNPROCESSED,
 } from "#agent/base/net/net.ts";
-import { type MovedRelay, type MovedSide, movableOf } from "#agent/base/net/relay-state.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
-import { DENIED_BY_PEER_FLAG } from "#agent/base/statistics/call-outcome.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
+import { DENIED_BY_PEER_FLAG } from "#agent/contracts/health/call-outcome.ts";
+import { type MovedRelay, type MovedSide, movableOf } from "#agent/contracts/mesh/relay-state.ts";
 import type { ResponseCounters } from "#agent/observe/metrics/request-metrics.ts";
 import { dueAfter } from "./config.ts";
 import { LateRelayReset } from "./late-reset.ts";

@@ -4,8 +4,9 @@
 //
 //   idle --client's bytes--> waiting --server's bytes: a response--> idle
 //                            waiting --each second: poll() counts the wait, or also a stall--> waiting
-import { INITIAL_RESPONSES_MAX } from "#agent/base/statistics/call-outcome.ts";
-import { SLOW_RESPONSE_MIN_MS } from "#agent/base/statistics/quantile.ts";
+
+import { SLOW_RESPONSE_MIN_MS } from "#agent/base/quantile.ts";
+import { INITIAL_RESPONSES_MAX } from "#agent/contracts/health/call-outcome.ts";
 import type { ResponseCounters } from "#agent/observe/metrics/request-metrics.ts";
 
 const NEVER = Number.POSITIVE_INFINITY;

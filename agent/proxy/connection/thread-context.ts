@@ -4,8 +4,8 @@
 
 import { assert } from "#agent/base/assert.ts";
 import type { Stream } from "#agent/base/net/net.ts";
-import type { MovedRelay } from "#agent/base/net/relay-state.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
+import type { MovedRelay } from "#agent/contracts/mesh/relay-state.ts";
 import {
   FORGEABLE,
   HEAD_LIMITS,

@@ -1,6 +1,6 @@
 // Builds the access log record of an opaque connection, with the field names of Istio's JSON access
 // log.
-import type { AccessRecord } from "#agent/base/format/logged-call.ts";
+import type { AccessRecord } from "#agent/contracts/logs/logged-call.ts";
 import type { Relay } from "#agent/proxy/connection/relay.ts";
 import type { Peers } from "#agent/proxy/http/request/access-record.ts";
 

@@ -8,10 +8,14 @@
 //   blocked --stale--> one attempt; callers do not wait
 
 import { BoundedMap } from "#agent/base/bounded-map.ts";
-import type { ClientPath, FirewallProbe, HostFirewall } from "#agent/base/net/firewall-probe.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { HOST_CHANGES_SLOT } from "#agent/base/slots.ts";
+import type {
+  ClientPath,
+  FirewallProbe,
+  HostFirewall,
+} from "#agent/contracts/hosts/firewall-probe.ts";
 import {
   directPortOf,
   hasAllowPolicy,

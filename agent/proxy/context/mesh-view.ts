@@ -5,7 +5,7 @@
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
 import type { Slots } from "#agent/base/slots.ts";
-import { taskWorkloadOf } from "#agent/base/task-mark.ts";
+import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
 import type { FlowFamily } from "#agent/observe/metrics/flow-metrics.ts";
 import {
   type ConnectionFamily,

@@ -1,7 +1,7 @@
 // Responds to ACME HTTP-01 challenges, by which an ACME server verifies a host before issuing its
 // certificate (RFC 8555 8.3). They are handled before any policy, limit or redirect, because those
 // are meant for the app's clients.
-import { CHALLENGE_PATH } from "#agent/base/net/acme-challenge.ts";
+import { CHALLENGE_PATH } from "#agent/contracts/certificates/acme-challenge.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import type { LocalReply } from "#agent/proxy/http/request/traffic-plan.ts";
 

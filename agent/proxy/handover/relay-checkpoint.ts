@@ -1,8 +1,9 @@
 // Checkpoints each relay older than a second in the service manager's file descriptor store, so
 // that the next process can continue it after a kill. A record is written only once, because the
-// kernel counts the bytes that move afterwards (catchUp() in agent/base/net/relay-state.ts).
-import type { MovedRelay } from "#agent/base/net/relay-state.ts";
+// kernel counts the bytes that move afterwards (catchUp() in agent/contracts/mesh/relay-state.ts).
+
 import type { Deadline } from "#agent/base/timer-wheel.ts";
+import type { MovedRelay } from "#agent/contracts/mesh/relay-state.ts";
 import type { MovableConnection } from "#agent/proxy/connection/open-connections.ts";
 import type { ThreadContext } from "#agent/proxy/connection/thread-context.ts";
 

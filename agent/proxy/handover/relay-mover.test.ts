@@ -3,7 +3,7 @@
 import { describe, expect, test } from "bun:test";
 import { MESH_ALPN_STREAMS } from "#agent/api/session/mesh-wire.ts";
 import { bytesOf, concat } from "#agent/base/bytes.ts";
-import type { MovedLink } from "#agent/base/net/relay-state.ts";
+import type { MovedLink } from "#agent/contracts/mesh/relay-state.ts";
 import { HEAD_LIMITS, RequestHead } from "#agent/protocol/http1/head.ts";
 import { readRequestHead } from "#agent/protocol/http1/read-request.ts";
 import { FRAME, type Resume, writeResume } from "#agent/protocol/mesh/mux/frame.ts";

@@ -10,7 +10,7 @@ import type {
   MovedRelay,
   MovedSide,
   MovedSocket,
-} from "#agent/base/net/relay-state.ts";
+} from "#agent/contracts/mesh/relay-state.ts";
 import { canResume, FRAME, type FrameKind, type Resume } from "#agent/protocol/mesh/mux/frame.ts";
 import type { MuxPool } from "#agent/protocol/mesh/mux/pool.ts";
 import type { MuxStream } from "#agent/protocol/mesh/mux/stream.ts";

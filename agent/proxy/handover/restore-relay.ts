@@ -2,7 +2,7 @@
 // current snapshot before any byte moves.
 
 import { IGNORE, type OriginalDestination, type Stream } from "#agent/base/net/net.ts";
-import type { MovedRelay } from "#agent/base/net/relay-state.ts";
+import type { MovedRelay } from "#agent/contracts/mesh/relay-state.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
 import type { Share } from "#agent/proxy/connection/caller-shares.ts";
 import { callerOfPeer, callerOfProgram, externalCaller } from "#agent/proxy/connection/callers.ts";

@@ -7,11 +7,11 @@
 // request-forwarder.ts and response-forwarder.ts each pass on one direction.
 
 import { assert } from "#agent/base/assert.ts";
-import { hashPathPattern } from "#agent/base/format/path-pattern.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
+import { hashPathPattern } from "#agent/contracts/logs/path-pattern.ts";
 import { BodyReader } from "#agent/protocol/http1/body.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import {

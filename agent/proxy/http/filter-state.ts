@@ -1,7 +1,8 @@
 // All that filters and the router attach to one request. An Exchange reuses it for its requests,
 // and a paused request takes it along.
-import type { RequestMetadata } from "#agent/base/format/logged-call.ts";
+
 import type { Stream } from "#agent/base/net/net.ts";
+import type { RequestMetadata } from "#agent/contracts/logs/logged-call.ts";
 import { FilterPipeline } from "./filter-pipeline.ts";
 import type { Pause } from "./pause.ts";
 import type { RequestTiming } from "./request/request-timing.ts";

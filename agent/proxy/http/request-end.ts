@@ -6,7 +6,7 @@ import {
   classifyCall,
   equivalentStatus,
   type Outcome,
-} from "#agent/base/statistics/call-outcome.ts";
+} from "#agent/contracts/health/call-outcome.ts";
 import type { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
 import type { Exchange } from "./exchange.ts";
 import type { RequestHandler } from "./handler.ts";

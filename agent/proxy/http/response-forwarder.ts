@@ -3,7 +3,7 @@
 
 import { hasMark } from "#agent/base/net/net.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
-import { PEER_FAULT } from "#agent/base/statistics/call-fault.ts";
+import { PEER_FAULT } from "#agent/contracts/health/call-fault.ts";
 import { grpcStatusOfHttp } from "#agent/protocol/grpc.ts";
 import type { ResponseHead } from "#agent/protocol/http1/head.ts";
 import { FAILURES, type Failure } from "#agent/proxy/upstream/failure.ts";

@@ -4,8 +4,8 @@
 
 import type { Timer } from "#agent/base/clock.ts";
 import type { MeshPeer, Stream } from "#agent/base/net/net.ts";
-import { USER_DENIED, USER_TUNNEL } from "#agent/base/net/user-tunnel.ts";
-import { faultOfDenial } from "#agent/base/statistics/call-fault.ts";
+import { faultOfDenial } from "#agent/contracts/health/call-fault.ts";
+import { USER_DENIED, USER_TUNNEL } from "#agent/contracts/mesh/user-tunnel.ts";
 import { type TunnelEvent, tunnelRecord } from "#agent/observe/logs/call-record.ts";
 import { authorizeUser, isNarrower } from "#agent/policy/authz/user-access.ts";
 import type { Caller } from "#agent/policy/request-view.ts";

@@ -1,10 +1,10 @@
 // Opaque TCP connections to a local workload. They are authorized when they open, and again
 // whenever the snapshot changes.
 
-import { type LoggedCall, recordedCall } from "#agent/base/format/logged-call.ts";
 import { isPrivilegedPort, type Stream } from "#agent/base/net/net.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
-import { type CallFault, faultOfDenial } from "#agent/base/statistics/call-fault.ts";
+import { type CallFault, faultOfDenial } from "#agent/contracts/health/call-fault.ts";
+import { type LoggedCall, recordedCall } from "#agent/contracts/logs/logged-call.ts";
 import type { Denial } from "#agent/observe/logs/denial-log.ts";
 import { auditPoliciesKey } from "#agent/observe/logs/policy-log.ts";
 import {

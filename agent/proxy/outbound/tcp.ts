@@ -1,14 +1,14 @@
 // Opaque TCP connections of local processes: relays them by their plan (tcp-plan.ts) to an endpoint
 // (tcp-dialler.ts), and records them.
 
-import { type LoggedCall, recordedCall } from "#agent/base/format/logged-call.ts";
 import {
   type DialTarget,
   type OriginalDestination,
   type Stream,
   UNPROCESSED,
 } from "#agent/base/net/net.ts";
-import { PEER_FAULT } from "#agent/base/statistics/call-fault.ts";
+import { PEER_FAULT } from "#agent/contracts/health/call-fault.ts";
+import { type LoggedCall, recordedCall } from "#agent/contracts/logs/logged-call.ts";
 import { Breakdown, closeOutcomeOf } from "#agent/observe/metrics/breakdown.ts";
 import { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
 import type { GatewayMetrics } from "#agent/observe/metrics/gateway-metrics.ts";

@@ -1,6 +1,6 @@
 // Tests the OTLP log record of a request that passed a real data plane.
 import { expect, test } from "bun:test";
-import { renderCall } from "#agent/base/format/log-line.ts";
+import { renderCall } from "#agent/contracts/logs/log-line.ts";
 import type { LogCollector } from "#agent/policy/telemetry.ts";
 import { sampling, TracedMesh } from "#test/support/telemetry/traced-mesh.ts";
 import { logExports } from "./log-records.ts";

@@ -1,8 +1,8 @@
 // Exports access log entries as OTLP log records, for the provider `envoyOtelAls`.
 // https://opentelemetry.io/docs/specs/otel/logs/data-model/
 
-import { LogLine } from "#agent/base/format/log-line.ts";
-import type { LoggedCall } from "#agent/base/format/logged-call.ts";
+import { LogLine } from "#agent/contracts/logs/log-line.ts";
+import type { LoggedCall } from "#agent/contracts/logs/logged-call.ts";
 import type { OpenLogExport } from "#agent/observe/logs/access-outputs.ts";
 import { OtlpWriter } from "#agent/protocol/otlp/otlp-writer.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";

@@ -2,8 +2,8 @@
 // the head at once, because its buffer is reused. Attributes and errors follow
 // https://opentelemetry.io/docs/specs/semconv/http/http-spans/, plus Istio's tags.
 
-import type { FieldText } from "#agent/base/format/logged-call.ts";
 import type { Stream } from "#agent/base/net/net.ts";
+import type { FieldText } from "#agent/contracts/logs/logged-call.ts";
 import type { Side, Tracing } from "#agent/policy/telemetry.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import { OtlpWriter } from "#agent/protocol/otlp/otlp-writer.ts";

@@ -1,8 +1,8 @@
 // Tests the calls to which no ALLOW policy applies, against a firewall whose probes can be slow or
 // lost. test/e2e/security/host-firewall.test.ts has the real one.
 import { expect, test } from "bun:test";
-import type { HostFirewall } from "#agent/base/net/firewall-probe.ts";
 import { HOST_CHANGES_SLOT } from "#agent/base/slots.ts";
+import type { HostFirewall } from "#agent/contracts/hosts/firewall-probe.ts";
 import type { InboundPort } from "#agent/policy/local-workload.ts";
 import {
   app,

@@ -104,7 +104,7 @@ function checkFailed(
   expect({ ...where, text: hop.client.text }).toEqual({ ...where, text });
   hop.pass(120_000); // Connections between agents are kept for a while.
   hop.expectNothingLeft();
-  // Between agents the kernel drops a silent peer (agent/base/net/user-timeout.ts), and this
+  // Between agents the kernel drops a silent peer (agent/contracts/mesh/user-timeout.ts), and this
   // simulation has no kernel.
   const open = fault.is === "peer_falls_silent" ? failed.steps.open : 0;
   expect({ ...where, open: failed.steps.open }).toEqual({ ...where, open });

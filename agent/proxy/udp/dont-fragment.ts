@@ -15,7 +15,7 @@ import {
   REASSEMBLED,
   type ReplyEnds,
 } from "#agent/base/net/datagrams.ts";
-import { isQuicHandshake, QuicProbes } from "./quic-probes.ts";
+import { isQuicHandshake, QuicProbes } from "#agent/proxy/udp/protocols/quic-probes.ts";
 import type { UdpContext } from "./udp-context.ts";
 
 const CHECK_INTERVAL_MS = 1_000;

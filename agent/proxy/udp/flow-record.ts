@@ -1,6 +1,6 @@
 // Builds the access log record of a UDP flow: the fields of a connection, plus datagram counts in
 // each direction.
-import type { AccessRecord } from "#agent/base/format/logged-call.ts";
+import type { AccessRecord } from "#agent/contracts/logs/logged-call.ts";
 import { type ConnectionFacts, connectionRecord } from "#agent/proxy/context/connection-record.ts";
 
 export interface FlowCounters {

@@ -4,7 +4,7 @@
 import { assert } from "#agent/base/assert.ts";
 import type { Timer } from "#agent/base/clock.ts";
 import type { QueuedDatagram } from "#agent/base/net/datagrams.ts";
-import type { OutboundSession, SessionUser } from "./outbound-session.ts";
+import type { OutboundSession, SessionUser } from "#agent/proxy/udp/session/outbound-session.ts";
 import { memoryOf, type UdpContext } from "./udp-context.ts";
 
 export class FlowSessions {

@@ -11,14 +11,14 @@ import { ingressMetrics } from "#agent/proxy/context/ingress-metrics.ts";
 import type { ClientView, MeshView } from "#agent/proxy/context/mesh-view.ts";
 import type { Refused } from "#agent/proxy/context/proxy-context.ts";
 import { refusalOf } from "#agent/proxy/inbound/tcp.ts";
+import { FlowAffinity } from "#agent/proxy/udp/flow-file/flow-affinity.ts";
+import type { SavedFlow } from "#agent/proxy/udp/flow-file/saved-flows.ts";
+import type { SessionPool } from "#agent/proxy/udp/session/session-pool.ts";
 import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
 import type { UdpPlan } from "./destination.ts";
-import { FlowAffinity } from "./flow-affinity.ts";
 import { FlowLimit } from "./flow-limit.ts";
 import { type Flow, FlowTable } from "./flow-table.ts";
 import { OutboundFlow } from "./outbound-flow.ts";
-import type { SavedFlow } from "./saved-flows.ts";
-import type { SessionPool } from "./session-pool.ts";
 import { claimFlow, type DropReason, releaseFlow, type UdpContext } from "./udp-context.ts";
 
 type Refuse = (reason: DropReason, what: Refused & { readonly address: string }) => undefined;

@@ -2,9 +2,9 @@
 // changes. A denied flow is remembered, so it costs one decision instead of one per datagram. If it
 // is allowed later, it starts afresh.
 
-import { recordedCall } from "#agent/base/format/logged-call.ts";
 import type { AppSocket, DatagramEvents, IpFields, Path } from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
+import { recordedCall } from "#agent/contracts/logs/logged-call.ts";
 import { auditPoliciesKey } from "#agent/observe/logs/policy-log.ts";
 import { FlowFamily } from "#agent/observe/metrics/flow-metrics.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
@@ -17,14 +17,14 @@ import {
   trafficKey,
 } from "#agent/proxy/context/arrival.ts";
 import { type Refusal, refusalOf } from "#agent/proxy/inbound/tcp.ts";
-import { isSameOwner, SIP_IDLE_MS } from "./addressed-replies.ts";
+import { type PortRecord, PortWait } from "#agent/proxy/udp/flow-file/source-ports.ts";
+import { isSameOwner, SIP_IDLE_MS } from "#agent/proxy/udp/protocols/addressed-replies.ts";
+import { isSipMessage, SipPorts } from "#agent/proxy/udp/protocols/sip-ports.ts";
+import { isTftpRequest, type Sender, TftpSocket } from "#agent/proxy/udp/protocols/tftp-socket.ts";
 import { DontFragment } from "./dont-fragment.ts";
 import { FlowLimit } from "./flow-limit.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";
 import type { Flow } from "./flow-table.ts";
-import { isSipMessage, SipPorts } from "./sip-ports.ts";
-import { type PortRecord, PortWait } from "./source-ports.ts";
-import { isTftpRequest, type Sender, TftpSocket } from "./tftp-socket.ts";
 import { releaseFlow, type UdpContext } from "./udp-context.ts";
 
 export interface InboundEnds {

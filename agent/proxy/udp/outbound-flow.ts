@@ -2,10 +2,10 @@
 // healthy, and replies appear to come from the original destination.
 
 import { assert } from "#agent/base/assert.ts";
-import { recordedCall } from "#agent/base/format/logged-call.ts";
 import type { IpFields, Path, QueuedDatagram, ReplySender } from "#agent/base/net/datagrams.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import type { MeshTarget, OriginalDestination } from "#agent/base/net/net.ts";
+import { recordedCall } from "#agent/contracts/logs/logged-call.ts";
 import { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
 import { FlowFamily } from "#agent/observe/metrics/flow-metrics.ts";
 import type { GatewayMetrics } from "#agent/observe/metrics/gateway-metrics.ts";
@@ -14,26 +14,26 @@ import type { Share } from "#agent/proxy/connection/caller-shares.ts";
 import { programSource } from "#agent/proxy/connection/program-source.ts";
 import { endpointParty } from "#agent/proxy/context/destination.ts";
 import type { ClientView } from "#agent/proxy/context/mesh-view.ts";
+import type { FlowAffinity } from "#agent/proxy/udp/flow-file/flow-affinity.ts";
+import { FlowIdRecord } from "#agent/proxy/udp/flow-file/flow-id.ts";
+import { SIP_IDLE_MS } from "#agent/proxy/udp/protocols/addressed-replies.ts";
+import { isSipMessage, SipPorts } from "#agent/proxy/udp/protocols/sip-ports.ts";
+import type { CheckedFlow } from "#agent/proxy/udp/session/endpoint-check.ts";
+import type { OutboundSession, SessionUser } from "#agent/proxy/udp/session/outbound-session.ts";
+import { NORMAL_CLOSE_CODES } from "#agent/proxy/udp/session/session-messages.ts";
+import { type SessionPool, sessionKeyOf } from "#agent/proxy/udp/session/session-pool.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";
 import type { UpstreamCluster } from "#agent/proxy/upstream/upstream-cluster.ts";
 import { isDown } from "#agent/resilience/host-health.ts";
 import { FAILOVERS_MAX } from "#agent/resilience/retry.ts";
-import { SIP_IDLE_MS } from "./addressed-replies.ts";
 import { type UdpPlan, udpPlanFor } from "./destination.ts";
 import { DontFragment } from "./dont-fragment.ts";
 import { EarlyDatagrams } from "./early-datagrams.ts";
-import type { CheckedFlow } from "./endpoint-check.ts";
-import type { FlowAffinity } from "./flow-affinity.ts";
-import { FlowIdRecord } from "./flow-id.ts";
 import { datagramRecord, type FlowCounters } from "./flow-record.ts";
 import { FlowSessions } from "./flow-sessions.ts";
 import type { Flow } from "./flow-table.ts";
-import type { OutboundSession, SessionUser } from "./outbound-session.ts";
 import { PlainSocket } from "./plain-socket.ts";
 import { PreviousEndpoint } from "./previous-endpoint.ts";
-import { NORMAL_CLOSE_CODES } from "./session-messages.ts";
-import { type SessionPool, sessionKeyOf } from "./session-pool.ts";
-import { isSipMessage, SipPorts } from "./sip-ports.ts";
 import { type DropReason, releaseFlow, type UdpContext } from "./udp-context.ts";
 
 /** A longer first datagram is not retained for another endpoint. */

@@ -7,8 +7,8 @@ import type {
   RemoteSocket,
 } from "#agent/base/net/datagrams.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
-import { PortRecord, PortWait } from "./source-ports.ts";
-import { isTftpRequest, TftpSocket } from "./tftp-socket.ts";
+import { PortRecord, PortWait } from "#agent/proxy/udp/flow-file/source-ports.ts";
+import { isTftpRequest, TftpSocket } from "#agent/proxy/udp/protocols/tftp-socket.ts";
 import type { UdpContext } from "./udp-context.ts";
 
 export class PlainSocket {

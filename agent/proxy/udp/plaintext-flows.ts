@@ -4,11 +4,11 @@ import type { CapturedDatagram } from "#agent/base/net/datagrams.ts";
 import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
 import { externalCaller } from "#agent/proxy/connection/callers.ts";
 import type { Inbound } from "#agent/proxy/context/arrival.ts";
+import { digestOf } from "#agent/proxy/udp/flow-file/flow-id.ts";
+import { PortRecord } from "#agent/proxy/udp/flow-file/source-ports.ts";
 import { servedInbound } from "./destination.ts";
-import { digestOf } from "./flow-id.ts";
 import { FlowTable } from "./flow-table.ts";
 import { InboundFlow } from "./inbound-flow.ts";
-import { PortRecord } from "./source-ports.ts";
 import { claimFlow, type UdpContext } from "./udp-context.ts";
 
 export class PlaintextFlows extends FlowTable<string, InboundFlow> {

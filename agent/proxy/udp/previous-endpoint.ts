@@ -1,7 +1,7 @@
 // Receives the pending replies of the endpoint that an outbound flow has left. Without the mesh,
 // a server's replies also arrive after a load balancer has moved the flow.
 import type { Timer } from "#agent/base/clock.ts";
-import type { OutboundSession, SessionUser } from "./outbound-session.ts";
+import type { OutboundSession, SessionUser } from "#agent/proxy/udp/session/outbound-session.ts";
 import type { PlainSocket } from "./plain-socket.ts";
 import type { UdpContext } from "./udp-context.ts";
 

@@ -25,16 +25,16 @@ import {
   endpointConnection,
   outboundConnection,
 } from "#agent/proxy/context/recorded-connection.ts";
+import { FlowAffinity } from "#agent/proxy/udp/flow-file/flow-affinity.ts";
+import { type SavedFlow, SavedFlows } from "#agent/proxy/udp/flow-file/saved-flows.ts";
+import { InboundSession } from "#agent/proxy/udp/session/inbound-session.ts";
+import { SessionPool } from "#agent/proxy/udp/session/session-pool.ts";
 import { arrivalOf, servedInbound, udpPlanFor, undeclaredPlanFor } from "./destination.ts";
-import { FlowAffinity } from "./flow-affinity.ts";
 import { FlowTable } from "./flow-table.ts";
 import { GatewayFlows } from "./gateway-flows.ts";
 import type { InboundFlow } from "./inbound-flow.ts";
-import { InboundSession } from "./inbound-session.ts";
 import { OutboundFlow } from "./outbound-flow.ts";
 import { PlaintextFlows } from "./plaintext-flows.ts";
-import { type SavedFlow, SavedFlows } from "./saved-flows.ts";
-import { SessionPool } from "./session-pool.ts";
 import {
   claimFlow,
   type DropReason,

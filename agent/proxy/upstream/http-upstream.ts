@@ -13,8 +13,8 @@ import {
   type PlainTarget,
   type Stream,
 } from "#agent/base/net/net.ts";
-import { userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
 import type { Deadline } from "#agent/base/timer-wheel.ts";
+import { userTimeoutMsOf } from "#agent/contracts/mesh/user-timeout.ts";
 import type { CallerFamilies } from "#agent/observe/metrics/caller-families.ts";
 import type { FlowFamily } from "#agent/observe/metrics/flow-metrics.ts";
 import type { ConnectionFamily, RequestFamily } from "#agent/observe/metrics/request-metrics.ts";

@@ -1,6 +1,6 @@
 // Removes the empty tables that we caused iptables-nft to create. It creates a table with its base
 // chains on first use, and never removes it.
-import { parseListing } from "#agent/base/format/nft-listing.ts";
+import { parseListing } from "#agent/io/nft-listing.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import type { Family } from "#agent/os/sys/marks.ts";
 

@@ -1,6 +1,6 @@
 // Checks that one of our tables is attached to the planned hooks. The stamps of its rules
 // (agent/redirect/plan/stamp.ts) do not cover that.
-import { baseIn, type ChainBase } from "#agent/base/format/nft-listing.ts";
+import { baseIn, type ChainBase } from "#agent/io/nft-listing.ts";
 
 export interface TableHooks {
   readonly isDormant: boolean;

@@ -1,8 +1,8 @@
 // Applies the plan with nft in one transaction, removes it, and compares it with the kernel by the
 // stamps in its rules' comments.
 
-import { parseListing } from "#agent/base/format/nft-listing.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { parseListing } from "#agent/io/nft-listing.ts";
 import type { Runner } from "#agent/os/process/exec.ts";
 import { type ExecError, execError } from "#agent/os/process/exec-error.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";

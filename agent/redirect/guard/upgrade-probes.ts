@@ -3,7 +3,7 @@
 
 import { setTimeout } from "node:timers/promises";
 import { GOSSIP_PORT } from "#agent/api/schema/constants.ts";
-import type { ClientPath, FirewallProbe } from "#agent/base/net/firewall-probe.ts";
+import type { ClientPath, FirewallProbe } from "#agent/contracts/hosts/firewall-probe.ts";
 import { hostFirewall } from "#agent/os/host/firewall-probe.ts";
 import { ARENA_BYTES } from "#agent/os/loop/loop.ts";
 import { hostRunner } from "#agent/os/process/exec.ts";

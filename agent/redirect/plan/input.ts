@@ -1,10 +1,10 @@
 // The redirect's input and its validation. Everything that ends up in a firewall command is
 // validated here, once.
 import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
-import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
 import type { Problem } from "#agent/base/result.ts";
-import type { TaskPorts } from "#agent/base/task-host.ts";
+import { isCgroupPath } from "#agent/contracts/hosts/cgroup-path.ts";
+import type { TaskPorts } from "#agent/contracts/hosts/task-host.ts";
 import type { Owner } from "#agent/os/host/cgroup.ts";
 import type { PortRange } from "./rules.ts";
 

@@ -45,7 +45,7 @@ import {
   planPeerHolds,
   toDynamicPorts,
 } from "./dynamic-ports.ts";
-import { planCallers, planGuard } from "./guard.ts";
+import { planCallers, planGuard } from "./handshake-owner.ts";
 import { type AddressPort, checkInput, ownersOf, type RedirectInput } from "./input.ts";
 import { planNewTasks } from "./new-tasks.ts";
 import { planHolds, withRefused } from "./nfqueue.ts";

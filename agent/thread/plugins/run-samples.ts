@@ -4,7 +4,7 @@
 import type { PluginTestReport, Sample } from "#agent/api/extensions/plugin-samples.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Log, LogFields } from "#agent/base/log.ts";
-import { PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
+import { PLUGIN_LIMITS } from "#agent/contracts/filters/plugin-limits.ts";
 import { systemTimers } from "#agent/os/sys/clock.ts";
 import { UNCONNECTED_STREAM } from "#agent/plugin/check.ts";
 import type { HttpMessage, PluginHost } from "#agent/plugin/plugin.ts";

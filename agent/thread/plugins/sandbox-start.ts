@@ -3,9 +3,9 @@
 
 import type { Timers } from "#agent/base/clock.ts";
 import { type Log, SILENT_LOG } from "#agent/base/log.ts";
-import type { PluginLimits } from "#agent/base/plugin-limits.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { standaloneScheduler } from "#agent/base/scheduler.ts";
+import type { PluginLimits } from "#agent/contracts/filters/plugin-limits.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { SystemRandom } from "#agent/os/sys/system-random.ts";
 import { checkPlugin } from "#agent/plugin/check.ts";

@@ -1,5 +1,5 @@
 // Installs the plug-in filter and its sandbox in a data thread.
-import { PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
+import { PLUGIN_LIMITS } from "#agent/contracts/filters/plugin-limits.ts";
 import type { PluginUnavailable } from "#agent/control/supervisor/thread-messages.ts";
 import { threadCpuMs } from "#agent/os/sys/thread-cpu.ts";
 import { SandboxRuntime } from "#agent/plugin/runtime.ts";

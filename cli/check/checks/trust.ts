@@ -1,7 +1,7 @@
 // Checks this host's trusted roots, certificates and key file permissions.
 
 import { BACKDATE_MS } from "#agent/base/clock.ts";
-import { overdueLeftMs, warningPeriodMs } from "#agent/base/expiry.ts";
+import { overdueLeftMs, warningPeriodMs } from "#agent/contracts/certificates/expiry.ts";
 import { agentOf, type Facts } from "#cli/check/facts.ts";
 import { type Finding, findingsFor } from "#cli/host/finding.ts";
 import type { FileMode, HostFiles, StoredCertificate } from "#cli/host/state.ts";

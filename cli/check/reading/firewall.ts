@@ -1,8 +1,8 @@
 // Reads all of the host's firewall rules, from iptables-save and nft. Changes nothing.
 
-import { type ListedTable, parseListing } from "#agent/base/format/nft-listing.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { readText } from "#agent/io/host-files.ts";
+import { type ListedTable, parseListing } from "#agent/io/nft-listing.ts";
 import type { ExecResult } from "#agent/io/program.ts";
 import { runProgram, TIMED_OUT } from "#agent/io/program.ts";
 import { AS_ROOT, type NotChecked } from "#cli/host/finding.ts";

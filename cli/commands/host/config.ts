@@ -1,7 +1,7 @@
 // Implements `meshctl config`: shows the compiled configuration that this host's agent is using.
 import type { Command } from "commander";
 import type { DnsNameStatus } from "#agent/api/session/admin.ts";
-import { renewalAgeMs } from "#agent/base/expiry.ts";
+import { renewalAgeMs } from "#agent/contracts/certificates/expiry.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import {
   type AddCommand,

@@ -5,8 +5,8 @@ import { type Command, Option } from "commander";
 import { duration } from "#agent/api/options/duration-type.ts";
 import { wholeNumber } from "#agent/api/options/option-table.ts";
 import { TAIL_MAX, TAP_RATE_MAX, type TapKind } from "#agent/api/session/taps.ts";
-import type { AccessRecord } from "#agent/base/format/logged-call.ts";
 import { PHASES, phaseField } from "#agent/base/format/phases.ts";
+import type { AccessRecord } from "#agent/contracts/logs/logged-call.ts";
 import { EXIT_FAILED, usage } from "#cli/base/failure.ts";
 import { safeText } from "#cli/base/safe-text.ts";
 import {

@@ -9,7 +9,7 @@ import type {
   OperatorResponse,
 } from "#agent/api/operator/operator-api.ts";
 import type { Tap, TapResponse } from "#agent/api/session/taps.ts";
-import { recordedCall } from "#agent/base/format/logged-call.ts";
+import { recordedCall } from "#agent/contracts/logs/logged-call.ts";
 import { isTapped } from "#agent/observe/logs/taps.ts";
 import { UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
 import { parseAgentOptions } from "#cli/options/agent-options.ts";

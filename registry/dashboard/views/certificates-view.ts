@@ -2,7 +2,7 @@
 // certificates. It trusts an agent's report only for the identities in that host's grant.
 import type { CertificateRow, CertificatesPage, Expiry } from "#agent/api/operator/page-views.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
-import { overdueLeftMs } from "#agent/base/expiry.ts";
+import { overdueLeftMs } from "#agent/contracts/certificates/expiry.ts";
 import { isGranted } from "#registry/ca/issuer.ts";
 import { gatewayWarningMs } from "#registry/credentials/renewal.ts";
 import type { CredentialRoutesDeps } from "#registry/credentials/routes.ts";

@@ -1,7 +1,7 @@
 // Adds what the dashboard needs to link the names in a problem to their pages. Pure.
 import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import type { LiveProblem } from "#agent/api/session/edges.ts";
-import { changedResourceOf } from "#registry/traffic/recent-changes.ts";
+import { changedResourceOf } from "#registry/traffic/outages/recent-changes.ts";
 import type { IndexedChange } from "./change-index.ts";
 
 /** A problem's start is rounded down to a slot, so it can precede the change that caused it. */

@@ -2,7 +2,7 @@
 // after it. Pure.
 
 import type { PortRange } from "#agent/base/net/port-ranges.ts";
-import { MESOS_AGENT_PORT } from "#agent/base/task-host.ts";
+import { MESOS_AGENT_PORT } from "#agent/contracts/hosts/task-host.ts";
 import { advertisableAddress } from "#registry/catalog/addresses.ts";
 import type { ServiceApps } from "#registry/sources/service-owner.ts";
 import type { Part } from "#registry/sources/source.ts";

@@ -1,7 +1,7 @@
 // Converts a Mesos task, or all tasks of one Marathon pod, to a discovered task. Pure. The names and
 // ids follow Marathon's TaskBuilder.scala, TaskGroupBuilder.scala and Task.scala. See
 // docs/design/sources.md.
-import { isCgroupPath } from "#agent/base/net/cgroup-path.ts";
+import { isCgroupPath } from "#agent/contracts/hosts/cgroup-path.ts";
 import type { Task } from "#registry/sources/source.ts";
 import {
   type FoundTask,

@@ -8,7 +8,7 @@ import { EDGE_REPORT_INTERVAL_MS } from "#agent/api/session/edges.ts";
 import type { MemberChange, PoolTags } from "#agent/api/session/gossip.ts";
 import { SESSION_PROTOCOL } from "#agent/api/session/session.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
-import type { Query } from "#agent/base/pending-queries.ts";
+import type { Query } from "#agent/contracts/mesh/pending-queries.ts";
 import { PING_INTERVAL_MS, SILENCE_MAX_MS } from "#agent/control/session/server-session.ts";
 import { ServerChoice } from "#agent/control/state/server-choice.ts";
 import { chunksOf } from "#agent/pki/version-digest.ts";

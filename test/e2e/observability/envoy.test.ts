@@ -4,7 +4,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { connect, createServer, type Server } from "node:net";
 import { tmpdir } from "node:os";
-import type { LoggedCall } from "#agent/base/format/logged-call.ts";
+import type { LoggedCall } from "#agent/contracts/logs/logged-call.ts";
 import { Evaluator } from "#agent/observe/expressions/evaluator.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { bytesOfLatin1 } from "#test/support/http/naive-http1.ts";

@@ -4,7 +4,7 @@ import { expect, test } from "bun:test";
 import { execFileSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { bytesOf } from "#agent/base/bytes.ts";
-import { MIB, PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
+import { MIB, PLUGIN_LIMITS } from "#agent/contracts/filters/plugin-limits.ts";
 import { Exchange, Harness } from "#test/support/plugins/harness.ts";
 
 const folder = execFileSync("bash", ["test/peers/wasm-plugins"], { encoding: "utf8" }).trim();

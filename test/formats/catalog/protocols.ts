@@ -27,12 +27,14 @@ export const PROTOCOLS: Formats = {
   ),
   "mux-marks": closed(constants("agent/base/net/stream-capabilities.ts", "MARK")),
   "mux-timing": closed(constants("agent/base/format/phases.ts", "PHASES STEPS_PER_MS")),
-  "datagram-session": closed(constants("agent/proxy/udp/session-messages.ts", "(?!NORMAL)[A-Z_]+")),
-  "datagram-keys": constants("agent/proxy/udp/key-phases.ts", "KEY_LABEL ID_LABEL"),
+  "datagram-session": closed(
+    constants("agent/proxy/udp/session/session-messages.ts", "(?!NORMAL)[A-Z_]+"),
+  ),
+  "datagram-keys": constants("agent/proxy/udp/session/key-phases.ts", "KEY_LABEL ID_LABEL"),
   "datagram-types": closed(
     constants("agent/protocol/mesh/datagram-cipher.ts", "WHOLE HEAD TAIL PROBE"),
   ),
-  "port-forward": constants("agent/base/net/user-tunnel.ts", "[A-Z_]+"),
+  "port-forward": constants("agent/contracts/mesh/user-tunnel.ts", "[A-Z_]+"),
   gossip: closed(constants("agent/membership/codec.ts", "KINDS NAME .+_MAX")),
   "gossip-statuses": closed(constants("agent/membership/claim.ts", "STATUSES")),
   "gossip-message": closed(type("agent/membership/codec.ts", "GossipPacket")),

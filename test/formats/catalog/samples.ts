@@ -12,7 +12,7 @@ import { cloneReason, originalInCloneReason } from "#agent/api/session/session.t
 import { openCheckpoint, signCheckpoint } from "#agent/audit/checkpoint.ts";
 import { EMPTY_TREE, rootHash, withLines } from "#agent/audit/tree.ts";
 import { zeroDurations } from "#agent/base/format/phases.ts";
-import type { MovedRelay } from "#agent/base/net/relay-state.ts";
+import type { MovedRelay } from "#agent/contracts/mesh/relay-state.ts";
 import { unpack } from "#agent/control/session/delta-reader.ts";
 import { socketPath } from "#agent/control/upgrade/old-process-messages.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
@@ -46,10 +46,10 @@ import {
   writeResume,
   writeTiming,
 } from "#agent/protocol/mesh/mux/frame.ts";
-import type { FlowFileDeps } from "#agent/proxy/udp/file-record.ts";
-import { FlowAffinity } from "#agent/proxy/udp/flow-affinity.ts";
-import { handshakeOf, sessionIdOf } from "#agent/proxy/udp/key-phases.ts";
-import { greeting, RESUME } from "#agent/proxy/udp/session-messages.ts";
+import type { FlowFileDeps } from "#agent/proxy/udp/flow-file/file-record.ts";
+import { FlowAffinity } from "#agent/proxy/udp/flow-file/flow-affinity.ts";
+import { handshakeOf, sessionIdOf } from "#agent/proxy/udp/session/key-phases.ts";
+import { greeting, RESUME } from "#agent/proxy/udp/session/session-messages.ts";
 import type { UdpContext } from "#agent/proxy/udp/udp-context.ts";
 import { grantIdOf } from "#registry/ca/membership-serial.ts";
 import { hashOfSecret } from "#registry/ca/secrets.ts";
@@ -147,10 +147,10 @@ export const SAMPLES: Readonly<Record<string, Sample>> = {
     (durations) => hex(writeTiming(durations)),
     (text) => readTiming(bytesIn(text), 0),
   ),
-  "datagram greeting": computed("agent/proxy/udp/session-messages.ts", () =>
+  "datagram greeting": computed("agent/proxy/udp/session/session-messages.ts", () =>
     hex(greeting(RESUME, 40_000, KEY)),
   ),
-  "datagram keys": computed("agent/proxy/udp/key-phases.ts", () => {
+  "datagram keys": computed("agent/proxy/udp/session/key-phases.ts", () => {
     const udp = { datagrams: { crypto: DATAGRAM_CRYPTO } } as UdpContext;
     const keys = handshakeOf(udp, {} as never, { dialler: KEY, acceptor: counting(32, 64) });
     return [keys.keyMaterial, sessionIdOf(udp, keys)].map(hex);
@@ -205,7 +205,7 @@ export const SAMPLES: Readonly<Record<string, Sample>> = {
   }),
 
   "relay batch": codec("agent/os/tcp/fd-passing.ts", [linkRelay()], writeRelays, readRelays),
-  "flow record": codec("agent/proxy/udp/file-record.ts", true, writeFlow, readFlow),
+  "flow record": codec("agent/proxy/udp/flow-file/file-record.ts", true, writeFlow, readFlow),
   "socket names": computed("agent/os/tcp/listener-names.ts", () => [
     storedName(1),
     socketPath("admin.sock", 42),

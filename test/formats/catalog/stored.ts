@@ -75,7 +75,7 @@ export const STORED: Formats = {
 
   "credential(join token)": type("agent/api/session/session.ts", "JoinToken"),
   "credential(contexts)": type("cli/client/contexts.ts", "Contexts"),
-  "credential(serial)": constants("agent/base/net/revoked-serials.ts", ".+_CHARS"),
+  "credential(serial)": constants("agent/contracts/certificates/revoked-serials.ts", ".+_CHARS"),
   "credential(revocation)": constants("agent/api/session/revocations.ts", "LINE"),
   "credential(session cookie)": type("agent/policy/oidc/session.ts", "Session"),
   "credential(login cookie)": type("agent/policy/oidc/session.ts", "PendingLogin"),

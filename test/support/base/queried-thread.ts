@@ -1,6 +1,6 @@
 // A data thread whose replies the test supplies.
 import type { Timers } from "#agent/base/clock.ts";
-import { PendingQueries } from "#agent/base/pending-queries.ts";
+import { PendingQueries } from "#agent/contracts/mesh/pending-queries.ts";
 import type { QueriedThread } from "#agent/control/supervisor/thread-queries.ts";
 
 /** Without `handler`, the thread never replies. */

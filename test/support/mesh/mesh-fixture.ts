@@ -9,7 +9,6 @@ import {
 } from "#agent/api/session/mesh-wire.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { type LogFields, SILENT_LOG } from "#agent/base/log.ts";
-import type { HostFirewall } from "#agent/base/net/firewall-probe.ts";
 import type {
   MeshPeer,
   Network,
@@ -20,6 +19,7 @@ import type {
 import { standaloneScheduler } from "#agent/base/scheduler.ts";
 import { SharedSlots } from "#agent/base/slots.ts";
 import { TimerWheel } from "#agent/base/timer-wheel.ts";
+import type { HostFirewall } from "#agent/contracts/hosts/firewall-probe.ts";
 import { AccessLog, type AccessLogMode } from "#agent/observe/logs/access-log.ts";
 import { DenialLog } from "#agent/observe/logs/denial-log.ts";
 import { FlightRecorder } from "#agent/observe/logs/flight-recorder.ts";

@@ -8,6 +8,7 @@ import {
   type OriginalDestination,
   type Stream,
 } from "#agent/base/net/net.ts";
+import { SharedSlots } from "#agent/base/slots.ts";
 import {
   catchUp,
   checkpointOf,
@@ -15,8 +16,7 @@ import {
   type LinkHolder,
   type MovedRelay,
   socketsOf,
-} from "#agent/base/net/relay-state.ts";
-import { SharedSlots } from "#agent/base/slots.ts";
+} from "#agent/contracts/mesh/relay-state.ts";
 import { RETAIN_MS } from "#agent/control/upgrade/checkpoint-store.ts";
 import { ParkedRelays } from "#agent/control/upgrade/parked-relays.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";

@@ -3,13 +3,13 @@
 
 import { concat, NO_BYTES } from "#agent/base/bytes.ts";
 import { type CloseReason, IGNORE, type Stream, type StreamHandler } from "#agent/base/net/net.ts";
+import type { SocketControl } from "#agent/base/net/stream-capabilities.ts";
 import type {
   MovableStream,
   MovedEnd,
   MovedSocket,
   SocketCounters,
-} from "#agent/base/net/relay-state.ts";
-import type { SocketControl } from "#agent/base/net/stream-capabilities.ts";
+} from "#agent/contracts/mesh/relay-state.ts";
 import { INERT_SOCKET } from "./inert-capabilities.ts";
 import type { MemoryFabric } from "./memory-network.ts";
 

@@ -3,8 +3,8 @@
 import { bytesOf, concat } from "#agent/base/bytes.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { LineLog } from "#agent/base/log.ts";
-import { PLUGIN_LIMITS, type PluginLimits } from "#agent/base/plugin-limits.ts";
 import { standaloneScheduler } from "#agent/base/scheduler.ts";
+import { PLUGIN_LIMITS, type PluginLimits } from "#agent/contracts/filters/plugin-limits.ts";
 import { systemTimers } from "#agent/os/sys/clock.ts";
 import { threadCpuMs } from "#agent/os/sys/thread-cpu.ts";
 import type { PluginDeps } from "#agent/plugin/deps.ts";

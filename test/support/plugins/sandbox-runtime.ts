@@ -1,6 +1,7 @@
 // The real sandbox for a data plane in a test.
-import { PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
+
 import { standaloneScheduler } from "#agent/base/scheduler.ts";
+import { PLUGIN_LIMITS } from "#agent/contracts/filters/plugin-limits.ts";
 import { systemTimers } from "#agent/os/sys/clock.ts";
 import type { PluginDeps } from "#agent/plugin/deps.ts";
 import { prepareLua } from "#agent/plugin/lua/interpreter.ts";

@@ -13,8 +13,8 @@ import {
   type ServerMessage,
   type SignedManifest,
 } from "#agent/api/session/session.ts";
-import type { Reply } from "#agent/base/pending-queries.ts";
 import { ok } from "#agent/base/result.ts";
+import type { Reply } from "#agent/contracts/mesh/pending-queries.ts";
 import { DeltaReader } from "#agent/control/session/delta-reader.ts";
 
 export interface ServerAddress {

@@ -13,9 +13,9 @@ import { EDGES_FORMAT, LATENCY_BOUNDS, UNKNOWN } from "#agent/api/session/edges.
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import type { JoinResponse } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
-import type { Query } from "#agent/base/pending-queries.ts";
-import { classifyCall } from "#agent/base/statistics/call-outcome.ts";
-import { bucketIndex } from "#agent/base/statistics/quantile.ts";
+import { bucketIndex } from "#agent/base/quantile.ts";
+import { classifyCall } from "#agent/contracts/health/call-outcome.ts";
+import type { Query } from "#agent/contracts/mesh/pending-queries.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { createCsr } from "#agent/pki/x509.ts";
 import { type Registry, startRegistry } from "#registry/registry.ts";

@@ -1,7 +1,7 @@
 // Compiles the Compression resources of a workload into a list, the most specific first.
 
 import type { CompressionSpec } from "#agent/api/ironmesh/compression.ts";
-import type { Encoding } from "#agent/base/content-encoder.ts";
+import type { Encoding } from "#agent/contracts/filters/content-encoder.ts";
 import type { OperationMatch } from "#agent/policy/authorization-rules.ts";
 import type { Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { PolicyScope } from "#agent/policy/policy-scope.ts";

@@ -1,6 +1,7 @@
 // Completes the plug-ins that are external processors: their services, their ports and their limits.
-import { parseIstioCluster } from "#agent/base/net/istio-cluster.ts";
-import { MIB, PLUGIN_LIMITS, type PluginLimits } from "#agent/base/plugin-limits.ts";
+
+import { MIB, PLUGIN_LIMITS, type PluginLimits } from "#agent/contracts/filters/plugin-limits.ts";
+import { parseIstioCluster } from "#agent/contracts/mesh/istio-cluster.ts";
 import type { PluginConfig } from "#agent/policy/plugins.ts";
 import type { FilterInputs } from "./filter-inputs.ts";
 import type { ChainPlugin } from "./plugin-chain.ts";

@@ -6,7 +6,7 @@ import type { ServiceEntrySpec } from "#agent/api/networking/service-entry.ts";
 import { WORKLOADS_PER_HOST_MAX } from "#agent/api/schema/constants.ts";
 import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import { spiffeIdOf } from "#agent/api/schema/spiffe.ts";
-import { CLOSED_ANNOTATION, readTaskLocations } from "#agent/base/task-mark.ts";
+import { CLOSED_ANNOTATION, readTaskLocations } from "#agent/contracts/hosts/task-mark.ts";
 import type { PortDraft, SlotDraft } from "#agent/policy/compile/inputs/allocators.ts";
 import { pathNormalizationOf } from "#agent/policy/compile/inputs/mesh-config.ts";
 import { type PortProtocol, portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";

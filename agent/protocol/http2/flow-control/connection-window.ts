@@ -11,8 +11,8 @@
 // grows, SETTINGS lower the base window (docs/design/mesh-protocol.md). A peer that ignores them
 // runs out of credit here.
 import { assert } from "#agent/base/assert.ts";
-import { BdpEstimator } from "#agent/base/net/bdp-estimator.ts";
 import { BUFFER_BYTES_MIN, type WindowBudget } from "#agent/base/net/window-budget.ts";
+import { BdpEstimator } from "#agent/protocol/bdp-estimator.ts";
 import { CHUNK_OVERHEAD } from "#agent/protocol/http2/to-http1.ts";
 import type { Windows } from "./window-sizes.ts";
 

@@ -2,8 +2,9 @@
 // docs/design/mesh-protocol.md). It follows the bandwidth-delay product: it grows by extra credit,
 // and shrinks by withheld credit. The connection's window covers all growth, so a stream that
 // stalls blocks no other.
-import { BdpEstimator } from "#agent/base/net/bdp-estimator.ts";
+
 import { KERNEL_BYTES } from "#agent/base/net/window-budget.ts";
+import { BdpEstimator } from "#agent/protocol/bdp-estimator.ts";
 import type { ConnectionWindow } from "./connection-window.ts";
 
 export class StreamWindow {

@@ -2,7 +2,7 @@
 // owner decides whether to open it.
 import { bytesOf } from "#agent/base/bytes.ts";
 import type { MeshPeer, StreamHandler } from "#agent/base/net/net.ts";
-import { REASON_FIELD } from "#agent/base/net/user-tunnel.ts";
+import { REASON_FIELD } from "#agent/contracts/mesh/user-tunnel.ts";
 import type { Http2Connection } from "#agent/protocol/http2/connection.ts";
 import type { StreamError } from "#agent/protocol/http2/frames/field-rules.ts";
 import { CODE } from "#agent/protocol/http2/frames/frame.ts";

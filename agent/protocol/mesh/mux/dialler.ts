@@ -2,7 +2,7 @@
 // session belongs to one pair of identities and one target, so streams share only with their equals.
 import type { Timer } from "#agent/base/clock.ts";
 import { handshakeGraceMs, type MeshTarget, type Network } from "#agent/base/net/net.ts";
-import { userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
+import { userTimeoutMsOf } from "#agent/contracts/mesh/user-timeout.ts";
 import { MuxSession, type MuxSessionDeps, type MuxSessionEvents } from "./session.ts";
 import type { MuxStream } from "./stream.ts";
 

@@ -5,7 +5,7 @@
 // progress cannot move, so its peer dials again until it reaches this thread.
 import type { Timer } from "#agent/base/clock.ts";
 import { IGNORE, type MeshPeer, type Stream } from "#agent/base/net/net.ts";
-import { claimKey, type LinkClaim, type LinkHolder } from "#agent/base/net/relay-state.ts";
+import { claimKey, type LinkClaim, type LinkHolder } from "#agent/contracts/mesh/relay-state.ts";
 import { FRAME, type Resume, streamIdIn } from "./frame.ts";
 import type { MuxSession } from "./session.ts";
 import { MuxStream, type MuxStreamDeps } from "./stream.ts";

@@ -11,9 +11,14 @@ import {
   type Stream,
   type StreamHandler,
 } from "#agent/base/net/net.ts";
-import { PeerWaits, type ProbeResult, probePeer } from "#agent/base/net/peer-waits.ts";
-import type { LinkClaim, LinkHolder, MovedEnd, MovedLink } from "#agent/base/net/relay-state.ts";
-import { isRevoked } from "#agent/base/net/revoked-serials.ts";
+import { isRevoked } from "#agent/contracts/certificates/revoked-serials.ts";
+import { PeerWaits, type ProbeResult, probePeer } from "#agent/contracts/mesh/peer-waits.ts";
+import type {
+  LinkClaim,
+  LinkHolder,
+  MovedEnd,
+  MovedLink,
+} from "#agent/contracts/mesh/relay-state.ts";
 import { MuxDialler, type MuxDiallerDeps } from "./dialler.ts";
 import { FRAME, type Resume, STREAM_TYPES, type StreamType } from "./frame.ts";
 import { LostSessions } from "./lost-sessions.ts";

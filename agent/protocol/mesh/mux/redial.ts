@@ -10,8 +10,8 @@ import {
   type StreamHandler,
   UNREACHABLE,
 } from "#agent/base/net/net.ts";
-import type { PeerWaits } from "#agent/base/net/peer-waits.ts";
-import { userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
+import type { PeerWaits } from "#agent/contracts/mesh/peer-waits.ts";
+import { userTimeoutMsOf } from "#agent/contracts/mesh/user-timeout.ts";
 import type { Resume } from "./frame.ts";
 
 export interface RedialDeps<Request extends Stream> {

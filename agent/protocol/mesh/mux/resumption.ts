@@ -15,14 +15,14 @@ import { assert } from "#agent/base/assert.ts";
 import { NO_BYTES } from "#agent/base/bytes.ts";
 import type { Timer } from "#agent/base/clock.ts";
 import type { MeshPeer, MeshTarget, Stream } from "#agent/base/net/net.ts";
+import type { WindowBudget } from "#agent/base/net/window-budget.ts";
 import {
   claimKey,
   type LinkOwner,
   type Movable,
   type MovedEnd,
   type MovedLink,
-} from "#agent/base/net/relay-state.ts";
-import type { WindowBudget } from "#agent/base/net/window-budget.ts";
+} from "#agent/contracts/mesh/relay-state.ts";
 import { canResume, FRAME, type FrameKind, type Resume, type StreamType } from "./frame.ts";
 import type { Receiver } from "./receiver.ts";
 import { Redial, type RedialDeps, type RedialFailure } from "./redial.ts";

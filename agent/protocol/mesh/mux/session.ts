@@ -15,7 +15,7 @@ import {
   type StreamHandler,
   UNREACHABLE,
 } from "#agent/base/net/net.ts";
-import { USER_TIMEOUT_MS_MAX, userTimeoutMsOf } from "#agent/base/net/user-timeout.ts";
+import { USER_TIMEOUT_MS_MAX, userTimeoutMsOf } from "#agent/contracts/mesh/user-timeout.ts";
 import {
   FRAME,
   type Frame,

@@ -22,8 +22,8 @@ import {
   type StreamHandler,
   UNPROCESSED,
 } from "#agent/base/net/net.ts";
-import type { MovedLink } from "#agent/base/net/relay-state.ts";
 import { type AgentChannel, MARK, type Mark } from "#agent/base/net/stream-capabilities.ts";
+import type { MovedLink } from "#agent/contracts/mesh/relay-state.ts";
 import {
   FRAME,
   type FrameKind,

@@ -2,8 +2,8 @@
 // virtual time.
 import { expect, test } from "bun:test";
 import { IGNORE, type Stream } from "#agent/base/net/net.ts";
-import type { MovedLink } from "#agent/base/net/relay-state.ts";
 import { BUFFER_BYTES_MIN, WINDOW_BUDGET_LIMITS } from "#agent/base/net/window-budget.ts";
+import type { MovedLink } from "#agent/contracts/mesh/relay-state.ts";
 import type { TextEnd } from "#test/support/base/text-stream.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { TestWindowBudget } from "#test/support/base/window-budget.ts";

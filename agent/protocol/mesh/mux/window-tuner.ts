@@ -2,8 +2,8 @@
 // window comes from the agent's budget, and an idle stream returns it.
 
 import type { Clock, Timer, Timers } from "#agent/base/clock.ts";
-import { BdpEstimator } from "#agent/base/net/bdp-estimator.ts";
 import type { WindowBudget } from "#agent/base/net/window-budget.ts";
+import { BdpEstimator } from "#agent/protocol/bdp-estimator.ts";
 import { WINDOW_BYTES, WINDOW_BYTES_MAX } from "./frame.ts";
 
 /** A stream that reads less than one window in this time counts as idle. */

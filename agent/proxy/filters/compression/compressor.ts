@@ -1,9 +1,13 @@
 // Compresses one response. The head never waits. A body that arrives with it keeps a
 // Content-Length. Any other body is sent in chunks, each of which the client can decode at once.
 import { bytesOf, concat, NO_BYTES, readText } from "#agent/base/bytes.ts";
-import type { ContentEncoder, ContentEncoders, Encoding } from "#agent/base/content-encoder.ts";
 import type { DynamicQuota } from "#agent/base/dynamic-quota.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
+import type {
+  ContentEncoder,
+  ContentEncoders,
+  Encoding,
+} from "#agent/contracts/filters/content-encoder.ts";
 import { BodyReader } from "#agent/protocol/http1/body.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";

@@ -1,5 +1,5 @@
 // The metrics of one Compression resource. A series appears with its first count.
-import type { Encoding } from "#agent/base/content-encoder.ts";
+import type { Encoding } from "#agent/contracts/filters/content-encoder.ts";
 import type { Counter, SeriesTable } from "#agent/observe/metrics/series.ts";
 
 type Outcome = "compressed" | "not_smaller" | "cpu_limit" | "stream_limit";

@@ -1,7 +1,8 @@
 // The compression filter. It selects the policy and the encoding before any plug-in or route can
 // change the request, and adds the StreamFilter that is nearest to the client.
-import type { ContentEncoders } from "#agent/base/content-encoder.ts";
+
 import { DynamicQuota } from "#agent/base/dynamic-quota.ts";
+import type { ContentEncoders } from "#agent/contracts/filters/content-encoder.ts";
 import {
   isSelected,
   mayBeSelected,

@@ -1,6 +1,6 @@
 // Selects a content coding from a request's Accept-Encoding (RFC 9110 12.5.3), and decides which
 // media types get one.
-import type { Encoding } from "#agent/base/content-encoder.ts";
+import type { Encoding } from "#agent/contracts/filters/content-encoder.ts";
 import type { FilterConfig } from "#agent/policy/local-workload.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import { readWeights } from "#agent/protocol/http1/weights.ts";

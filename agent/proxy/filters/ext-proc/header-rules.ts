@@ -1,6 +1,6 @@
 // The headers that a processor may see and change: Envoy's `forward_rules` and `mutation_rules`.
 // The rules for all plug-ins apply as well, in the header map.
-import type { ExtProcSettings } from "#agent/base/ext-proc.ts";
+import type { ExtProcSettings } from "#agent/contracts/filters/ext-proc.ts";
 import { MessageHeaders } from "#agent/plugin/http/message-headers.ts";
 import type { HeaderMap } from "#agent/plugin/plugin.ts";
 import { RegexBudget, RegexProgram } from "#agent/policy/match/regex-program.ts";

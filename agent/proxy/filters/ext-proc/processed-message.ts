@@ -5,7 +5,7 @@
 //
 // With FULL_DUPLEX_STREAMED no part waits. The processor consumes the body, and writes a new one.
 import { NO_BYTES } from "#agent/base/bytes.ts";
-import type { MessageMode } from "#agent/base/ext-proc.ts";
+import type { MessageMode } from "#agent/contracts/filters/ext-proc.ts";
 import type { Stage } from "#agent/plugin/http/stage.ts";
 import type { Direction, StreamAction } from "#agent/plugin/plugin.ts";
 import { limitOf } from "#agent/policy/plugins.ts";

@@ -1,7 +1,7 @@
 // The gRPC stream of one request to its external processor. It opens with the first part to send,
 // and closes as soon as no further part needs the processor.
 import type { Timer, Timers } from "#agent/base/clock.ts";
-import type { ExtProcSettings, ProcessingMode } from "#agent/base/ext-proc.ts";
+import type { ExtProcSettings, ProcessingMode } from "#agent/contracts/filters/ext-proc.ts";
 import { MessageHeaders } from "#agent/plugin/http/message-headers.ts";
 import type { Stage } from "#agent/plugin/http/stage.ts";
 import type {

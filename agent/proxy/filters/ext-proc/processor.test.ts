@@ -2,7 +2,7 @@
 // time and HTTP/1.1. test/differential/plugins/ext-proc.test.ts compares the protocol.
 import { expect, test } from "bun:test";
 import { readResources } from "#agent/api/read-yaml.ts";
-import { MIB } from "#agent/base/plugin-limits.ts";
+import { MIB } from "#agent/contracts/filters/plugin-limits.ts";
 import type { PluginRuntime } from "#agent/plugin/plugin.ts";
 import { compileAllPlugins } from "#agent/policy/compile/workloads/plugins.ts";
 import type { PluginConfig } from "#agent/policy/plugins.ts";

@@ -1,7 +1,7 @@
 // An external processor, as a plug-in without a sandbox (docs/design/plugins.md). It has one gRPC
 // stream for each request.
 // https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/ext_proc_filter
-import type { ExtProcSettings, RouteOverride } from "#agent/base/ext-proc.ts";
+import type { ExtProcSettings, RouteOverride } from "#agent/contracts/filters/ext-proc.ts";
 import type { Stage } from "#agent/plugin/http/stage.ts";
 import type { Plugin, PluginFailure, PluginHost, PluginStream } from "#agent/plugin/plugin.ts";
 import { hostOf } from "#agent/policy/lookup/service-names.ts";

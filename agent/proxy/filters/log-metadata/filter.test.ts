@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import { compileFormat } from "#agent/api/telemetry/access-format.ts";
 import { assert } from "#agent/base/assert.ts";
-import { LogLine } from "#agent/base/format/log-line.ts";
+import { LogLine } from "#agent/contracts/logs/log-line.ts";
 import { FRAME } from "#agent/protocol/http2/frames/frame.ts";
 import { logMetadata } from "#agent/proxy/filters/chain.ts";
 import { installPlugins } from "#agent/proxy/filters/plugins/filter.ts";

@@ -1,7 +1,7 @@
 // Gives the access log a request's claims, and the values of its authorizers and plug-ins, for
 // %DYNAMIC_METADATA% and %FILTER_STATE%. It runs before authentication too, for denied requests.
 import { readText } from "#agent/base/bytes.ts";
-import type { FieldValue, RequestMetadata } from "#agent/base/format/logged-call.ts";
+import type { FieldValue, RequestMetadata } from "#agent/contracts/logs/logged-call.ts";
 import { FILTER_STATE, readMetadata } from "#agent/plugin/attributes.ts";
 import type { EndUser } from "#agent/policy/end-user.ts";
 import type { ChainRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";

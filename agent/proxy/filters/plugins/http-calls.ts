@@ -2,8 +2,8 @@
 // Like the calls to a provider, they go straight to the cluster, and pass no route, Sidecar or plug-in.
 
 import { concat } from "#agent/base/bytes.ts";
-import { parseIstioCluster } from "#agent/base/net/istio-cluster.ts";
 import { EDIT_HEADROOM, type Stream } from "#agent/base/net/net.ts";
+import { parseIstioCluster } from "#agent/contracts/mesh/istio-cluster.ts";
 import { isPseudo, MessageHeaders, receivedField } from "#agent/plugin/http/message-headers.ts";
 import type {
   GrpcCall,

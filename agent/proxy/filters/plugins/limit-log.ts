@@ -1,5 +1,5 @@
 // Reports the limits that the proxy enforces for a plug-in. The sandbox reports its own.
-import { limitExceeded } from "#agent/base/plugin-limits.ts";
+import { limitExceeded } from "#agent/contracts/filters/plugin-limits.ts";
 import { limitOf, type PluginConfig } from "#agent/policy/plugins.ts";
 import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 

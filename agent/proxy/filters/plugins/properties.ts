@@ -1,9 +1,9 @@
 // Reads the attributes that agent/plugin/attributes.ts lists, and Istio's node metadata.
 import { toByteString } from "#agent/base/bytes.ts";
-import { flagBits } from "#agent/base/format/response-flags.ts";
 import { addressText } from "#agent/base/net/address-text.ts";
 import type { Stream } from "#agent/base/net/net.ts";
 import type { TlsDetails } from "#agent/base/net/tls-settings.ts";
+import { flagBits } from "#agent/contracts/logs/response-flags.ts";
 import { CLUSTER_ID } from "#agent/observe/metrics/request-metrics.ts";
 import { type AttributeName, headerValues } from "#agent/plugin/attributes.ts";
 import type { MessageHeaders } from "#agent/plugin/http/message-headers.ts";

@@ -1,6 +1,6 @@
 // Measures a request for a Rollout's analysis: its latency to the response head, and whether it
 // failed.
-import { classifyCall } from "#agent/base/statistics/call-outcome.ts";
+import { classifyCall } from "#agent/contracts/health/call-outcome.ts";
 import type { RequestWatcher, WatchedRequest } from "#agent/proxy/http/request-watcher.ts";
 import type { VersionCount } from "#agent/resilience/rollout-guard.ts";
 

@@ -2,15 +2,15 @@
 // is copied while it is available, and only if the log is enabled.
 
 import type { Clock } from "#agent/base/clock.ts";
+import type { Stream } from "#agent/base/net/net.ts";
+import type { TlsParameters } from "#agent/base/net/tls-settings.ts";
 import type {
   AccessRecord,
   FieldText,
   FieldValue,
   LoggedCall,
   RequestMetadata,
-} from "#agent/base/format/logged-call.ts";
-import type { Stream } from "#agent/base/net/net.ts";
-import type { TlsParameters } from "#agent/base/net/tls-settings.ts";
+} from "#agent/contracts/logs/logged-call.ts";
 import { REQUEST_ID_CHARS } from "#agent/observe/logs/request-id.ts";
 import type { RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";
 import type { Target } from "#agent/proxy/upstream/http-upstream.ts";

@@ -1,6 +1,6 @@
 // Adds the decision id to a denial. The denying host stores the reason under that id.
 
-import { faultOfDenial } from "#agent/base/statistics/call-fault.ts";
+import { faultOfDenial } from "#agent/contracts/health/call-fault.ts";
 import type { Denial } from "#agent/observe/logs/denial-log.ts";
 import type { LocalReply } from "./traffic-plan.ts";
 

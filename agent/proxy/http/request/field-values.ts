@@ -1,12 +1,17 @@
 // Evaluates Envoy's format operators in a route's header values
-// (agent/base/format/field-format.ts). Request operators are filled in when the request is
+// (agent/contracts/logs/field-format.ts). Request operators are filled in when the request is
 // forwarded, and response operators when the response arrives.
 
 import { concat, readText } from "#agent/base/bytes.ts";
-import { certificatePart } from "#agent/base/format/certificate-parts.ts";
-import { addressIn, fillFormat, type Operator, portIn } from "#agent/base/format/field-format.ts";
 import { formatTime } from "#agent/base/format/time-format.ts";
 import type { TlsFacts } from "#agent/base/net/tls-settings.ts";
+import { certificatePart } from "#agent/contracts/filters/certificate-parts.ts";
+import {
+  addressIn,
+  fillFormat,
+  type Operator,
+  portIn,
+} from "#agent/contracts/logs/field-format.ts";
 import { headerReader } from "#agent/policy/request-view.ts";
 import type { HeaderEdit, HeaderField } from "#agent/policy/routing.ts";
 import type { Head, RequestHead, ResponseHead } from "#agent/protocol/http1/head.ts";

@@ -1,8 +1,8 @@
 // The texts of an HTTP access record, as reused views of bytes. A log copies them without decoding
 // them. Also removes tokens from URLs.
 import { bytesOf, NO_BYTES } from "#agent/base/bytes.ts";
-import { writeDigits } from "#agent/base/format/log-line.ts";
-import type { ByteText, FieldText } from "#agent/base/format/logged-call.ts";
+import { writeDigits } from "#agent/contracts/logs/log-line.ts";
+import type { ByteText, FieldText } from "#agent/contracts/logs/logged-call.ts";
 import { paramName } from "#agent/policy/jwt/token-locations.ts";
 import type { Head } from "#agent/protocol/http1/head.ts";
 import { LastText } from "#agent/protocol/http1/last-text.ts";

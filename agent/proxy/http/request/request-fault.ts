@@ -1,6 +1,6 @@
 // Derives the fault of a request that has not succeeded from its response code details.
 
-import type { CallFault } from "#agent/base/statistics/call-fault.ts";
+import type { CallFault } from "#agent/contracts/health/call-fault.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { EndedRequest } from "./access-record.ts";
 

@@ -1,7 +1,7 @@
 // Extracts the method, path and id of a failed request for the flight recorder. They are decoded
 // only after the failure, from bytes that are buffered anyway, so successful requests pay nothing.
 import { readText } from "#agent/base/bytes.ts";
-import type { FieldText } from "#agent/base/format/logged-call.ts";
+import type { FieldText } from "#agent/contracts/logs/logged-call.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 
 export interface RequestLine {

@@ -1,8 +1,8 @@
 // The tracing interfaces that the request path uses. The implementation is in proxy/telemetry/ and
 // is loaded only when a Telemetry resource enables tracing.
 
-import type { FieldText } from "#agent/base/format/logged-call.ts";
 import type { Stream } from "#agent/base/net/net.ts";
+import type { FieldText } from "#agent/contracts/logs/logged-call.ts";
 import type { Tracing } from "#agent/policy/telemetry.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import type { EndedRequest } from "./access-record.ts";

@@ -1,5 +1,5 @@
 // The facts about one request that metrics, traces and logs report, like Envoy's StreamInfo.
-import type { CallFault } from "#agent/base/statistics/call-fault.ts";
+import type { CallFault } from "#agent/contracts/health/call-fault.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import { RequestEntry } from "./access-record.ts";
 import type { RequestLine } from "./request-line.ts";

@@ -4,7 +4,7 @@
 
 import { bytesOf } from "#agent/base/bytes.ts";
 import type { Random } from "#agent/base/clock.ts";
-import type { CallFault } from "#agent/base/statistics/call-fault.ts";
+import type { CallFault } from "#agent/contracts/health/call-fault.ts";
 import type {
   Destination,
   Fault,

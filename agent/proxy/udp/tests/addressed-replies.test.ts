@@ -1,7 +1,7 @@
 // Tests replies that an app sends to the client's own port instead of the flow's.
 import { expect, test } from "bun:test";
 import { UdpReplies } from "#agent/control/supervisor/udp-replies.ts";
-import { SIP_IDLE_MS } from "#agent/proxy/udp/addressed-replies.ts";
+import { SIP_IDLE_MS } from "#agent/proxy/udp/protocols/addressed-replies.ts";
 import { CLIENT_ID, VIP } from "#test/support/mesh/mesh-fixture.ts";
 import { DENIED, UdpMesh } from "#test/support/mesh/udp-mesh.ts";
 import {

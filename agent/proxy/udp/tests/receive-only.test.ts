@@ -1,6 +1,6 @@
 // Tests UDP flows whose clients send only once, while an agent's process is replaced.
 import { describe, expect, spyOn, test } from "bun:test";
-import { FLOW_FILE } from "#agent/proxy/udp/file-record.ts";
+import { FLOW_FILE } from "#agent/proxy/udp/flow-file/file-record.ts";
 import { CLIENT_ID } from "#test/support/mesh/mesh-fixture.ts";
 import { DENIED, UdpMesh } from "#test/support/mesh/udp-mesh.ts";
 

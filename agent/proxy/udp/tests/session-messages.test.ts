@@ -5,7 +5,7 @@ import {
   HELLO,
   MessageBuffer,
   SECRET_BYTES,
-} from "#agent/proxy/udp/session-messages.ts";
+} from "#agent/proxy/udp/session/session-messages.ts";
 
 test("a greeting is collected at every split point, and the next byte stays unread", () => {
   const message = greeting(

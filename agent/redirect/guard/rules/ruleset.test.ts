@@ -1,6 +1,6 @@
 // Tests the nft commands that create and update the guard table.
 import { expect, test } from "bun:test";
-import { baseIn } from "#agent/base/format/nft-listing.ts";
+import { baseIn } from "#agent/io/nft-listing.ts";
 import { nftText } from "#agent/redirect/backends/nft.ts";
 import { COMMAND_BYTES_MAX, guardCommands } from "#agent/redirect/guard/commands.ts";
 import type { AddressPort } from "#agent/redirect/plan/input.ts";

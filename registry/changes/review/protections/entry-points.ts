@@ -5,7 +5,7 @@ import { dynamicRangesOf } from "#agent/api/ironmesh/dynamic-ports.ts";
 import type { GatewayServerSpec } from "#agent/api/networking/gateway.ts";
 import type { SidecarSpec } from "#agent/api/networking/sidecar.ts";
 import { isHttpProtocol, isHttps } from "#agent/api/schema/port-protocol.ts";
-import { taskWorkloadOf } from "#agent/base/task-mark.ts";
+import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
 import { readServerHost, type Server } from "#agent/policy/compile/gateways/gateway-servers.ts";
 import { portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
 import { ReferenceGrants } from "#agent/policy/compile/inputs/reference-grants.ts";

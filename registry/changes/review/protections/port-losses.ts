@@ -5,7 +5,7 @@ import type { LostProtection, OpenedWorkload } from "#agent/api/operator/operato
 import { addTo } from "#agent/base/add-to.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import { subtractRanges } from "#agent/base/net/port-ranges.ts";
-import { taskWorkloadOf } from "#agent/base/task-mark.ts";
+import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
 import { timeSlices } from "#registry/changes/check-documents.ts";
 import type { DeclaredWorkload } from "#registry/changes/review/declared-mesh.ts";
 import { ALLOW_POLICY, type Comparison, type Loss, lossesBetween } from "./comparison.ts";

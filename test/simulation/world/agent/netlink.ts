@@ -1,5 +1,5 @@
 // Replaces route.ts, socket-owner.ts and nfqueue.ts of agent/os/netlink/.
-import type { PendingConnect, SynVerdict } from "#agent/base/net/pending-connect.ts";
+import type { PendingConnect, SynVerdict } from "#agent/contracts/mesh/pending-connect.ts";
 import type * as Route from "#agent/os/netlink/route.ts";
 import type * as Owner from "#agent/os/netlink/socket-owner.ts";
 import { current } from "#test/simulation/world/kernel/process.ts";

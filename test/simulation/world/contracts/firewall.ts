@@ -1,7 +1,7 @@
 // The firewall's contract: where each SYN and datagram arrives under one plan. firewall.test.ts checks
 // the stand-in, and test/netns/firewall-contract.test.ts checks Linux.
 import { expect } from "bun:test";
-import type { PendingConnect, SynVerdict } from "#agent/base/net/pending-connect.ts";
+import type { PendingConnect, SynVerdict } from "#agent/contracts/mesh/pending-connect.ts";
 import { readAddress, readPort, writeSockaddr } from "#agent/os/loop/address.ts";
 import type { Arena } from "#agent/os/sys/ffi.ts";
 import * as C from "#agent/os/sys/libc.ts";

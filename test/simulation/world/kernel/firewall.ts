@@ -1,7 +1,7 @@
 // Evaluates the agent's own plan of rules for SYNs and datagrams. Nothing removes these rules, so
 // the guard is not simulated. A match or verdict that is missing here throws.
 import ipaddr from "ipaddr.js";
-import type { PendingConnect, SynVerdict } from "#agent/base/net/pending-connect.ts";
+import type { PendingConnect, SynVerdict } from "#agent/contracts/mesh/pending-connect.ts";
 import * as marks from "#agent/os/sys/marks.ts";
 import type { RedirectPlan } from "#agent/redirect/plan/plan.ts";
 import type { Chain, Match, Verdict } from "#agent/redirect/plan/rules.ts";

@@ -1,7 +1,7 @@
 // The bounds on the time and memory that plug-ins hold in the proxy.
 
 import { expect, test } from "bun:test";
-import { MIB, PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
+import { MIB, PLUGIN_LIMITS } from "#agent/contracts/filters/plugin-limits.ts";
 import type { PluginHost, PluginStream, StreamHost } from "#agent/plugin/plugin.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import { Hop, OK, respondEach } from "#test/support/http/one-hop.ts";

@@ -1,7 +1,7 @@
 // Lua plug-ins with the less common forms of HTTP, their limits, and their telemetry.
 
 import { describe, expect, spyOn, test } from "bun:test";
-import { PLUGIN_LIMITS } from "#agent/base/plugin-limits.ts";
+import { PLUGIN_LIMITS } from "#agent/contracts/filters/plugin-limits.ts";
 import { GuestMemory } from "#agent/plugin/sandbox/guest-memory.ts";
 import { denialMessage } from "#agent/policy/explain/denial-messages.ts";
 import type { PluginConfig } from "#agent/policy/plugins.ts";

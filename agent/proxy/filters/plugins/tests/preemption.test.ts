@@ -1,6 +1,6 @@
 // Preempted and queued callbacks of real scripts and modules, in the real data path.
 import { expect, test } from "bun:test";
-import { MIB } from "#agent/base/plugin-limits.ts";
+import { MIB } from "#agent/contracts/filters/plugin-limits.ts";
 import type { PluginConfig } from "#agent/policy/plugins.ts";
 import {
   Hop,
