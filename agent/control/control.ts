@@ -349,7 +349,7 @@ export class Control implements Subsystem {
   }
 
   async #loadSteps() {
-    const { PendingRunner } = await import("./pending/steps.ts");
+    const { PendingRunner } = await import("#agent/control/pending/pending-changes.ts");
     const { applier, session } = this;
     return new PendingRunner({
       ...this.#deps,

@@ -1,7 +1,7 @@
 // Layout of an agent's rollout counters, in slots that all its threads share. The data path writes
 // them, and the main thread reports them to the server.
 import type { Slots } from "#agent/base/slots.ts";
-import { GROUP_SIZE, type Group } from "./canary-analysis.ts";
+import { GROUP_SIZE, type Group } from "./rollout-analysis.ts";
 import type { Rollout } from "./routing.ts";
 
 /** Positions in Rollout.slots. */

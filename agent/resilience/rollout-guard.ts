@@ -11,7 +11,7 @@ import {
   latencyIndex,
   REFUSED,
   requestsOf,
-} from "#agent/policy/canary-analysis.ts";
+} from "#agent/policy/rollout-analysis.ts";
 import { COUNTER } from "#agent/policy/rollout-counters.ts";
 import type { Rollout } from "#agent/policy/routing.ts";
 

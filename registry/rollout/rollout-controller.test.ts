@@ -5,7 +5,7 @@ import type { RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
 import type { RolloutFigures } from "#agent/api/messages/rollout-report.ts";
 import { readResources } from "#agent/api/read-yaml.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
-import { GROUP_SIZE, latencyIndex } from "#agent/policy/canary-analysis.ts";
+import { GROUP_SIZE, latencyIndex } from "#agent/policy/rollout-analysis.ts";
 import { Mesh } from "#registry/changes/mesh.ts";
 import { Hub } from "#registry/push/hub.ts";
 import { SqliteStore } from "#registry/store/sqlite.ts";

@@ -13,7 +13,7 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { assert } from "#agent/base/assert.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
-import { FAILED, type Group, latencyQuantile, requestsOf } from "#agent/policy/canary-analysis.ts";
+import { FAILED, type Group, latencyQuantile, requestsOf } from "#agent/policy/rollout-analysis.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
 import { ofKind } from "#registry/model/document-index.ts";
 import type { Publication } from "#registry/model/units.ts";

@@ -17,7 +17,7 @@ import {
   REFUSED,
   requestsOf,
   type Verdict,
-} from "#agent/policy/canary-analysis.ts";
+} from "#agent/policy/rollout-analysis.ts";
 import type { RolloutCounts } from "./rollout-sums.ts";
 
 const STEPS: readonly number[] = [1, 5, 25, 50];

@@ -2,7 +2,7 @@
 // totals since a step began and a recent window, so that days of good results cannot mask new
 // failures.
 import type { RolloutFigures } from "#agent/api/messages/rollout-report.ts";
-import { type Group, NO_REQUESTS, requestsOf } from "#agent/policy/canary-analysis.ts";
+import { type Group, NO_REQUESTS, requestsOf } from "#agent/policy/rollout-analysis.ts";
 
 /** An agent resends all its counts every 10 s, changed or not. */
 const FRESH_MS = 30_000;

@@ -4,7 +4,7 @@ import { afterAll, afterEach, beforeAll, expect, spyOn, test } from "bun:test";
 import type { ApplyResponse, ListResponse } from "#agent/api/operator/operator-api.ts";
 import type { ConfigUnit } from "#agent/api/session/session.ts";
 import type { StagedChanges } from "#agent/api/staging/staged-change.ts";
-import { withoutPending } from "#agent/control/config/without-step.ts";
+import { withoutPending } from "#agent/control/config/without-pending.ts";
 import { ANNOUNCED } from "#agent/policy/fail-closed/enforced-fields.ts";
 import { Candidates } from "#registry/changes/candidates.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";

@@ -25,7 +25,7 @@ import { SeededRandom } from "#agent/base/clock.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
 import { createCsr } from "#agent/pki/x509.ts";
-import { GROUP_SIZE, latencyIndex } from "#agent/policy/canary-analysis.ts";
+import { GROUP_SIZE, latencyIndex } from "#agent/policy/rollout-analysis.ts";
 import { publishToConsul } from "#registry/catalog/consul.ts";
 import { openCa } from "#registry/main.ts";
 import { type Registry, startRegistry } from "#registry/registry.ts";

@@ -17,7 +17,7 @@ import {
   SeriesTable,
 } from "#agent/observe/metrics/series.ts";
 import { SeriesGrowth } from "#agent/observe/metrics/series-growth.ts";
-import { FAILED, REFUSED } from "#agent/policy/canary-analysis.ts";
+import { FAILED, REFUSED } from "#agent/policy/rollout-analysis.ts";
 import { COUNTER } from "#agent/policy/rollout-counters.ts";
 import { CountedRequest } from "#agent/proxy/filters/router/counted-request.ts";
 import { type RolloutGuard, VersionCount } from "#agent/resilience/rollout-guard.ts";

@@ -4,7 +4,7 @@ import type { PendingStep } from "#agent/api/session/adoption.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
 import { compareSamples } from "#agent/contracts/health/compare-samples.ts";
 import { StepTraffic } from "#agent/control/pending/step-traffic.ts";
-import { FAILED, latencyIndex, NO_REQUESTS } from "#agent/policy/canary-analysis.ts";
+import { FAILED, latencyIndex, NO_REQUESTS } from "#agent/policy/rollout-analysis.ts";
 import { findRegressions } from "#cli/canary/verdict.ts";
 import { advance } from "#registry/rollout/rollout-steps.ts";
 import type { RolloutCounts } from "#registry/rollout/rollout-sums.ts";

@@ -20,7 +20,7 @@ import {
   type SeriesAnnouncement,
   SeriesTable,
 } from "#agent/observe/metrics/series.ts";
-import { latencyIndex, latencyQuantile, NO_REQUESTS } from "#agent/policy/canary-analysis.ts";
+import { latencyIndex, latencyQuantile, NO_REQUESTS } from "#agent/policy/rollout-analysis.ts";
 import { figuresOf } from "#registry/traffic/edge-figures.ts";
 import { FIELDS, SLOT_MS, TrafficRecord } from "#registry/traffic/edge-record.ts";
 

@@ -7,6 +7,7 @@ const git = (...args: string[]): string => execFileSync("git", args, { encoding:
 export function changesSince(revision: string): { base: string; paths: string[] } {
   const base = git("merge-base", "HEAD", revision).trim();
   const listed =
-    git("diff", "--name-only", "--no-renames", base) + git("ls-files", "--others", "--exclude-standard");
+    git("diff", "--name-only", "--no-renames", base) +
+    git("ls-files", "--others", "--exclude-standard");
   return { base, paths: listed.split("\n").filter((path) => path !== "") };
 }

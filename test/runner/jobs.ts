@@ -22,7 +22,8 @@ export const suite = (name: string, paths: readonly string[]): Job => ({
   name,
   tests: paths.map((path) => `./${path}`),
 });
-export const eachFile = (paths: readonly string[]): Job[] => paths.map((path) => suite(path, [path]));
+export const eachFile = (paths: readonly string[]): Job[] =>
+  paths.map((path) => suite(path, [path]));
 export const tool = (name: string, line: string): Job => ({
   name,
   command: ["sh", "-c", `node_modules/.bin/${line}`],
@@ -61,5 +62,7 @@ const SHORT_PROCESS_ENV = {
   ...SHORT_RUN_ENV,
   BUN_JSC_thresholdForJITAfterWarmUp: "3000",
 };
-export const shortProcesses = (job: Job): Job => ({ ...job, env: { ...SHORT_PROCESS_ENV, ...job.env } });
-
+export const shortProcesses = (job: Job): Job => ({
+  ...job,
+  env: { ...SHORT_PROCESS_ENV, ...job.env },
+});

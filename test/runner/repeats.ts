@@ -19,11 +19,18 @@ const repeat = (tests: readonly string[], ...covers: readonly string[]): Repeat 
 const RUNTIME = ["agent/os/**", "build.ts", "package-lock.json"];
 const FIREWALL = "agent/redirect/**";
 const UNITS = ["systemd/**", "cli/{service,host}/**", "cli/commands/host/**"];
-const PLUGINS = ["agent/plugin/**", "agent/{thread,control}/plugins/**", "agent/proxy/filters/plugins/**"];
+const PLUGINS = [
+  "agent/plugin/**",
+  "agent/{thread,control}/plugins/**",
+  "agent/proxy/filters/plugins/**",
+];
 const LOGIN = ["agent/{pki,policy,proxy/filters}/oidc/**", "registry/credentials/oidc/**"];
 const TELEMETRY = ["agent/observe/**", "agent/{proxy/telemetry,protocol/otlp}/**"];
 const HTTP = ["agent/protocol/http{1,2}/**", "agent/proxy/http/**"];
-const TASKS = ["registry/sources/{task-services,cgroup-roots,runner,platform-client}.ts", "agent/redirect/plan/new-tasks.ts"];
+const TASKS = [
+  "registry/sources/{task-services,cgroup-roots,runner,platform-client}.ts",
+  "agent/redirect/plan/new-tasks.ts",
+];
 
 /** The full tier omits these. */
 const OWN_SUITES: readonly Repeat[] = [
@@ -32,37 +39,115 @@ const OWN_SUITES: readonly Repeat[] = [
   repeat(["e2e/hosts/{abi,old-glibc,client}", "vm/{arm64,old-kernel}"], ...RUNTIME),
   repeat(["vm/{checkout,npm-install}"], "build.ts", "package.json", ".ci/**"),
   repeat(["vm/{packages,package-contents,repository,selinux}"], "systemd/**", "build.ts"),
-  repeat(["vm/{canary,previous-release,sessions}"], ...UNITS, "cli/canary/**", "agent/control/upgrade/**", "agent/proxy/handover/**"),
-  repeat(["vm/{operations,drain,removal,jobs-and-monitoring}"], ...UNITS, "registry/drain/**", "docs/operations/**"),
-  repeat(["vm/{backup,own-ca}"], "registry/{backup,ca}/**", "cli/commands/backup/**", "docs/operations/**"),
+  repeat(
+    ["vm/{canary,previous-release,sessions}"],
+    ...UNITS,
+    "cli/canary/**",
+    "agent/control/upgrade/**",
+    "agent/proxy/handover/**",
+  ),
+  repeat(
+    ["vm/{operations,drain,removal,jobs-and-monitoring}"],
+    ...UNITS,
+    "registry/drain/**",
+    "docs/operations/**",
+  ),
+  repeat(
+    ["vm/{backup,own-ca}"],
+    "registry/{backup,ca}/**",
+    "cli/commands/backup/**",
+    "docs/operations/**",
+  ),
   repeat(["vm/adopt"], "cli/adopt/**", "registry/adoption/**", "agent/policy/adopt/**"),
   repeat(["vm/remedies"], "cli/check/**", "test/vm/support/remedies.ts"),
   repeat(["vm/{repair,root-sockets,datagrams}", "vm/probes/**/*"], FIREWALL, "test/vm/probes/**"),
   repeat(["vm/ansible-*", "ansible/collection"], "ansible/**"),
   // Schedulers, catalogs and other meshes.
-  repeat(["e2e/istio/*", "e2e/platforms/{kubernetes,export-writes}"], "registry/clusters/**", "registry/sources/kubernetes/**", "cli/commands/cluster/**", "test/{e2e,support}/istio/**"),
+  repeat(
+    ["e2e/istio/*", "e2e/platforms/{kubernetes,export-writes}"],
+    "registry/clusters/**",
+    "registry/sources/kubernetes/**",
+    "cli/commands/cluster/**",
+    "test/{e2e,support}/istio/**",
+  ),
   repeat(["e2e/platforms/mesos*"], "registry/sources/mesos/**", ...TASKS),
   repeat(["e2e/platforms/nomad*"], "registry/sources/nomad*", ...TASKS),
-  repeat(["e2e/platforms/consul-cluster", "e2e/demo/demo-consul", "e2e/lifecycle/clones-consul"], "registry/{consul,catalog,store}/**", "agent/io/consul/**"),
+  repeat(
+    ["e2e/platforms/consul-cluster", "e2e/demo/demo-consul", "e2e/lifecycle/clones-consul"],
+    "registry/{consul,catalog,store}/**",
+    "agent/io/consul/**",
+  ),
   repeat(["e2e/platforms/import-consul"], "cli/import/consul/**"),
-  repeat(["e2e/platforms/json-schema", "e2e/security/operator-api"], "agent/api/{schema,operator}/**", "registry/http/**"),
+  repeat(
+    ["e2e/platforms/json-schema", "e2e/security/operator-api"],
+    "agent/api/{schema,operator}/**",
+    "registry/http/**",
+  ),
   // Envoy and istiod as judges.
-  repeat(["differential/*", "differential/workloads/*"], "agent/{policy,resilience}/**", ...HTTP, "test/differential/**"),
-  repeat(["differential/{precedence,validation,schemas}/*"], "agent/api/**", "agent/policy/compile/**"),
+  repeat(
+    ["differential/*", "differential/workloads/*"],
+    "agent/{policy,resilience}/**",
+    ...HTTP,
+    "test/differential/**",
+  ),
+  repeat(
+    ["differential/{precedence,validation,schemas}/*"],
+    "agent/api/**",
+    "agent/policy/compile/**",
+  ),
   repeat(["differential/plugins/*"], ...PLUGINS, "agent/{protocol,proxy/filters}/ext-proc/**"),
   // Programs beside the agent.
-  repeat(["e2e/platforms/patroni", "e2e/traffic/probes"], "agent/control/health-checks/**", "agent/membership/**"),
-  repeat(["e2e/traffic/{peers,headless}", "e2e/security/random-ports"], "agent/proxy/{connection,dns}/**", "agent/protocol/mesh/**", "agent/redirect/plan/dynamic-ports.ts"),
-  repeat(["e2e/traffic/peers-http", "e2e/security/web-servers", "e2e/gateways/{from-nginx,uploads-and-errors}"], ...HTTP, "agent/policy/match/**", "agent/proxy/filters/{body-limit,error-page}/**"),
+  repeat(
+    ["e2e/platforms/patroni", "e2e/traffic/probes"],
+    "agent/control/health-checks/**",
+    "agent/membership/**",
+  ),
+  repeat(
+    ["e2e/traffic/{peers,headless}", "e2e/security/random-ports"],
+    "agent/proxy/{connection,dns}/**",
+    "agent/protocol/mesh/**",
+    "agent/redirect/plan/dynamic-ports.ts",
+  ),
+  repeat(
+    [
+      "e2e/traffic/peers-http",
+      "e2e/security/web-servers",
+      "e2e/gateways/{from-nginx,uploads-and-errors}",
+    ],
+    ...HTTP,
+    "agent/policy/match/**",
+    "agent/proxy/filters/{body-limit,error-page}/**",
+  ),
   repeat(["e2e/faults/twin-path-mtu", "e2e/traffic/datagram-replies"], "agent/{proxy,os}/udp/**"),
   repeat(["e2e/traffic/rate-limit-service"], "agent/proxy/filters/rls/**"),
-  repeat(["e2e/security/{ext-authz,open-policy-agent}"], "agent/{protocol,proxy/filters}/ext-authz/**"),
-  repeat(["e2e/security/keycloak", "browser/{oauth2-proxy,single-sign-on,provider-login}"], ...LOGIN, "registry/auth/**"),
-  repeat(["e2e/security/{coraza,oci-modules}", "e2e/programs/rust-plugins"], ...PLUGINS, "registry/plugins/**"),
-  repeat(["e2e/security/{spiffe,vault-login}", "vm/spiffe"], "agent/workload-api/**", "registry/spiffe/**"),
+  repeat(
+    ["e2e/security/{ext-authz,open-policy-agent}"],
+    "agent/{protocol,proxy/filters}/ext-authz/**",
+  ),
+  repeat(
+    ["e2e/security/keycloak", "browser/{oauth2-proxy,single-sign-on,provider-login}"],
+    ...LOGIN,
+    "registry/auth/**",
+  ),
+  repeat(
+    ["e2e/security/{coraza,oci-modules}", "e2e/programs/rust-plugins"],
+    ...PLUGINS,
+    "registry/plugins/**",
+  ),
+  repeat(
+    ["e2e/security/{spiffe,vault-login}", "vm/spiffe"],
+    "agent/workload-api/**",
+    "registry/spiffe/**",
+  ),
   repeat(["e2e/vault/*"], "registry/credentials/vault/**", "registry/ca/**"),
-  repeat(["e2e/observability/{envoy,integrations,logs,prometheus,telemetry,traces}", "browser/recorder"], ...TELEMETRY),
-  repeat(["e2e/observability/{audit,audit-proofs}"], "{agent,registry,registry/store,cli/commands}/audit/**"),
+  repeat(
+    ["e2e/observability/{envoy,integrations,logs,prometheus,telemetry,traces}", "browser/recorder"],
+    ...TELEMETRY,
+  ),
+  repeat(
+    ["e2e/observability/{audit,audit-proofs}"],
+    "{agent,registry,registry/store,cli/commands}/audit/**",
+  ),
   repeat(["browser/views"], "registry/dashboard/**"),
 ];
 

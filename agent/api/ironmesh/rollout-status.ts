@@ -19,7 +19,7 @@ export interface RolloutStatus {
   readonly reason: string;
 }
 
-/** The counters of one version in a report. agent/policy/canary-analysis.ts has their layout. */
+/** The counters of one version in a report. agent/policy/rollout-analysis.ts has their layout. */
 export const ROLLOUT_COUNTERS = 94;
 export const ROLLOUTS_PER_REPORT_MAX = 256;
 

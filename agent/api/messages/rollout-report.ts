@@ -28,7 +28,7 @@ export const rolloutReport = z.object({
         isStopped: z.boolean(),
         /**
          * Counters of the old and the new version, in the group layout of
-         * agent/policy/canary-analysis.ts.
+         * agent/policy/rollout-analysis.ts.
          */
         before: group,
         now: group,

@@ -309,7 +309,7 @@ export class ConfigApplier {
    * and no signature, because the server never issued it.
    */
   async #storeWithout(pending: Manifest): Promise<void> {
-    const { withoutPending } = await import("./without-step.ts");
+    const { withoutPending } = await import("./without-pending.ts");
     const [running, settled] = [this.#running, this.#settled].map(
       (version) => version && { hashes: version.manifest.parsed.units, core: version.cache.core },
     );

@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import type { RolloutReport } from "#agent/api/messages/rollout-report.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { SharedSlots } from "#agent/base/slots.ts";
-import { latencyIndex } from "#agent/policy/canary-analysis.ts";
+import { latencyIndex } from "#agent/policy/rollout-analysis.ts";
 import { COUNTER, ROLLOUT_COUNTERS } from "#agent/policy/rollout-counters.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";

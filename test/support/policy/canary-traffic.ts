@@ -1,7 +1,7 @@
 // Simulates two versions of a service under one stream of requests, as an agent's rollout guard
-// sees them. Used to measure the error rates of agent/policy/canary-analysis.ts.
+// sees them. Used to measure the error rates of agent/policy/rollout-analysis.ts.
 import { SeededRandom } from "#agent/base/clock.ts";
-import { evaluateNewVersion, GROUP_SIZE, latencyIndex } from "#agent/policy/canary-analysis.ts";
+import { evaluateNewVersion, GROUP_SIZE, latencyIndex } from "#agent/policy/rollout-analysis.ts";
 
 export interface Version {
   /** Share of requests that fail. */

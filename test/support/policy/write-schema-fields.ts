@@ -1,6 +1,6 @@
 // `npm run generate`: writes agent/policy/fail-closed/schema-fields.ts from the schemas.
 // enforced-fields.test.ts fails when that file is stale.
-import { deriveFields } from "#agent/policy/fail-closed/derive-fields.ts";
+import { deriveFields } from "./derive-fields.ts";
 
 const objects = Object.entries(deriveFields()).map(([parent, fields]) => ({
   parent,

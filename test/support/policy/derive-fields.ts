@@ -8,7 +8,7 @@ import {
   CLAIM_CAPABILITY,
   HEADER_CAPABILITY,
 } from "#agent/api/schema/policy-values.ts";
-import type { FieldForm, FormName } from "./value-forms.ts";
+import type { FieldForm, FormName } from "#agent/policy/fail-closed/value-forms.ts";
 
 type Schema = KindSchema["spec"];
 /** The parts of a zod definition that are read here. */

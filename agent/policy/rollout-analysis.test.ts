@@ -10,7 +10,7 @@ import {
   type Group,
   latencyIndex,
   latencyQuantile,
-} from "./canary-analysis.ts";
+} from "./rollout-analysis.ts";
 
 const SEEDS = isFullTier ? 300 : 15;
 const seeds = Array.from({ length: SEEDS }, (_, i) => i + 1);

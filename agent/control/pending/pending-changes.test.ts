@@ -5,8 +5,8 @@ import { err, ok } from "#agent/base/result.ts";
 import type { Listening } from "#agent/os/host/listening.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { appAddressesOf } from "./app-addresses.ts";
+import { PendingRunner } from "./pending-changes.ts";
 import type { StepDeps } from "./step-run.ts";
-import { PendingRunner } from "./steps.ts";
 
 const STEP = {
   id: "1",
