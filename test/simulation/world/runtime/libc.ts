@@ -45,7 +45,11 @@ function readEnd(at: number, length: number): End {
 
 function writeEnd(at: number, end: End | undefined): number {
   if (end === undefined) return -E.ENOTCONN;
-  if (at !== 0) writeSockaddr(view(at, 28), 0, end.address, end.port);
+  if (at === 0) return 0;
+  if (end.address.startsWith("/")) {
+    write(at, C.AF_UNIX);
+    mappingOf(at).write(`${end.address}\0`, offsetOf(at) + 2);
+  } else writeSockaddr(view(at, 28), 0, end.address, end.port);
   return 0;
 }
 
