@@ -52,6 +52,8 @@ export class Catalog {
   readonly #nodes = new Table<Node>();
   readonly #services = new Table<Service>();
   readonly #checks = new Table<Check>();
+  /** Each write to Consul makes every blocking query read again. A change replaces the key. */
+  readonly #serviceLists = new WeakMap<object, Reply>();
 
   constructor() {
     this.register(1, OWN);
@@ -91,10 +93,14 @@ export class Catalog {
   }
 
   services(): Reply {
-    const tags = new Map<string, string[]>();
-    for (const { Service, Tags } of this.#services.all())
-      tags.set(Service, [...new Set([...(tags.get(Service) ?? []), ...Tags])]);
-    return { ...success(Object.fromEntries(tags)), ...this.#services.indexes };
+    const { indexes } = this.#services;
+    const reply = this.#serviceLists.getOrInsertComputed(indexes, () => {
+      const tags = new Map<string, string[]>();
+      for (const { Service, Tags } of this.#services.all())
+        tags.set(Service, [...new Set([...(tags.get(Service) ?? []), ...Tags])]);
+      return success(Object.fromEntries(tags));
+    });
+    return { ...reply, ...indexes };
   }
 
   servicesOn(node: string): Reply {

@@ -190,11 +190,15 @@ export class TcpSocket extends Socket {
       if (this.error !== 0) return -this.takeError();
       if (!this.#isOver && !this.#isReadShut) return -E.EAGAIN;
     }
-    const all = this.#input.length === 1 ? (this.#input[0] as Buffer) : Buffer.concat(this.#input);
+    // Only the segments that this read needs are copied.
+    let [count, length] = [0, 0];
+    while (count < this.#input.length && length < bytesMax)
+      length += (this.#input[count++] as Buffer).length;
+    const all =
+      count === 1 ? (this.#input[0] as Buffer) : Buffer.concat(this.#input.slice(0, count));
     const bytes = all.subarray(0, bytesMax);
     if (peeks) return { bytes };
-    this.#input.length = 0;
-    if (bytes.length < all.length) this.#input.push(all.subarray(bytesMax));
+    this.#input.splice(0, count, ...(bytes.length < length ? [all.subarray(bytesMax)] : []));
     info.unread -= bytes.length;
     const isWindowSmall = this.#advertisedEnd - info.received < BUFFER_BYTES / 2;
     if (isWindowSmall && this.state === "open") this.#transmit("ack");
