@@ -1,6 +1,7 @@
 // The operator's actions that a seed can choose. They run one at a time. A command may fail during
 // a fault, but must work in a healthy mesh.
 import fc from "fast-check";
+import type { Call } from "./calls.ts";
 import type { Machine } from "./kernel/machine.ts";
 import { BUILDS, type CommandResult } from "./mesh.ts";
 import { ENDINGS, UserSession } from "./port-forward.ts";
@@ -13,14 +14,13 @@ import {
   type VariantName,
 } from "./resources.ts";
 import { anyHost, anyMember, anyServer, stepKind } from "./step.ts";
+import { isHarmless, type Variant } from "./variant.ts";
 import type { World } from "./world.ts";
 
 /** Kinds that decide the outcome of calls are the most likely. */
 export const anyVariant = fc.oneof(
   fc.constantFrom(...VARIANTS.keys()),
-  fc.constantFrom(
-    ...[...VARIANTS].flatMap(([name, one]) => (Object.keys(one).length > 1 ? name : [])),
-  ),
+  fc.constantFrom(...[...VARIANTS].flatMap(([name, one]) => (isHarmless(one) ? [] : name))),
 );
 
 const anyHarmfulVariant = fc.constantFrom(
@@ -29,10 +29,16 @@ const anyHarmfulVariant = fc.constantFrom(
 
 /** docs/reference/change-checks.md#exit-codes */
 const ROLLED_BACK = 3;
+/** Refused, not delivered, or an upgrade that needs a restart. */
+const FAILED: readonly unknown[] = [1, 4, 6];
 /** A confirmation of broken calls would prevent the rollback. */
 const STAGED = "--confirm unpredicted,weaker-security,no-effect,prune";
 /** A checked change must notice this many failed calls. */
 const FAILURES_MIN = 15;
+/** The trials need the first hosts, so no step removes them. */
+const TRIAL_HOSTS = 3;
+/** A check compares the calls with those of at most this time before it. */
+const BASELINE_MS = 30_000;
 const ATTEMPTS_MAX = 20;
 /** A harmful change, or one whose review a concurrent change has outdated. */
 const RIGHT_REFUSAL = /--confirm \S*(?:broken-calls|unverified)|differ from the dry run/;
@@ -43,7 +49,7 @@ async function attempt(world: World, line: string, machine?: Machine): Promise<C
   const { mesh, model, nowMs } = world;
   const result = await mesh.meshctl(line, machine);
   if (
-    (result.status === 1 || result.status === 4) &&
+    FAILED.includes(result.status) &&
     !RIGHT_REFUSAL.test(result.err) &&
     !ONLY_POWERED_OFF.test(result.err) &&
     model.isHealthySince(nowMs) &&
@@ -111,22 +117,36 @@ async function join(world: World, host: Machine): Promise<void> {
 }
 
 async function restart({ mesh, model }: World, machine: Machine): Promise<void> {
-  using _ = model.disrupt("restarts", [machine]);
+  using _ = model.disrupt("restart", "restarts", [machine]);
   mesh.services.get(machine)?.restart();
   await mesh.untilReady(machine);
 }
 
-function installBuild(world: World, status: number): string {
-  const build = `0.1.${world.builds.size + 1}`;
-  world.builds.set(build, status);
-  world.mesh.installPackage(build);
-  return build;
+async function upgrade(world: World, host: Machine): Promise<void> {
+  world.installBuild(200);
+  using _ = world.model.disrupt("upgrade", "datagrams", [host]);
+  await attempt(world, "upgrade", host);
 }
 
-async function upgrade(world: World, host: Machine): Promise<void> {
-  installBuild(world, 200);
-  using _ = world.model.disrupt("datagrams", [host]);
-  await attempt(world, "upgrade", host);
+/** The failed calls that began in an interval. */
+const failuresBetween = ({ invariants }: World, fromMs: number, untilMs: number): Call[] =>
+  invariants.failed.filter(({ startMs }) => fromMs <= startMs && startMs <= untilMs);
+
+/** A change that fails calls must not pass, and one that fails none must not be rolled back. */
+async function stage(world: World, name: VariantName): Promise<void> {
+  const { model, nowMs } = world;
+  const variant = VARIANTS.get(name) as Variant;
+  const status = (await apply(world, name, STAGED))?.status;
+  if (!model.isHealthySince(nowMs)) return;
+  // An error that only replaces another one is no harm.
+  const isAffected = (call: Call) => variant.breaks?.(call);
+  const wasFailing = failuresBetween(world, nowMs - BASELINE_MS, nowMs).some(isAffected);
+  const failures = failuresBetween(world, nowMs, world.nowMs);
+  const { length } = failures.filter(isAffected);
+  if (status === 0 && !wasFailing && length >= FAILURES_MIN)
+    world.fail("false-success", `${name} counts as verified, although ${length} calls failed`);
+  if (status === ROLLED_BACK && isHarmless(variant) && failures.length === 0)
+    world.fail("false-rollback", `${name} was rolled back, although no call failed`);
 }
 
 const INSPECTIONS = ["host list", "server list", "stat", "describe workload web", "policy quota"];
@@ -158,7 +178,7 @@ export const ACTIONS = {
     const { mesh, model, endpoints } = world;
     const host = mesh.hosts[1 + endpoints.length];
     if (host === undefined || model.removed.has(host)) return;
-    using _ = model.disrupt("moves", []);
+    using _ = model.disrupt("scale-up", "moves", [host]);
     endpoints.push(host);
     mesh.addProgram(host, "web", () => world.startApp(host));
     await insist(world, `host set ${host.name} --label web=v1`);
@@ -211,23 +231,8 @@ export const ACTIONS = {
       }).run(ending),
   ),
 
-  stage: stepKind(
-    4,
-    { variant: fc.oneof(anyVariant, anyHarmfulVariant) },
-    async (world, { variant }) => {
-      const { model, invariants, nowMs } = world;
-      const failedBefore = invariants.failed.length;
-      const result = await apply(world, variant, STAGED);
-      const failures = invariants.failed.filter((call) =>
-        VARIANTS.get(variant)?.breaks?.(call),
-      ).length;
-      const isHealthy = failedBefore === 0 && model.isHealthySince(nowMs);
-      if (isHealthy && result?.status === 0 && failures >= FAILURES_MIN)
-        world.fail(
-          "false-success",
-          `${variant} counts as verified, although ${failures} calls failed`,
-        );
-    },
+  stage: stepKind(4, { variant: fc.oneof(anyVariant, anyHarmfulVariant) }, (world, { variant }) =>
+    stage(world, variant),
   ),
 
   /** For handwritten scenarios: an agent is replaced `ms` into a staged change, which must not alter the result. */
@@ -242,7 +247,7 @@ export const ACTIONS = {
     },
     async (world, { document, isHarmful, how, on, ms }) => {
       const { mesh, model } = world;
-      using _ = isHarmful ? model.disrupt("breaks", mesh.hosts) : undefined;
+      using _ = isHarmful ? model.disrupt("stage-and-replace", "breaks", mesh.hosts) : undefined;
       const [{ status }] = await Promise.all([
         mesh.meshctl(`apply -f ${world.write("staged", [document])} ${STAGED}`),
         world.sleep(ms).then(() => ({ upgrade, restart })[how](world, world.machine(on))),
@@ -269,7 +274,7 @@ export const ACTIONS = {
   drain: stepKind(2, { on: fc.constantFrom("vm1", "vm2", "vm3") }, async (world, { on }) => {
     const host = world.machine(on);
     if (world.model.removed.has(host)) return;
-    using _ = world.model.disrupt("moves", [host]);
+    using _ = world.model.disrupt("drain", "moves", [host]);
     await world.mesh.meshctl(`host drain ${host.name} --delay 1s --timeout 10s`);
     await insist(world, `host undrain ${host.name} --skip-check`);
   }),
@@ -281,8 +286,8 @@ export const ACTIONS = {
     const host = world.machine(on);
     const processes = () => world.mesh.services.get(host)?.processes ?? [];
     const before = processes();
-    installBuild(world, 200);
-    using _ = world.model.disrupt("breaks", [host]);
+    world.installBuild(200);
+    using _ = world.model.disrupt("failed-upgrade", "breaks", [host]);
     const command = world.mesh.meshctl("upgrade", host);
     await world.sleep(100 + ms);
     for (const one of processes()) if (!before.includes(one)) one.kill("SIGKILL");
@@ -292,18 +297,19 @@ export const ACTIONS = {
   "roll-back": stepKind(1, { on: anyHost }, async (world, { on }) => {
     const host = world.machine(on);
     // A build otherwise qualifies only after 10 healthy minutes.
-    const previous = `${BUILDS}/builds/${installBuild(world, 200)}`;
+    const previous = `${BUILDS}/builds/${world.installBuild(200)}`;
     host.disk.install("/var/lib/ironmesh/agent/build-previous", previous, "link");
-    using _ = world.model.disrupt("datagrams", [host]);
+    using _ = world.model.disrupt("roll-back", "datagrams", [host]);
     await attempt(world, "upgrade --rollback", host);
   }),
 
   "canary-upgrade": stepKind(2, { status }, async (world, { status }) => {
     const { mesh, model, invariants, nowMs } = world;
-    installBuild(world, status);
-    using _ = model.disrupt("datagrams", mesh.hosts);
+    world.installBuild(status);
+    using _ = model.disrupt("canary-upgrade", "datagrams", mesh.hosts);
     const wasHealthy =
-      !invariants.failed.some(({ isAppError }) => isAppError) && world.setup.v2Status === 200;
+      !failuresBetween(world, nowMs - BASELINE_MS, nowMs).some(({ isAppError }) => isAppError) &&
+      world.setup.v2Status === 200;
     const result = await mesh.meshctl(
       "upgrade --canary --stage-duration 20s --min-calls 5 --percent 50 --batch-percent 100",
     );
@@ -315,6 +321,14 @@ export const ACTIONS = {
         "false-success",
         `a canary upgrade passed, although its build gave ${status} to ${failures} calls`,
       );
+    const hasFailed = failuresBetween(world, nowMs, world.nowMs).length > 0;
+    if (
+      result.status === ROLLED_BACK &&
+      !hasFailed &&
+      status === 200 &&
+      model.isHealthySince(nowMs)
+    )
+      world.fail("false-rollback", "a canary upgrade was rolled back, although no call failed");
     for (const build of world.builds.keys()) world.builds.set(build, 200);
     // After an unknown result, a canary rolls back by itself.
     while (mesh.hosts.some(({ disk }) => disk.find("/var/lib/ironmesh/agent/build-canary")))
@@ -361,7 +375,7 @@ export const ACTIONS = {
   remove: stepKind(2, {}, async (world) => {
     const { mesh, model } = world;
     const host = mesh.hosts
-      .slice(1 + world.endpoints.length)
+      .slice(Math.max(TRIAL_HOSTS, 1 + world.endpoints.length))
       .find((one) => !model.removed.has(one));
     if (host === undefined) return;
     model.removed.set(host, Number.POSITIVE_INFINITY);
@@ -374,7 +388,7 @@ export const ACTIONS = {
     { on: anyHost, account: fc.constantFrom("web", "alice") },
     async (world, { on, account }) => {
       const host = world.machine(on);
-      using _ = world.model.disrupt("breaks", [host]);
+      using _ = world.model.disrupt("revoke", "breaks", [host]);
       await world.mesh.meshctl(`ca revoke ${host.name} default/${account} --reissue`);
       await world.untilFaultsEnd();
     },

@@ -2,7 +2,7 @@
 // promises (docs/tasks/health-checks.md).
 import type { ServerResponse } from "node:http";
 import type { Machine } from "./kernel/machine.ts";
-import { APPLIANCES } from "./resources.ts";
+import { APPLIANCES } from "./place.ts";
 import { http, net } from "./runtime/net.ts";
 import { ignore } from "./traffic/channel.ts";
 import type { World } from "./world.ts";
@@ -13,7 +13,7 @@ const DETECTION_MS = 7_000;
 /** After a fault of a host, the probers are the usual ones again within this time. */
 const SETTLED_MS = 20_000;
 const CALL_EVERY_MS = 500;
-const REMOVAL = /^[\d.]+ (\w+)\S*: .*"endpoint fails its health check".*"endpoint":"([\d.]+):/;
+const REMOVAL = /^[\d.]+ (\w+)\S*: .*"endpoint fails its health check".*"endpoint":"([\d.]+):7100/;
 
 interface Fault {
   readonly fromMs: number;
@@ -67,7 +67,7 @@ export class Appliances {
   onLine(line: string): void {
     const [, host, address] = REMOVAL.exec(line) ?? [];
     if (host === undefined) return;
-    const { model, mesh, nowMs } = this.#world;
+    const { mesh, nowMs } = this.#world;
     // A host's stored results last until it has started and queried the probers.
     const isRecent = ({ untilMs }: { untilMs: number }) => untilMs > nowMs - 4 * SETTLED_MS;
     const faults = address === mesh.appliances[0]?.address ? this.#faults.filter(isRecent) : [];
@@ -77,7 +77,7 @@ export class Appliances {
         (one) => one?.name,
       ),
     );
-    if (impaired.size < 2 && !impaired.has(host) && model.removed.size === 0)
+    if (impaired.size < 2 && !impaired.has(host))
       this.#world.fail("health-check", `${host} skips ${address}, which is healthy`);
   }
 
@@ -134,7 +134,7 @@ export class Appliances {
     const isUnhealthy = this.#faults.some(
       ({ fromMs, untilMs, blocked }) => !blocked && fromMs < sinceMs && untilMs > nowMs,
     );
-    if (machine !== mesh.appliances[0] || !isUnhealthy || model.removed.size > 0) return;
+    if (machine !== mesh.appliances[0] || !isUnhealthy) return;
     const impaired = this.#impairedHosts(SETTLED_MS);
     if (impaired.size > 1 || [...impaired].some(({ address }) => address === from)) return;
     if (model.mustHold(sinceMs, ({ checksHealth }) => checksHealth))
@@ -143,10 +143,12 @@ export class Appliances {
 
   #impairedHosts(withinMs: number): Set<Machine> {
     const { model, mesh, nowMs } = this.#world;
-    return new Set(
-      model.disruptions
+    // The others no longer hear a removed host.
+    return new Set([
+      ...model.removed.keys(),
+      ...model.disruptions
         .filter(({ effect, untilMs }) => effect !== "none" && untilMs > nowMs - withinMs)
         .flatMap(({ machines }) => machines.filter((one) => mesh.hosts.includes(one))),
-    );
+    ]);
   }
 }

@@ -56,6 +56,10 @@ export interface Call {
   readonly startMs: number;
   /** The hosts whose app has processed it. */
   readonly servedBy: Machine[];
+  /** The hosts whose app has received its start. */
+  readonly seenBy: Set<Machine>;
+  endMs?: number;
+  hasFailed?: boolean;
   /** The app itself responded with an error. */
   isAppError?: boolean;
   /** Of a datagram, as the app saw it. */
@@ -74,7 +78,7 @@ export interface Peer {
 /** What the apps report. */
 export interface CallLog {
   readonly calls: readonly Call[];
-  begin(call: Omit<Call, "id" | "startMs" | "servedBy">): Call;
+  begin(call: Omit<Call, "id" | "startMs" | "servedBy" | "seenBy">): Call;
   served(call: Call, host: Machine, peer: Peer): void;
   closed(flow: Flow): void;
   /** `failure` is undefined for a success. */

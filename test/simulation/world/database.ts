@@ -1,11 +1,13 @@
 // A database with one primary among the hosts of v1, and a client of the service `primary`. The
 // invariants come from docs/tasks/databases.md. They apply while every host has `Workload/roles`.
 
-import { type InvariantDeps, recoveredMs } from "./invariants.ts";
+import type { Call } from "./calls.ts";
+import { recoveredMs } from "./excuses.ts";
+import type { InvariantDeps } from "./invariants.ts";
 import type { Machine } from "./kernel/machine.ts";
 import { current } from "./kernel/process.ts";
 import type { Mesh } from "./mesh.ts";
-import { DATABASE } from "./resources.ts";
+import { DATABASE } from "./place.ts";
 import { http, net } from "./runtime/net.ts";
 import { ignore } from "./traffic/channel.ts";
 import { resolve } from "./traffic/client.ts";
@@ -16,6 +18,10 @@ const DEMOTION_MS = 3_000;
 const PROMOTION_MS = 10_000;
 const WRITE_EVERY_MS = 300;
 const CONNECT_TIMEOUT_MS = 2_000;
+/** The fields of a write that a policy can match. */
+const WRITE = {
+  flow: { client: { as: "alice", protocol: "tcp" }, transport: "stream", name: "primary" },
+} as Call;
 
 interface DatabaseDeps extends InvariantDeps {
   readonly areClientsStopped: boolean;
@@ -102,8 +108,8 @@ export class Database {
         nowMs <= recoveredMs(one) &&
         one.machines.some((machine) => machine === primary || machine === client),
     );
-    const mayBeDenied = model.mayHold(nowMs, ({ denies }) => denies);
-    const isExcused = isDisturbed || mayBeDenied || model.removed.size > 0 || areClientsStopped;
+    const mayBeDenied = model.mayHold(nowMs, ({ denies }) => denies?.(WRITE));
+    const isExcused = isDisturbed || mayBeDenied || areClientsStopped;
     this.#writtenMs ??= nowMs;
     if (primary === undefined || isExcused || !this.#holds(nowMs)) this.#writtenMs = nowMs;
     else if (nowMs > this.#writtenMs + PROMOTION_MS)

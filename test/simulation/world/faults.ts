@@ -3,17 +3,17 @@ import fc from "fast-check";
 import { MESH_PORT } from "#agent/api/schema/constants.ts";
 import { insist } from "./actions.ts";
 import { GATEWAY_PORT_OFFSET, PORTS } from "./calls.ts";
+import { connectionsOf } from "./kernel/connections.ts";
 import type { Machine } from "./kernel/machine.ts";
 import type { PacketLoss } from "./kernel/network.ts";
 import { E } from "./kernel/open-file.ts";
 import { ANY } from "./kernel/socket.ts";
-import { TcpSocket } from "./kernel/tcp.ts";
 import type { Effect } from "./model.ts";
 import { crypto } from "./runtime/crypto.ts";
 import { openUdp } from "./runtime/globals.ts";
 import { net } from "./runtime/net.ts";
 import { crashWorker } from "./runtime/workers.ts";
-import { anyHost, anyMachine, anyMember, stepKind } from "./step.ts";
+import { anyHost, anyMachine, anyMember, type Named, stepKind } from "./step.ts";
 import { ignore } from "./traffic/channel.ts";
 import type { World } from "./world.ts";
 
@@ -43,14 +43,16 @@ const PAUSE_MS_MAX = 2_000;
 /** Certificates are backdated by five minutes. */
 const SKEW_MS_MAX = 120_000;
 
+type Timed = Named & { readonly on: string; readonly ms: number };
+
 async function lose(
   world: World,
   machines: readonly Machine[],
-  ms: number,
+  { is, ms }: Named & { ms: number },
   loss: PacketLoss,
   isOutage = false,
 ): Promise<void> {
-  using _ = world.model.disrupt("delays", machines, isOutage);
+  using _ = world.model.disrupt(is, "delays", machines, isOutage);
   world.mesh.network.losses.add(loss);
   await world.sleep(ms);
   world.mesh.network.losses.delete(loss);
@@ -59,49 +61,38 @@ async function lose(
 async function during(
   world: World,
   effect: Effect,
-  { on, ms }: { on: string; ms: number },
+  { is, on, ms }: Timed,
   set: (machine: Machine, isFaulty: boolean) => unknown,
 ): Promise<void> {
   const machine = world.machine(on);
   set(machine, true);
-  using _ = world.model.disrupt(effect, [machine], !machine.isReachable);
+  using _ = world.model.disrupt(is, effect, [machine], !machine.isReachable);
   await world.sleep(ms);
   set(machine, false);
 }
 
-const losePower = (world: World, args: { on: string; ms: number }): Promise<void> =>
+const losePower = (world: World, args: Timed): Promise<void> =>
   during(world, "breaks", args, (machine, isOff) =>
     isOff ? world.powerOff(machine) : machine.powerOn(),
   );
-
-/** Its open connections with other machines, that have one of these ports at either end. */
-const connectionsOf = (machine: Machine, ports: readonly number[]): TcpSocket[] =>
-  [...machine.sockets.values()]
-    .flatMap((sockets) => [...sockets].filter((one) => one instanceof TcpSocket))
-    .filter(
-      ({ state, local, remote = local }) =>
-        state === "open" &&
-        remote.address !== machine.address &&
-        (ports.includes(local.port) || ports.includes(remote.port)),
-    );
 
 export const FAULTS = {
   "packet-loss": stepKind(
     2,
     { on: anyMachine, ms, percent: fc.constantFrom(2, 20) },
-    (world, { on, ms, percent }) => {
+    (world, { on, percent, ...args }) => {
       const machine = world.machine(on);
-      return lose(world, [machine], ms, (from, to) =>
+      return lose(world, [machine], args, (from, to) =>
         from === machine || to === machine ? percent / 100 : 0,
       );
     },
   ),
-  isolate: stepKind(2, { on: anyMachine, ms }, (world, { on, ms }) => {
-    const machine = world.machine(on);
+  isolate: stepKind(2, { on: anyMachine, ms }, (world, args) => {
+    const machine = world.machine(args.on);
     return lose(
       world,
       [machine],
-      ms,
+      args,
       (from, to) => Number(from === machine || to === machine),
       true,
     );
@@ -110,7 +101,7 @@ export const FAULTS = {
   partition: stepKind(2, { from: anyMachine, to: anyMachine, ms }, (world, args) => {
     const ends = [world.machine(args.from), world.machine(args.to)];
     const carriesCalls = ends.every((one) => world.mesh.hosts.includes(one));
-    return lose(world, carriesCalls ? ends : [], args.ms, (from, to) =>
+    return lose(world, carriesCalls ? ends : [], args, (from, to) =>
       Number(from === ends[0] && to === ends[1]),
     );
   }),
@@ -137,16 +128,16 @@ export const FAULTS = {
         if (pauses) process.pausedUntilMs = world.nowMs + args.ms;
     }),
   ),
-  kill: stepKind(3, { on: anyMember }, (world, { on }) =>
+  kill: stepKind(3, { on: anyMember }, (world, args) =>
     during(
       world,
       "breaks",
-      { on, ms: 1_000 },
+      { ...args, ms: 1_000 },
       (machine, kills) => kills && world.mesh.services.get(machine)?.main?.kill("SIGKILL"),
     ),
   ),
-  "thread-crash": stepKind(2, { on: anyHost, thread: fc.nat(1) }, (world, { on, thread }) =>
-    during(world, "breaks", { on, ms: 1_000 }, (machine, crashes) => {
+  "thread-crash": stepKind(2, { on: anyHost, thread: fc.nat(1) }, (world, { thread, ...args }) =>
+    during(world, "breaks", { ...args, ms: 1_000 }, (machine, crashes) => {
       const workers = [...(world.mesh.services.get(machine)?.main?.threads ?? [])].slice(1);
       const worker = workers[thread % workers.length];
       if (crashes && worker !== undefined) crashWorker(worker);
@@ -165,21 +156,21 @@ export const FAULTS = {
       if (inode !== undefined)
         inode.bytes = inode.bytes.subarray(0, (inode.bytes.length * percent) / 100);
       world.mesh.services.get(host)?.main?.kill("SIGKILL");
-      using _ = world.model.disrupt("breaks", [host]);
+      using _ = world.model.disrupt("damaged-state", "breaks", [host]);
       await world.untilConnected(host);
     },
   ),
   "consul-errors": stepKind(
     3,
     { ms, how: fc.constantFrom("lost", "error", "rejected", "late") },
-    (world, { ms, how }) =>
-      during(world, "none", { on: "consul", ms }, (_, fails) =>
+    (world, { how, ...args }) =>
+      during(world, "none", { ...args, on: "consul" }, (_, fails) =>
         Object.assign(world.mesh, { consulFault: fails ? how : undefined }),
       ),
   ),
   /** The operator's command is killed. */
   interrupt: stepKind(1, {}, async ({ mesh, model }) => {
-    using _ = model.disrupt("none", []);
+    using _ = model.disrupt("interrupt", "none", []);
     for (const process of mesh.outside.processes.values())
       if (process.options.argv[0]?.endsWith("meshctl")) process.kill("SIGKILL");
   }),
@@ -188,12 +179,12 @@ export const FAULTS = {
     const host = world.machine(on);
     // After a reset, a client that responds but cannot dial looks like one that has rebooted.
     const canDial = world.mesh.hosts.every(({ dialError }) => dialError === 0);
-    using _ = world.model.disrupt(canDial ? "delays" : "breaks", [host]);
+    using _ = world.model.disrupt("reset-sessions", canDial ? "delays" : "breaks", [host]);
     for (const socket of connectionsOf(host, [MESH_PORT])) socket.reset();
   }),
   /** It also rejects new ones for a moment. */
   "reject-sessions": stepKind(1, { on: anyHost, ms: fc.nat(3_000) }, async (world, args) => {
-    using _ = world.model.disrupt("refuses", [world.machine(args.on)]);
+    using _ = world.model.disrupt("reject-sessions", "refuses", [world.machine(args.on)]);
     await during(world, "delays", args, (host, rejects) => {
       host.rejectedPort = rejects ? MESH_PORT : 0;
       if (rejects) for (const socket of connectionsOf(host, [MESH_PORT])) socket.reset();
@@ -209,7 +200,7 @@ export const FAULTS = {
   /** A firewall loses its state, and drops the packets of the mesh's open connections. */
   "forget-sessions": stepKind(3, { on: anyMember }, async (world, { on }) => {
     const machine = world.machine(on);
-    using _ = world.model.disrupt("delays", [machine]);
+    using _ = world.model.disrupt("forget-sessions", "delays", [machine]);
     const sockets = connectionsOf(machine, [MESH_PORT, SERVER_PORT, CONSUL_PORT]);
     for (const socket of sockets) socket.isForgotten = true;
     // An abandoned end would otherwise stay until its keepalive fails, after up to 15 minutes.
@@ -218,14 +209,14 @@ export const FAULTS = {
     });
     await world.sleep(SILENCE_MS);
   }),
-  "servers-down": stepKind(3, { ms }, (world, { ms }) =>
-    Promise.all(world.mesh.servers.map(({ name }) => losePower(world, { on: name, ms }))),
+  "servers-down": stepKind(3, { ms }, (world, args) =>
+    Promise.all(world.mesh.servers.map(({ name }) => losePower(world, { ...args, on: name }))),
   ),
   /** `systemctl stop`, and later `systemctl start`. */
   stop: stepKind(2, { on: anyMember, ms }, async (world, { on, ms }) => {
     const machine = world.machine(on);
     const service = world.mesh.services.get(machine);
-    using _ = world.model.disrupt("breaks", [machine]);
+    using _ = world.model.disrupt("stop", "breaks", [machine]);
     service?.disable();
     await world.sleep(ms);
     service?.enable();
@@ -250,7 +241,7 @@ export const FAULTS = {
     const host = world.machine(on);
     const app = world.appOn(host);
     if (app === undefined) return;
-    using _ = world.model.disrupt("breaks", [host], true);
+    using _ = world.model.disrupt("app-crash", "breaks", [host], true);
     world.killApp(host);
     await world.sleep(ms);
     if (host.isOn && !world.appOn(host)) host.spawn(app.options, () => world.startApp(host));
@@ -264,9 +255,9 @@ export const FAULTS = {
   failover: stepKind(
     3,
     { ms, gapMs: fc.constantFrom(0, 1_500, 6_000), isCrash: fc.boolean() },
-    async (world, { ms, gapMs, isCrash }) => {
+    async (world, { gapMs, isCrash, ...args }) => {
       const former = world.database.demote();
-      const outage = isCrash && former && losePower(world, { on: former.name, ms });
+      const outage = isCrash && former && losePower(world, { ...args, on: former.name });
       await world.sleep(gapMs);
       world.database.promote();
       await outage;
@@ -307,7 +298,7 @@ export const BLACKOUT = stepKind(
     if (world.nowMs + days * DAY_MS > TOKEN_WARNING_MS)
       await insist(world, "auth operator extend admin");
     const machines = [...network.machines.values()];
-    using _ = world.model.disrupt("breaks", machines);
+    using _ = world.model.disrupt("blackout", "breaks", machines);
     for (const machine of machines) world.powerOff(machine);
     await world.sleep(days * DAY_MS);
     await Promise.all(

@@ -2,11 +2,12 @@
 import { expect, test } from "bun:test";
 import { type Call, type Client, messageOf } from "./calls.ts";
 import type { VariantName } from "./resources.ts";
-import { scenarioOf, shrink } from "./scenario.ts";
+import { ROUND_SEEDS, scenarioOf, shrink } from "./scenario.ts";
+import { TRIAL_NAMES } from "./trials/trials.ts";
 import { World } from "./world.ts";
 
-function fixture(features: VariantName[], protocol: Client["protocol"] = "http") {
-  const world = new World({ ...scenarioOf(1), hosts: 3, endpoints: 2, features }, () => {});
+function fixture(features: VariantName[], protocol: Client["protocol"] = "http", endpoints = 2) {
+  const world = new World({ ...scenarioOf(1), hosts: 4, endpoints, features }, () => {});
   const [own, a, b] = [world.machine("vm0"), world.machine("vm1"), world.machine("vm2")];
   const client = { ...(world.setup.clients[0] as Client), protocol, as: "bob" } as const;
   const flow = {
@@ -63,12 +64,65 @@ test("the first request above a quota's bound is a violation", () => {
 
 test("a call may fail when one of two endpoints goes out, but not 5 s later", () => {
   const { log, model, a, begin, pass, violated } = fixture([]);
-  model.disrupt("breaks", [a], true);
+  model.disrupt("power-loss", "breaks", [a], true);
   log.end(begin(), "503");
   expect(violated).toEqual([]);
   pass(5_000);
   log.end(begin(), "503");
   expect(violated).toEqual(["availability"]);
+});
+
+test("two dead endpoints and an earlier drain excuse no failure while a third is up", () => {
+  const { log, model, a, b, begin, pass, violated } = fixture([], "http", 3);
+  model.disrupt("drain", "moves", [a])[Symbol.dispose]();
+  for (const host of [a, b]) model.disrupt("power-loss", "breaks", [host], true);
+  log.end(begin(), "503");
+  expect([violated, log.excuses.counts]).toEqual([[], { "power-loss": 1 }]);
+  pass(5_000);
+  log.end(begin(), "503");
+  expect(violated).toEqual(["availability"]);
+});
+
+test("errors excuse an ejection only of their endpoints, and only for its length", () => {
+  const { log, a, b, begin, pass, violated } = fixture(["DestinationRule/outliers"]);
+  for (const [host, ms, violations] of [
+    [a, 0, 1],
+    [b, 3_000, 1],
+    [b, 5_000, 2],
+  ] as const) {
+    const call = Object.assign(begin(), { isAppError: true });
+    call.seenBy.add(host);
+    log.end(call, "503 from the app");
+    pass(ms);
+    log.end(begin(), "503 no healthy upstream");
+    expect(violated).toHaveLength(violations);
+  }
+  expect(log.excuses.counts).toEqual({ "app error": 3, ejection: 1 });
+});
+
+test("a fault excuses a hash's new endpoint only on its machine, and only until it has healed", () => {
+  const { log, model, a, b, begin, serve, pass, violated } = fixture([
+    "DestinationRule/header-hash",
+  ]);
+  model.disrupt("kill", "breaks", [a])[Symbol.dispose]();
+  for (const [host, ms] of [
+    [a, 0],
+    [b, 20_000],
+    [b, 0],
+    [a, 0],
+  ] as const) {
+    expect(violated).toEqual([]);
+    const call = begin();
+    serve(call, host);
+    log.end(call);
+    pass(ms);
+  }
+  expect(violated).toEqual(["affinity"]);
+});
+
+test("any ten consecutive seeds run every trial once", () => {
+  const trials = Array.from({ length: ROUND_SEEDS }, (_, i) => scenarioOf(37 + i).trials ?? []);
+  expect(trials.flat().sort()).toEqual(TRIAL_NAMES.toSorted());
 });
 
 test("a flow that leaves a healthy endpoint is a violation", () => {
@@ -87,7 +141,7 @@ test("shrinking keeps only the parts that a failure needs", async () => {
   const smallest = await shrink(scenario, async ({ steps }) =>
     needed.every((step) => steps.includes(step)),
   );
-  expect(smallest).toMatchObject({ steps: needed, clients: [], features: [] });
+  expect(smallest).toMatchObject({ steps: needed, clients: [], features: [], trials: [] });
 });
 
 test("another identity, address or UDP source port at the app is a violation", () => {
@@ -106,7 +160,7 @@ test("another identity, address or UDP source port at the app is a violation", (
 
 test("a call may wait through an outage, but not long after it", () => {
   const { log, model, a, begin, pass, violated } = fixture([]);
-  const outage = model.disrupt("delays", [a], true);
+  const outage = model.disrupt("isolate", "delays", [a], true);
   begin();
   pass(10_000);
   outage[Symbol.dispose]();

@@ -9,7 +9,7 @@ import { Network, type Observer } from "./kernel/network.ts";
 import { current } from "./kernel/process.ts";
 import { Scheduler } from "./kernel/scheduler.ts";
 import { Service } from "./kernel/systemd.ts";
-import { APPLIANCES, OUTSIDE } from "./resources.ts";
+import { APPLIANCES, OUTSIDE } from "./place.ts";
 import { http, net } from "./runtime/net.ts";
 import { runMeshctl } from "./runtime/workers.ts";
 

@@ -27,9 +27,15 @@ export interface Interval {
  */
 export type Effect = "none" | "datagrams" | "moves" | "refuses" | "delays" | "restarts" | "breaks";
 
-export interface Disruption extends Interval {
-  readonly effect: Effect;
+/** A reason why the calls of these machines may fail, wait or move (excuses.ts). */
+export interface Excuse extends Interval {
+  readonly name: string;
   readonly machines: readonly Machine[];
+}
+
+/** Its name is that of its step. */
+export interface Disruption extends Excuse {
+  readonly effect: Effect;
   /** Their apps serve no call at all. */
   readonly isOutage: boolean;
 }
@@ -60,8 +66,14 @@ export class Model {
   }
 
   /** It lasts until the result is disposed. */
-  disrupt(effect: Effect, machines: readonly Machine[], isOutage = false): Disposable {
+  disrupt(
+    name: string,
+    effect: Effect,
+    machines: readonly Machine[],
+    isOutage = false,
+  ): Disposable {
     const disruption = {
+      name,
       effect,
       machines,
       isOutage,
@@ -76,12 +88,22 @@ export class Model {
     };
   }
 
+  /** The disruptions that can delay a change, in the order of their starts. */
+  get #faults(): Disruption[] {
+    return this.disruptions.filter(({ effect }) => effect !== "datagrams" && effect !== "moves");
+  }
+
   /** When the mesh has had time to heal from its last disruption. */
   get healthyFromMs(): number {
-    const faults = this.disruptions.filter(
-      ({ effect }) => effect !== "datagrams" && effect !== "moves",
+    return Math.max(0, ...this.#faults.map(({ untilMs }) => untilMs + CONVERGENCE_MS));
+  }
+
+  /** When every host must have a change that was stored at `changedMs`. */
+  deliveredMs(changedMs: number): number {
+    return this.#faults.reduce(
+      (ms, { fromMs, untilMs }) => (fromMs <= ms ? Math.max(ms, untilMs + CONVERGENCE_MS) : ms),
+      changedMs + Model.PUSH_MS,
     );
-    return Math.max(0, ...faults.map(({ untilMs }) => untilMs + CONVERGENCE_MS));
   }
 
   isHealthySince(ms: number): boolean {
@@ -133,7 +155,11 @@ export class Model {
 
   /** Whether a host may have held such a variant since `ms`. */
   mayHold(ms: number, has: (variant: Variant) => unknown): boolean {
-    return this.held.some(
+    return this.findHeld(ms, has) !== undefined;
+  }
+
+  findHeld(ms: number, has: (variant: Variant) => unknown): Model["held"][number] | undefined {
+    return this.held.find(
       ({ name, untilMs }) => untilMs >= ms && has(VARIANTS.get(name) as Variant),
     );
   }

@@ -1,7 +1,7 @@
 // A user on a laptop writes to a service through `meshctl port-forward`, until the access ends. The
 // invariants come from docs/tasks/port-forward.md.
 import { typeOf } from "#agent/api/kinds.ts";
-import { recoveredMs } from "./invariants.ts";
+import { recoveredMs } from "./excuses.ts";
 import type { Machine } from "./kernel/machine.ts";
 import { current, type Process } from "./kernel/process.ts";
 import { UIDS } from "./mesh.ts";

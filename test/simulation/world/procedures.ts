@@ -14,7 +14,7 @@ export const RESTORE = stepKind(1, {}, async (world) => {
     await insist(world, `server backup-key ${directory}/key`, first),
   );
   await insist(world, `server backup ${directory}/backup --recipient ${recipient}`, first);
-  using _ = model.disrupt("none", []);
+  using _ = model.disrupt("restore", "none", []);
   for (const machine of [mesh.consul, ...mesh.servers]) {
     mesh.services.get(machine)?.disable();
     world.powerOff(machine);
@@ -43,7 +43,7 @@ export const RESTORE = stepKind(1, {}, async (world) => {
 export const ROTATE_SECRET = stepKind(1, { on: anyServer }, async (world, { on }) => {
   const { mesh, model } = world;
   const services = mesh.servers.flatMap((one) => mesh.services.get(one) ?? []);
-  using _ = model.disrupt("none", []);
+  using _ = model.disrupt("rotate-secret", "none", []);
   for (const service of services) service.disable();
   while (services.some(({ processes }) => processes.length > 0)) await world.sleep(500);
   await insist(world, `server rotate-secret ${mesh.consulOptions.join(" ")}`, world.machine(on));

@@ -1,15 +1,17 @@
 // Runs one scenario: it starts the mesh, runs the steps, waits for the mesh to heal, and checks it at rest.
 
+import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
 import type { ThreadConfig } from "#agent/control/supervisor/thread-messages.ts";
 import { EPOLLRDHUP } from "#agent/os/sys/libc.ts";
 import { ACTIONS } from "./actions.ts";
 import { PORTS } from "./calls.ts";
 import { findLaggingHost } from "./convergence.ts";
+import { ejectionMsMax, recoveredMs } from "./excuses.ts";
 import { FAULTS } from "./faults.ts";
-import { describeCall, recoveredMs } from "./invariants.ts";
+import { describeCall } from "./invariants.ts";
 import type { Machine } from "./kernel/machine.ts";
 import { TcpSocket } from "./kernel/tcp.ts";
-import { documentOf, kindOf, metadataOf, workloads } from "./resources.ts";
+import { documentOf, isAbsent, kindOf, metadataOf, workloads } from "./resources.ts";
 import { workerScopes } from "./runtime/workers.ts";
 import { type Scenario, STEP_KINDS } from "./scenario.ts";
 import { type Violation, World } from "./world.ts";
@@ -28,6 +30,8 @@ export interface Outcome {
   readonly simulatedMs: number;
   readonly calls: number;
   readonly failedCalls: number;
+  /** The number of calls that each excuse has covered. */
+  readonly excused: Readonly<Record<string, number>>;
 }
 
 /** The product must be loaded (bundle.ts). Only one scenario can run at a time in a process. */
@@ -56,6 +60,7 @@ export async function runScenario(
     simulatedMs: world.nowMs - offMs,
     calls: calls.length,
     failedCalls: failed.length,
+    excused: invariants.excuses.counts,
   };
 }
 
@@ -64,11 +69,14 @@ async function play(world: World, scenario: Scenario): Promise<void> {
   await world.start();
   await world.sleep(WARM_UP_MS);
   await runSteps(world, scenario);
-  const healedMs = [
-    ...invariants.ejectedUntilMs.values(),
-    ...model.disruptions.map((one) => recoveredMs(one)),
-  ];
-  await world.sleep(Math.max(0, ...healedMs) - world.nowMs);
+  const healedMs = Math.max(0, ...model.disruptions.map((one) => recoveredMs(one)));
+  await world.sleep(healedMs - world.nowMs);
+  const faultyMs = Math.min(
+    world.nowMs - (model.disruptions[0]?.fromMs ?? world.nowMs),
+    PATIENCE_MS,
+  );
+  if (model.mayHold(world.nowMs, ({ ejects }) => ejects))
+    await world.sleep(ejectionMsMax(faultyMs));
   await eventually(world, "healing", () => findLaggingHost(world));
   model.onConverged();
   await world.sleep(HEALED_MS);
@@ -87,10 +95,14 @@ async function play(world: World, scenario: Scenario): Promise<void> {
       .filter((host) => !model.removed.has(host))
       .map((host) => eventually(world, "leak", () => findLeak(world, host))),
   );
-  // That closes the pooled connections.
-  const all = [...workloads(), documentOf("Workload/base"), documentOf("ServiceEntry/other")];
+  // That closes the pooled connections, and leaves the mesh to the trials.
+  const kinds = new Map(
+    model.held.flatMap(({ name }) => (isAbsent(name) ? [] : [[kindOf(name), name]])),
+  );
+  const all = [...workloads(), ...kinds.values().map((name) => documentOf(name))];
   await mesh.require(`delete -f ${world.write("all", all)} --ignore-not-found --now --yes`);
   resetPoolsOfRemovedHosts(world);
+  await Promise.all([world.trials.run(scenario.trials ?? []), checkCertificates(world)]);
   await eventually(world, "leak", async () => findHeldSlot(world));
 }
 
@@ -110,7 +122,7 @@ async function runSteps(world: World, { steps }: Scenario): Promise<void> {
       if (kind === undefined)
         throw new Error(`no step is named ${is}: use one of ${Object.keys(STEP_KINDS)}`);
       world.mesh.trace("step", `${is} ${JSON.stringify(args)}`);
-      return kind.run(world, args);
+      return kind.run(world, { ...args, is });
     };
     // The faults after an action can then meet it.
     await Promise.all([world.sleep(afterMs), is in FAULTS || actions]);
@@ -144,13 +156,29 @@ async function eventually(
 const ENDED_BY_STEP =
   /steady traffic has stopped; .*after Gateway default\/console was deleted|^error: default\/authorizer: .*steady traffic has stopped; .*after AuthorizationPolicy/;
 
-/** Errors of traffic are right as long as a policy or the app fails calls. */
-async function findReportedProblem({ mesh, invariants }: World): Promise<string | undefined> {
+/** docs/reference/status.md#traffic: a problem describes the calls of this time. */
+const PROBLEM_WINDOW_MS = 60_000;
+
+/** An error about a client's calls is right only while a policy or the app fails that client's calls. */
+async function findReportedProblem({
+  mesh,
+  invariants,
+  nowMs,
+}: World): Promise<string | undefined> {
   const { out, err } = await mesh.meshctl("status");
-  const errors = `${out}${err}`
+  const failing = invariants.failed
+    .filter(({ endMs = 0 }) => endMs > nowMs - PROBLEM_WINDOW_MS)
+    .map(({ flow }) => flow.client.as);
+  const isRight = (line: string): boolean => {
+    const clients = line.match(/(?<=default\/)(alice|bob)\b/g);
+    return (
+      line.includes(": calls ") &&
+      failing.some((as) => !clients || clients.some((one) => one === as))
+    );
+  };
+  return `${out}${err}`
     .split("\n")
-    .filter((line) => line.startsWith("error:") && !ENDED_BY_STEP.test(line));
-  return errors.find((line) => invariants.failed.length === 0 || !line.includes(": calls "));
+    .find((line) => line.startsWith("error:") && !ENDED_BY_STEP.test(line) && !isRight(line));
 }
 
 async function checkStored(world: World): Promise<void> {
@@ -176,6 +204,27 @@ async function checkStored(world: World): Promise<void> {
       "false-success",
       `a Rollout promoted a version that responds with ${setup.v2Status}`,
     );
+}
+
+/** docs/reference/limits.md#certificates-and-tokens: agents renew at 60 % of the lifetime at the latest. */
+async function checkCertificates(world: World): Promise<void> {
+  const { mesh, setup } = world;
+  const minutes = Number(/--certificate-lifetime=(\d+)m/.exec(`${setup.serverOptions}`)?.[1] ?? 0);
+  if (minutes === 0) return;
+  for (let i = 0; i < 4; i++) {
+    await world.sleep(10_000);
+    // A trial may have stopped the servers, and so have delayed a renewal.
+    const { withoutServer }: MeshStatus = JSON.parse(
+      (await mesh.meshctl("status -o json")).out || "{}",
+    );
+    if (withoutServer === undefined) return;
+    const left = (withoutServer.untilMs - mesh.outside.wallMs) / (minutes * 60_000);
+    if (left < 0.25 || left > 1)
+      world.fail(
+        "healing",
+        `${withoutServer.place} has ${left.toFixed(2)} of a certificate's lifetime left`,
+      );
+  }
 }
 
 /** A thread at rest has fewer, and one timer for each call or reconnect would exceed it. */

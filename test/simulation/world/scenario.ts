@@ -7,6 +7,7 @@ import { CLONE, RESTORE, ROTATE_SECRET } from "./procedures.ts";
 import { isDefault, kindOf, VARIANTS } from "./resources.ts";
 import { anyHostNumber, type StepKind } from "./step.ts";
 import { BEHAVIORS, FAILING } from "./traffic/behaviors.ts";
+import { TRIAL_NAMES } from "./trials/trials.ts";
 import type { Setup } from "./world.ts";
 
 export const STEP_KINDS: Readonly<Record<string, StepKind>> = {
@@ -27,6 +28,8 @@ export interface Step {
 
 export interface Scenario extends Setup {
   readonly steps: readonly Step[];
+  /** They run after the steps, in the healed mesh. Default: none. */
+  readonly trials?: readonly string[];
 }
 
 const mostly = <T>(usual: fc.Arbitrary<T>, rare: fc.Arbitrary<T>, weight: number) =>
@@ -159,7 +162,7 @@ const anyClient = fc.record({
   protocol: fc.constantFrom("http", "http", "grpc", "tcp", "udp"),
   as: fc.constantFrom("alice", "alice", "bob", "bob", "gateway", "plaintext"),
   host: anyHostNumber,
-  everyMs: fc.constantFrom(300, 700, 1_500),
+  everyMs: fc.constantFrom(500, 1_000, 2_000),
   connections: fc.constantFrom(1, 4),
   callsPerConnection: fc.constantFrom(1, 10, 40, 10_000),
   whenSlow: fc.constantFrom("wait", "wait", "reconnect", "reconnect", "abort"),
@@ -179,11 +182,6 @@ const anyScenario = fc.record({
   v2Status: mostly(fc.constant(200), fc.constantFrom(404, 503), 10),
   delayMs: fc.constantFrom(0.2, 0.2, 2, 15),
   agentOptions: fc.subarray(["--workers=2", "--mode=all", "--test-quiet-time=5s"]),
-  serverOptions: mostly(
-    fc.constant<readonly string[]>([]),
-    fc.constant(["--certificate-lifetime=4m"]),
-    4,
-  ),
   features: anyFeatures,
   behaviors: anyBehaviors,
   clients: anyClients,
@@ -191,14 +189,27 @@ const anyScenario = fc.record({
   stepMsMax: fc.constantFrom(0, 0, 0.3, 1),
 });
 
+/** So many consecutive seeds run every trial once. */
+export const ROUND_SEEDS = 10;
+
 export const scenarioOf = (seed: number): Scenario => ({
   seed,
   ...(fc.sample(anyScenario, {
     seed: Math.imul(seed, 0x9e3779b1),
     numRuns: 1,
     unbiased: true,
-  })[0] as Omit<Scenario, "seed">),
+  })[0] as Omit<Scenario, "seed" | "serverOptions">),
+  serverOptions: seed % 5 === 0 ? ["--certificate-lifetime=4m"] : [],
+  trials: TRIAL_NAMES.filter((_, i) => i % ROUND_SEEDS === seed % ROUND_SEEDS),
 });
+
+/** Only these trials, on the seed's machines. */
+export function trialsOf(pattern: RegExp, seed: number): Scenario {
+  const trials = TRIAL_NAMES.filter((name) => pattern.test(name));
+  if (trials.length === 0)
+    throw new Error(`no trial matches ${pattern}: use one of ${TRIAL_NAMES}`);
+  return { ...scenarioOf(seed), features: [], clients: [], steps: [], trials };
+}
 
 /**
  * Removes each part that the failure does not need. A run takes seconds, so this tries each part
@@ -213,13 +224,22 @@ export async function shrink(
     const candidate = { ...smallest, ...change };
     if (!Bun.deepEquals(candidate, smallest) && (await fails(candidate))) smallest = candidate;
   };
+  await attempt({ trials: [] });
   await attempt({ steps: [] });
   await attempt({ features: [] });
   await attempt({ behaviors: [] });
   await attempt({ hosts: Math.min(5, failing.hosts) });
-  for (const list of ["steps", "clients", "features", "agentOptions", "serverOptions"] as const)
-    for (let i = smallest[list].length - 1; i >= 0; i--)
-      await attempt({ [list]: smallest[list].toSpliced(i, 1) });
+  await attempt({ clients: [] });
+  for (const list of [
+    "trials",
+    "steps",
+    "clients",
+    "features",
+    "agentOptions",
+    "serverOptions",
+  ] as const)
+    for (let i = (smallest[list]?.length ?? 0) - 1; i >= 0; i--)
+      await attempt({ [list]: smallest[list]?.toSpliced(i, 1) });
   for (let size = 8; size >= 1; size /= 2)
     for (let i = (smallest.behaviors?.length ?? 0) - size; i >= 0; i -= size)
       await attempt({ behaviors: smallest.behaviors?.toSpliced(i, size) ?? [] });

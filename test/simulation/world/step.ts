@@ -2,18 +2,23 @@
 import fc from "fast-check";
 import type { World } from "./world.ts";
 
+/** The arguments also have the step's name, which its excuses use. */
+export interface Named {
+  readonly is: string;
+}
+
 export interface StepKind {
   /** Its share of all steps, relative to the other kinds. */
   readonly weight: number;
   readonly args: fc.Arbitrary<object>;
-  run(world: World, args: object): Promise<unknown>;
+  run(world: World, args: Named): Promise<unknown>;
 }
 
 export const stepKind = <Args extends object>(
   weight: number,
   args: { [Name in keyof Args]: fc.Arbitrary<Args[Name]> },
-  run: (world: World, args: Args) => Promise<unknown>,
-): StepKind => ({ weight, args: fc.record(args), run });
+  run: (world: World, args: Args & Named) => Promise<unknown>,
+): StepKind => ({ weight, args: fc.record(args), run: run as StepKind["run"] });
 
 /** The first hosts are the most likely, so that clients, apps and faults meet. */
 export const anyHostNumber = fc.constantFrom(0, 0, 0, 0, 1, 1, 1, 2, 3, 4);

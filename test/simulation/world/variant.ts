@@ -1,10 +1,23 @@
-// What a variant of a resource can promise, and about which calls.
+// What a variant of a resource promises. `expects` shows that it acts, in a trial on a healthy mesh.
+// The optional fields bound what it may do to the calls that meet faults and changes.
 import type { Call } from "./calls.ts";
+import type { Place } from "./place.ts";
+import type { Site } from "./trials/site.ts";
 
-/** Without any of the optional fields, a variant must change no call's outcome. */
+export type Variants = Readonly<Record<string, Variant>>;
+
+/** Without any of the optional fields from `denies` on, a variant must change no call's outcome. */
 export interface Variant {
-  readonly spec: object;
+  readonly spec: object | ((place: Place) => object);
+  /** Provokes the feature, and throws unless it acts as the users' pages say. */
+  expects(site: Site): Promise<unknown>;
   readonly annotations?: Readonly<Record<string, string>>;
+  /** Further resources of its trial: a second one of its kind, or one in another namespace. */
+  with?(site: Site): readonly object[];
+  /** What its trial needs besides the app and its clients. `mesh`: no other trial at the same time. */
+  readonly needs?: "gateway" | "providers" | "mesh";
+  /** No step applies it, because the fields below cannot describe it. */
+  readonly isTrialOnly?: true;
   /** These calls must not reach the app. */
   denies?(call: Call): boolean;
   /** These calls may fail. */
@@ -22,6 +35,8 @@ export interface Variant {
   readonly isSticky?: true;
   /** These calls of the service's name must not reach version v2. */
   needsV1?(call: Call): boolean;
+  /** It can send any request to version v2. */
+  readonly shiftsTraffic?: true;
   /** A request cannot use every endpoint. */
   readonly usesSubsets?: true;
   /** So many of the failed endpoints stay unused for a while. */
@@ -33,6 +48,17 @@ export interface Variant {
   /** A mesh-wide limit of HTTP and gRPC requests. */
   readonly quota?: { readonly perSecond: number; readonly burst: number };
 }
+
+/** Whether it must change no call's outcome. */
+export const isHarmless = (variant: Variant): boolean =>
+  Object.keys(variant).every((key) =>
+    ["spec", "expects", "annotations", "with", "needs"].includes(key),
+  );
+
+export const trialOnly = (variants: Variants): Variants =>
+  Object.fromEntries(
+    Object.entries(variants).map(([name, one]) => [name, { ...one, isTrialOnly: true }]),
+  );
 
 export const is = (as: string) => (call: Call) => call.flow.client.as === as;
 export const isRequest = ({ flow }: Call): boolean =>

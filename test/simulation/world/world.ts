@@ -21,6 +21,7 @@ import {
 import { App } from "./traffic/app.ts";
 import type { Behavior } from "./traffic/behaviors.ts";
 import { runClient } from "./traffic/client.ts";
+import { Trials } from "./trials/trials.ts";
 
 export interface Setup extends MeshOptions {
   readonly hosts: number;
@@ -46,7 +47,6 @@ export interface Violation {
 /** A bug of the product, a gap in a stand-in, a wrong command line, or an agent that gave up. */
 const BUG =
   /"bug":|internal error|TypeError|is not a function|the simulat|: exit 2$|agent ended: [1-9]/;
-const EJECTION = /"endpoint ejected".*"endpoint":"([\d.]+):(\d+).*"forMs":(\d+)/;
 
 export class World {
   readonly setup: Setup;
@@ -56,6 +56,7 @@ export class World {
   readonly database: Database;
   readonly endpoints: Machine[];
   readonly appliances = new Appliances(this);
+  readonly trials = new Trials(this);
   /** Resolves with the first one. */
   readonly violation = Promise.withResolvers<Violation>();
   /** The HTTP status that the app gives while its host runs that build of the agent. */
@@ -69,14 +70,15 @@ export class World {
   constructor(setup: Setup, onLine: (line: string) => void) {
     this.setup = setup;
     this.mesh = new Mesh(setup, {
-      onPayload: (from, to, bytes) => this.invariants.onPayload(from, to, bytes),
+      onPayload: (from, to, bytes) => {
+        this.invariants.onPayload(from, to, bytes);
+        this.trials.onPayload(from, to, bytes);
+      },
       onUncaught: this.onUncaught,
       onLine: (line) => {
         onLine(line);
-        const [, address = "", port, forMs] = EJECTION.exec(line) ?? [];
-        const ejected = this.mesh.network.machines.get(address);
-        if (ejected !== undefined) this.invariants.onEjection(ejected, Number(port), Number(forMs));
         this.appliances.onLine(line);
+        this.trials.onLine(line);
         if (BUG.test(line)) this.fail("bug", line);
       },
     });
@@ -163,6 +165,14 @@ export class World {
       mesh.scheduler.after(isAnyOn ? 500 : 20_000, update);
     };
     update();
+  }
+
+  /** Installs a package on every machine. Under its agent, the app responds with `status`. */
+  installBuild(status: number): string {
+    const build = `0.1.${this.builds.size + 1}`;
+    this.builds.set(build, status);
+    this.mesh.installPackage(build);
+    return build;
   }
 
   startApp(host: Machine): App {

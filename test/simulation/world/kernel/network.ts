@@ -20,6 +20,8 @@ export class Network {
   readonly losses = new Set<PacketLoss>();
   /** The shortest one-way delay. A packet takes up to twice as long. */
   delayMs = 0.2;
+  /** Each packet between machines arrives twice. */
+  isDuplicating = false;
 
   constructor(scheduler: Scheduler, observer: Observer) {
     this.scheduler = scheduler;
@@ -43,6 +45,7 @@ export class Network {
     );
     scheduler.after(to.lastArrivalMs - scheduler.nowMs, () => {
       if (to.isReachable) receive();
+      if (to.isReachable && this.isDuplicating) receive();
     });
   }
 }

@@ -63,7 +63,7 @@ export class App {
         this.#serveStream(socket, (socket as Socket).remoteAddress);
       });
     const authorizer = http.createServer().on("request", ({ headers }, response) => {
-      const call = this.#callOf(headers);
+      const call = log.calls[Number(headers["x-call"])];
       response.writeHead(call?.behavior === "admin" ? 403 : 200, { "x-authorized": "yes" });
       this.#thread.after((call?.id ?? 1) % 7 === 0 ? SLOW_CHECK_MS : 0, () => response.end());
     });
@@ -103,7 +103,9 @@ export class App {
   }
 
   #callOf(headers: IncomingHttpHeaders): Call | undefined {
-    return this.#log.calls[Number(headers["x-call"])];
+    const call = this.#log.calls[Number(headers["x-call"])];
+    call?.seenBy.add(this.#thread.machine);
+    return call;
   }
 
   #fails(call: Call): boolean {
@@ -213,6 +215,7 @@ export class App {
       input = Buffer.concat([input, chunk]);
       if (input.length < HEADER_BYTES) return;
       call = this.#log.calls[idOf(input)];
+      call?.seenBy.add(thread.machine);
       if (call?.behavior === "slow-app" && !hadHeader) pauseReading(stream, call);
       if (call !== undefined) call.flow.isOpenAtApp = () => thread.isAlive && stream.writable;
       if (input.length < (call?.bytes ?? 0)) return;

@@ -24,10 +24,15 @@ export const pathOf = ({ id, behavior }: Call): string =>
 function tokenOf({ id, behavior }: Call): string {
   const flaws = [{ exp: 1 }, { aud: "other" }, { iss: "other.example" }, undefined];
   const flaw = behavior === "invalid-token" ? flaws[id % flaws.length] : {};
-  const signed = [{ alg: "EdDSA" }, { iss: ISSUER, aud: "web", sub: "ann", exp: 4e9, ...flaw }]
+  return signToken({ ...flaw }, flaw === undefined);
+}
+
+/** A valid token of the user `ann`, unless `claims` change that. */
+export function signToken(claims: object, isForged = false): string {
+  const signed = [{ alg: "EdDSA" }, { iss: ISSUER, aud: "web", sub: "ann", exp: 4e9, ...claims }]
     .map((part) => Buffer.from(JSON.stringify(part)).toString("base64url"))
     .join(".");
-  const signature = sign(null, Buffer.from(signed), flaw === undefined ? OTHER_KEY : KEY);
+  const signature = sign(null, Buffer.from(signed), isForged ? OTHER_KEY : KEY);
   return `${signed}.${signature.toString("base64url")}`;
 }
 
