@@ -134,7 +134,7 @@ export class Excuses {
     const change = model.held.find(
       ({ name, fromMs }) =>
         /^(Workload|DestinationRule|VirtualService|Rollout)\//.test(name) &&
-        fromMs > 0 &&
+        fromMs > model.startMs &&
         last.startMs <= model.deliveredMs(fromMs) + RECOVERY_MS,
     );
     return (

@@ -50,6 +50,8 @@ export class Model {
   readonly removed = new Map<Machine, number>();
   /** The removed hosts that every host must reject by now. */
   readonly excluded = new Set<Machine>();
+  /** The first variants are held from then on. */
+  readonly startMs: number;
   readonly #scheduler: Scheduler;
   /** The kinds whose stored variant every agent has acknowledged. */
   readonly #delivered = new Set<Kind>();
@@ -59,6 +61,7 @@ export class Model {
 
   constructor(scheduler: Scheduler, initial: readonly VariantName[]) {
     this.#scheduler = scheduler;
+    this.startMs = scheduler.nowMs;
     for (const name of initial) {
       this.propose(name);
       this.resolve(kindOf(name), [name]);
