@@ -38,7 +38,7 @@ export const PRODUCT = {
 const WITH_THREAD_STATE =
   /^agent\/(os\/|thread\/|control\/|io\/own-command|plugin\/lua\/interpreter)/;
 const VARIABLE =
-  /^(export )?(?:let|const(?= OWN_FILE| \w+ = new Serial)) (\w+)(?::.*?)?(?: = (.*))?;$/gm;
+  /^(export )?(?:let|const(?= OWN_FILE| nextOffsets| \w+ = new Serial)) (\w+)(?::.*?)?(?: = (.*))?;$/gm;
 
 function transform(source: string, path: string, isEntryPoint: boolean): string {
   const standIn = STAND_INS[path];
