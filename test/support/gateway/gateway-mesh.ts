@@ -112,6 +112,8 @@ export class GatewayMesh {
       if (text.startsWith("PRI ")) return this.#serveHttp2(name, stream, text);
       this.reached.push({ app: name, text, ...(stream.http2Client && { isHttp2: true }) });
       if (/[?&]reset\b/.test(text)) return stream.reset();
+      // A stream of HTTP/2 has one response, although its body arrives separately.
+      if (stream.http2Client && !/^\S+ \S+ HTTP\/1\.1\r/.test(text)) return;
       const body = `${name}\n${text}`;
       const length = body.length + (/[?&]stall\b/.test(text) ? 1 : 0);
       const status = /[?&]status=(\d+)/.exec(text)?.[1] ?? 200;
