@@ -59,6 +59,12 @@ const OWN_SUITES: readonly Repeat[] = [
     "docs/operations/**",
   ),
   repeat(["vm/adopt"], "cli/adopt/**", "registry/adoption/**", "agent/policy/adopt/**"),
+  repeat(["vm/systemd-contract"], "test/simulation/world/{kernel,contracts}/**"),
+  repeat(
+    ["e2e/faults/twin-busy-host"],
+    "agent/os/{loop,files}/**",
+    "agent/control/{state,supervisor}/**",
+  ),
   repeat(["vm/remedies"], "cli/check/**", "test/vm/support/remedies.ts"),
   repeat(["vm/{repair,root-sockets,datagrams}", "vm/probes/**/*"], FIREWALL, "test/vm/probes/**"),
   repeat(["vm/ansible-*", "ansible/collection"], "ansible/**"),
@@ -73,7 +79,11 @@ const OWN_SUITES: readonly Repeat[] = [
   repeat(["e2e/platforms/mesos*"], "registry/sources/mesos/**", ...TASKS),
   repeat(["e2e/platforms/nomad*"], "registry/sources/nomad*", ...TASKS),
   repeat(
-    ["e2e/platforms/consul-cluster", "e2e/demo/demo-consul", "e2e/lifecycle/clones-consul"],
+    [
+      "e2e/platforms/consul-cluster",
+      "e2e/demo/demo-consul",
+      "e2e/lifecycle/{clones-consul,lost-servers}",
+    ],
     "registry/{consul,catalog,store}/**",
     "agent/io/consul/**",
   ),
@@ -97,6 +107,13 @@ const OWN_SUITES: readonly Repeat[] = [
   ),
   repeat(["differential/plugins/*"], ...PLUGINS, "agent/{protocol,proxy/filters}/ext-proc/**"),
   // Programs beside the agent.
+  repeat(
+    ["e2e/lifecycle/floating-address"],
+    "agent/control/client/own-addresses.ts",
+    "registry/hosts/**",
+    "registry/changes/address-claims.ts",
+  ),
+  repeat(["e2e/hosts/forward-proxy"], "agent/io/**"),
   repeat(
     ["e2e/platforms/patroni", "e2e/traffic/probes"],
     "agent/control/health-checks/**",
