@@ -1,9 +1,24 @@
 // What the servers do with a change: store it, predict it, stage it, and roll it back
 // (docs/tasks/safe-changes.md, docs/reference/change-checks.md).
 import { expect } from "bun:test";
+import { AUTHORIZER_PORT } from "#test/simulation/world/calls.ts";
 import type { CommandResult } from "#test/simulation/world/mesh.ts";
-import { resource, routes, to, web } from "#test/simulation/world/variants/documents.ts";
-import { count, expectSpread, expectStatus, expectSuccesses } from "./expectations.ts";
+import {
+  app,
+  appWorkload,
+  resource,
+  routes,
+  to,
+  web,
+} from "#test/simulation/world/variants/documents.ts";
+import {
+  count,
+  expectSpread,
+  expectStatus,
+  expectSuccesses,
+  SPREAD_CALLS,
+  versions,
+} from "./expectations.ts";
 import { type Operations, untilHealed } from "./operation.ts";
 import type { Request, Result, Site } from "./site.ts";
 
@@ -64,6 +79,16 @@ export const CHANGE_TRIALS: Operations = {
     }
   },
 
+  /** A probe that fails on a host is refused before any call meets it. */
+  async "change/failing-probe"(site) {
+    const probe = { httpGet: { port: site.appPort(AUTHORIZER_PORT), path: "/broken" } };
+    const workload = appWorkload("v1", { ...app(site, "v1"), probe });
+    const [{ status, err }, results] = await applyChecked(site, workload);
+    expect([status, err]).toEqual([3, expect.stringContaining("probe")]);
+    expectSuccesses(results);
+    expect(versions(results.slice(-SPREAD_CALLS))).toEqual(["v1", "v2"]);
+  },
+
   /** A change that denies recorded calls reaches no host, and neither does a dry run. */
   async "change/predicted"(site, world) {
     const denyAll = resource("AuthorizationPolicy", "web", web);
@@ -118,17 +143,17 @@ export const CHANGE_TRIALS: Operations = {
   /** An undo restores the earlier version, unless the resource has changed again. */
   async "change/undo"(site) {
     const { mesh } = site;
-    const versions = [];
+    const stored = [];
     for (const tag of ["1", "2", "3"]) {
       const out = await mesh.require(
         `apply -f ${site.write([tagged(tag)])} --now --yes --wait -o json`,
       );
-      versions.push(JSON.parse(out).version);
+      stored.push(JSON.parse(out).version);
       expect(await tagOf(site)).toBe(tag);
     }
     const undo = (version: number) => mesh.meshctl(`resource undo ${version} --now --yes --wait`);
-    expect([(await undo(versions[1])).status, await tagOf(site)]).toEqual([1, "3"]);
-    expect([(await undo(versions[2])).status, await tagOf(site)]).toEqual([0, "2"]);
+    expect([(await undo(stored[1])).status, await tagOf(site)]).toEqual([1, "3"]);
+    expect([(await undo(stored[2])).status, await tagOf(site)]).toEqual([0, "2"]);
     // A set's prune deletes only its own members.
     const limit = (name: string) => resource("BodyLimit", name, { maxSize: "1Mi" });
     for (const names of [["a", "b"], ["a"]])

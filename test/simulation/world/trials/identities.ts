@@ -11,7 +11,7 @@ const listCertificates = ({ mesh }: Site, host: Machine) =>
   mesh.require("config certs -o json", host);
 
 export const IDENTITY_TRIALS: Operations = {
-  /** A revocation ends open connections, from the client's side and from the app's. */
+  /** A revocation ends open connections, from the client's side and from the app's, and outlasts restarts. */
   async "identity/revocation"(site) {
     const { mesh, namespace } = site;
     const [{ connection, flow }, other] = [await openToV1(site), await site.tcp({ as: "bob" })];
@@ -26,6 +26,11 @@ export const IDENTITY_TRIALS: Operations = {
       expect([await connection.send(), await flow.send()]).toEqual(["ECONNRESET", "no reply"]);
       await expectAccess(site, { alice: "", bob: ALL });
       expect(await other.send()).toBe(version);
+      for (const machine of [site.machineOf("v1"), site.machineOf("v2")]) {
+        mesh.services.get(machine)?.restart();
+        await mesh.untilReady(machine);
+      }
+      await expectAccess(site, { alice: "", bob: ALL });
     } finally {
       mesh.network.losses.delete(loss);
       await command;

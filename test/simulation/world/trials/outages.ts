@@ -67,6 +67,7 @@ export const OUTAGE_TRIALS: Operations = {
   /** Open and new calls wait, as they would without the mesh. */
   async "outage/client-host"(site) {
     const { connection } = await openToV1(site);
+    const { connection: closing } = await openToV1(site);
     // Each later request then has an open connection to its agent.
     await site.burst(3, { app: { afterMs: 100 } });
     const calls = await whileCutOff(site, [site.machineOf("alice")], async () => {
@@ -76,7 +77,8 @@ export const OUTAGE_TRIALS: Operations = {
           async (as) => (await site.request({ as, bytes: 10 })).version,
         ),
       ];
-      const calls = [connection.send(100_000), ...start()];
+      const last = closing.sendExactly(Buffer.from("the last bytes"), true);
+      const calls = [connection.send(100_000), last, ...start()];
       await site.sleep(10_000);
       calls.push(...start());
       await site.sleep(5_000);
@@ -86,6 +88,7 @@ export const OUTAGE_TRIALS: Operations = {
       return calls;
     });
     for (const outcome of await Promise.all(calls)) expect(outcome).toStartWith("v");
+    await expectWithin(site, 5_000, "both FINs arrive", () => closing.end === "EOF");
     await untilHealed(site);
   },
 
@@ -169,6 +172,15 @@ export const OUTAGE_TRIALS: Operations = {
     expect(await transfer).toBe("v1");
   },
 
+  /** Datagrams in either direction keep a flow, long after its idle timeout. */
+  async "outage/silent-client"(site) {
+    const flow = await site.udp();
+    site.laterRepliesMs.push(...Array.from({ length: 12 }, (_, i) => (i + 1) * 20_000));
+    expect(await flow.send()).toStartWith("v");
+    await site.sleep(245_000);
+    expect(flow.replies).toBe(13);
+  },
+
   /** Agents boot from their disks, and tell each other which apps are ready. */
   async "outage/servers"(site, world) {
     const probe = { httpGet: { port: site.appPort(AUTHORIZER_PORT) }, periodSeconds: 1 };
@@ -238,7 +250,7 @@ export const OUTAGE_TRIALS: Operations = {
       { code: "traffic_failing", place: `${site.namespace}/web` },
     ]);
     expect((await site.mesh.meshctl("status")).status).toBe(1);
-    await site.sleep(10_000);
+    await site.sleep(15_000);
     const { nodes } = JSON.parse(
       await site.mesh.require(`stat -n ${site.namespace} -w 5m -o json`),
     );

@@ -92,16 +92,18 @@ export const REPLACEMENT_TRIALS: Operations = {
       await site.mesh.untilReady(host);
     }),
 
-  /** An idle connection and a flow outlast a kill, and a crashed thread is replaced. */
+  /** Connections without bytes in flight and a flow outlast a kill, and a crashed thread is replaced. */
   async "agent/kill"(site) {
     const { connection, flow } = await openToV1(site);
     const { sourcePort } = flow;
     const hosts = [site.machineOf("alice"), site.machineOf("v1")];
     for (const host of hosts) {
-      await site.sleep(16_000);
+      const { connection: busy } = await openToV1(site);
+      for (const untilMs = site.nowMs + 16_000; site.nowMs < untilMs; await site.sleep(400))
+        await busy.send(20_000);
       site.mesh.services.get(host)?.main?.kill("SIGKILL");
       await site.sleep(4_000);
-      expect(await connection.send(), host.name).toBe("v1");
+      expect([await connection.send(), await busy.send()], host.name).toEqual(["v1", "v1"]);
       await flow.send();
       expect([await flow.send(), flow.sourcePort], host.name).toEqual(["v1", sourcePort]);
     }

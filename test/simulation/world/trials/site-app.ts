@@ -55,6 +55,8 @@ export interface AppState {
   readonly others: Arrival[];
   /** The open connections of the TCP ports. */
   readonly sockets: Set<Socket>;
+  /** The app repeats its reply to each datagram after these times. */
+  readonly laterRepliesMs: readonly number[];
   appPort(port: number): number;
 }
 
@@ -87,9 +89,12 @@ export class SiteApp {
     const authorizer = serveWith(this.#serveAuthorizer);
     for (const port of AUTHORIZER_PORTS) listen(port, authorizer);
     for (const port of ECHO_PORTS) listen(port, this.#echo, true);
-    const udp = openUdp(ANY, state.appPort(PORTS.udp), (bytes, port, address) =>
-      udp.send(Buffer.concat([Buffer.from(`${version}${port} `), bytes]), port, address),
-    );
+    const udp = openUdp(ANY, state.appPort(PORTS.udp), (bytes, port, address) => {
+      const message = Buffer.concat([Buffer.from(`${version}${port} `), bytes]);
+      const reply = () => udp.send(message, port, address);
+      reply();
+      for (const ms of state.laterRepliesMs) this.#thread.after(ms, reply);
+    });
   }
 
   #arrive(path: string, headers: IncomingHttpHeaders, body: Buffer, port?: number): Arrival {

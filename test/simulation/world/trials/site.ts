@@ -81,6 +81,7 @@ export class Site implements Place, AppState {
   readonly unready = new Set<Version>();
   readonly others: Arrival[] = [];
   readonly sockets = new Set<Socket>();
+  readonly laterRepliesMs: number[] = [];
   readonly results: Result[] = [];
   /** The lines of the trace that name the namespace. */
   readonly lines: string[] = [];

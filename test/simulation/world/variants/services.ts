@@ -194,6 +194,12 @@ const healthCheck = (failTrafficOnPanic: boolean): Variant => ({
       await site.sleep(8_000);
       return (await dialAll(site, target, calls)).filter(isEchoed);
     };
+    // Each prober sees at most one failure, which is below the threshold.
+    expect(await outcomes(SPREAD_CALLS)).toEqual(["x1", "x2"]);
+    site.unready.add("x1");
+    await site.sleep(1_500);
+    site.unready.clear();
+    expect(await dialAll(site, target, SPREAD_CALLS)).toEqual(["x1", "x2"]);
     site.unready.add("x1");
     expect(await outcomes(10)).toEqual(["x2"]);
     site.unready.add("x2");
@@ -334,6 +340,22 @@ export const SERVICE_KINDS = {
           const [, results] = await site.during(site.sleep(25_000), 250, { app: failsOnV2 });
           expectBetween(count(results, 500), 1, 40);
           await expectPhase(site, "rolled_back");
+          await expectSpread(site, ["v1"]);
+        },
+      },
+      // Only the operator ends a pause.
+      paused: {
+        spec: { ...ROLLOUT, steps: [30, 60] },
+        async expects(site) {
+          const act = (verb: string) =>
+            site.mesh.require(`rollout ${verb} web -n ${site.namespace}`);
+          await act("pause");
+          await site.during(site.sleep(30_000), 250);
+          await expectPhase(site, "paused +30 %");
+          await act("promote");
+          await expectPhase(site, "running +60 %");
+          await act("abort");
+          await site.sleep(3_000);
           await expectSpread(site, ["v1"]);
         },
       },
