@@ -2,6 +2,7 @@
 import { expect, test } from "bun:test";
 import { setImmediate } from "node:timers/promises";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
+import { assert } from "./assert.ts";
 import { SILENT_LOG } from "./log.ts";
 import { CLOSE_WITHIN_MS, PeriodicTask } from "./periodic-task.ts";
 
@@ -52,6 +53,12 @@ test("a task without an interval backs off and warns until it succeeds, and then
   await pass(20_000);
   expect(runs).toEqual([0, 1_000, 3_000, 7_000]);
   expect(task.warning).toBeUndefined();
+});
+
+test("a failed assertion is an internal error, and not the task's expected failure", async () => {
+  const { task, lines } = setUp({ warning: { message: "no disk" } }, () => assert(false, "claim"));
+  await task.request();
+  expect(lines).toEqual(["internal error in a periodic task; retrying"]);
 });
 
 test("requests, timers and restarts during a run cause one more run after it", async () => {

@@ -1,5 +1,6 @@
 // Background work of the agent and the server, which runs at an interval or on request. Runs never
 // overlap, and an exception ends only its own run (docs/design/threads.md).
+import { Bug } from "./assert.ts";
 import { Backoff } from "./backoff.ts";
 import { type Timer, type Timers, within } from "./clock.ts";
 import { messageOf, stackOf } from "./errors.ts";
@@ -128,7 +129,8 @@ export class PeriodicTask<W extends Warning = Warning> {
     const cause = messageOf(error);
     const hint = error instanceof Error && "hint" in error ? String(error.hint) : warning?.hint;
     if (cause !== this.#failure) {
-      if (warning !== undefined) log.warn(warning.message, { cause, hint });
+      if (warning !== undefined && !(error instanceof Bug))
+        log.warn(warning.message, { cause, hint });
       else log.error("internal error in a periodic task; retrying", { bug: stackOf(error) });
     }
     this.#end(cause);
