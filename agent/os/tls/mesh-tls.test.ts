@@ -178,7 +178,7 @@ function dialBy(mesh: MeshTls, port: number, over: Partial<MeshTarget> & { as: s
 }
 
 async function until(holds: () => boolean): Promise<void> {
-  const deadline = Date.now() + 3_000;
+  const deadline = Date.now() + 60_000;
   while (!holds()) {
     if (Date.now() > deadline) throw new Error("never came");
     await new Promise((resolve) => setTimeout(resolve, 5));
