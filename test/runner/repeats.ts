@@ -176,7 +176,13 @@ const WITH_VARIANTS: Repeat = {
   covers: [FIREWALL],
 };
 
-export const REPEATS: readonly Repeat[] = [...OWN_SUITES, WITH_VARIANTS];
+/** Every tier runs these. Only the large one has Mesos' protobuf types, against which they check each message. */
+const WITH_MESOS_TYPES: Repeat = {
+  tests: files("registry/sources/mesos/*", "registry/tests/sources"),
+  covers: ["registry/sources/mesos/**", "test/support/server/mesos-*"],
+};
+
+export const REPEATS: readonly Repeat[] = [...OWN_SUITES, WITH_VARIANTS, WITH_MESOS_TYPES];
 export const LARGE_TIER_ONLY: readonly string[] = OWN_SUITES.flatMap(({ tests }) => tests);
 
 /** The files of all repeats, or of those that cover one of the `changed` paths. */

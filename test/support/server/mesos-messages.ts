@@ -40,7 +40,7 @@ export interface TestTask {
 }
 
 const platforms = process.env["IRONMESH_PLATFORMS"];
-/** Undefined outside the full tier. */
+/** Undefined outside the large tier. */
 export const PROTOBUF = platforms === undefined ? undefined : new MesosProtobuf(platforms);
 
 /** The message without empty lists, most of which Mesos omits. Throws if it does not fit the protobuf type. */
