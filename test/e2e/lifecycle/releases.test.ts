@@ -4,11 +4,14 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
 import { MixedMesh, VERSION_OF } from "#test/e2e/support/mixed-mesh.ts";
 import { isSkipped, NEEDS_EXECUTABLE, NEEDS_PRIVILEGES } from "#test/support/base/skip.ts";
-import { NEEDS_HISTORY } from "#test/support/releases/previous.ts";
+import { buildExecutable } from "#test/support/releases/git-builds.ts";
+import { NEEDS_HISTORY, PREVIOUS } from "#test/support/releases/previous.ts";
 
 const reason = NEEDS_PRIVILEGES ?? NEEDS_EXECUTABLE ?? NEEDS_HISTORY;
 const { previous, current } = VERSION_OF;
 let fleet: MixedMesh;
+// The build waits for npm's registry, so it must not count against a hook's deadline.
+if (reason === undefined) buildExecutable(PREVIOUS.commit);
 
 describe.skipIf(isSkipped("upgrade from the previous release", reason))(
   `a mesh of ${previous}`,

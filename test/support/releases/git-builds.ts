@@ -1,15 +1,7 @@
 // Builds a revision of this repository, once, into .cache/. The revision's own build.ts and its own
 // locked packages make the result, so it is the program that users of that revision run.
 import { execFileSync, spawnSync } from "node:child_process";
-import {
-  existsSync,
-  mkdirSync,
-  mkdtempSync,
-  readFileSync,
-  renameSync,
-  rmSync,
-  symlinkSync,
-} from "node:fs";
+import { existsSync, mkdirSync, mkdtempSync, renameSync, rmSync } from "node:fs";
 import { resolve } from "node:path";
 
 /** The full hash, or undefined if this is no clone or a shallow one without the revision. */
@@ -38,9 +30,9 @@ function build(revision: string, name: string, args: readonly string[]): string 
   try {
     run("git", "clone", "--quiet", "--shared", "--no-checkout", resolve("."), ".");
     run("git", "checkout", "--quiet", "--detach", commit);
-    if (lockedPackages(cwd) === lockedPackages("."))
-      symlinkSync(resolve("node_modules"), `${cwd}/node_modules`);
-    else run("npm", "ci", "--loglevel=error");
+    // npm then downloads only the locked packages that differ from ours.
+    run("cp", "-a", "--reflink=auto", `${resolve("node_modules")}/`, "node_modules");
+    run("npm", "install", "--no-save", "--no-audit", "--no-fund", "--loglevel=error");
     run(`${cwd}/node_modules/.bin/bun`, "build.ts", ...args, `--outfile=${cwd}/dist/${name}`);
     // Another test may have built it meanwhile.
     if (!existsSync(result)) renameSync(`${cwd}/dist/${name}`, result);
@@ -48,12 +40,4 @@ function build(revision: string, name: string, args: readonly string[]): string 
     rmSync(cwd, { recursive: true, force: true });
   }
   return result;
-}
-
-/** Each dependency with its version. The entry without a name is the project itself. */
-function lockedPackages(directory: string): string {
-  const { packages } = JSON.parse(readFileSync(`${directory}/package-lock.json`, "utf8"));
-  return Object.keys(packages)
-    .flatMap((path) => (path === "" ? [] : [`${path}@${packages[path].version}`]))
-    .join();
 }
