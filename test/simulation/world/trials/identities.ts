@@ -111,7 +111,7 @@ export const IDENTITY_TRIALS: Operations = {
     }
     const join = (host: Machine) =>
       exitOf("join --token-file /root/token --no-service --no-check", host);
-    expect([await join(first), await join(second)]).toEqual([0, 1]);
+    expect((await Promise.all([join(first), join(second)])).sort()).toEqual([0, 1]);
     await mesh.require(`host remove ${first.name} --yes`);
     await site.sleep(21_000);
     expect([await join(late), await exitOf(`host list ${reader}`), await write(writer)]).toEqual([

@@ -101,9 +101,18 @@ export const REPLACEMENT_TRIALS: Operations = {
       const { connection: busy } = await openToV1(site);
       for (const untilMs = site.nowMs + 16_000; site.nowMs < untilMs; await site.sleep(400))
         await busy.send(20_000);
+      const [{ connection: young }, { connection: bulk }] = [
+        await openToV1(site),
+        await openToV1(site),
+      ];
+      await site.sleep(4_000);
+      const transfer = bulk.send(3_000_000);
+      await site.sleep(3 * site.mesh.network.delayMs);
       site.mesh.services.get(host)?.main?.kill("SIGKILL");
       await site.sleep(4_000);
-      expect([await connection.send(), await busy.send()], host.name).toEqual(["v1", "v1"]);
+      for (const idle of [connection, busy, young]) expect(await idle.send(), host.name).toBe("v1");
+      // A stream that has lost bytes is reset.
+      expect(await transfer, host.name).toBeOneOf(["v1", "ECONNRESET", "EPIPE"]);
       await flow.send();
       expect([await flow.send(), flow.sourcePort], host.name).toEqual(["v1", sourcePort]);
     }

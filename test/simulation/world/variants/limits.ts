@@ -95,6 +95,22 @@ const SMALL_RATE_LIMITS: Variants = {
       await expectAdmitted(site, 3);
     },
   },
+  // An edit acts on a limit that is in use, whether an agent or the servers count.
+  edited: {
+    spec: limits({ name: "few", ...FEW }),
+    with: onlyV1,
+    async expects(site) {
+      const countAdmitted = async (limit: object): Promise<number> => {
+        await site.apply(resource("RateLimit", "web", limits({ name: "few", burst: 2, ...limit })));
+        await site.during(site.sleep(4_000), 100);
+        return count((await site.during(site.sleep(6_000), 100))[1], 200);
+      };
+      await expectAdmitted(site, 3);
+      for (const scope of [undefined, "MESH"])
+        for (const requests of [1, 6, 2])
+          expectBetween(await countAdmitted({ scope, requests }), 4 * requests, 7 * requests + 2);
+    },
+  },
   datagrams: {
     spec: limits({ name: "few", ...FEW }),
     async expects(site) {

@@ -173,6 +173,36 @@ const EDITS: Variants = {
       }
     },
   },
+  // Without an edit, only the fields of one hop change.
+  unedited: {
+    spec: routes({ route: [to()] }),
+    async expects(site) {
+      const headers = { connection: "x-hop", "x-hop": "1", "x-end": "a, b", cookie: "a=1; b=2" };
+      const { seen, ...response } = await site.request({
+        path: "/a%20b?c=%2F",
+        headers,
+        app: { headers },
+      });
+      expect(seen?.path).toBe("/a%20b?c=%2F");
+      for (const fields of [seen?.headers, response.headers]) {
+        expect(fields).toMatchObject({ "x-end": "a, b", cookie: "a=1; b=2" });
+        expect(fields).not.toHaveProperty("x-hop");
+      }
+      // These responses have a length but no body, and their connection stays usable.
+      const app = { headers: { "content-length": "10" } };
+      for (const protocol of [{}, { protocol: "h2c" }] as const) {
+        const head = await site.request({ ...protocol, method: "HEAD", app });
+        const cached = await site.request({ ...protocol, app: { ...app, status: 304 } });
+        const empty = await site.request({ ...protocol, app: { status: 204 } });
+        expect([head, cached, empty].map(({ status, body }) => status + body)).toEqual([
+          "200",
+          "304",
+          "204",
+        ]);
+        expect(head.headers["content-length"]).toBe("10");
+      }
+    },
+  },
   "local-responses": {
     spec: routes(
       { match: [{ uri: { exact: "/moved" } }], redirect: { uri: "/here", authority: "a.example" } },

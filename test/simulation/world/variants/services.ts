@@ -171,6 +171,17 @@ const endpoints = (site: Site) => [
   { address: site.machineOf("x1").address, locality: "a/a" },
   { address: site.machineOf("x2").address, locality: "b/b" },
 ];
+const preferRegionB = ({ namespace }: Place) => [
+  resource("DestinationRule", "other", {
+    host: `other.${namespace}.example`,
+    trafficPolicy: {
+      loadBalancer: {
+        localityLbSetting: { failoverPriority: ["topology.kubernetes.io/region=b"] },
+      },
+      outlierDetection: { consecutive5xxErrors: 1, maxEjectionPercent: 100 },
+    },
+  }),
+];
 function startExternalApps(site: Site): Target {
   for (const version of ["x1", "x2"] as const) site.startApp(version);
   return { to: `other.${site.namespace}.example` };
@@ -247,23 +258,25 @@ export const SERVICE_KINDS = {
     ...trialOnly({
       localities: {
         spec: (site: Site) => entry(site, { endpoints: endpoints(site) }),
-        with: ({ namespace }) => [
-          resource("DestinationRule", "other", {
-            host: `other.${namespace}.example`,
-            trafficPolicy: {
-              loadBalancer: {
-                localityLbSetting: { failoverPriority: ["topology.kubernetes.io/region=b"] },
-              },
-              outlierDetection: { consecutive5xxErrors: 1, maxEjectionPercent: 100 },
-            },
-          }),
-        ],
+        with: preferRegionB,
         async expects(site) {
           const target = startExternalApps(site);
           await expectSpread(site, ["x2"], target);
           await site.request({ ...target, app: { status: 500 } });
           await expectSpread(site, ["x1"], target);
         },
+      },
+      // The nearest locality's endpoints share the calls.
+      "near-pair": {
+        spec: (site: Site) =>
+          entry(site, {
+            endpoints: [
+              { address: OUTSIDE, locality: "a/a" },
+              ...endpoints(site).map(({ address }) => ({ address, locality: "b/b" })),
+            ],
+          }),
+        with: preferRegionB,
+        expects: (site) => expectSpread(site, ["x1", "x2"], startExternalApps(site)),
       },
       private: {
         spec: (site: Site) => entry(site, { endpoints: endpoints(site), exportTo: ["."] }),
