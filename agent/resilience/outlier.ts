@@ -49,6 +49,8 @@ const LEFT_MS_MAX = 2 ** 30;
  * error slot.
  */
 const LOCAL = 2 ** 16;
+/** Leaves room in the slot's 15 upper bits for threads that count at the same time. */
+const LOCAL_FAILURES_MAX = 32_000;
 
 export interface Ejection {
   readonly endpoint: Endpoint;
@@ -105,8 +107,11 @@ export class OutlierDetector {
       if (value >= LOCAL) this.#slots.write(both, value % LOCAL);
       this.#count(endpoint, verdict, nowMs);
     } else {
-      const failures = this.#slots.add(endpoint.slots.consecutiveGatewayErrors, LOCAL);
-      if (Math.floor(failures / LOCAL) >= consecutiveLocal) this.#eject(endpoint, nowMs);
+      const both = endpoint.slots.consecutiveGatewayErrors;
+      // The count stops at its bound, or it would overflow while maxEjectionPercent forbids an ejection.
+      const bound = Math.min(consecutiveLocal, LOCAL_FAILURES_MAX) * LOCAL;
+      if (this.#slots.read(both) >= bound || this.#slots.add(both, LOCAL) >= bound)
+        this.#eject(endpoint, nowMs);
     }
   }
 

@@ -517,10 +517,15 @@ export class HttpUpstream extends ErrorBoundary {
   protected override closed(_stream: Stream, reason: CloseReason): void {
     const { exchange } = this;
     if (exchange !== undefined && this.#dialsElsewhere(reason)) return;
+    // Uncounting wakes the waiting requests, which must not find this connection in the pool.
+    if (exchange === undefined) this.cluster.forget(this);
     this.#uncount();
     if (reason.is === "connect_failed") this.context.countConnectFailure(reason.code);
-    if (exchange === undefined) this.cluster.forget(this);
-    else if (exchange.requestForwarder.isUploading) exchange.requestForwarder.endUpload();
+    if (exchange !== undefined) this.#reportClose(exchange, reason);
+  }
+
+  #reportClose(exchange: UpstreamListener, reason: CloseReason): void {
+    if (exchange.requestForwarder.isUploading) exchange.requestForwarder.endUpload();
     else if (reason.is === "connect_failed") exchange.attempts.connectFailed(reason.code);
     else if (reason.is === "ended" && this.#isInBody && this.#body.end()) {
       exchange.responseForwarder.onUpstreamEnd(false);

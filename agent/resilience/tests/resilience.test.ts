@@ -221,6 +221,15 @@ describe("outlier detection", () => {
     expect(share(f.balancer, 10)[0]).toBe(0);
   });
 
+  test("an endpoint that has long failed is ejected as soon as maxEjectionPercent allows it", () => {
+    const f = fixture({ weights: [1, 1], outlier: { consecutiveLocal: 5 } });
+    f.eject(1, 1_000);
+    for (let n = 0; n < 40_000; n++) f.detector.report(endpoint(0), "no_response", 0);
+    expect(f.ejections).toEqual([]);
+    f.detector.report(endpoint(0), "no_response", 2_000);
+    expect(f.ejections.map((e) => e.endpoint.id)).toEqual([endpoint(0).id]);
+  });
+
   test("the ejection time grows with each ejection, and shrinks after a healthy interval", () => {
     const f = fixture({ weights: [1, 1], outlier: {} });
     fail(f, 0, 5, 0);
