@@ -169,12 +169,15 @@ const OWN_SUITES: readonly Repeat[] = [
 ];
 
 /** The full tier runs these too, but only with their first backend or runtime. */
-const WITH_VARIANTS: Repeat = {
-  tests: files("test/{e2e,netns}/**/*").filter((path) =>
-    /withRepeats|BACKENDS_TRIED/.test(readFileSync(path, "utf8")),
-  ),
-  covers: [FIREWALL],
-};
+const withVariants = (mark: RegExp, ...covers: readonly string[]): Repeat => ({
+  tests: files("test/{e2e,netns}/**/*").filter((path) => mark.test(readFileSync(path, "utf8"))),
+  covers,
+});
+const WITH_VARIANTS = [
+  withVariants(/withRepeats\((?!"Bun")|BACKENDS_TRIED/, FIREWALL),
+  withVariants(/withRepeats\("Bun"/, ...RUNTIME),
+  repeat(["e2e/faults/twin-firewalls"], FIREWALL, "test/e2e/faults/host-programs.ts"),
+];
 
 /** Every tier runs these. Only the large one has Mesos' protobuf types, against which they check each message. */
 const WITH_MESOS_TYPES: Repeat = {
@@ -182,7 +185,7 @@ const WITH_MESOS_TYPES: Repeat = {
   covers: ["registry/sources/mesos/**", "test/support/server/mesos-*"],
 };
 
-export const REPEATS: readonly Repeat[] = [...OWN_SUITES, WITH_VARIANTS, WITH_MESOS_TYPES];
+export const REPEATS: readonly Repeat[] = [...OWN_SUITES, ...WITH_VARIANTS, WITH_MESOS_TYPES];
 export const LARGE_TIER_ONLY: readonly string[] = OWN_SUITES.flatMap(({ tests }) => tests);
 
 /** The files of all repeats, or of those that cover one of the `changed` paths. */

@@ -15,13 +15,17 @@ if (await canRun("the limit of open files"))
   test.each(withRepeats("Bun", "Deno"))(
     "under %s, an agent survives more connections than it can open",
     async (runtime) => {
-      const mesh = await Mesh.up({ underDeno: runtime === "Deno" ? ["a"] : [] });
+      // An upgrade would fail at this limit: it also bounds the descriptors that one user has in
+      // flight (unix(7), ETOOMANYREFS), and the agents of all running tests share a user.
+      const mesh = await Mesh.up({
+        underDeno: runtime === "Deno" ? ["a"] : [],
+        async prepare(_, starting) {
+          const command = starting.agentCommand("a");
+          const meshctl = command.slice(0, command.indexOf("agent"));
+          starting.useCommand("a", ["prlimit", `--nofile=${OPEN_FILES_MAX}`, ...meshctl]);
+        },
+      });
       try {
-        // The successor inherits the limit.
-        const old = await mesh.untilServing("a");
-        const prlimit = ["prlimit", `--pid=${old.pid}`, `--nofile=${OPEN_FILES_MAX}`];
-        expect((await mesh.hosts.run("a", prlimit, { uid: UID.agent })).stderr).toBe("");
-        expect((await mesh.upgrade("a")).stderr).toBe("");
         const { pid } = await mesh.untilServing("a");
         const client = await mesh.remote("a", UID.client);
         const outside = await mesh.remote("c", UID.outside);
