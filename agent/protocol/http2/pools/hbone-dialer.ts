@@ -43,10 +43,9 @@ export class HboneDialer implements Network {
   dial(target: DialTarget, handler: StreamHandler): Stream {
     if (target.is !== "mesh" || target.tunnelTo === undefined)
       return this.#network.dial(target, handler);
-    // All tunnels of a connection have the privilege of its source port.
-    const key =
-      keyOf(target) + (target.isPrivileged === true ? ` privileged ${target.source}` : "");
-    const connection = this.#pool.connectionFor(key, (one) => this.#network.dial(target, one));
+    const connection = this.#pool.connectionFor(keyOf(target), (one) =>
+      this.#network.dial(target, one),
+    );
     const tunnel = new DialledTunnel(connection, handler, target.tunnelTo);
     connection.adopt(tunnel);
     // A GOAWAY later in this loop iteration would fail a CONNECT that is not sent yet.
@@ -63,6 +62,9 @@ export class HboneDialer implements Network {
   }
 }
 
-/** Our identity comes first, up to the first space. A SPIFFE ID contains none. */
-const keyOf = ({ as, address, port, peers }: MeshTarget): string =>
-  `${as} ${address} ${port} ${peers.join(" ")}`;
+/**
+ * Our identity comes first, up to the first space. A SPIFFE ID contains none. All tunnels of a
+ * connection have its source address, and the privilege of its source port.
+ */
+const keyOf = ({ as, source, isPrivileged, address, port, peers }: MeshTarget): string =>
+  `${as} ${source} ${isPrivileged === true} ${address} ${port} ${peers.join(" ")}`;

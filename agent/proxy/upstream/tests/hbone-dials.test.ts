@@ -4,6 +4,7 @@ import { describe, expect, test } from "bun:test";
 import type { Protocol } from "#agent/policy/local-workload.ts";
 import { CODE, FRAME, SETTING } from "#agent/protocol/http2/frames/frame.ts";
 import { ALPN_HBONE } from "#agent/proxy/upstream/mesh-alpn.ts";
+import { TextEnd } from "#test/support/base/text-stream.ts";
 import { app, dial, GET, ok, responding, settle } from "#test/support/http/http-conversation.ts";
 import { type Fields, Http2End } from "#test/support/http/http2-end.ts";
 import {
@@ -131,6 +132,17 @@ describe("an HBONE peer", () => {
     peer?.word(FRAME.rstStream, 1, CODE.cancel);
     settle(mesh);
     expect(client.closed?.is).toBe("failed");
+  });
+
+  test("gets a connection for each source address that clients have bound", () => {
+    const mesh = meshOf("tcp");
+    const ends = ztunnel(mesh);
+    const peer = { address: "10.0.0.2", port: 15008, serverName: "", peers: [SERVER_ID] };
+    const tunnel = { is: "mesh", ...peer, as: CLIENT_ID, alpn: ALPN_HBONE, tunnelTo: TO } as const;
+    for (const source of [undefined, "10.0.0.8", "10.0.0.9", "10.0.0.8"])
+      mesh.client.tunnels.dial({ ...tunnel, source }, new TextEnd());
+    settle(mesh);
+    expect(ends).toHaveLength(3);
   });
 
   test("that allows one tunnel at a time gets another connection for the next", () => {
