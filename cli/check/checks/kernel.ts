@@ -10,8 +10,8 @@ import { agentPorts } from "./agent-ports.ts";
 
 const { ok, warning, error, unseen } = findingsFor("kernel");
 
-/** Oldest kernel that the tests have run on (Debian 12). */
-const TESTED = [6, 1] as const;
+/** Oldest kernel that the tests have run on (Debian 11). */
+const TESTED = [5, 10] as const;
 /** RHEL 8. From this version on, features are probed, because distributions backport them. */
 const OLDEST = [4, 18] as const;
 const PORTS_MIN = 10_000;

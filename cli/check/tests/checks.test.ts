@@ -155,7 +155,8 @@ test("kernel checks: version, SYN cookies, io_uring, ephemeral ports that overla
     message: "no owners",
     hint: "upgrade",
   });
-  expect(only(withKernel({ release: "5.10.0-33-amd64" })).level).toBe("warning");
+  expect(only(withKernel({ release: "5.4.0-216-generic" })).level).toBe("warning");
+  expect(problems(withKernel({ release: "5.10.0-33-amd64" }))).toEqual([]);
   expect(only(withKernel({ synCookies: 2 })).hint).toContain("tcp_syncookies=1");
   expect(only(withKernel({ uringDisabled: 2 })).level).toBe("warning");
   const overlap = only(withKernel({ portRange: [1_024, 60_999], reservedPorts: "15000-15060,80" }));
