@@ -6,6 +6,7 @@ import { spawn, spawnSync } from "node:child_process";
 import { chmodSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { withRepeats } from "#test/support/base/full-tier.ts";
 import { opensslCa } from "#test/support/security/openssl-ca.ts";
 import { deno, denoEnvironment } from "./deno.ts";
 import { requestAsImpostor } from "./impostor.ts";
@@ -72,7 +73,8 @@ function underDeno(deno: string): void {
       ...names.map((name) => `agent/plugin/tests/${name}.test.ts`),
       "agent/proxy/filters/plugins/tests/certificates.test.ts",
       "agent/proxy/filters/plugins/tests/grpc-calls.test.ts",
-      "test/e2e/programs/rust-plugins.test.ts",
+      // Only the large tier's set-up installs Rust.
+      ...withRepeats([], ["test/e2e/programs/rust-plugins.test.ts"]).flat(),
     ]);
   });
 

@@ -176,6 +176,7 @@ const withVariants = (mark: RegExp, ...covers: readonly string[]): Repeat => ({
 const WITH_VARIANTS = [
   withVariants(/withRepeats\((?!"Bun")|BACKENDS_TRIED/, FIREWALL),
   withVariants(/withRepeats\("Bun"/, ...RUNTIME),
+  repeat(["deno/suites"], ...PLUGINS),
   repeat(["e2e/faults/twin-firewalls"], FIREWALL, "test/e2e/faults/host-programs.ts"),
 ];
 
