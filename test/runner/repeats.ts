@@ -78,6 +78,7 @@ const OWN_SUITES: readonly Repeat[] = [
   ),
   repeat(["e2e/platforms/mesos*"], "registry/sources/mesos/**", ...TASKS),
   repeat(["e2e/platforms/nomad*"], "registry/sources/nomad*", ...TASKS),
+  repeat(["e2e/lifecycle/generated-changes"], "registry/staging/**", "test/bench/health/**"),
   repeat(
     [
       "e2e/platforms/consul-cluster",

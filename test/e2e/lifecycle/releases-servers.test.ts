@@ -144,7 +144,9 @@ describe.skipIf(cannot)("one server on SQLite", () => {
       message: expect.stringContaining(reason),
       hint: expect.stringContaining("stop the agent"),
     });
-    expect((await mesh.status("b"))?.server.lastError).toContain(reason);
+    // The server records the refusal before the agent has read it.
+    const lastError = async () => (await mesh.status("b"))?.server.lastError;
+    expect(await eventually("the agent reports an error", lastError, 30_000)).toContain(reason);
     const file = `${mesh.hosts.directory}/dynamic.json`;
     const spec = {
       hosts: ["b"],
