@@ -376,8 +376,9 @@ if (isFullTier)
       );
       await mesh.declare("vm", "db", "wiki");
       const first = await fromText(JSON.stringify([...MANY, intentions("old", allow("web"))]));
-      // The terminating gateway becomes a DestinationRule with TLS instead of mTLS.
-      const apply = ["apply", "-f", "-", "--confirm", "weaker-security"];
+      // The terminating gateway becomes a DestinationRule with TLS instead of mTLS, and most of the
+      // services have no Workload yet.
+      const apply = ["apply", "-f", "-", "--confirm", "weaker-security,no-effect"];
       const applied = await meshctl(apply, { env, stdin: first.out });
       expect([applied.exitCode, applied.out], applied.err).toEqual([
         0,

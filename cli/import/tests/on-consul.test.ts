@@ -194,7 +194,9 @@ if (isFullTier)
   test("route targets match Consul's discovery chain, imported from its API or from files", async () => {
     for (const entry of CHAIN) await open.request("PUT", "/v1/config", entry);
     const hcl = file("shop.hcl", SPLITTER);
-    const write = [consulExecutable(), "config", "write", `-http-addr=${open.url}`, hcl];
+    // Consul 1.7 knows only one spelling of this field.
+    const stored = file("stored.hcl", SPLITTER.replace("service_subset", "ServiceSubset"));
+    const write = [consulExecutable(), "config", "write", `-http-addr=${open.url}`, stored];
     expect(await Bun.spawn(write, { stdout: "ignore" }).exited).toBe(0);
     const live = await runImport([], { env: envOf(open) });
     const files = ["-f", hcl, "-f", file("chain.json", JSON.stringify(CHAIN))];

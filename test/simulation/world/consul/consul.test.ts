@@ -121,7 +121,11 @@ const expectSameForRandom = (writes: fc.Arbitrary<Step>, first: Step[], reads: s
 
 test("the simulated Consul matches Consul for random keys, transactions and locks", () => {
   const [key, value, session] = [oneOf("a", "a/b", "c"), oneOf("", "x", "y"), fc.nat(2)];
-  const operation = fc.tuple(oneOf("set", "cas", "delete", "get-tree"), key, value);
+  // Servers encrypt each value with a new nonce, so no transaction repeats one. Consul 1.7 would
+  // report a new index for it, and later versions the old one.
+  let nonce = 0;
+  const sealed = value.map((text) => text + nonce++);
+  const operation = fc.tuple(oneOf("set", "cas", "delete", "get-tree"), key, sealed);
   const writes = fc.oneof(
     fc.tuple(key, value).map((args) => put(...args)),
     fc.tuple(key, value, session).map((args) => acquire(...args)),
