@@ -184,6 +184,7 @@ export const loss: Contract = async ({ steps, see }) => {
   const startMs = performance.now();
   const [fd, peer] = phase === "connect" ? [open(C.SOCK_STREAM), listen().fd] : connectedPair();
   words.set([1, 0, base + 16, 0, 6, 0]); // struct sock_fprog, with the program "ret #0"
+  see(libc.setsockopt(fd, C.SOL_SOCKET, C.SO_DETACH_FILTER, base, 4));
   see(libc.setsockopt(peer, C.SOL_SOCKET, SO_ATTACH_FILTER, base, 16));
   setOption(loop, fd, C.SOL_TCP, C.TCP_USER_TIMEOUT, Number(userMs));
   for (const name of [C.TCP_KEEPIDLE, C.TCP_KEEPINTVL, C.TCP_KEEPCNT])

@@ -1,6 +1,7 @@
 // What all sockets share: options, bind(2), and the lookup of a packet's socket.
 import {
   IP_TRANSPARENT,
+  SO_ATTACH_FILTER,
   SO_MARK,
   SO_REUSEADDR,
   SO_REUSEPORT,
@@ -59,6 +60,10 @@ export abstract class Socket extends OpenFile {
 
   setOption(level: number, name: number, value: number): void {
     this.options.set((level << 8) | name, value);
+  }
+
+  detachFilter(): number {
+    return this.options.delete((SOL_SOCKET << 8) | SO_ATTACH_FILTER) ? 0 : -E.ENOENT;
   }
 
   get mark(): number {

@@ -247,6 +247,7 @@ export const LIBC: Readonly<Record<string, (...args: never[]) => number>> = {
   sendmsg: on(Socket, sendmsg),
   shutdown: on(Socket, (socket, how: number) => socket.shutdown(how)),
   setsockopt: on(Socket, (socket, level: number, name: number, at: number) => {
+    if (level === C.SOL_SOCKET && name === C.SO_DETACH_FILTER) return socket.detachFilter();
     socket.setOption(level, name, read(at));
     return 0;
   }),

@@ -14,6 +14,7 @@ import {
 } from "#test/simulation/world/variants/documents.ts";
 import {
   ALL,
+  count,
   expectAccess,
   expectBetween,
   expectSpread,
@@ -221,6 +222,20 @@ export const OUTAGE_TRIALS: Operations = {
       await untilHealed(site);
     }
     await expectAccess(site, { bob: "" });
+  },
+
+  /** New servers know how much of a mesh-wide limit is spent. */
+  async "outage/spent-quota"(site, world) {
+    const limits = [{ name: "daily", scope: "MESH", requests: 5, per: "24h" }];
+    await site.apply(resource("RateLimit", "web", { ...web, limits }));
+    await site.sleep(15_000);
+    expect(count(await site.repeat(12), 200)).toBe(5);
+    await site.sleep(15_000);
+    for (const server of site.mesh.servers) world.powerOff(server);
+    for (const server of site.mesh.servers) server.powerOn();
+    await untilHealed(site);
+    const [, results] = await site.during(site.sleep(45_000), 1_500);
+    expect([count(results, 200), results.at(-1)?.status]).toEqual([0, 429]);
   },
 
   /** A host that has missed changes gets them, deletions too. `--wait` does not claim it earlier. */

@@ -92,6 +92,23 @@ export const REPLACEMENT_TRIALS: Operations = {
       await site.mesh.untilReady(host);
     }),
 
+  /** The bytes that the agents hold for a slow reader move with its connection. */
+  async "agent/slow-reader"(site) {
+    const { connection } = await openToV1(site);
+    const sockets = [...site.sockets];
+    await site.inApp("v1", () => sockets.map((socket) => socket.pause()));
+    const transfer = connection.send(24_000_000);
+    await site.sleep(3_000);
+    for (const host of [site.machineOf("alice"), site.machineOf("v1")]) {
+      site.mesh.services.get(host)?.restart();
+      await site.mesh.untilReady(host);
+      await site.sleep(2_000);
+    }
+    await site.inApp("v1", () => sockets.map((socket) => socket.resume()));
+    expect(await transfer).toBe("v1");
+    await untilHealed(site);
+  },
+
   /** Connections without bytes in flight and a flow outlast a kill, and a crashed thread is replaced. */
   async "agent/kill"(site) {
     const { connection, flow } = await openToV1(site);

@@ -188,6 +188,8 @@ const EDITS: Variants = {
         expect(fields).toMatchObject({ "x-end": "a, b", cookie: "a=1; b=2" });
         expect(fields).not.toHaveProperty("x-hop");
       }
+      const sized = { headers: { "content-length": "50" } };
+      expect((await site.request({ protocol: "grpc", ...sized, app: sized })).grpcStatus).toBe(0);
       // These responses have a length but no body, and their connection stays usable.
       const app = { headers: { "content-length": "10" } };
       for (const protocol of [{}, { protocol: "h2c" }] as const) {

@@ -141,6 +141,11 @@ const COMBINED_POLICIES: Variants = {
       ),
     expects: (site) => expectAccess(site, { alice: ALL, bob: "" }),
   },
+  // A client without an identity is none of the exceptions.
+  "deny-all-but-bob": {
+    spec: deny({ from: [{ source: { notPrincipals: ["*/sa/bob"] } }] }),
+    expects: (site) => expectAccess(site, { bob: ALL, alice: "", plaintext: "" }),
+  },
   // Opaque traffic has no method, so such a rule denies all of it, and allows none of it.
   "deny-without-ports": {
     spec: deny({ to: [{ operation: { methods: ["DELETE"] } }] }),

@@ -88,10 +88,12 @@ const WORKLOADS: Variants = {
       };
       await site.sleep(4_000);
       // The third failure in a row counts.
-      await failProbes(2);
-      site.unready.clear();
-      await expectSpread(site, ["v1", "v2"]);
-      await site.sleep(2_000);
+      for (let i = 0; i < 2; i++) {
+        await failProbes(2);
+        site.unready.clear();
+        await expectSpread(site, ["v1", "v2"]);
+        await site.sleep(2_000);
+      }
       await failProbes(3);
       await site.sleep(1_500);
       await expectSpread(site, ["v2"]);
@@ -370,6 +372,8 @@ export const SERVICE_KINDS = {
           await act("abort");
           await site.sleep(3_000);
           await expectSpread(site, ["v1"]);
+          await act("promote");
+          await expectPhase(site, "running +30 %");
         },
       },
       // A step waits for its requests, however long it has lasted.
