@@ -1,5 +1,5 @@
 // The suites of the large tier that repeat what the full tier has tested: under Deno, with another
-// backend, on another kind of host, or against one outside system. Each names the code that it
+// backend, on another kind of host, at length, or against one outside system. Each names the code that it
 // covers, so that `npm run test:changed` can select it from a diff.
 import { readFileSync } from "node:fs";
 import { matchesGlob } from "node:path";
@@ -37,7 +37,12 @@ const OWN_SUITES: readonly Repeat[] = [
   // Deno, and other hosts.
   repeat(["deno/mesh-*"], ...RUNTIME, "test/deno/*"),
   repeat(["e2e/hosts/{abi,old-glibc,client}", "vm/{arm64,old-kernel}"], ...RUNTIME),
-  repeat(["vm/{checkout,npm-install}"], "build.ts", "package.json", ".ci/**"),
+  repeat(
+    ["vm/{checkout,npm-install}", "e2e/demo/npm-install"],
+    "build.ts",
+    "package.json",
+    ".ci/**",
+  ),
   repeat(["vm/{packages,package-contents,repository,selinux}"], "systemd/**", "build.ts"),
   repeat(
     ["vm/{canary,previous-release,sessions}"],
@@ -68,6 +73,21 @@ const OWN_SUITES: readonly Repeat[] = [
   repeat(["vm/remedies"], "cli/check/**", "test/vm/support/remedies.ts"),
   repeat(["vm/{repair,root-sockets,datagrams}", "vm/probes/**/*"], FIREWALL, "test/vm/probes/**"),
   repeat(["vm/ansible-*", "ansible/collection"], "ansible/**"),
+  // Long, large or generated forms of what a shorter test on hosts checks.
+  repeat(
+    ["e2e/faults/{seeded-faults,twin-restart}", "soak/soak"],
+    "agent/proxy/{connection,handover}/**",
+    "agent/protocol/mesh/**",
+    "agent/control/upgrade/**",
+  ),
+  repeat(["e2e/faults/stalled-requests"], ...HTTP, "agent/proxy/buffers/**"),
+  repeat(
+    ["e2e/hosts/many-workloads"],
+    "agent/redirect/plan/**",
+    "agent/control/{host,identity}/**",
+  ),
+  repeat(["e2e/security/generated-access"], "registry/changes/review/**"),
+  repeat(["e2e/lifecycle/releases-servers"], "registry/store/**", "agent/base/release.ts"),
   // Schedulers, catalogs and other meshes.
   repeat(
     ["e2e/istio/*", "e2e/platforms/{kubernetes,export-writes}"],
@@ -108,6 +128,11 @@ const OWN_SUITES: readonly Repeat[] = [
   ),
   repeat(["differential/plugins/*"], ...PLUGINS, "agent/{protocol,proxy/filters}/ext-proc/**"),
   // Programs beside the agent.
+  repeat(
+    ["e2e/faults/twin-firewalls", "netns/saved-firewall"],
+    FIREWALL,
+    "test/e2e/faults/host-programs.ts",
+  ),
   repeat(
     ["e2e/lifecycle/floating-address"],
     "agent/control/client/own-addresses.ts",
@@ -178,7 +203,6 @@ const WITH_VARIANTS = [
   withVariants(/withRepeats\((?!"Bun")|BACKENDS_TRIED/, FIREWALL),
   withVariants(/withRepeats\("Bun"/, ...RUNTIME),
   repeat(["deno/suites"], ...PLUGINS),
-  repeat(["e2e/faults/twin-firewalls"], FIREWALL, "test/e2e/faults/host-programs.ts"),
 ];
 
 /** Every tier runs these. Only the large one has Mesos' protobuf types, against which they check each message. */

@@ -22,7 +22,9 @@ const ISTIO_DISRUPTIONS = files("test/e2e/istio/disruptions");
 const DEMO_CHECK = files("test/e2e/demo/demo");
 /** All its programs run at once, while HAProxy allows two agents only 200 ms for a connect(). */
 const ALL_PROBES = files("test/vm/probes/probes");
-const RUN_ALONE = [...LOST_SERVERS, ...ISTIO_DISRUPTIONS, ...DEMO_CHECK, ...ALL_PROBES];
+/** It starts a demo, and all demos share their addresses. */
+const NPM_INSTALL = files("test/e2e/demo/npm-install");
+const RUN_ALONE = [LOST_SERVERS, ISTIO_DISRUPTIONS, DEMO_CHECK, ALL_PROBES, NPM_INSTALL].flat();
 /** They share their addresses, so they run in sequence. */
 const DEMOS = files("test/e2e/demo/*");
 /** It runs the whole fast tier four times, with its demo. */
@@ -90,10 +92,7 @@ function stagesOnHosts(
 }
 
 function full(): Stage[] {
-  const all = files(
-    "test/{ansible/collection,soak/soak}",
-    "test/{browser,deno,differential,e2e,netns,vm}/**/*",
-  );
+  const all = files("test/{browser,deno,e2e,netns,vm}/**/*");
   const demos = without(DEMOS, [...RUN_ALONE, ...LARGE_TIER_ONLY]);
   return stagesOnHosts(
     "full",
@@ -106,7 +105,7 @@ function full(): Stage[] {
   );
 }
 
-/** The full tier runs a sample of each of these. */
+/** Without these, a test runs a sample. */
 const LARGE_COUNTS = {
   GOSSIP_SEEDS: "100",
   GOSSIP_LARGE_SEEDS: "3",

@@ -3,7 +3,6 @@
 import type { ChildProcess } from "node:child_process";
 import { mkdtempSync, readFileSync, writeFileSync } from "node:fs";
 import { runOrThrow } from "#cli/demo/lab/shell.ts";
-import { withRepeats } from "#test/support/base/full-tier.ts";
 import {
   ADDRESS,
   eventually,
@@ -248,10 +247,10 @@ const bogons = (lab: HostPrograms): Promise<undefined> =>
     iptables -t raw -A PREROUTING -m rpfilter --invert -j DROP`);
 
 export const HOST_PROGRAMS: Record<string, (lab: HostPrograms) => Promise<Tunnel | undefined>> = {
-  // Their builds take minutes, so only the large tier's set-up makes them.
-  ...Object.assign({}, ...withRepeats({}, { Tailscale: tailscale, "kube-proxy": kubeProxy })),
+  Tailscale: tailscale,
   "wg-quick with a kill switch": wireguard,
   OpenVPN: openvpn,
+  "kube-proxy": kubeProxy,
   "CNI's portmap": portmap,
   "Podman's netavark": netavark,
   ufw,

@@ -1,5 +1,5 @@
 // Runs HTTP/1.1, HTTP/2, gRPC and TCP with checksums through real agents, under seeded faults
-// (schedule.ts). FAULT_SEEDS sets the number of seeds (2 in the full tier), and SEED the first.
+// (schedule.ts). FAULT_SEEDS sets the number of seeds (2 by default), and SEED the first.
 // A seed repeats its schedule, but not the kernel's timing. FAULT_LOGS names a directory that
 // keeps the logs of a failed seed. Each seed also runs beside hosts without agents: `-t twin`.
 
