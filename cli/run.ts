@@ -23,6 +23,8 @@ import { addLogout, addWhoami } from "./commands/admin/whoami.ts";
 import { addAudit } from "./commands/audit/audit.ts";
 import { addClusterCheck, addClusterList, addDisconnect } from "./commands/cluster/cluster.ts";
 import { addConnect } from "./commands/cluster/connect.ts";
+import { addPartnerConnect } from "./commands/cluster/partner-connect.ts";
+import { addPartnerDisconnect, addPartnerList } from "./commands/cluster/partners.ts";
 import { addCompletion } from "./commands/completion.ts";
 import { addDemo } from "./commands/demo.ts";
 import { addAgent } from "./commands/host/agent.ts";
@@ -91,8 +93,12 @@ const addHost = noun("host", "manage hosts, their join tokens and their grants",
   "With your login": [addHostCommands, addToken, addGrant, addMembers],
   "On the host, as root": [addRedirect, addRenew, addReconnect, addLeave],
 });
-const addCluster = noun("cluster", "manage the connections to Kubernetes and Istio clusters", {
-  Commands: [addConnect, addClusterList, addClusterCheck, addDisconnect],
+const addPartner = noun("partner", "manage federation with other meshes and SPIFFE trust domains", {
+  Commands: [addPartnerConnect, addPartnerList, addPartnerDisconnect],
+});
+const addCluster = noun("cluster", "manage the connections to Kubernetes, Istio and other meshes", {
+  Kubernetes: [addConnect, addClusterList, addClusterCheck, addDisconnect],
+  Federation: [addPartner],
 });
 const addResource = noun("resource", "validate, import or undo resources, and manage secrets", {
   Files: [addValidate, addSchema, addImport, addPlugin],

@@ -18,6 +18,7 @@ import { statusFeature } from "./diagnose/status-routes.ts";
 import { tapRoutes } from "./diagnose/tap-routes.ts";
 import { findBrokenCalls } from "./drain/lost-workloads.ts";
 import { drainRoutes } from "./drain/routes.ts";
+import { federationFeature } from "./federation/feature.ts";
 import { hostsFeature } from "./hosts/feature.ts";
 import { createApp } from "./http/app.ts";
 import { shareRoutes } from "./http/peers.ts";
@@ -68,6 +69,7 @@ export async function createFeatures(core: ServerCore) {
     credentials: credentialsFeature(core),
     rotation: rotationFeature(core),
     spiffe: spiffeFeature(core),
+    federation: federationFeature(core),
     auth: authFeature(core),
     portForward: portForwardFeature(core),
     peers: peersFeature(core),
@@ -87,6 +89,7 @@ export async function createFeatures(core: ServerCore) {
     ...core,
     ...first.audit,
     ...first.sources,
+    ...first.federation,
     ...clusters,
     ...credentials,
     ...hosts,
@@ -125,6 +128,7 @@ export function createRoutes(core: ServerCore, features: Features) {
     .route("/", features.adoption.publicRoutes)
     .route("/", features.credentials.publicRoutes)
     .route("/", features.spiffe.publicRoutes)
+    .route("/", features.federation.publicRoutes)
     .route("/", moduleRoutes(core))
     .route("/", features.auth.publicRoutes)
     .route("/", operator)
@@ -166,6 +170,7 @@ function operatorRoutes(core: ServerCore, features: Features) {
     .route("/", features.auth.routes)
     .route("/", features.clusters.routes)
     .route("/", features.credentials.routes)
+    .route("/", features.federation.routes)
     .route("/", features.hosts.routes)
     .route("/", features.peers.routes)
     .route("/", features.portForward.routes)

@@ -28,6 +28,7 @@ import { policyTestSchema } from "./ironmesh/policy-test.ts";
 import { rateLimitSchema } from "./ironmesh/rate-limit.ts";
 import { rolloutSchema } from "./ironmesh/rollout.ts";
 import { taskWorkloadSchema } from "./ironmesh/task-workload.ts";
+import { trustDomainSchema } from "./ironmesh/trust-domain.ts";
 import { workloadSchema } from "./ironmesh/workload.ts";
 import type { Kind } from "./kinds.ts";
 import { destinationRuleSchema } from "./networking/destination-rule.ts";
@@ -77,6 +78,7 @@ export const KIND_SCHEMAS = {
   HealthCheck: healthCheckSchema,
   MeshConfig: meshConfigSchema,
   KubernetesCluster: kubernetesClusterSchema,
+  TrustDomain: trustDomainSchema,
   Workload: workloadSchema,
   TaskWorkload: taskWorkloadSchema,
   PolicyTest: policyTestSchema,

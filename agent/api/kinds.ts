@@ -442,6 +442,18 @@ const TABLE = {
     ifUnsupported: "ignore",
     ifFieldUnsupported: "drop",
   },
+  TrustDomain: {
+    ...IRONMESH,
+    plural: "trustdomains",
+    shortNames: ["td"],
+    appliesTo: "mesh",
+    isReferenced: false,
+    sentTo: "all",
+    role: "admin",
+    recompiles: "all",
+    ifUnsupported: "ignore",
+    ifFieldUnsupported: "drop",
+  },
   Workload: {
     ...IRONMESH,
     plural: "workloads",

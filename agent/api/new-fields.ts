@@ -18,6 +18,7 @@ export const NEW_FIELDS: readonly string[] = [
   "HTTPRoute.rules.filters.externalAuth",
   "HTTPRoute.rules.filters.type=ExternalAuth",
   "UDPRoute@v1",
+  "TrustDomain",
   "Gateway.servers.tls.alpnProtocols",
   "Sidecar.ingress.tls.alpnProtocols",
   "DestinationRule.trafficPolicy.portLevelSettings.retryBudget",

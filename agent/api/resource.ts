@@ -52,6 +52,7 @@ export const readRequestAuthentication = (doc: ResourceDocument) =>
 export const readAuthorizationPolicy = (doc: ResourceDocument) =>
   specOf(doc, "AuthorizationPolicy");
 export const readRollout = (doc: ResourceDocument) => specOf(doc, "Rollout");
+export const readTrustDomain = (doc: ResourceDocument) => specOf(doc, "TrustDomain");
 export const readWorkload = (doc: ResourceDocument) => specOf(doc, "Workload");
 export const readTaskWorkload = (doc: ResourceDocument) => specOf(doc, "TaskWorkload");
 export const readKubernetesGateway = (doc: ResourceDocument) => specOf(doc, "KubernetesGateway");

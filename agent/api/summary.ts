@@ -6,6 +6,7 @@ import type { RolloutSpec } from "./ironmesh/rollout.ts";
 import { isKind, KINDS, type Kind, kindOf } from "./kinds.ts";
 import { specOf, targetingOf } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
+import { rolloutStatusOf } from "./schema/document.ts";
 import type { AuthorizationPolicySpec } from "./security/security.ts";
 
 export function summaryOf(doc: ResourceDocument): string {
@@ -118,7 +119,7 @@ const SUMMARIES: {
   WasmPlugin: pluginsText,
   EnvoyFilter: pluginsText,
   Rollout: ({ from, to }, doc) => {
-    const { phase, weight } = doc.status ?? { phase: "new", weight: 0 };
+    const { phase, weight } = rolloutStatusOf(doc) ?? { phase: "new", weight: 0 };
     return `${versionText(from)} to ${versionText(to)}: ${weight} %, ${phase}`;
   },
   Workload: ({ serviceAccount, services = [] }, doc) => {

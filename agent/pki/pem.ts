@@ -46,3 +46,13 @@ export function readPeerChain(socket: TLSSocket, lengthMax = CHAIN_LENGTH_MAX): 
   }
   return chain;
 }
+
+/**
+ * Returns the only URI of a SAN in node:tls format, or undefined. Quoted entries are rejected: they
+ * can forge a separator, and ours never need quotes.
+ */
+export function uriIn(subjectAltName: string): string | undefined {
+  if (subjectAltName.includes('"')) return undefined;
+  const uris = subjectAltName.split(", ").filter((entry) => entry.startsWith("URI:"));
+  return uris.length === 1 ? uris[0]?.slice(4) : undefined;
+}

@@ -302,9 +302,11 @@ export interface MeshRoute {
    * connection by its SNI.
    */
   readonly gateways?: readonly GatewayAddress[] | undefined;
+  /** The name of the TrustDomain that the peer belongs to. Absent: it is of this mesh. */
+  readonly partner?: string | undefined;
 }
 
-/** True if ztunnel, a waypoint or a sidecar terminates the mTLS, instead of an agent. */
+/** True if ztunnel, a waypoint, a sidecar or a partner terminates the mTLS, instead of a member. */
 export const isIstioPeer = ({ mesh }: Endpoint): boolean =>
   mesh !== undefined && (mesh.tunnelTo !== undefined || mesh.isSidecar === true);
 

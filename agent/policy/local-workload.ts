@@ -260,6 +260,8 @@ export interface InboundPort {
   readonly isOpenWhileDown?: true | undefined;
   /** A service of the port has `export`, so Istio's sidecars and ztunnel connect to it. */
   readonly isExported?: true | undefined;
+  /** The services of this port that a TrustDomain exports, by their hosts. Absent: none. */
+  readonly exports?: readonly { readonly partner: string; readonly service: string }[] | undefined;
   /** Always strict for UDP. */
   readonly mtls: "strict" | "permissive" | "disable";
   /**

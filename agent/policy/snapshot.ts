@@ -10,6 +10,7 @@ import type { AuditSettings } from "#agent/api/telemetry/audit-sinks.ts";
 import type { KeepaliveTimes } from "#agent/base/net/net.ts";
 import type { PortRange } from "#agent/base/net/port-ranges.ts";
 import type { TaskHost } from "#agent/contracts/hosts/task-host.ts";
+import type { Partner } from "#agent/contracts/mesh/partner.ts";
 import type { Cluster, Endpoint } from "./clusters.ts";
 import type { GatewayDatagrams, GatewayPort } from "./gateway-ports.ts";
 import type { FailingByCheck, HealthCheck } from "./health-checks.ts";
@@ -28,6 +29,8 @@ export interface Snapshot {
   readonly trustDomain: string;
   /** The namespaces in which other CAs under the root may issue identities. Absent: none. */
   readonly trustedNamespaces?: readonly string[] | undefined;
+  /** Absent: none. */
+  readonly partners?: readonly Partner[] | undefined;
   readonly host: HostView;
   readonly workloads: readonly LocalWorkload[];
   /** The whole host or one of its gateways is drained, so its readiness fails. */

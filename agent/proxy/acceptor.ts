@@ -239,8 +239,8 @@ export class Acceptor {
     const { mesh } = stream;
     if (mesh === undefined || this.#admit(stream, NO_DESTINATION) === undefined) return;
     // A cross-network gateway forwards traffic only for the port in the server name. Tunnels could
-    // reach other ports, unless they are a user's.
-    if (isViaGateway(mesh) && mesh.user === undefined)
+    // reach other ports, unless they are a user's or a partner's.
+    if (isViaGateway(mesh) && (mesh.user ?? mesh.partner) === undefined)
       this.#plane.refuse(stream, "tunnels_by_gateway", { destination: NO_DESTINATION });
     else serve(mesh);
     this.#plane.context.dropClaim();

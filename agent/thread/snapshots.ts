@@ -46,6 +46,7 @@ export function snapshotReceiver(thread: ListeningThread, onReplaced: () => void
     onReplaced();
     loop.keepalive = snapshot.keepalive;
     thread.meshTls.setTrustedNamespaces(snapshot.trustedNamespaces);
+    thread.meshTls.setPartners(snapshot.partners);
     modules.update(snapshot);
     plane.swap(snapshot);
     if (plane.drain.isReplaced) return; // its listeners belong to the successor

@@ -22,6 +22,7 @@ const EQUIVALENTS = Object.entries({
   adopt: ["inject", "kube-inject"],
   explain: ["authz"],
   dashboard: ["viz"],
+  "cluster partner": ["federation", "federate", "peering", "multicluster"],
 });
 
 /** A group of at most two commands is suggested as those commands. */

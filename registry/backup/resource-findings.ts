@@ -25,7 +25,9 @@ export function resourceFindings(evidence: Evidence, publication: Publication): 
       effect:
         document.kind === "KubernetesCluster"
           ? `the cluster is connected again: first run \`meshctl cluster disconnect ${document.metadata.name}\``
-          : "hosts get it",
+          : document.kind === "TrustDomain"
+            ? `the partner is trusted again: first run \`meshctl cluster partner disconnect ${document.metadata.name}\``
+            : "hosts get it",
     });
   return findings;
 }

@@ -1,8 +1,10 @@
 // Compares the status of a restored store's Rollouts with the hosts' evidence. No apply can repeat
 // a rollback or a step, so a confirmation stores them. Pure.
+
 import type { RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
 import type { RestoreFinding } from "#agent/api/operator/restore.ts";
 import { canonicalJson, refOf, titleOf } from "#agent/api/resource.ts";
+import { rolloutStatusOf } from "#agent/api/schema/document.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import type { Evidence } from "./evidence.ts";
 
@@ -23,10 +25,10 @@ export function planRollouts(evidence: Evidence, state: MeshState): RecoveredRol
       .map((document) => [refOf(document), document]),
   );
   return state.resources.flatMap(({ document }) => {
-    const { status: onHosts, spec } = reported.get(refOf(document)) ?? {};
-    const { status: stored, metadata } = document;
+    const [found, { metadata }] = [reported.get(refOf(document)), document];
+    const [stored, onHosts] = [rolloutStatusOf(document), rolloutStatusOf(found)];
     if (stored === undefined || onHosts === undefined || !replaces(onHosts, stored)) return [];
-    if (canonicalJson(spec) !== canonicalJson(document.spec)) return [];
+    if (canonicalJson(found?.spec) !== canonicalJson(document.spec)) return [];
     const finding = {
       subject: titleOf(document),
       found: `is ${onHosts.phase} at ${onHosts.weight} % on hosts`,

@@ -7,7 +7,9 @@ import { failureTimeMs, probeNameOf } from "#agent/api/ironmesh/workload-probes.
 import { NETWORK, networksOfHosts } from "#agent/api/networks.ts";
 import { readServiceEntry, readWorkload, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { trustDomainStatusOf } from "#agent/api/schema/document.ts";
 import { isSameProtocol, isUdpPort } from "#agent/api/schema/port-protocol.ts";
+import { importedHost } from "#agent/api/security/federation.ts";
 import {
   type CatalogEndpoint,
   type CatalogService,
@@ -192,6 +194,7 @@ function* gather(input: CatalogInput): Steps<Gathered> {
   if ([...gathered.drafts.values()].some(({ isHeadless }) => isHeadless))
     for (const document of workloads) warnAboutMixedHeadless(gathered, document);
   for (const document of input.resources) {
+    if (document.kind === "TrustDomain") addImports(gathered, document);
     if (document.kind !== "ServiceEntry") continue;
     addServiceEntry(gathered, document);
     addSelected(gathered, document, workloads, hosts);
@@ -467,6 +470,17 @@ function addServiceEntry(gathered: Gathered, document: ResourceDocument): void {
     if (isNew && isNameOnly) draft.isNameOnly = true;
     else if (!isNameOnly) delete draft.isNameOnly;
     for (const port of spec.ports) addPort(gathered, draft, document, port);
+  }
+}
+
+/** Agents read their endpoints from the resource, so one that does not know the kind dials none. */
+function addImports(gathered: Gathered, document: ResourceDocument): void {
+  const { name: partner, namespace } = document.metadata;
+  for (const service of trustDomainStatusOf(document)?.imported?.services ?? []) {
+    const host = importedHost(service, partner);
+    const draft = draftOf(gathered, host, host, namespace);
+    for (const port of service.ports)
+      addPort(gathered, draft, document, { ...port, number: port.port });
   }
 }
 

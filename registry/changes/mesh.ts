@@ -7,6 +7,7 @@ import type { ApplyResponse } from "#agent/api/operator/operator-api.ts";
 import type { Prediction } from "#agent/api/operator/prediction.ts";
 import type { Role } from "#agent/api/operator/roles.ts";
 import { readRollout, titleOf } from "#agent/api/resource.ts";
+import { rolloutStatusOf } from "#agent/api/schema/document.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import { withoutProviderHeaders } from "#agent/api/telemetry/provider-headers.ts";
 import { sleep, type Timers } from "#agent/base/clock.ts";
@@ -196,14 +197,16 @@ export class Mesh {
     return this.#serial.run(() =>
       this.#change({ user, isDryRun: false, isByWriter }, (state) => {
         const found = state.resources.find(({ document }) => isRollout(document, name))?.document;
-        if (found?.status === undefined) return err({ code: "not_found", problems: [] });
+        const stored = rolloutStatusOf(found);
+        if (found === undefined || stored === undefined)
+          return err({ code: "not_found", problems: [] });
         const refused = refusedEdits(
           check,
           [{ before: found, after: found, subject: found }],
           state,
         );
         if (refused.length > 0) return err({ code: "forbidden", problems: refused });
-        const status = compute(readRollout(found), found.status);
+        const status = compute(readRollout(found), stored);
         const put = status === undefined ? [] : [{ ...found, status }];
         const actions = status === undefined ? [] : [`${titleOf(found)}: ${status.reason}`];
         const change = { put, remove: [], putHosts: [], actions };
@@ -217,7 +220,7 @@ export class Mesh {
    * commits first.
    */
   change(
-    by: Author,
+    by: Author & Pick<ApplyRequest, "waitsForPending">,
     compute: (state: MeshState) => Change | Promise<Change>,
   ): Promise<Result<ApplyResponse, Refusal>> {
     return this.#serial.run(() =>
@@ -227,7 +230,7 @@ export class Mesh {
         const review = by.isDryRun
           ? { ...by, edits: editsOf(state, change.put, change.remove) }
           : undefined;
-        return ok({ change, problems: [], review });
+        return ok({ change, problems: [], review, waitsForPending: by.waitsForPending });
       }),
     );
   }

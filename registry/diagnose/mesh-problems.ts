@@ -32,7 +32,8 @@ type Facts = Omit<MeshStatus, "problems">;
 
 export interface ProblemInputs {
   readonly nowMs: number;
-  readonly clusters?: readonly MeshProblem[];
+  /** Of connected clusters and partners. */
+  readonly ofOtherMeshes?: readonly MeshProblem[];
   readonly gaps?: readonly MeshProblem[];
   readonly refusals?: readonly HostRefusal[];
   readonly incidents: readonly Incident[];
@@ -59,7 +60,7 @@ export function listProblems(status: Facts, inputs: ProblemInputs): MeshProblem[
     [
       ...(inputs.monitor.isIncomplete ? [INCOMPLETE] : []),
       ...serverProblems(status, inputs.nowMs),
-      ...(inputs.clusters ?? []),
+      ...(inputs.ofOtherMeshes ?? []),
     ],
     [...ofHosts, ...blocked.keys()].map(joined),
     connected.flatMap(sessionProblems),

@@ -32,6 +32,7 @@ export interface StatusDeps extends ServerCore {
   /** One text for each sink that fails now. */
   auditFailures(): readonly string[];
   clusterProblems(): readonly MeshProblem[];
+  partnerProblems(): readonly MeshProblem[];
   readonly rotation: RootRotation;
   readonly secrets: SecretCodec;
   readonly monitor: TrafficMonitor;
@@ -150,7 +151,7 @@ async function statusOf(deps: StatusDeps): Promise<MeshStatus> {
     gaps,
     nowMs: deps.clock.wallMs(),
     refusals,
-    clusters: deps.clusterProblems(),
+    ofOtherMeshes: [...deps.clusterProblems(), ...deps.partnerProblems()],
     silences: activeSilences(state, deps.clock.wallMs()),
     incidents: deps.monitor.outages.incidents,
     facts: deps.hub.latest?.facts,

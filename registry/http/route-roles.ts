@@ -36,6 +36,7 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/breakdown": "read",
   "GET /v1/agent-shares": "read",
   "GET /v1/clusters": "read",
+  "GET /v1/federation": "read",
   "GET /v1/quotas": "read",
   "GET /v1/rollouts": "read",
   "GET /v1/stages": "read",

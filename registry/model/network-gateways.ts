@@ -1,8 +1,12 @@
 // Computes the cross-network gateways that all agents receive: hosts with a Workload that an
 // AUTO_PASSTHROUGH server of a Gateway selects. Also decides whether two hosts reach each other
 // directly or through a gateway.
+
+import { kindOf } from "#agent/api/kinds.ts";
 import { networksOfHosts } from "#agent/api/networks.ts";
-import { readWorkload } from "#agent/api/resource.ts";
+import { readGateway, readWorkload } from "#agent/api/resource.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { isPartnerPattern, type PartnerGateway } from "#agent/api/security/federation.ts";
 import { isDrainedBy } from "#agent/api/session/drain.ts";
 import type { NetworkGateway } from "#agent/api/session/session.ts";
 import { exposedBy, needsGateway } from "#agent/policy/networks.ts";
@@ -16,7 +20,24 @@ export function networkGateways(
   if (networks.size === 0) return [];
   return passthroughGateways(state, networks)
     .filter((gateway): gateway is NetworkGateway => gateway.network !== undefined)
+    .filter(({ services }) => !services.every(isPartnerPattern))
     .sort((a, b) => (keyOf(a) < keyOf(b) ? -1 : 1));
+}
+
+/** The gateways that carry traffic with partners, as the partners or as the mesh's own hosts dial them. */
+export function partnerGateways(
+  state: Pick<MeshState, "resources" | "hosts">,
+  side: "public" | "own",
+): readonly PartnerGateway[] {
+  const documents = state.resources.map(({ document }) => document);
+  const isForPartners = (document: ResourceDocument): boolean =>
+    kindOf(document) === "Gateway" &&
+    readGateway(document).servers.some(({ hosts }) => hosts.some(isPartnerPattern));
+  if (!documents.some(isForPartners)) return [];
+  return passthroughGateways(state, networksOfHosts(documents), side)
+    .filter(({ services }) => services.some(isPartnerPattern))
+    .sort((a, b) => (keyOf(a) < keyOf(b) ? -1 : 1))
+    .map(({ host: _, ...gateway }) => gateway);
 }
 
 type PassthroughGateway = Omit<NetworkGateway, "network"> & { network: string | undefined };
@@ -31,6 +52,7 @@ export function passthroughGateways(
     hosts,
   }: Pick<MeshState, "hosts"> & { resources: Parameters<typeof normalizedGateways>[0] },
   networks: ReadonlyMap<string, string>,
+  side: "public" | "own" = "public",
 ): PassthroughGateway[] {
   const passing = normalizedGateways(resources).flatMap(({ servers, namespace, isFor }) =>
     servers
@@ -51,7 +73,7 @@ export function passthroughGateways(
     return names.flatMap((host) => {
       const record = records.get(host);
       const network = networks.get(host);
-      const address = publicAddress ?? record?.addresses[0];
+      const address = (side === "public" ? publicAddress : undefined) ?? record?.addresses[0];
       const isGranted = record?.serviceAccounts.includes(`${namespace}/${serviceAccount}`) === true;
       if (address === undefined || !isGranted) return [];
       const isDrained = isDrainedBy(record?.drained, `${namespace}/${name}`);
@@ -69,7 +91,7 @@ export function passthroughGateways(
   });
 }
 
-const keyOf = ({ network, host, port }: NetworkGateway): string => `${network} ${host} ${port}`;
+const keyOf = ({ network, host, port }: PassthroughGateway): string => `${network} ${host} ${port}`;
 
 /** Which hosts reach each other without a gateway. */
 export class HostNetworks {

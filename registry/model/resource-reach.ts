@@ -147,6 +147,7 @@ export class ResourceReach {
         return { scope: `namespace ${namespace}` };
       case "MeshConfig":
       case "KubernetesCluster":
+      case "TrustDomain":
       case "GatewayClass":
         return { scope: WHOLE_MESH };
     }

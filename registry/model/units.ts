@@ -37,7 +37,7 @@ import { type FailClosedUnit, HostCapabilities } from "./host-capabilities.ts";
 import { HostView, Segment, SharedSegments } from "./host-view.ts";
 import { fewChangedRows, filterer, indexer, type Lookup, mapper, memo } from "./incremental.ts";
 import { EMPTY_MESH_INDEX, MeshIndex } from "./mesh-index.ts";
-import { HostNetworks, networkGateways } from "./network-gateways.ts";
+import { HostNetworks, networkGateways, partnerGateways } from "./network-gateways.ts";
 import { servedOidcPolicies } from "./oidc-secrets.ts";
 import { hidingProviders, mayName, maySelect, providersWithSecrets } from "./provider-secrets.ts";
 import { type CgroupRoots, taskHosts } from "./task-hosts.ts";
@@ -103,7 +103,10 @@ interface PublicationParts {
   readonly resources: Documents;
 }
 
-type DerivedSettings = Pick<MeshSettings, "networkGateways" | "dynamicEndpoints">;
+type DerivedSettings = Pick<
+  MeshSettings,
+  "networkGateways" | "partnerGateways" | "dynamicEndpoints"
+>;
 type Documents = readonly ResourceDocument[];
 
 /** All config units of one version, ready to be scoped to a host. `factsOf` is evaluated lazily. */
@@ -422,11 +425,13 @@ export class UnitBuilder {
       const state = { resources: rowsOf(base), hosts, tasks: tasks ?? [] };
       const gateways = gatewayIdentities(state, mesh.trustDomain);
       const between = networkGateways(state);
+      const toPartners = partnerGateways(state, "own");
       const dynamic = dynamicEndpoints(state);
       const sent = {
         ...mesh,
         ...(gateways.length === 0 ? {} : { gateways }),
         ...(between.length === 0 ? {} : { networkGateways: between }),
+        ...(toPartners.length === 0 ? {} : { partnerGateways: toPartners }),
         ...(dynamic.length === 0 ? {} : { dynamicEndpoints: dynamic }),
       };
       const ofSettings: ScopedUnit = {
@@ -447,7 +452,11 @@ export class UnitBuilder {
         ),
       ];
       return {
-        settings: { networkGateways: between, dynamicEndpoints: dynamic },
+        settings: {
+          networkGateways: between,
+          partnerGateways: toPartners,
+          dynamicEndpoints: dynamic,
+        },
         ofSettings,
         ofHosts,
         namespaces: namespacesOf(state),

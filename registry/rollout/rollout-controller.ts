@@ -10,6 +10,7 @@ import type {
 import { type RolloutReport, serverNote } from "#agent/api/messages/rollout-report.ts";
 import { readRollout, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { rolloutStatusOf } from "#agent/api/schema/document.ts";
 import { assert } from "#agent/base/assert.ts";
 import { PeriodicTask } from "#agent/base/periodic-task.ts";
 import type { RuntimeDeps } from "#agent/base/runtime-deps.ts";
@@ -114,7 +115,7 @@ export class RolloutController {
     // A pending edit must not set the stored Rollout's weight, or end its supervision.
     const stored = latest?.overlay?.stored ?? latest;
     this.#rollouts = ofKind(stored?.resources ?? [], "Rollout").flatMap((document) => {
-      const { metadata, status } = document;
+      const [{ metadata }, status] = [document, rolloutStatusOf(document)];
       if (status === undefined) return [];
       const name = `${metadata.namespace}/${metadata.name}`;
       const knownSinceMs = before.get(`${name} ${status.sinceMs}`)?.knownSinceMs ?? nowMs;

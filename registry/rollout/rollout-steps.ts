@@ -6,6 +6,7 @@ import type { RolloutAction, RolloutStatus } from "#agent/api/ironmesh/rollout-s
 import { latencyText } from "#agent/api/operator/latency-text.ts";
 import { canonicalJson, readRollout, refOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { rolloutStatusOf } from "#agent/api/schema/document.ts";
 import { parseDuration } from "#agent/api/schema/duration.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { DEFAULT_CRITERIA } from "#agent/contracts/health/compare-samples.ts";
@@ -54,11 +55,9 @@ export const withStatuses = (
     if (document.kind !== "Rollout") return document;
     const before = stored.get(refOf(document));
     const isSame = canonicalJson(before?.spec) === canonicalJson(document.spec);
-    const status = isSame ? before?.status : undefined;
-    return {
-      ...document,
-      status: status ?? atStep(readRollout(document), 0, nowMs, before?.status),
-    };
+    const old = rolloutStatusOf(before);
+    const status = isSame && old ? old : atStep(readRollout(document), 0, nowMs, old);
+    return { ...document, status };
   });
 
 /** The start time identifies a step, so it must increase even if the servers' clocks disagree. */

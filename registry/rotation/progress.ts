@@ -1,9 +1,12 @@
 // Finds the hosts and servers that have not confirmed the latest change of the roots. A host's
 // confirmation covers its disk, so it still counts after its session has ended.
+
 import * as z from "zod";
 import type { RotationStatus } from "#agent/api/operator/rotation.ts";
 import { sha256OfAnchor } from "#agent/io/trust-anchor.ts";
+import { sha256OfCertificate } from "#agent/pki/pem.ts";
 import { anchorOfCa } from "#registry/ca/ca-files.ts";
+import { partnersIn } from "#registry/model/partners.ts";
 import type { OtherServers } from "#registry/peers/other-servers.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { RootsRecord } from "./roots-record.ts";
@@ -47,6 +50,20 @@ export async function progressOf(
     laggingServers: [
       ...missing,
       ...behind.map(({ url }) => `The config server ${url} is in another phase.`),
+      ...laggingPartners(record, hub),
     ],
   };
+}
+
+/** A partner that missed the new root would reject all calls, and could not fetch the bundle again. */
+function laggingPartners({ phase, next, skipped }: RootsRecord, { latest }: Hub): string[] {
+  if (phase !== "distribute" || next === undefined) return [];
+  const root = sha256OfCertificate(next.root.certificatePem) ?? "";
+  return partnersIn(latest?.resources ?? [])
+    .filter(({ status }) => status.imported?.trustedRoots.includes(root) === false)
+    .filter(({ name }) => !skipped?.includes(name))
+    .map(
+      ({ name }) =>
+        `The partner ${name} has not confirmed the new root, which takes a minute. \`--skip ${name}\` ends the wait, but it must then connect again.`,
+    );
 }

@@ -134,15 +134,18 @@ export class RootRotation {
     if (this.#deps.hub.isRestorePending) return err(RESTORE_PENDING);
     const refusal = await this.#refusalOf(request.ca);
     const started = refusal === undefined ? await start(roots.record, request, deps) : err(refusal);
-    if (!started.ok || request.mode !== "planned" || !(await this.#hasWorkloadApi()))
+    if (!started.ok || request.mode !== "planned" || !(await this.#hasBundleClients()))
       return started;
     const record = { ...started.value.record, notBeforeMs: deps.nowMs + BUNDLE_CLIENTS_MS };
     return ok({ ...started.value, record });
   }
 
-  async #hasWorkloadApi(): Promise<boolean> {
+  /** Those that cannot confirm a root. A partner that is a mesh does (progress.ts). */
+  async #hasBundleClients(): Promise<boolean> {
     const { resources } = await this.#deps.state();
-    return resources.some(({ document }) => Object.hasOwn(document.spec ?? {}, "workloadApi"));
+    return resources.some(({ document: { spec } }) =>
+      ["workloadApi", "bundleEndpoint"].some((field) => Object.hasOwn(spec ?? {}, field)),
+    );
   }
 
   /** The new chain is not renewed during a rotation, and all certificates under it would expire with it. */

@@ -33,6 +33,8 @@ const ROUTES: { readonly [route: string]: "read" | "write" | "tap" | "admin" | "
   "GET /v1/breakdown": "read",
   "GET /v1/agent-shares": "read",
   "GET /v1/clusters": "read",
+  "GET /v1/federation": "read",
+  "POST /v1/federation/refresh": "admin",
   "POST /v1/clusters/:name/check": "admin",
   "PUT /v1/clusters/:name/credentials": "admin",
   "DELETE /v1/clusters/:name/credentials": "admin",

@@ -7,6 +7,8 @@ export interface EnvoyHop {
   readonly port: number;
   /** HTTP filters that come before Istio's. */
   readonly filters?: readonly object[];
+  /** Forwards TLS by its server name instead, as Istio's AUTO_PASSTHROUGH does. */
+  readonly isPassthrough?: boolean;
   /** Default: one route to the cluster `to`. */
   readonly virtualHosts?: readonly object[];
   /** Further fields of the HTTP connection manager. */
@@ -127,21 +129,47 @@ export async function envoyCounter(name: string, suffix: string): Promise<number
   return Number(/: (\d+)/.exec(await response.text())?.[1]);
 }
 
-/** Returns the process id. */
-export function startEnvoy(program: string, host: HostName, name: string, hop: EnvoyHop): number {
+const PASSTHROUGH = {
+  listener_filters: [
+    {
+      name: "tls",
+      typed_config: { "@type": `${TYPES}.filters.listener.tls_inspector.v3.TlsInspector` },
+    },
+  ],
+  filter_chains: [
+    {
+      filter_chain_match: { server_names: ["inbound"] },
+      filters: [
+        {
+          name: "tcp",
+          typed_config: {
+            "@type": `${TYPES}.filters.network.tcp_proxy.v3.TcpProxy`,
+            stat_prefix: "tcp",
+            cluster: "to",
+          },
+        },
+      ],
+    },
+  ],
+};
+
+/** Writes the configuration of an Envoy that listens on `address`, and returns its command line. */
+export function envoyCommand(program: string, address: string, name: string, hop: EnvoyHop) {
+  const serves = hop.isPassthrough ? PASSTHROUGH : { filter_chains: [filterChain(hop)] };
   const config = {
     node: { id: name, cluster: name },
     admin: { address: { pipe: { path: adminSocket(name) } } },
     static_resources: {
-      listeners: [
-        { address: socket(addressOf(host), hop.port), filter_chains: [filterChain(hop)] },
-      ],
+      listeners: [{ address: socket(address, hop.port), ...serves }],
       clusters: [{ ...cluster(hop), ...hop.upstream }],
     },
   };
   const path = write(`envoy-${name}.json`, JSON.stringify(config));
   // Envoys on one machine share a memory region unless each has its own base id. The flush interval is Istio's.
   const own = ["--base-id", `${hop.port}`, "--file-flush-interval-msec", "1000"];
-  const command = [program, "-c", path, "--concurrency", "1", "-l", "error", ...own];
-  return start(host, command, { core: PROXY_CORE }).pid ?? 0;
+  return [program, "-c", path, "--concurrency", "1", "-l", "error", ...own];
 }
+
+/** Returns the process id. */
+export const startEnvoy = (program: string, host: HostName, name: string, hop: EnvoyHop): number =>
+  start(host, envoyCommand(program, addressOf(host), name, hop), { core: PROXY_CORE }).pid ?? 0;

@@ -2,6 +2,8 @@
 // formats.test.ts names the paths. docs/development/formats.md has examples. A release empties the list.
 import type { Review } from "./record/incompatibilities.ts";
 
+const ROLLOUT_STATUS = ["phase", "reason", "sinceMs", "step", "weight"];
+
 export const REVIEWS: readonly Review[] = [
   {
     paths: ["resource(PolicyTest).cases[].assume?"],
@@ -133,5 +135,32 @@ export const REVIEWS: readonly Review[] = [
   {
     paths: ["session(to server)(type=reply)(name=probes)"],
     olderPeer: "It replies to a query that 0.1.0 never sends.",
+  },
+  {
+    paths: [
+      "resource(TrustDomain)",
+      "session(unit)(is=mesh).mesh.partnerGateways?",
+      ...[...ROLLOUT_STATUS, "id", "imported", "roots", "rootsSinceMs"].map(
+        (field) => `session(unit)(is=resource).resource.status?.${field}?`,
+      ),
+    ],
+    olderPeer:
+      "The kind is in NEW_FIELDS, so it needs this release on every server. An agent of 0.1.0 ignores the kind and the field, and trusts no partner.",
+  },
+  {
+    paths: [
+      "session(receipt).host.step?.put[]",
+      "session(unit)(is=resource).resource",
+      "store(rows)(hosts).step?.put[]",
+      "store(rows)(resources).document",
+      "store(rows)(staged).put[]",
+      "store(undo)[0]",
+      "store(undo)[1]",
+    ]
+      .flatMap((document) => ROLLOUT_STATUS.map((field) => `${document}.status?.${field}`))
+      .concat("api(ResourceDocument).status?"),
+    reason:
+      "A Rollout's status is unchanged. Only a TrustDomain, which is new, has the other form.",
+    changelog: "meshctl cluster partner connect",
   },
 ];

@@ -182,6 +182,11 @@ const OWN_SUITES: readonly Repeat[] = [
     "agent/workload-api/**",
     "registry/spiffe/**",
   ),
+  repeat(
+    ["e2e/security/federation-spiffe"],
+    "registry/{federation,spiffe}/**",
+    "agent/{io/*-chain,os/tls/trust/partner-trust,proxy/inbound/sidecar}.ts",
+  ),
   repeat(["e2e/vault/*"], "registry/credentials/vault/**", "registry/ca/**"),
   repeat(
     ["e2e/observability/{envoy,integrations,logs,prometheus,telemetry,traces}", "browser/recorder"],

@@ -52,6 +52,6 @@ export interface RotationStatus {
     readonly isConnected: boolean;
     readonly isSkipped: boolean;
   }[];
-  /** A sentence for each server that has not confirmed it. */
+  /** A sentence for each server and partner that has not confirmed it. */
   readonly laggingServers: readonly string[];
 }

@@ -1,5 +1,6 @@
 // The generic shape of a resource, before the schema of its kind is applied.
 import type { RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
+import type { TrustDomainStatus } from "#agent/api/security/federation.ts";
 
 /** A resource as stored: validated, but otherwise as written, with no defaults filled in. */
 export interface ResourceDocument {
@@ -17,9 +18,17 @@ export interface ResourceDocument {
     readonly creationTimestamp?: string;
   };
   readonly spec: unknown;
-  /** The status of a Rollout, maintained by the server. */
-  readonly status?: RolloutStatus;
+  /** Maintained by the server. */
+  readonly status?: RolloutStatus | TrustDomainStatus;
 }
+
+type WithStatus = { readonly status?: ResourceDocument["status"] | undefined };
+
+export const rolloutStatusOf = ({ status }: WithStatus = {}): RolloutStatus | undefined =>
+  status && "weight" in status ? status : undefined;
+
+export const trustDomainStatusOf = ({ status }: WithStatus = {}): TrustDomainStatus | undefined =>
+  status && "roots" in status ? status : undefined;
 
 export type Mapping = { readonly [name: string]: unknown };
 

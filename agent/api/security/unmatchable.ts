@@ -75,15 +75,20 @@ const unmatchablePath: Check = (pattern) => {
 
 const PRINCIPAL = /^[^/\s]+\/ns\/[^/\s]+\/sa\/[^/\s]+$/;
 
+/** A partner's path is free. The scheme tells it from a mistake such as `shop/web`. */
+const PARTNER_PRINCIPAL = /^spiffe:\/\/[a-z0-9._-]+(?!\/ns\/[^/]*(?:\/sa\/?)?$)(?:\/[\w.-]+)+$/;
+
 const unmatchablePrincipal: Check = (given) => {
   const pattern = given.replace(/^spiffe:\/\//, "");
   const isGroup = pattern.startsWith(GROUP_PREFIX) && pattern !== GROUP_PREFIX;
   if (pattern.includes("*") || isGroup || USER_IDENTITY.test(pattern)) return wildcard(pattern);
   if (pattern.startsWith(USER_PREFIX))
     return never("write the name as `meshctl auth whoami` shows it");
-  return PRINCIPAL.test(pattern)
+  return PRINCIPAL.test(pattern) || PARTNER_PRINCIPAL.test(given)
     ? undefined
-    : never("write TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT, user:NAME or group:NAME");
+    : never(
+        "write TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT, user:NAME, group:NAME or a partner's spiffe:// URI",
+      );
 };
 
 const unmatchableNamespace: Check = (pattern) =>

@@ -4,6 +4,7 @@
 
 import type { IstioPeer } from "#agent/api/operator/discovered.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { PartnerGateway } from "#agent/api/security/federation.ts";
 import type { PendingUnit } from "#agent/api/staging/stage-report.ts";
 import type { TaskHost } from "#agent/contracts/hosts/task-host.ts";
 import type { Query } from "#agent/contracts/mesh/pending-queries.ts";
@@ -120,6 +121,8 @@ export interface MeshSettings {
   readonly gateways?: readonly string[] | undefined;
   /** Absent: all hosts reach each other directly. */
   readonly networkGateways?: readonly NetworkGateway[] | undefined;
+  /** Absent: hosts dial all partners themselves. */
+  readonly partnerGateways?: readonly PartnerGateway[] | undefined;
   /** Absent: no Workload has `dynamicPorts`. */
   readonly dynamicEndpoints?: readonly DynamicEndpoint[] | undefined;
 }

@@ -202,6 +202,8 @@ export interface MeshPeer {
   readonly identity: string;
   /** Set only for a user of `meshctl port-forward`. See Caller. */
   readonly user?: { readonly groups: readonly string[]; readonly wallMs: () => number } | undefined;
+  /** The name of the peer's TrustDomain, which `identity` has too. Absent: it is of this mesh. */
+  readonly partner?: string | undefined;
   /** The requested SNI: see agent/api/session/mesh-wire.ts. */
   readonly serverName: string;
   readonly alpn: string;
@@ -220,7 +222,13 @@ export interface MeshPeer {
 export type TerminateMeshTls = (
   transport: Stream,
   hello: Uint8Array,
-  settings: { readonly as: string; readonly alpn: string },
+  settings: {
+    readonly as: string;
+    /** The protocols to select from. */
+    readonly alpns: readonly string[];
+    /** Only these partners' clients are accepted, and they may omit ALPN. Absent: only members. */
+    readonly partners?: readonly string[] | undefined;
+  },
   client: {
     onEstablished(stream: Stream, certificate: undefined, isResumed: boolean): void;
     refused(reason: MeshRefusal | "certificate_unavailable", claimedIdentity?: string): void;
@@ -386,6 +394,8 @@ export interface MeshTarget {
   /** Empty: no SNI is sent. */
   readonly serverName: string;
   readonly alpn: string;
+  /** With ALPN_SIDECAR: what a partner's app is offered instead. Empty: no ALPN. */
+  readonly partnerAlpn?: string | undefined;
   /** The peer must prove one of these identities before any request byte is sent. */
   readonly peers: readonly string[];
   /**

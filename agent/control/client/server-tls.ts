@@ -2,8 +2,10 @@
 // server's SPIFFE ID instead of its host name. A reassigned address therefore cannot impersonate
 // the server. The check runs inside the handshake, so a rejected server receives neither our data
 // nor our certificate.
+
 import { serverIdentity } from "#agent/api/schema/spiffe.ts";
 import { isEndorsed } from "#agent/io/trust-anchor.ts";
+import { uriIn } from "#agent/pki/pem.ts";
 import type { TrustRoots } from "#agent/pki/trust-bundle.ts";
 
 /** In PEM. Without a certificate, a host can only join. */
@@ -45,14 +47,4 @@ export function serverTls(trust: TrustRoots, own: OwnCertificate | undefined): S
       );
     },
   };
-}
-
-/**
- * Returns the only URI of a SAN in node:tls format, or undefined. Quoted entries are rejected: they
- * can forge a separator, and ours never need quotes.
- */
-export function uriIn(subjectAltName: string): string | undefined {
-  if (subjectAltName.includes('"')) return undefined;
-  const uris = subjectAltName.split(", ").filter((entry) => entry.startsWith("URI:"));
-  return uris.length === 1 ? uris[0]?.slice(4) : undefined;
 }

@@ -155,12 +155,14 @@ export class VersionWriter {
   }
 }
 
-/** MeshConfig and KubernetesCluster count too. Bodies are canonical JSON, and these resources are always in the core. */
+/** MeshConfig, KubernetesCluster and TrustDomain count too. Bodies are canonical JSON, and these resources are always in the core. */
 const hasSecurityPolicy = ({ cache }: RunningVersion, hashes: readonly string[]): boolean =>
   hashes
     .flatMap((hash) => cache.core.get(hash) ?? [])
     .some(({ body }) =>
-      /"apiVersion":"security\.istio\.io\/|"kind":"(MeshConfig|KubernetesCluster)"/.test(body),
+      /"apiVersion":"security\.istio\.io\/|"kind":"(MeshConfig|KubernetesCluster|TrustDomain)"/.test(
+        body,
+      ),
     );
 
 /** All units of the version, in manifest order. */

@@ -3,6 +3,7 @@
 //   1. Fetch the server's certificate chain, without sending anything.
 //   2. Accept its root only if it matches the pin, or has replaced the pinned root.
 //   3. Reconnect with full verification under that root, and only then send the secret.
+
 import { rm } from "node:fs/promises";
 import { hostname } from "node:os";
 import { join } from "node:path";
@@ -18,7 +19,7 @@ import { isTexts } from "#agent/base/format/json-values.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { postJson, type RequestFailure } from "#agent/control/client/server-client.ts";
-import { serverTls, uriIn } from "#agent/control/client/server-tls.ts";
+import { serverTls } from "#agent/control/client/server-tls.ts";
 import {
   type HostState,
   readHostState,
@@ -28,7 +29,7 @@ import {
 import { createParent, removeDurably, writeDurably } from "#agent/io/atomic-file.ts";
 import { claimedAnchors, sha256OfAnchor } from "#agent/io/trust-anchor.ts";
 import { isBun } from "#agent/os/sys/runtime.ts";
-import { readPeerChain } from "#agent/pki/pem.ts";
+import { readPeerChain, uriIn } from "#agent/pki/pem.ts";
 import { fetchSuccessor } from "#agent/pki/root-succession.ts";
 import { PkiCertificateMaker } from "./csr.ts";
 import { namesFor } from "./group-names.ts";

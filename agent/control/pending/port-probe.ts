@@ -1,6 +1,7 @@
 // Probes a port with one harmless request in its protocol, and reduces the response to its stable
 // part. A probe never replays observed traffic, and sends nothing to a port whose protocol is
 // unknown.
+
 import { connect as connectHttp2 } from "node:http2";
 import { connect as connectTcp } from "node:net";
 import type { Duplex } from "node:stream";
@@ -8,8 +9,9 @@ import { connect as connectTls } from "node:tls";
 import { MESH_PORT } from "#agent/api/schema/constants.ts";
 import type { ProbeKind } from "#agent/api/session/adoption.ts";
 import { MESH_ALPN_HBONE } from "#agent/api/session/mesh-wire.ts";
-import { type OwnCertificate, uriIn } from "#agent/control/client/server-tls.ts";
+import type { OwnCertificate } from "#agent/control/client/server-tls.ts";
 import { isEndorsed } from "#agent/io/trust-anchor.ts";
+import { uriIn } from "#agent/pki/pem.ts";
 
 const CONNECT_MS = 4_000;
 const RESPONSE_TIMEOUT_MS = 5_000;

@@ -1,11 +1,13 @@
 // Tests verification of signed manifests and of the server's identity.
+
 import { beforeAll, expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { hostIdentity, serverIdentity } from "#agent/api/schema/spiffe.ts";
 import type { SignedManifest } from "#agent/api/session/session.ts";
-import { serverTls, uriIn } from "#agent/control/client/server-tls.ts";
+import { serverTls } from "#agent/control/client/server-tls.ts";
 import { writeAnchor } from "#agent/io/trust-anchor.ts";
 import { publicEndorsementKey } from "#agent/pki/leaf-der.ts";
+import { uriIn } from "#agent/pki/pem.ts";
 import { verifySigned } from "#agent/pki/server-signature.ts";
 import { openSigningKey, signText } from "#agent/pki/signature.ts";
 import { createStatementKey } from "#agent/pki/signed-statement.ts";

@@ -19,8 +19,10 @@ import {
   type StreamHandler,
   type TerminateMeshTls,
 } from "#agent/base/net/net.ts";
+import { PeerExpiry } from "#agent/base/net/peer-expiry.ts";
 import { ok } from "#agent/base/result.ts";
 import { isRevoked } from "#agent/contracts/certificates/revoked-serials.ts";
+import type { Partner } from "#agent/contracts/mesh/partner.ts";
 import { USER_ALPN } from "#agent/contracts/mesh/user-tunnel.ts";
 import { isInNamespaces } from "#agent/io/trust-anchor.ts";
 import { readUser } from "#agent/io/user-certificate.ts";
@@ -44,6 +46,7 @@ import {
   TlsStream,
   tlsParametersOf,
 } from "./tls-stream.ts";
+import { NO_PARTNERS, PartnerTrust } from "./trust/partner-trust.ts";
 import type { ConnectOptions, RawListener, TlsRuntime } from "./types.ts";
 
 /** A certificate chain and its key, PEM; replaced as a whole. */
@@ -135,6 +138,7 @@ export class MeshTls {
   #contexts = new Map<string, Context>();
   #trust: readonly string[] = [];
   #trustedNamespaces: readonly string[] = [];
+  readonly #partners = new PartnerTrust();
   readonly #sessions: BoundedMap<string, Uint8Array>;
   #allowsResumption = false;
   readonly #dialQueue: DialQueue;
@@ -225,6 +229,12 @@ export class MeshTls {
     );
   }
 
+  /** Resets the connections of the partners that are gone or compromised. */
+  setPartners(partners = NO_PARTNERS): void {
+    const ended = this.#partners.replace(partners);
+    if (ended.length > 0) this.#resetWhere(({ mesh }) => ended.includes(mesh?.partner ?? ""));
+  }
+
   /** The error is not ECONNRESET, because mux streams would then wait for a resumption. */
   #resetWhere(isRejected: (stream: TlsStream) => boolean): void {
     for (const stream of this.#verified) if (isRejected(stream)) stream.fail("EKEYREVOKED");
@@ -284,7 +294,7 @@ export class MeshTls {
   }
 
   /** Verifies and limits the client like one of the mesh port. `transport` must be a TcpStream. */
-  readonly terminate: TerminateMeshTls = (transport, hello, { as, alpn }, client) => {
+  readonly terminate: TerminateMeshTls = (transport, hello, { as, alpns, partners }, client) => {
     const secureContext = this.#contexts.get(as)?.context;
     if (secureContext === undefined) {
       client.refused("certificate_unavailable");
@@ -306,8 +316,12 @@ export class MeshTls {
     };
     const handshake = (socket: RawSocket, isDone: boolean, error: Error | null): void => {
       if (stream.isOpen || stream.isGone) return; // a repeated handshake event
-      const acceptor = { identityFor: () => as, namelessAlpn: alpn };
-      const peer = isDone ? this.#verify(socket, error, acceptor, as, [alpn]) : "tls_error";
+      const acceptor = { identityFor: () => as, namelessAlpn: alpns[0] ?? "" };
+      const verify = () =>
+        partners === undefined
+          ? this.#verify(socket, error, acceptor, as, alpns)
+          : this.#acceptPartner(socket, error, this.#partners.named(partners), as);
+      const peer = isDone ? verify() : "tls_error";
       if (typeof peer === "string") {
         refuse(peer);
         return;
@@ -319,7 +333,7 @@ export class MeshTls {
     const begin = (): boolean => {
       if (stream.isGone) return false;
       hasBegun = true;
-      const ALPNProtocols = wireAlpn([alpn]);
+      const ALPNProtocols = wireAlpn(alpns);
       acceptTls(this.#loop, {
         fd,
         data: stream,
@@ -351,11 +365,18 @@ export class MeshTls {
     const stream = socket.data;
     stream.handshakeDone();
     if (stream.isRefused) return; // we reset it, which the runtime reports as an error
-    const peer = this.#verify(socket, error, acceptor, fallback);
+    const serverName = socket.getServername?.() ?? "";
+    const partners = this.#partners.ofServerName(serverName);
+    // A partner's server name admits no member, and opens no protocol of the agents.
+    const peer =
+      partners.length === 0
+        ? this.#verify(socket, error, acceptor, fallback)
+        : socket.alpnProtocol === USER_ALPN
+          ? this.#acceptPartner(socket, error, partners, acceptor.identityFor(serverName))
+          : "no_alpn";
     if (typeof peer === "string") {
       // A name rejected by #serve was counted there. Its handshake ends here with an unspecific
       // error.
-      const serverName = socket.getServername?.() ?? "";
       const isCounted = peer === "tls_error" && acceptor.identityFor(serverName) === undefined;
       if (!isCounted) acceptor.onRefused(peer);
       const isUnknown = isCounted && serverName !== "";
@@ -404,6 +425,36 @@ export class MeshTls {
       tls: tlsParametersOf(socket),
       user: user?.facts,
     };
+  }
+
+  #acceptPartner(
+    socket: RawSocket,
+    error: Error | null,
+    partners: readonly Partner[],
+    as: string | undefined,
+  ): MeshPeer | MeshRefusal {
+    const peer = this.#verifyPartner(socket, error, partners);
+    if (typeof peer === "string") return peer;
+    const [serverName, alpn] = [socket.getServername?.() ?? "", socket.alpnProtocol || ""];
+    const at = socket.data.localAddress;
+    return { ...peer, serverName, alpn, as, at, tls: tlsParametersOf(socket) };
+  }
+
+  /** Also sets the stream's `peerExpiry`. The mesh's revocations name no partner's serial numbers. */
+  #verifyPartner(socket: RawSocket, error: Error | null, partners: readonly Partner[]) {
+    if (chainRefusal(error) === "tls_error") return "tls_error";
+    const leaf = socket.getPeerX509Certificate();
+    if (leaf === undefined) return "no_certificate";
+    const peer = this.#partners.verify(
+      partners,
+      { socket, leaf },
+      this.#trust,
+      this.#loop.wallMs(),
+    );
+    if (!peer.ok) return peer.error;
+    const { identity, partner, untilMs } = peer.value;
+    socket.data.peerExpiry = new PeerExpiry(untilMs, this.#loop);
+    return { identity, partner };
   }
 
   /** A user's certificate has no chain to the root, and is valid only for a tunnel to a named port. */
@@ -493,6 +544,7 @@ export class MeshTls {
   }
 
   #startTls(stream: TlsStream, fd: number, target: MeshTarget, context: Context): void {
+    const { partnerAlpn = target.alpn } = target;
     this.#runtime
       .connect({
         fd,
@@ -501,7 +553,7 @@ export class MeshTls {
         tls: {
           secureContext: context.context,
           serverName: target.serverName,
-          ALPNProtocols: wireAlpn([target.alpn]),
+          ALPNProtocols: wireAlpn(partnerAlpn === "" ? [] : [partnerAlpn]),
           rejectUnauthorized: false,
         },
         socket: this.#dialHandlers,
@@ -583,9 +635,7 @@ export class MeshTls {
   #dialled(socket: RawSocket, error: Error | null, target: MeshTarget): boolean {
     const stream = socket.data;
     const isStale = Number.parseInt(stream.dialling?.key ?? "", 10) < this.#trustedGeneration;
-    const refusal = isStale
-      ? "untrusted_issuer"
-      : (chainRefusal(error) ?? this.#dialRefusal(socket, target));
+    const refusal = isStale ? "untrusted_issuer" : this.#verifyDialled(socket, error, target);
     if (typeof refusal === "string") {
       stream.failDial(refusal);
       return false;
@@ -594,6 +644,17 @@ export class MeshTls {
     stream.handshakeDone();
     stream.handler.onOpen(stream);
     return true;
+  }
+
+  /** A target's identities are all the mesh's, or all partners'. */
+  #verifyDialled(socket: RawSocket, error: Error | null, target: MeshTarget) {
+    const { alpn, serverName, peers } = target;
+    const partners = this.#partners.ofIdentities(peers);
+    if (partners.length === 0) return chainRefusal(error) ?? this.#dialRefusal(socket, target);
+    const peer = this.#verifyPartner(socket, error, partners);
+    if (typeof peer === "string") return peer;
+    if (alpn !== ALPN_SIDECAR && alpn !== socket.alpnProtocol) return "no_alpn";
+    return peers.includes(peer.identity) ? { ...peer, serverName, alpn } : "wrong_identity";
   }
 
   #dialRefusal(socket: RawSocket, target: MeshTarget): MeshPeer | MeshRefusal {

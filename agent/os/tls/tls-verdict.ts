@@ -1,14 +1,14 @@
 // Decides whether a TLS peer's certificate is valid under Deno (tls-over-streams.ts). It verifies
 // the chain of a resumed session again, and reports expiry as CERT_HAS_EXPIRED.
+
 import { X509Certificate } from "node:crypto";
 import type { TLSSocket } from "node:tls";
 import { BoundedMap } from "#agent/base/bounded-map.ts";
+import { CHAIN_LENGTH_MAX, verifyToRoot } from "#agent/io/native-chain.ts";
 import { chainOf } from "./client-certificate.ts";
 import type { PeerCertificate } from "./tls-stream.ts";
 
 export type TlsError = Error & { code?: string };
-/** The leaf and six intermediates, as in a full handshake. */
-const CHAIN_LENGTH_MAX = 7;
 const VERIFIED_MAX = 4_096;
 /** Clients that passed a full handshake on this thread, by their leaf's fingerprint, oldest first. */
 const verified = new BoundedMap<string, { readonly roots: string; readonly untilMs: number }>(
@@ -80,37 +80,5 @@ export function chainsToRoot(
   const trusted = (
     roots.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? []
   ).map((pem) => new X509Certificate(pem));
-  let at = leaf;
-  for (let length = 1; length <= CHAIN_LENGTH_MAX; length++) {
-    if (!isCurrentlyValid(at) || !allowsClients(at)) return false;
-    const signed = at;
-    if (trusted.some((root) => isIssuer(root, signed))) return true;
-    const issuer = issuers.find((one) => one !== signed && signed.checkIssued(one));
-    if (issuer === undefined || !isIssuer(issuer, at)) return false;
-    at = issuer;
-  }
-  return false;
+  return verifyToRoot(leaf, issuers, trusted, Date.now()).ok;
 }
-
-// DER of OIDs. Deno's X509Certificate exposes neither extension. A match in another field can only
-// cause a rejection.
-const NAME_CONSTRAINTS = Buffer.from("0603551d1e", "hex");
-const EXTENDED_KEY_USAGE = Buffer.from("0603551d25", "hex");
-const CLIENT_AUTH = Buffer.from("06082b06010505070302", "hex");
-
-function allowsClients({ raw }: X509Certificate): boolean {
-  const at = raw.indexOf(EXTENDED_KEY_USAGE);
-  if (at !== raw.lastIndexOf(EXTENDED_KEY_USAGE)) return false;
-  // The byte before the OID is the low byte of the extension's length.
-  return at < 0 || raw.subarray(at, at + (raw[at - 1] ?? 0)).includes(CLIENT_AUTH);
-}
-
-/** Only a full handshake evaluates name constraints, so a CA with them is rejected here. */
-const isIssuer = (issuer: X509Certificate, of: X509Certificate): boolean =>
-  issuer.ca &&
-  !issuer.raw.includes(NAME_CONSTRAINTS) &&
-  of.checkIssued(issuer) &&
-  of.verify(issuer.publicKey);
-
-const isCurrentlyValid = ({ validFrom, validTo }: X509Certificate): boolean =>
-  Date.parse(validFrom) <= Date.now() && Date.now() < Date.parse(validTo);

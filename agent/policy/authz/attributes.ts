@@ -18,6 +18,8 @@ export interface ReachedPort extends CalledPort {
   readonly service?: string | undefined;
   /** Several services lead to this port. */
   readonly isShared?: true | undefined;
+  /** As in InboundPort. */
+  readonly exports?: readonly { readonly partner: string }[] | undefined;
 }
 
 export interface GatewayRoutes extends GatewayLookup {

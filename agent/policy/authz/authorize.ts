@@ -1,5 +1,5 @@
 // Enforces AuthorizationPolicy with Istio's semantics: DENY first, then ALLOW. Without any ALLOW
-// policy, everything is allowed, except for users: see sourcesFor().
+// policy, everything is allowed, except for users and partners: see sourcesFor().
 // https://istio.io/latest/docs/reference/config/security/authorization-policy/
 // For opaque TCP: https://istio.io/latest/docs/tasks/security/authorization/authz-tcp/
 
@@ -15,6 +15,7 @@ import type { Caller, RequestView } from "#agent/policy/request-view.ts";
 import type { AuthzInput, ReachedPort } from "./attributes.ts";
 import { isAnyOperation } from "./clauses.ts";
 import { appliesTo, firstMatchingPolicy, matchingPolicies } from "./matching-policies.ts";
+import { partnerOf } from "./partners.ts";
 import { otherReadings } from "./readings.ts";
 
 export type Verdict =
@@ -27,16 +28,18 @@ export type Verdict =
   | { readonly allowed: false; readonly policy: string; readonly reason: string };
 
 const OPEN: Verdict = { allowed: true };
-/** Stands for the policy in the denial of a user, if no ALLOW policy applies. */
+/** Stands for the policy in the denial of a user or a partner, if no ALLOW policy applies. */
 export const NO_ALLOW_POLICY = "none";
-const UNNAMED: Verdict = {
+const unnamed = (who: string): Verdict => ({
   allowed: false,
   policy: NO_ALLOW_POLICY,
-  reason: "no ALLOW policy applies, and a user needs one that names it",
-};
+  reason: `no ALLOW policy applies, and ${who} needs one that names it`,
+});
 
-const withoutAllowPolicy = ({ identity }: Caller): Verdict =>
-  isUserPrincipal(identity) ? UNNAMED : OPEN;
+function withoutAllowPolicy(call: Pick<AuthzInput, "caller" | "destination">): Verdict {
+  if (isUserPrincipal(call.caller.identity)) return unnamed("a user");
+  return partnerOf(call) === undefined ? OPEN : unnamed("a partner");
+}
 
 /** True for plaintext to a port that requires mTLS. */
 export const violatesStrictMtls = (caller: Caller, port: InboundPort): boolean =>
@@ -78,7 +81,7 @@ export function authorizeRequest(
   request: RequestView,
   serverName?: string,
 ): Verdict {
-  if (isOpen(authorization)) return withoutAllowPolicy(caller);
+  if (isOpen(authorization)) return withoutAllowPolicy({ caller, destination });
   return authorize(authorization, { caller, destination, request, serverName });
 }
 
@@ -92,7 +95,7 @@ export function authorizeConnection(
   destination: ReachedPort,
   serverName?: string,
 ): Verdict {
-  if (isOpen(authorization)) return withoutAllowPolicy(caller);
+  if (isOpen(authorization)) return withoutAllowPolicy({ caller, destination });
   return authorize(authorization, { caller, destination, request: undefined, serverName });
 }
 
@@ -131,12 +134,12 @@ export function decide(
     return { allowed: false, policy: denying, reason: `denied by ${denying}` };
   const allowing = findPolicy(allow, input, "allow")?.policy;
   if (allowing !== undefined) return { allowed: true, policy: allowing };
-  return allow.length === 0 ? withoutAllowPolicy(input.caller) : verdictWithoutMatch(allow, input);
+  return allow.length === 0 ? withoutAllowPolicy(input) : verdictWithoutMatch(allow, input);
 }
 
 function verdictWithoutMatch(allow: Authorization["allow"], input: AuthzInput): Verdict {
   const applicable = allow.filter((policy) => appliesTo(policy, input));
-  if (applicable.length === 0) return withoutAllowPolicy(input.caller);
+  if (applicable.length === 0) return withoutAllowPolicy(input);
   const names = applicable.map((policy) => policy.policy).join(", ");
   return { allowed: false, policy: names, reason: `not allowed by ${names}` };
 }

@@ -2,6 +2,7 @@
 // Enforcement (authorize.ts) and partial-call.ts share this code, so they always agree.
 // Results need no allocation. A clause that accepts more values needs wider globs in rule-conditions.ts.
 // https://istio.io/latest/docs/reference/config/security/authorization-policy/
+
 import { isUserPrincipal } from "#agent/api/security/user-principals.ts";
 import { unreachable } from "#agent/base/assert.ts";
 import type {
@@ -32,6 +33,7 @@ import {
 import type { AuthzInput, ReachedPort } from "./attributes.ts";
 import { appendAddress, clientAddress, FORWARDED_FOR } from "./client-address.ts";
 import { accountOf, namespaceOf, principalOf, trustDomainOf } from "./identity-parts.ts";
+import { namespacedIdentity, partnerOf, sourcesNaming } from "./partners.ts";
 import {
   comparedPath,
   type Matcher,
@@ -44,18 +46,19 @@ import {
 } from "./patterns.ts";
 
 export const reachedPort = (
-  { appPort, appAddress, trustedProxies, isGateway, isDynamic, protocol, services }: InboundPort,
-  address = appAddress,
+  port: InboundPort,
+  address = port.appAddress,
   service?: string,
 ): ReachedPort => ({
-  port: appPort,
+  port: port.appPort,
   address,
-  trustedProxies,
-  isGateway,
-  isDynamic,
-  isUdp: protocol === "udp" || undefined,
+  trustedProxies: port.trustedProxies,
+  isGateway: port.isGateway,
+  isDynamic: port.isDynamic,
+  isUdp: port.protocol === "udp" || undefined,
   service,
-  isShared: services.some((other) => other.service !== services[0]?.service) || undefined,
+  isShared: port.services.some((one) => one.service !== port.services[0]?.service) || undefined,
+  exports: port.exports,
 });
 
 export type Action = "allow" | "deny";
@@ -76,11 +79,13 @@ export function whyDropped(
   rule: AuthorizationRule,
   input: AuthzInput,
   action: Action,
-): "needs_http" | "unnamed_user" | "expired" | undefined {
+): "needs_http" | "unnamed_user" | "unnamed_partner" | "expired" | undefined {
   if (action !== "allow") return undefined;
   const { identity, wallMs } = input.caller;
   if (isUserPrincipal(identity) && sourcesFor(rule, input, action).length === 0)
     return "unnamed_user";
+  if (partnerOf(input) !== undefined && sourcesFor(rule, input, action).length === 0)
+    return "unnamed_partner";
   if (rule.expiresAtMs !== undefined && (wallMs === undefined || wallMs() >= rule.expiresAtMs))
     return "expired";
   // Istio drops a whole ALLOW rule for TCP if any part of it needs HTTP.
@@ -90,13 +95,20 @@ export function whyDropped(
 export const isDropped = (rule: AuthorizationRule, input: AuthzInput, action: Action): boolean =>
   whyDropped(rule, input, action) !== undefined;
 
-/** The sources that may match the caller. Only its exact name, or a group's, can admit a user. */
+/**
+ * The sources that may match the caller. Only its exact name, or a group's, can admit a user, and
+ * only a source that names a partner can admit its callers.
+ */
 export function sourcesFor(
   { from }: AuthorizationRule,
-  { caller }: AuthzInput,
+  input: AuthzInput,
   action: Action,
 ): readonly SourceMatch[] {
-  if (action !== "allow" || !isUserPrincipal(caller.identity)) return from;
+  if (action !== "allow") return from;
+  const partner = partnerOf(input);
+  if (partner !== undefined) return sourcesNaming(from, partner);
+  const { caller } = input;
+  if (!isUserPrincipal(caller.identity)) return from;
   return from.filter(({ principals = [] }) => isAnyName(principals, caller, isSameName));
 }
 
@@ -143,13 +155,14 @@ export function isAnyOperation(
 export function sourceMatches(source: SourceMatch, input: AuthzInput): boolean {
   const { identity, address } = input.caller;
   const { remoteIpBlocks, notRemoteIpBlocks } = source;
+  const namespaced = namespacedIdentity(input, source);
   return (
     principalMatches(source.principals, source.notPrincipals, input.caller) &&
-    isListed(source.namespaces, source.notNamespaces, identity, namespaceOf, matchesAnywhere) &&
+    isListed(source.namespaces, source.notNamespaces, namespaced, namespaceOf, matchesAnywhere) &&
     isListed(
       source.serviceAccounts,
       source.notServiceAccounts,
-      identity,
+      namespaced,
       accountOf,
       matchesExactly,
     ) &&
@@ -373,9 +386,9 @@ export function conditionValue(key: ConditionMatch["key"], input: AuthzInput): s
     case "source.principal":
       return principalOf(caller.identity);
     case "source.namespace":
-      return namespaceOf(caller.identity);
+      return namespaceOf(namespacedIdentity(input));
     case "source.serviceAccount":
-      return accountOf(caller.identity);
+      return accountOf(namespacedIdentity(input));
     case "source.trustDomain":
       return trustDomainOf(caller.identity);
     case "destination.ip":

@@ -39,6 +39,7 @@ import { instancesOf, warnAboutHeadlessRoutes } from "./services/headless.ts";
 import { compileHealthChecks } from "./services/health-checks.ts";
 import { withMeshNamesResolved } from "./services/mesh-name-endpoints.ts";
 import { Networks } from "./services/networks.ts";
+import { compilePartners } from "./services/partners.ts";
 import { PeerAuthentications } from "./services/peer-authentication.ts";
 import { proxyHeadersOf } from "./services/probe-routes.ts";
 import {
@@ -176,6 +177,7 @@ export function compile(input: CompileInput, work?: WorkMeter): Compiled {
       version: input.version,
       trustDomain,
       ...(trustedNamespaces.length === 0 ? {} : { trustedNamespaces }),
+      ...compilePartners(sources.TrustDomain, host.name),
       host: {
         ...host,
         identity: hostIdentity(trustDomain, host.name),
@@ -237,7 +239,7 @@ function compileRouting(input: CompileInput, model: Model) {
   const ownNetwork = networksOfHosts(input.resources, (title, reason) =>
     problems.warn(title, `metadata.labels["${NETWORK}"]`, reason),
   ).get(input.host.name);
-  const networks = new Networks(ownNetwork, input.mesh.networkGateways);
+  const networks = new Networks(ownNetwork, input.mesh.networkGateways, input.mesh.partnerGateways);
   const clusters = new Clusters({
     services,
     networks,
@@ -245,6 +247,7 @@ function compileRouting(input: CompileInput, model: Model) {
     backendTls: new BackendTlsPolicies(sources, { services, hosts, problems }),
     peerAuthentications,
     trustDomain,
+    partners: sources.TrustDomain.map(({ name }) => name),
     commonNamespace: COMMON_NAMESPACE,
     slots: input.slots,
     problems,
@@ -311,7 +314,12 @@ function compileInbound(input: CompileInput, model: Model, routing: Routing) {
   const mesh = { ...input.mesh, extAuthzProviders };
   const workloads = compileWorkloads({ ...input, ...serving, mesh });
   const { clusters, networks } = routing;
-  const neighbours = new AutoPassthrough({ services, clusters, network: networks.own });
+  const neighbours = new AutoPassthrough({
+    services,
+    clusters,
+    network: networks.own,
+    trustDomains: sources.TrustDomain,
+  });
   const deps = { ...serving, ...routing, workloads, neighbours };
   return { workloads, gateways: compileGateways(deps), udpGateways: compileUdpGateways(deps) };
 }

@@ -54,6 +54,8 @@ function droppedMiss(
   if (why === "needs_http") return clauseMiss("", ["HTTP conditions"], "no HTTP");
   if (why === "expired")
     return clauseMiss("", [`a user before ${new Date(expiresAtMs).toISOString()}`], "no such call");
+  if (why === "unnamed_partner")
+    return clauseMiss("from", ["no source that names the partner"], caller.identity ?? "");
   const named = from.flatMap(({ principals = [] }) => principals.filter(isUserPrincipal));
   const names = [caller.identity, ...(caller.groups ?? [])].join(", ");
   return clauseMiss("from", named.length > 0 ? named : ["no user or group by name"], names);

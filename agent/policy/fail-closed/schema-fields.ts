@@ -545,6 +545,16 @@ export const SCHEMA_FIELDS: Readonly<Record<string, Fields>> = {
     namespaces: "texts",
     addressRange: "text",
   },
+  "TrustDomain": {
+    servers: "list",
+    trustDomain: "text",
+    roots: "list",
+    exports: "list",
+  },
+  "TrustDomain.bundleEndpoint": {
+    url: "text",
+    spiffeId: "text",
+  },
   "Workload": {
     hosts: "list",
     serviceAccount: "text",

@@ -412,13 +412,19 @@ export class Tables {
 
   #findByServerName(serverName: string, isUdp: boolean): InboundAt | undefined {
     const name = parseServerName(serverName);
-    const { workloads, endpoints, host } = this.snapshot;
-    if (name === undefined || (name.host ?? hostLabel(host.name)) !== hostLabel(host.name))
-      return undefined;
+    const { workloads, endpoints, host, partners } = this.snapshot;
+    if (name === undefined) return undefined;
     const workload = workloads.findIndex(
       (w) => w.name === name.workload && w.namespace === name.namespace,
     );
     const own = this.#namedPort(workload, name, isUdp);
+    if (name.host !== undefined && name.host !== hostLabel(host.name)) {
+      const caller = partners?.find(({ label }) => label === name.host)?.name;
+      const isExported = own?.port.exports?.some(
+        ({ partner, service }) => partner === caller && service === own.namedService,
+      );
+      return isExported ? own : undefined;
+    }
     if (own !== undefined) return own;
     if (name.service === DYNAMIC_SERVICE && !isUdp)
       return this.dynamicInbound(`${name.namespace}/${name.workload}`, name.port);

@@ -36,6 +36,8 @@ export type Arrival =
       readonly address: string;
       readonly port: number;
       readonly as: string | undefined;
+      /** Set if the client is a partner's app. The port must be exported to that partner. */
+      readonly partner?: string | undefined;
     }
   /**
    * `caller` is an identity that this host vouches for itself, such as that of a local container.
@@ -100,8 +102,7 @@ export function inboundFor(view: MeshView, arrival: Arrival): Inbound | undefine
   const workload = at === undefined ? undefined : view.snapshot.workloads[at.workload];
   if (at === undefined || workload === undefined || isMisdirected(at, arrival)) return undefined;
   if (arrival.is === "tunnel" && !isAt(view, at, arrival.address)) return undefined;
-  if ("as" in arrival && arrival.as !== undefined && arrival.as !== workload.identity)
-    return undefined;
+  if ("as" in arrival && !mayEnter(arrival, workload, at.port)) return undefined;
   const reached = reachedPort(at.port, dialledAddress(arrival), at.namedService);
   const isSanitizedByPeer =
     arrival.is === "mesh" && (arrival.alpn === ALPN_HTTP || arrival.alpn === ALPN_HTTP2_APP);
@@ -120,6 +121,14 @@ export function inboundFor(view: MeshView, arrival: Arrival): Inbound | undefine
     serverName,
   };
 }
+
+const mayEnter = (
+  { as, partner }: Extract<Arrival, { as: unknown }>,
+  { identity }: LocalWorkload,
+  { exports = [] }: InboundPort,
+): boolean =>
+  (as ?? identity) === identity &&
+  (partner === undefined || exports.some((one) => one.partner === partner));
 
 /**
  * Resolves an arrival again in a new snapshot. Returns undefined if the connection could no longer

@@ -455,7 +455,7 @@ function meshTargetOf(
   { address, host }: Endpoint,
   mesh: MeshRoute,
   alpn: string,
-  { identity, connectTimeoutMs, plain: { keepalive } }: DialSettings,
+  { identity, connectTimeoutMs, plain: { keepalive, wireProtocol } }: DialSettings,
 ): MeshTarget {
   const { serverName, tunnelTo, gateways, isSidecar, otherIdentities = [] } = mesh;
   return {
@@ -465,6 +465,7 @@ function meshTargetOf(
     as: identity,
     serverName,
     alpn: isSidecar ? ALPN_SIDECAR : tunnelTo === undefined ? alpn : ALPN_HBONE,
+    ...(isSidecar && mesh.partner && { partnerAlpn: wireProtocol === "http2" ? "h2" : "" }),
     peers: [mesh.identity, ...otherIdentities],
     ...(keepalive && { keepalive }),
     ...(tunnelTo === undefined ? {} : { tunnelTo }),

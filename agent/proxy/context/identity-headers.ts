@@ -1,6 +1,8 @@
 // Builds the headers that identify the client to an app and to ext_authz providers:
 // x-forwarded-client-cert, x-forwarded-for and x-forwarded-proto.
+
 import { appendAddress } from "#agent/policy/authz/client-address.ts";
+import { partnerOf } from "#agent/policy/authz/partners.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
 import type { HeaderField } from "#agent/policy/routing.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
@@ -87,8 +89,10 @@ export function isGateway({ view, isSanitizedByPeer }: Inbound, { identity }: Ca
 }
 
 /** True if the response may leave the mesh, so that it must name no policy. */
-export const isPublic = ({ inbound, caller: { identity } }: FilterRequest): boolean =>
-  identity === undefined || inbound.view.snapshot.gatewayIdentities?.includes(identity) === true;
+export const isPublic = ({ inbound, caller }: FilterRequest): boolean =>
+  caller.identity === undefined ||
+  inbound.view.snapshot.gatewayIdentities?.includes(caller.identity) === true ||
+  partnerOf({ caller, destination: inbound.reached }) !== undefined;
 
 /** Room for x-request-id and the other fields that every head gets. */
 const OTHER_BYTES = 512;

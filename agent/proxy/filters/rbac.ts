@@ -12,8 +12,8 @@ import { FAILURES } from "#agent/proxy/upstream/failure.ts";
 import type { FilterFactory } from "./factory.ts";
 
 export const rbac: FilterFactory = {
-  create: ({ authorization }, _port, { deps }) =>
-    isOpen(authorization) ? undefined : new RbacFilter(deps.metrics),
+  create: ({ authorization }, { exports }, { deps }) =>
+    isOpen(authorization) && exports === undefined ? undefined : new RbacFilter(deps.metrics),
 };
 
 class RbacFilter implements HttpFilter {

@@ -1,5 +1,7 @@
 // What the upstream attempts need from their request and its client.
+
 import type { RequestView } from "#agent/policy/request-view.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
 import type { PreambleBytes, UpstreamPreamble } from "#agent/proxy/connection/upstream-preamble.ts";
 import type { Failure } from "#agent/proxy/upstream/failure.ts";
 import type { Target, UpstreamListener } from "#agent/proxy/upstream/http-upstream.ts";
@@ -47,6 +49,6 @@ export interface AttemptedRequest extends UpstreamListener {
   /** Re-arms the timer, because a deadline may have moved earlier. */
   armNext(): void;
   isPastDeadline(nowMs: number): boolean;
-  fail(failure: Failure): void;
+  fail(failure: Failure, fields?: readonly HeaderField[]): void;
   cut(failure: Failure, flag?: string): void;
 }

@@ -15,6 +15,7 @@ import { SendBuffer } from "#agent/proxy/buffers/send-buffer.ts";
 import {
   dialFault,
   FAULTS,
+  isUnprocessedByPartner,
   LOST_RACE,
   resetFault,
   responseFault,
@@ -363,8 +364,10 @@ export class Attempts implements Waiter {
     if (this.#recoverIfUnprocessed()) return true;
     const { plan, grpc } = this.#exchange;
     const { target, stream } = this;
-    if (plan?.retry === undefined || target === undefined) return false;
     const head = this.#context.responseHead;
+    if (target === undefined) return false;
+    if (isUnprocessedByPartner(target, head)) return this.#recover(FAULTS.unprocessed);
+    if (plan?.retry === undefined) return false;
     const grpcStatus = (grpc.hasStatus ? statusInHead(head) : undefined) ?? "";
     if (status < 400 && grpcStatus === "" && plan.retry.statusCodes.length === 0) return false;
     const fault = responseFault(target, stream, head, {
@@ -414,7 +417,7 @@ export class Attempts implements Waiter {
       if (fault.reachedApp === "no") this.#exchange.onUnprocessed();
       else connection.from.agent?.mark(MARK.appReset);
     }
-    this.#exchange.fail(failure);
+    this.#exchange.fail(failure, fault.reachedApp === "no" ? plan?.unprocessedFields : undefined);
   }
 
   /** Begins the next attempt. Returns false, and changes nothing, if none follows. */

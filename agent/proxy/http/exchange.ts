@@ -12,6 +12,7 @@ import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import type { SchedulingGroup } from "#agent/base/scheduling-group.ts";
 import { Deadline, type Due } from "#agent/base/timer-wheel.ts";
 import { hashPathPattern } from "#agent/contracts/logs/path-pattern.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
 import { BodyReader } from "#agent/protocol/http1/body.ts";
 import type { RequestHead } from "#agent/protocol/http1/head.ts";
 import {
@@ -433,7 +434,7 @@ export class Exchange
 
   // ---- completion
 
-  fail(failure: Failure): void {
+  fail(failure: Failure, fields?: readonly HeaderField[]): void {
     // Inside forward() the head is still in the sender, where the reply may overwrite it.
     const { sender } = this.#context;
     if (this.state === "trying" && this.requestBytes === 0)
@@ -441,7 +442,7 @@ export class Exchange
     const isSpent = this.attempts.areExhausted && failure.side !== "downstream";
     this.flags = isSpent ? withRetriesExhausted(failure.flag) : failure.flag;
     this.details = failure.details;
-    this.responseForwarder.replyWithFailure(failure);
+    this.responseForwarder.replyWithFailure(failure, fields);
   }
 
   /**

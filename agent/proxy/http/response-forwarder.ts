@@ -4,6 +4,7 @@
 import { hasMark } from "#agent/base/net/net.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { PEER_FAULT } from "#agent/contracts/health/call-fault.ts";
+import type { HeaderField } from "#agent/policy/routing.ts";
 import { grpcStatusOfHttp } from "#agent/protocol/grpc.ts";
 import type { ResponseHead } from "#agent/protocol/http1/head.ts";
 import { FAILURES, type Failure } from "#agent/proxy/upstream/failure.ts";
@@ -282,12 +283,12 @@ export class ResponseForwarder implements ResponseReceiver {
     this.#sendReply(this.#watchedReply(reply));
   }
 
-  replyWithFailure(failure: Failure): void {
+  replyWithFailure(failure: Failure, fields: readonly HeaderField[] = []): void {
     const edits = finishEdits(
       this.#exchange.plan?.responseEdits ?? [],
       this.#responseInfo(failure.status),
     );
-    this.#completeWith(localReply(failure, fieldsOf(edits)));
+    this.#completeWith(localReply(failure, [...fieldsOf(edits), ...fields]));
   }
 
   /** Ends the response with a filter's reply. Returns false if only a reset can end it. */

@@ -5,6 +5,7 @@
 // detects it. On other ports the bytes are opaque.
 // The CONNECT headers that describe the client (baggage, forwarded) are ignored
 // (docs/design/mesh-protocol.md).
+
 import { isIpv6Text, parseIpv4 } from "#agent/base/net/ip-text.ts";
 import type { MeshPeer, OriginalDestination, Stream } from "#agent/base/net/net.ts";
 import { hasExportedPort, type InboundPort } from "#agent/policy/local-workload.ts";
@@ -15,6 +16,7 @@ import type { MeshView } from "#agent/proxy/context/mesh-view.ts";
 import type { ProxyContext, RefusalReason } from "#agent/proxy/context/proxy-context.ts";
 import { Http2Downstream } from "#agent/proxy/http/http2-downstream.ts";
 import { serveInbound } from "./inbound.ts";
+import { servePartner } from "./partner.ts";
 import { servePortForward } from "./port-forward.ts";
 import { relayInboundTcp } from "./tcp.ts";
 
@@ -30,10 +32,12 @@ const NO_DESTINATION = { address: "", port: 0 };
  * the peer.
  */
 export function serveHbone(proxy: ProxyContext, stream: Stream, peer: MeshPeer): void {
-  if (peer.user !== undefined) {
-    servePortForward(proxy, stream, peer);
-    return;
-  }
+  if (peer.user !== undefined) servePortForward(proxy, stream, peer);
+  else if (peer.partner !== undefined) servePartner(proxy, stream, peer);
+  else serveMember(proxy, stream, peer);
+}
+
+function serveMember(proxy: ProxyContext, stream: Stream, peer: MeshPeer): void {
   const handler = {
     refresh() {}, // each tunnel is authorized separately
     /** Envoy pools by address, so it must reconnect to see another identity. */

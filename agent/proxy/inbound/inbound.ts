@@ -4,8 +4,10 @@
 import type { Stream } from "#agent/base/net/net.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
 import { STOPPING_SLOT } from "#agent/base/slots.ts";
+import { UNPROCESSED_FIELD } from "#agent/contracts/mesh/partner.ts";
 import { RequestFamily } from "#agent/observe/metrics/request-metrics.ts";
 import { hasAllowPolicy } from "#agent/policy/authz/kept-out.ts";
+import { partnerOf } from "#agent/policy/authz/partners.ts";
 import { fieldBytes } from "#agent/policy/jwt/token-output.ts";
 import { findListenerSettings, type ListenerSettings } from "#agent/policy/listener-settings.ts";
 import type { Caller, RequestView } from "#agent/policy/request-view.ts";
@@ -46,6 +48,7 @@ import {
   plainPlan,
 } from "#agent/proxy/http/request/traffic-plan.ts";
 import { FAILURES } from "#agent/proxy/upstream/failure.ts";
+import { ALPN_HBONE } from "#agent/proxy/upstream/mesh-alpn.ts";
 import { relayInboundTcp, relayInboundTls } from "./tcp.ts";
 import { terminateInboundTls } from "./tls.ts";
 
@@ -93,7 +96,7 @@ function protocolAt(
   arrival: Arrival,
 ): WireProtocol | undefined {
   if (port.protocol !== "auto") return port.protocol === "http" ? "http" : "opaque";
-  if (arrival.is !== "mesh") return undefined;
+  if (arrival.is !== "mesh" || arrival.alpn === ALPN_HBONE) return undefined;
   return isSanitizedByPeer === true ? "http" : "opaque"; // the client's agent has already detected the protocol
 }
 
@@ -185,7 +188,14 @@ class InboundHandler implements RequestHandler {
 
   #buildPlan(): ForwardPlan {
     const cluster = appCluster(this.#proxy, this.#inbound, this.#arrival, this.#caller);
-    return plainPlan("default", cluster);
+    const plan = plainPlan("default", cluster);
+    const [arrival, call] = [
+      this.#arrival,
+      { caller: this.#caller, destination: this.#inbound.reached },
+    ];
+    return arrival.is === "mesh" && partnerOf(call) !== undefined
+      ? { ...plan, unprocessedFields: [[UNPROCESSED_FIELD, arrival.serverName]] }
+      : plan;
   }
 
   fieldsFor(head: RequestHead, { request: { drops, tail } }: ForwardPlan): Uint8Array {

@@ -22,6 +22,7 @@ import type { ProxyContext } from "#agent/proxy/context/proxy-context.ts";
 import { assignInbound } from "#agent/proxy/context/stream-groups.ts";
 import { Http2Downstream } from "#agent/proxy/http/http2-downstream.ts";
 import { serveInbound } from "./inbound.ts";
+import { readinessOf } from "./readiness.ts";
 import { denyInboundTcp, relayInboundTcp } from "./tcp.ts";
 
 /** Expiry is polled, so that a corrected clock takes effect. */
@@ -81,7 +82,7 @@ class UserSession {
   /** The client then asks for the endpoints again, and prefers a ready one. */
   get isObsolete(): boolean {
     const inbound = this.#findPort();
-    return inbound === undefined || readinessOf(inbound).isAvoided;
+    return inbound === undefined || readinessOf(inbound).isUnready || !!inbound.workload.isDrained;
   }
 
   #authorize({ workload, at, reached }: Inbound) {
@@ -106,6 +107,8 @@ class UserSession {
     }
     const access = this.#authorize(inbound);
     if (!access.allowed) this.#deny(tunnel, inbound, access);
+    // A grant on a database's replicas must not reach its primary. Otherwise a user may connect to
+    // an app that is not ready, to repair it.
     else if (readinessOf(inbound).rejects) reject(tunnel, UNAVAILABLE, "it is not ready");
     else if (isCheck) {
       tunnel.open();
@@ -198,24 +201,6 @@ class UserSession {
       tunnel.abort();
     }
   }
-}
-
-/**
- * A service's own probe selects a role, so a grant on a database's replicas must not reach its
- * primary. Otherwise a user may connect to an app that is not ready, to repair it.
- */
-function readinessOf({ view: { snapshot }, workload, at }: Inbound) {
-  const service = snapshot.services[at.service ?? -1]?.name ?? "";
-  const probe =
-    workload.probes?.find((one) => one.service === service) ??
-    workload.probes?.find((one) => one.service === undefined);
-  const isReady = probe === undefined || snapshot.ownReadiness?.[probe.name];
-  const closes = probe?.closes?.includes(service) === true;
-  return {
-    isAvoided: isReady === false || workload.isDrained === true,
-    rejects: isReady !== true && (closes || probe?.service !== undefined),
-    closes: isReady === false && closes,
-  };
 }
 
 function reject(tunnel: AcceptedTunnel, status: number, reason: string): void {

@@ -1,7 +1,8 @@
 // Accepts the mTLS of Istio's sidecars and gateways on an exported app port
 // (docs/design/sources.md). Their ClientHello offers the ALPN protocol `istio`, and the app's bytes
-// follow inside. The port selects the certificate. Every other connection continues unchanged,
-// including the app's own TLS.
+// follow inside. The port selects the certificate. The apps of a partner without agents connect in
+// the same way, with their own ALPN. Every other connection continues unchanged, including the app's
+// own TLS.
 import type { Stream } from "#agent/base/net/net.ts";
 import { readServerName } from "#agent/proxy/connection/server-name.ts";
 import {
@@ -18,10 +19,36 @@ type Plain = Extract<Arrival, { is: "plain" }>;
 /** False for this host's own clients, and for an HTTP connection from another thread. */
 export const mayBeSidecar = (
   { context }: ProxyContext,
-  { at }: Inbound,
+  inbound: Inbound,
   { caller }: Plain,
   stream: Stream,
-): boolean => at.port.isExported === true && caller === undefined && !context.resumed.has(stream);
+): boolean =>
+  (inbound.at.port.isExported === true || partnersAt(inbound) !== undefined) &&
+  caller === undefined &&
+  !context.resumed.has(stream);
+
+/**
+ * The partners without agents to which the port is exported. Their ClientHello looks like any other,
+ * so it is theirs only where no client could send the app's own TLS.
+ */
+function partnersAt({ view, at: { port } }: Inbound): readonly string[] | undefined {
+  if (port.exports === undefined || (port.protocol !== "http" && port.mtls !== "strict"))
+    return undefined;
+  const names = (view.snapshot.partners ?? [])
+    .filter(({ name, label }) => !label && port.exports?.some(({ partner }) => partner === name))
+    .map(({ name }) => name);
+  return names.length === 0 ? undefined : names;
+}
+
+/** Undefined: the ClientHello is for the app. */
+function settingsFor(inbound: Inbound, offersIstio: boolean) {
+  const { at, workload } = inbound;
+  // Never `istio-peer-exchange`, after which the sidecar would send a metadata preamble.
+  if (offersIstio && at.port.isExported) return { as: workload.identity, alpns: ["istio"] };
+  const partners = partnersAt(inbound);
+  const alpns = at.port.protocol === "http" ? ["h2", "http/1.1"] : [];
+  return partners && { as: workload.identity, alpns, partners };
+}
 
 /** `serve` takes over a sidecar's decrypted stream, or else the original one. */
 export function detectSidecar(
@@ -38,18 +65,19 @@ export function detectSidecar(
   const destinationKey = `sidecar at ${appPort}`;
   const options = { destinationKey, isNeeded: true, timeoutMs, mayServerSpeakFirst };
   readServerName(stream, context, options, (hello) => {
-    if (hello.is !== "hello" || hello.offersIstio !== true) {
+    const settings = hello.is === "hello" && settingsFor(inbound, hello.offersIstio === true);
+    if (!settings) {
       serve(stream, arrival);
       return;
     }
-    const as = inbound.workload.identity;
-    // Never `istio-peer-exchange`, after which the sidecar would send a metadata preamble.
-    new Handshake(proxy, stream, { as, alpn: "istio" }, deps.terminateMeshTls, {
+    new Handshake(proxy, stream, settings, deps.terminateMeshTls, {
       offer: { destinationKey, serverName: hello.serverName },
       onEstablished: (decrypted, _certificate, isResumed) => {
         deps.metrics.counter("ironmesh_mesh_handshakes_total").add();
         if (isResumed) deps.metrics.counter("ironmesh_mesh_resumed_total").add();
-        serve(decrypted, { is: "sidecar", address: arrival.address, port: arrival.port, as });
+        const { address, port } = arrival;
+        const partner = decrypted.mesh?.partner;
+        serve(decrypted, { is: "sidecar", address, port, as: settings.as, partner });
       },
       refused: (reason, claimed) => {
         deps.metrics.counter("ironmesh_mesh_refused_total", { reason }).add();

@@ -13,7 +13,7 @@ import {
   type ResponseCounters,
   type Traffic,
 } from "#agent/observe/metrics/request-metrics.ts";
-import { hasAuditOrDryRun, isOpen } from "#agent/policy/authorization-rules.ts";
+import { hasAuditOrDryRun } from "#agent/policy/authorization-rules.ts";
 import {
   authorizeConnection,
   needsServerName,
@@ -74,7 +74,6 @@ function deniedBy(
   const serverName = inbound.serverName ?? nameIn(sni);
   if (isNew && hasAuditOrDryRun(authorization))
     policyLog.record(workload, { caller, destination, request: undefined, serverName });
-  if (isOpen(authorization)) return undefined;
   if (at.port.isTls === true && sni?.is !== "hello" && needsServerName(authorization))
     return { cause: "connection", by: (sni?.is ?? "not_tls") satisfies RefusalReason };
   const verdict = authorizeConnection(authorization, caller, destination, serverName);

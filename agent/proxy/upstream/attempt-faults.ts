@@ -8,6 +8,7 @@ import {
   UNREACHABLE,
 } from "#agent/base/net/net.ts";
 import { MARK } from "#agent/base/net/stream-capabilities.ts";
+import { UNPROCESSED_FIELD } from "#agent/contracts/mesh/partner.ts";
 import { isIstioPeer } from "#agent/policy/clusters.ts";
 import type { ResponseHead } from "#agent/protocol/http1/head.ts";
 import type { AttemptFault } from "#agent/resilience/next-attempt.ts";
@@ -89,6 +90,10 @@ export const responseFault = (
   reachedApp: "maybe",
   transient: !response.isLimited && isReplyOfUpdate(endpoint, head) ? "update" : undefined,
 });
+
+/** A partner's agent reports in a header what a member reports with MARK.unprocessed. */
+export const isUnprocessedByPartner = ({ endpoint: { mesh } }: Target, head: ResponseHead) =>
+  mesh?.partner !== undefined && head.joined(UNPROCESSED_FIELD) === mesh.serverName;
 
 /** Why the destination's agent has responded instead of its app, if it has reported that. */
 function readAppFailure(stream: Stream | undefined): FailedResponse["appFailure"] {

@@ -24,7 +24,7 @@ import { clusterReport } from "./report.ts";
 const SYNC_WITHIN_MS = 60_000;
 const POLL_MS = 200;
 
-const collectNames = (text: string, earlier: string[] = []) => [
+export const collectNames = (text: string, earlier: string[] = []) => [
   ...new Set([...earlier, ...text.split(",")]),
 ];
 

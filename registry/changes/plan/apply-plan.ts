@@ -18,6 +18,7 @@ import { deletedWithPending } from "#registry/pending/other-changes.ts";
 import { withStatuses } from "#registry/rollout/rollout-steps.ts";
 import { keyOf, type MeshState } from "#registry/store/store.ts";
 import type { ApplyRequest, Computed, PlannedChange, Refusal } from "./change.ts";
+import { withPartnerStatuses } from "./trust-domains.ts";
 
 export interface ApplyInput {
   /** The request's documents after parsing, and their warnings. */
@@ -49,7 +50,7 @@ export async function planApply(
   // A restored resource retains its creation time, which decides between conflicting rules.
   const aged = withCreationTimes(members, new Map([...earlier, ...before]), nowMs);
   await pauseAfter(documents.length);
-  const dated = withStatuses(aged, before, nowMs);
+  const dated = withPartnerStatuses(withStatuses(aged, before, nowMs), before, nowMs);
   const results = await mapInSlices(dated, (document): AppliedResource => {
     const ref = refOf(document);
     return { ref, change: changeOf(before.get(ref), document) };

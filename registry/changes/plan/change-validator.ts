@@ -16,6 +16,7 @@ import { withNameAdvice } from "#registry/changes/review/name-advice.ts";
 import { reviewChange } from "#registry/changes/review/review.ts";
 import { NOT_UNDOABLE, type Sealing, sealEdits } from "#registry/changes/undo-log.ts";
 import { type Fleet, sizeProblems } from "#registry/changes/version-skew.ts";
+import { documentsOf } from "#registry/model/document-index.ts";
 import { excessDynamicAddresses } from "#registry/model/dynamic-ports.ts";
 import { editsOf } from "#registry/model/edits.ts";
 import { selectionProblems } from "#registry/model/selected-hosts.ts";
@@ -37,6 +38,7 @@ import type { MeshState } from "#registry/store/store.ts";
 import { applyRows, changedRows, commitChanges } from "#registry/store/tables.ts";
 import type { Author, Change, Computed, Refusal, Stage } from "./change.ts";
 import { hostsAfterProbeChanges } from "./probe-changes.ts";
+import { trustDomainProblems } from "./trust-domains.ts";
 
 export interface ValidatorDeps {
   readonly clock: Clock;
@@ -138,6 +140,9 @@ export class ChangeValidator {
     const revoking = this.#withRevocations(state, given, by);
     const computed = { ...revoking, change: this.#withReadiness(state, revoking.change) };
     await pauseAfter(computed.change.put.length);
+    const all = () => documentsOf(stateAfter(state, computed.change).resources);
+    const problems = trustDomainProblems(computed.change.put, all, this.#settings.trustDomain);
+    if (problems.length > 0) return err<Refusal>({ code: "invalid_resource", problems });
     const planned = await this.#plan(state, computed);
     if (!planned.ok) return planned;
     const pending = pendingBeside(state, revoking.change);

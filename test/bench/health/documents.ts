@@ -1,4 +1,4 @@
-// The resources of the working mesh. They cover all kinds except KubernetesCluster.
+// The resources of the working mesh. They cover all kinds except KubernetesCluster and TrustDomain.
 import { parse } from "yaml";
 import { type Kind, typeOf } from "#agent/api/kinds.ts";
 import { APPS, type App, BATCH, CLIENTS, ISSUER, OUTSIDE_ADDRESS } from "./topology.ts";

@@ -47,7 +47,8 @@ function spawnLoad(to: string) {
 
 async function startLoad(): Promise<void> {
   url = `http://${(await mesh.vipOf("web.default.mesh")).vip4}/`;
-  spawnLoad(url);
+  // Slowness is relative to the baseline. A fast app would let a busy machine roll back a good change.
+  spawnLoad(`${url}slow/200`);
   await mesh.curl(url); // a change is staged only if it affects a recorded call
 }
 

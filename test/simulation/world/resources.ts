@@ -51,6 +51,7 @@ const TABLE: Record<Kind, Variants | string> = {
   BackendTLSPolicy: "no simulated app speaks TLS",
   OIDCAuthentication: "no OpenID provider is simulated",
   KubernetesCluster: "no cluster is simulated",
+  TrustDomain: "one mesh is simulated; registry/federation/generated.test.ts has pairs of them",
   TaskWorkload: "no cgroups are simulated",
 };
 

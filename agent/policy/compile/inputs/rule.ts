@@ -1,7 +1,7 @@
 // A resource as the compiler sees it, and the list that collects compile errors.
 
 import type { RejectionReason } from "#agent/api/gateway-api/status.ts";
-import type { RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
+import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { FailClosedResource } from "#agent/api/session/session.ts";
 import type { Problem } from "#agent/base/result.ts";
 import type { WorkMeter } from "./work-meter.ts";
@@ -14,7 +14,7 @@ export interface Rule<Spec> {
   /** `Kind namespace/name`. */
   readonly title: string;
   readonly spec: Spec;
-  readonly status?: RolloutStatus | undefined;
+  readonly status?: ResourceDocument["status"] | undefined;
   /** The spec is the fail-closed form of a resource that this build supports only in part. */
   readonly isFailClosed?: true;
 }

@@ -1,7 +1,9 @@
 // Applies Rollouts to routes. Traffic that a route sends to the old version, or to its whole
 // service, is split between both versions. The route's own weights between the two are ignored
 // meanwhile. Routes to the new version alone are unchanged, for example testers matched by header.
+
 import type { RolloutSpec } from "#agent/api/ironmesh/rollout.ts";
+import { rolloutStatusOf } from "#agent/api/schema/document.ts";
 import { SLOTS_PER_BLOCK, type SlotDraft } from "#agent/policy/compile/inputs/allocators.ts";
 import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { Clusters } from "#agent/policy/compile/services/clusters.ts";
@@ -63,7 +65,7 @@ export class Rollouts {
       problems.warn(rule.title, "spec.from.host", reason);
       return;
     }
-    const percent = rule.status?.weight ?? 0;
+    const percent = rolloutStatusOf(rule)?.weight ?? 0;
     const at = percent > 0 && percent < 100 ? this.#run(rule, percent) : undefined;
     this.#shifts.push({ title: rule.title, from, to, percent, at });
   }
@@ -91,7 +93,7 @@ export class Rollouts {
     { namespace, name, title, spec, status }: Rule<RolloutSpec>,
     percent: number,
   ): number | undefined {
-    const sinceMs = status?.sinceMs ?? 0;
+    const sinceMs = rolloutStatusOf({ status })?.sinceMs ?? 0;
     const key = `rollout|${namespace}/${name}|${sinceMs}`;
     const allocated = Array.from({ length: BLOCKS }, (_, i) =>
       this.#deps.slots.take(`${key}|${i}`),

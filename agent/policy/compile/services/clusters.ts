@@ -5,6 +5,9 @@ import { MESH_PORT } from "#agent/api/schema/constants.ts";
 import { spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import { writeServerName } from "#agent/api/session/mesh-wire.ts";
 import { parseListenAddress } from "#agent/base/net/listen-address.ts";
+import type { GatewayAddress } from "#agent/base/net/net.ts";
+import { err, ok } from "#agent/base/result.ts";
+import { PARTNER_TUNNEL } from "#agent/contracts/mesh/partner.ts";
 import {
   ADDRESSES_PER_NAME_MAX,
   type Cluster,
@@ -23,6 +26,7 @@ import type { BackendTls, BackendTlsPolicies, GatewayClient } from "./backend-tl
 import type { DestinationRules, MergedRule } from "./destination-rules.ts";
 import { hostPort, istioRoute } from "./istio-endpoints.ts";
 import { type CrossNetworkRoute, type Networks, nameAtGateway, targetOf } from "./networks.ts";
+import type { PartnerOrigin } from "./partners.ts";
 import type { PeerAuthentications } from "./peer-authentication.ts";
 import {
   type EndpointSource,
@@ -45,6 +49,8 @@ interface ClustersDeps {
   readonly backendTls: Pick<BackendTlsPolicies, "find">;
   readonly peerAuthentications: PeerAuthentications;
   readonly trustDomain: string;
+  /** The names of the TrustDomains. */
+  readonly partners: readonly string[];
   /** The namespace that represents clients without DestinationRules of their own. */
   readonly commonNamespace: string;
   readonly networks: Networks;
@@ -169,21 +175,24 @@ export class Clusters {
 
   /** Returns the cluster through which a gateway forwards connections to a host's agent. */
   findHost(host: string, address: string): number {
-    const name = `mesh|${host}`;
+    return this.#findNextHop(`mesh|${host}`, [{ address, port: MESH_PORT }], host);
+  }
+
+  /** The same for a partner's host, or for the gateways in front of it. */
+  findPartner({ name, addresses }: PartnerOrigin): number {
+    const ids = addresses.map(({ address, port }) => hostPort(address, port));
+    return this.#findNextHop(`partner|${name}|${ids}`, addresses, undefined);
+  }
+
+  #findNextHop(name: string, to: readonly GatewayAddress[], host: string | undefined): number {
     const known = this.#clusterByKey.get(name);
     if (known !== undefined) return known;
     const first = this.#slots(name);
-    this.endpoints.push({
-      id: hostPort(address, MESH_PORT),
-      address,
-      port: MESH_PORT,
-      weight: 1,
-      mesh: undefined,
-      workload: "",
-      namespace: "",
-      labels: {},
-      host,
-      slots: this.#endpointSlots(name, host),
+    const endpoints = to.map(({ address, port }, at) => {
+      const slots = this.#endpointSlots(at === 0 ? name : `${name}|${at}`, host);
+      const unnamed = { mesh: undefined, workload: "", namespace: "", labels: {} };
+      const id = hostPort(address, port);
+      return this.endpoints.push({ id, address, port, weight: 1, ...unnamed, host, slots }) - 1;
     });
     this.#clusterByKey.set(name, this.clusters.length);
     this.clusters.push({
@@ -191,8 +200,8 @@ export class Clusters {
       service: -1,
       port: MESH_PORT,
       subset: undefined,
-      endsWithHost: true,
-      endpoints: [this.endpoints.length - 1],
+      ...(host !== undefined && { endsWithHost: true }),
+      endpoints,
       balancer: "round_robin",
       outlier: undefined,
       limits: { ...DEFAULT_LIMITS, connectTimeoutMs: PASSTHROUGH_CONNECT_TIMEOUT_MS },
@@ -397,7 +406,7 @@ export class Clusters {
       )?.targetPort;
       if (target === undefined || !this.#isInSubset(source, labels, service, by.rule)) continue;
       const remote = this.#deps.networks.routeTo(source);
-      const { address, id } = endpointAddress(source.address, target, remote?.network);
+      const { address, id } = endpointAddress(source, target, remote?.network);
       // An app may be listed for each of its roles, which change without a new version.
       const role = `${id} ${source.probedService}`;
       if (seen.has(role)) continue;
@@ -472,7 +481,9 @@ export class Clusters {
     { policy, rule }: { readonly policy: ClusterPolicy; readonly rule: MergedRule | undefined },
   ): { readonly mesh: MeshRoute | undefined } | "none" {
     const { problems } = this.#deps;
-    const toIstio = istioRoute({ service, source, port, target, policy }, this.#deps);
+    const toIstio = source.partner
+      ? this.#partnerRoute(source.partner, target, policy)
+      : istioRoute({ service, source, port, target, policy }, this.#deps);
     if (toIstio?.ok) return { mesh: toIstio.value };
     if (toIstio !== undefined) {
       problems.warn(service.host, "spec.endpoints", `leaves out ${id}: ${toIstio.error}`);
@@ -503,6 +514,21 @@ export class Clusters {
       warn("subjectAltNames", `leaves out ${id}, whose identity is ${mesh.identity}`);
     else return { mesh };
     return "none";
+  }
+
+  /** No rule turns its mTLS off. */
+  #partnerRoute(partner: PartnerOrigin, target: number, { peers }: ClusterPolicy) {
+    const { name, identity } = partner;
+    if (peers?.includes(identity) === false)
+      return err(`the subjectAltNames of its DestinationRule lack ${identity}`);
+    return ok<MeshRoute>({
+      port: MESH_PORT,
+      serverName: partner.serverNameAt(target),
+      identity,
+      tunnelTo: PARTNER_TUNNEL,
+      gateways: this.#deps.networks.addressesOf(partner),
+      partner: name,
+    });
   }
 
   /**
@@ -568,8 +594,8 @@ export class Clusters {
       workload: source.workload,
       namespace: source.namespace,
       labels: source.labels,
-      host: source.hasAgent ? source.host : undefined,
-      slots: this.#endpointSlots(key, source.hasAgent ? source.host : undefined),
+      host: hostOf(source),
+      slots: this.#endpointSlots(key, hostOf(source)),
       ...(source.otherAddresses === undefined || mesh === undefined
         ? {}
         : { otherAddresses: source.otherAddresses.map((one) => canonicalAddress(one) ?? one) }),
@@ -665,9 +691,15 @@ const readinessOf = ({
   ...(isDrained && { isDrained }),
 });
 
+/** The host whose health applies. Failed dials decide that of a partner's, as in another network. */
+const hostOf = ({ hasAgent, host, partner }: EndpointSource): string | undefined =>
+  partner ? `${partner.name}/${partner.host}` : hasAgent ? host : undefined;
+
 /** Returns the canonical form of an address or host name, and the Endpoint's id. */
-function endpointAddress(written: string, port: number, network: string | undefined) {
+function endpointAddress(source: EndpointSource, port: number, network: string | undefined) {
+  const { address: written, partner } = source;
   const address = written.includes(":") ? (canonicalAddress(written) ?? written) : written;
+  if (partner !== undefined) return { address, id: `${hostOf(source)}:${port}` };
   return { address, id: `${network === undefined ? "" : `${network}/`}${hostPort(address, port)}` };
 }
 

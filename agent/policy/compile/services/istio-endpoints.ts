@@ -1,10 +1,12 @@
 // Chooses how to dial an endpoint that has Istio's proxy instead of an agent: by HBONE, or by a
 // sidecar's mTLS (docs/design/sources.md). Discovery states that for a pod. For a ServiceEntry, its
 // labels and its DestinationRule decide.
+
 import { MESH_PORT } from "#agent/api/schema/constants.ts";
 import { spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import { UNIX } from "#agent/base/net/net.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { trustDomainOf } from "#agent/policy/authz/identity-parts.ts";
 import type { MeshRoute } from "#agent/policy/clusters.ts";
 import type { PeerAuthentications } from "./peer-authentication.ts";
 import type { EndpointSource, PortSource, ServiceSource } from "./services.ts";
@@ -24,6 +26,8 @@ interface Dial {
 
 interface Mesh {
   readonly trustDomain: string;
+  /** The names of the TrustDomains. */
+  readonly partners: readonly string[];
   readonly peerAuthentications: PeerAuthentications;
 }
 
@@ -38,9 +42,16 @@ export function istioRoute(dial: Dial, mesh: Mesh): Result<MeshRoute, string> | 
     return err("HBONE needs an IP address, not a host name");
   const peers = acceptedPeers(dial, mesh);
   if (!peers.ok) return peers;
+  const { identity, otherIdentities = [] } = peers.value;
+  const [partner, ...others] = [identity, ...otherIdentities].map((id) =>
+    mesh.partners.find((name) => name === trustDomainOf(id)),
+  );
+  if (others.some((other) => other !== partner))
+    return err("its identities belong to several trust domains");
   const { tunnelTo: clusterIp, waypoints } = source.istio ?? {};
   const common = {
     ...peers.value,
+    ...(partner && { partner }),
     ...(waypoints && {
       waypoints: waypoints.map(({ address, ...account }) => ({
         address,

@@ -30,6 +30,7 @@ import {
   resolutionOf,
   shadowedReason,
 } from "./entry-precedence.ts";
+import { importedEndpoints, type PartnerOrigin } from "./partners.ts";
 
 export interface ServiceSource {
   readonly host: string;
@@ -64,6 +65,7 @@ export interface ServiceSource {
 export type EndpointSource = CatalogEndpoint & {
   readonly lookup?: Lookup;
   readonly healthCheck?: EndpointCheck;
+  readonly partner?: PartnerOrigin;
 };
 /** Whether all addresses of the name are used, or only the first. */
 export type Lookup = "all" | "first";
@@ -116,6 +118,7 @@ export function collectServices(
 ): ServiceSource[] {
   const byHost = entriesByHost(sources.ServiceEntry);
   const found = new Map<string, ServiceSource>();
+  const imported = importedEndpoints(sources.TrustDomain);
   const deps = { catalog, sources, problems, clients };
   for (const service of withUndeclared(catalog.services, sources)) {
     const host = canonicalHost(service.host);
@@ -123,7 +126,9 @@ export function collectServices(
     const owner = isMeshHost(service) ? service.namespace : undefined;
     const declared = { host, owner, entries: byHost.get(host) ?? [] };
     warnAboutShadowed(declared, problems);
-    found.set(host, withVariants(service, declared, deps));
+    const source = withVariants(service, declared, deps);
+    const endpoints = imported.get(host);
+    found.set(host, endpoints === undefined ? source : { ...source, endpoints });
   }
   return [...found.values()];
 }

@@ -12,6 +12,7 @@ import { pathNormalizationOf } from "#agent/policy/compile/inputs/mesh-config.ts
 import { type PortProtocol, portProtocol } from "#agent/policy/compile/inputs/port-protocol.ts";
 import type { ProblemList, Rule } from "#agent/policy/compile/inputs/rule.ts";
 import type { Sources } from "#agent/policy/compile/inputs/sources.ts";
+import { compileExports } from "#agent/policy/compile/services/partners.ts";
 import type { PeerAuthentications } from "#agent/policy/compile/services/peer-authentication.ts";
 import type { ServiceSource } from "#agent/policy/compile/services/services.ts";
 import {
@@ -275,7 +276,14 @@ function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
     string,
     { appPort: number; spoken: PortProtocol; services: InboundPort["services"][number][] }
   >();
-  for (const declared of declaredPorts(workload, deps.sources.ServiceEntry)) {
+  const all = declaredPorts(workload, deps.sources.ServiceEntry);
+  // A partner reaches no UDP port, and no gateway, whose routes lead to other services.
+  const { agent: isGateway } = spec.process;
+  const exportable = (appPort: number): string[] =>
+    all.flatMap(({ host, targetPort, spoken }) =>
+      targetPort === appPort && spoken.protocol !== "udp" && !isGateway ? host : [],
+    );
+  for (const declared of all) {
     const service = deps.hosts.find(declared.host, namespace);
     if (service === undefined) continue;
     // A TCP and a UDP port with the same number are distinct.
@@ -308,6 +316,7 @@ function inboundPorts(workload: Workload, deps: WorkloadsDeps): InboundPort[] {
     ...(mayBePublished(spec) ? { isPublished: true } : {}),
     ...(isOpenWhileDown(spec, appPort, spoken.protocol) ? { isOpenWhileDown: true } : {}),
     ...(spoken.protocol !== "udp" && isExported(spec, appPort) ? { isExported: true } : {}),
+    ...(spoken.protocol !== "udp" && compileExports(deps.sources.TrustDomain, exportable(appPort))),
     ...declaredPortMtls(workload, appPort, deps),
     services,
   }));

@@ -66,5 +66,7 @@ export class HboneDialer implements Network {
  * Our identity comes first, up to the first space. A SPIFFE ID contains none. All tunnels of a
  * connection have its source address, and the privilege of its source port.
  */
-const keyOf = ({ as, source, isPrivileged, address, port, peers }: MeshTarget): string =>
-  `${as} ${source} ${isPrivileged === true} ${address} ${port} ${peers.join(" ")}`;
+const keyOf = (target: MeshTarget): string => {
+  const { as, source, isPrivileged = false, address, port, serverName, peers } = target;
+  return `${as} ${source} ${isPrivileged} ${address} ${port} ${serverName} ${peers.join(" ")}`;
+};

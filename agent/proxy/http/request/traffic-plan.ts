@@ -55,6 +55,8 @@ export interface LocalReply {
 }
 
 export interface ForwardPlan {
+  /** Added to the error response if the local app has not received the request. */
+  readonly unprocessedFields?: readonly HeaderField[];
   readonly is: "forward";
   /** Route name, for the access log. */
   readonly name: string;
