@@ -6,7 +6,7 @@ import type { RolloutSpec } from "./ironmesh/rollout.ts";
 import { isKind, KINDS, type Kind, kindOf } from "./kinds.ts";
 import { specOf, targetingOf } from "./resource.ts";
 import type { ResourceDocument } from "./schema/document.ts";
-import { rolloutStatusOf } from "./schema/document.ts";
+import { rolloutStatusOf, trustDomainStatusOf } from "./schema/document.ts";
 import type { AuthorizationPolicySpec } from "./security/security.ts";
 
 export function summaryOf(doc: ResourceDocument): string {
@@ -121,6 +121,10 @@ const SUMMARIES: {
   Rollout: ({ from, to }, doc) => {
     const { phase, weight } = rolloutStatusOf(doc) ?? { phase: "new", weight: 0 };
     return `${versionText(from)} to ${versionText(to)}: ${weight} %, ${phase}`;
+  },
+  TrustDomain: ({ servers, bundleEndpoint, exports = [] }, doc) => {
+    const imports = trustDomainStatusOf(doc)?.imported?.services.length ?? 0;
+    return `${servers?.join(", ") ?? bundleEndpoint?.url}: ${count(exports.length, "export")}, ${count(imports, "import")}`;
   },
   Workload: ({ serviceAccount, services = [] }, doc) => {
     const ports = services.flatMap((s) => s.ports.map((p) => `${s.name}:${p.port}`));

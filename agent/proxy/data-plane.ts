@@ -121,6 +121,7 @@ export class DataPlane implements AcceptorContext {
     this.#filterChains.onSnapshot(snapshot);
     const view = new MeshView(snapshot, this.clusters);
     this.context.pathNormalization = snapshot.pathNormalization;
+    this.calls.trustDomain = snapshot.trustDomain;
     this.releasedPorts.onSwap(this.view, view);
     this.view = view;
     this.viewSinceMs = this.context.nowMs();

@@ -161,6 +161,6 @@ export const REVIEWS: readonly Review[] = [
       .concat("api(ResourceDocument).status?"),
     reason:
       "A Rollout's status is unchanged. Only a TrustDomain, which is new, has the other form.",
-    changelog: "meshctl cluster partner connect",
+    changelog: "the kind TrustDomain",
   },
 ];

@@ -15,7 +15,7 @@ const text = nonEmpty.max(256);
 
 const testCase = fields({
   from: text.describe(
-    "The client: a declared workload or its service account, as `NAME` or `NAMESPACE/NAME`. A pod is `NAMESPACE/ACCOUNT`, in a namespace that a KubernetesCluster trusts. `plaintext` is a client outside the mesh.",
+    "The client: a declared workload or its service account, as `NAME` or `NAMESPACE/NAME`. A pod is `NAMESPACE/ACCOUNT`, in a namespace that a KubernetesCluster trusts. A partner's client is its SPIFFE ID, such as `acme/ns/shop/sa/web`. `plaintext` is a client outside the mesh.",
   ),
   to: destinationHost.describe(
     "A service or workload of the test's namespace. The case must hold for every workload behind a service.",

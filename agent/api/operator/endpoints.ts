@@ -3,7 +3,10 @@
 export interface EndpointView {
   /** The service's host. */
   readonly service: string;
-  /** `ADDRESS`, or `ADDRESS:PORT` with the port of a HealthCheck's probe. */
+  /**
+   * `ADDRESS`, or `ADDRESS:PORT` with the port of a HealthCheck's probe. A partner's endpoint has each
+   * `ADDRESS:PORT` through which it is reached, with commas.
+   */
   readonly address: string;
   /** Both are absent for an endpoint without an agent. The workload is `NAMESPACE/NAME`. */
   readonly host?: string | undefined;

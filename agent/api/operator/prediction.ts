@@ -18,6 +18,8 @@ export interface Prediction {
   readonly hasFailed?: boolean | undefined;
   /** The new settings of recorded calls. Those that need a confirmation come first. */
   readonly changed: readonly ChangedSettings[];
+  /** The mesh's own. Absent: the server is from a release without partners. */
+  readonly trustDomain?: string | undefined;
 }
 
 /**

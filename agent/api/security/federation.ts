@@ -76,6 +76,10 @@ export const importedHost = (
 export const partnerOfHost = (host: string): string | undefined =>
   host.endsWith(SUFFIX) ? host.slice(0, -SUFFIX.length).split(".").slice(2).join(".") : undefined;
 
+/** True for a canonical host that only agents resolve, and that they reach with mTLS. */
+export const isMeshOrImported = (host: string): boolean =>
+  host.endsWith(".mesh") || Boolean(partnerOfHost(host));
+
 /** True for a pattern in the `hosts` of a Gateway that stands for traffic with partners. */
 export const isPartnerPattern = (pattern: string): boolean => pattern.endsWith(SUFFIX);
 

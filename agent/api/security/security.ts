@@ -102,7 +102,7 @@ const source = fields({
   principals: principals
     .optional()
     .describe(
-      "Identities without `spiffe://`: `TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT`, exact, `prefix*`, `*suffix` or `*` (any authenticated client). For `meshctl port-forward`: `user:NAME` or `group:NAME`. A partner's identity with another path needs `spiffe://`. In an ALLOW policy, no pattern matches a user, and only one that begins with a partner's name matches its callers. See docs/tasks/port-forward.md and docs/tasks/federation.md.",
+      "Identities without `spiffe://`: `TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT`, exact, `prefix*`, `*suffix` or `*` (any authenticated client). A partner's path is free, as in `acme.example/billing`, and needs `spiffe://` if the partner's name has no dot. For `meshctl port-forward`: `user:NAME` or `group:NAME`. In an ALLOW policy, no pattern matches a user, and only one that begins with a partner's name matches its callers. See docs/tasks/port-forward.md.",
     ),
   notPrincipals: principals.optional().describe("None of these identities."),
   namespaces: namespaces.optional().describe("Namespaces of the caller's identity."),

@@ -23,6 +23,7 @@ test.each([
   [to({ ports: ["80"], notPorts: ["80", "81"] }), "notPorts excludes"],
   [from({ principals: ["shop/web"] }), "TRUST_DOMAIN"],
   [from({ principals: ["cluster.local/ns/*/sa/web"] }), "one `*`"],
+  [from({ principals: ["cluster.local/shop/web"] }), "TRUST_DOMAIN"],
   [from({ namespaces: ["Shop"] }), "lower case"],
   [from({ requestPrincipals: ["ann@a.test"] }), "ISSUER/SUBJECT"],
   [when("source.principal", "web"), "TRUST_DOMAIN"],
@@ -41,4 +42,9 @@ test("unusual values that can match are accepted", () => {
     ...when("request.headers[accept]", "*/*"),
   };
   expect(errorsOf(rule)).toBeUndefined();
+});
+
+test("a partner's principal may have any path", () => {
+  const principals = ["acme.example/billing", "spiffe://acme/billing/eu"];
+  expect(errorsOf(from({ principals }))).toBeUndefined();
 });

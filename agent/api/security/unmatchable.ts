@@ -75,8 +75,17 @@ const unmatchablePath: Check = (pattern) => {
 
 const PRINCIPAL = /^[^/\s]+\/ns\/[^/\s]+\/sa\/[^/\s]+$/;
 
-/** A partner's path is free. The scheme tells it from a mistake such as `shop/web`. */
-const PARTNER_PRINCIPAL = /^spiffe:\/\/[a-z0-9._-]+(?!\/ns\/[^/]*(?:\/sa\/?)?$)(?:\/[\w.-]+)+$/;
+/** A partner's paths are free. Without a scheme or a dot, the text is more likely NAMESPACE/ACCOUNT. */
+const FREE_PATH =
+  /^(?:spiffe:\/\/[a-z0-9._-]+|(?!(?:cluster|mesh)\.local\/)[a-z0-9_-]+\.[a-z0-9._-]+)(?!\/ns\/[^/]*(?:\/sa)?$)(?:\/[\w.-]+)+$/;
+
+/** A SPIFFE ID as `principals` accepts it: without its scheme, unless it needs one. */
+export function writtenPrincipal(identity: string): string {
+  const bare = identity.replace(/^spiffe:\/\//, "");
+  return PRINCIPAL.test(bare) || FREE_PATH.test(bare) || !FREE_PATH.test(identity)
+    ? bare
+    : identity;
+}
 
 const unmatchablePrincipal: Check = (given) => {
   const pattern = given.replace(/^spiffe:\/\//, "");
@@ -84,10 +93,10 @@ const unmatchablePrincipal: Check = (given) => {
   if (pattern.includes("*") || isGroup || USER_IDENTITY.test(pattern)) return wildcard(pattern);
   if (pattern.startsWith(USER_PREFIX))
     return never("write the name as `meshctl auth whoami` shows it");
-  return PRINCIPAL.test(pattern) || PARTNER_PRINCIPAL.test(given)
+  return PRINCIPAL.test(pattern) || FREE_PATH.test(given)
     ? undefined
     : never(
-        "write TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT, user:NAME, group:NAME or a partner's spiffe:// URI",
+        "write TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT, user:NAME, group:NAME or spiffe://PARTNER/PATH",
       );
 };
 

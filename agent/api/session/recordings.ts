@@ -86,6 +86,8 @@ export interface HostGap {
 
 /** Identical denials, aggregated over all hosts. */
 export interface RefusalRow {
+  /** The client's identity, as messages name it. */
+  readonly client?: string | undefined;
   /** SPIFFE ID. Absent: the client was not authenticated. */
   readonly identity?: string | undefined;
   /** `NAMESPACE/NAME` */

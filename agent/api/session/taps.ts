@@ -49,6 +49,8 @@ export interface TapResponse {
   /** The target's full name. */
   readonly target: string;
   readonly side: TapSide;
+  /** The mesh's own. Absent: the server is from a release without partners. */
+  readonly trustDomain?: string | undefined;
   /** Probable mistakes in the filters. */
   readonly warnings: readonly string[];
   /** The URLs of each other server, in case this one fails. */

@@ -13,6 +13,7 @@ import {
   withoutQuery,
 } from "#agent/contracts/logs/logged-call.ts";
 import { flagBits } from "#agent/contracts/logs/response-flags.ts";
+import { isPartnerNamespace } from "#agent/contracts/mesh/partner-namespace.ts";
 
 /** Undefined if the call does not have the attribute. A duration is in milliseconds. */
 export type AttributeValue = boolean | number | string | undefined;
@@ -106,6 +107,12 @@ const int = (read: (call: LoggedCall) => number | string | undefined) =>
   }) as const;
 const identity = field("downstream_peer_identity");
 
+function sourceNamespace(call: LoggedCall): string | undefined {
+  const { namespace } = call.traffic.source;
+  if (isPartnerNamespace(namespace)) return namespace;
+  return /\/ns\/([^/]+)\//.exec(identity(call) ?? "")?.[1];
+}
+
 const port = (name: string) => int((call) => portIn(field(name)(call) ?? "") || undefined);
 
 /** Istio's metadata of the workload at the other end. Only the agent of one side has each. */
@@ -145,7 +152,7 @@ const ATTRIBUTES = new Map(
     "connection.tls_version": text(({ tls }) => tls?.version),
     "connection.termination_details": text(field("connection_termination_details")),
     "source.principal": text((call) => identity(call)?.replace("spiffe://", "")),
-    "source.namespace": text((call) => /\/ns\/([^/]+)\//.exec(identity(call) ?? "")?.[1]),
+    "source.namespace": text(sourceNamespace),
     "source.address": text(field("downstream_remote_address")),
     "source.port": port("downstream_remote_address"),
     "destination.port": port("downstream_local_address"),

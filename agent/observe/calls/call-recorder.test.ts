@@ -2,7 +2,7 @@
 
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { RECORDED_REQUESTS_MAX } from "#agent/api/telemetry/recorded-calls.ts";
+import { CALL_GROUPS_MAX, RECORDED_REQUESTS_MAX } from "#agent/api/telemetry/recorded-calls.ts";
 import { pathTemplate } from "#agent/policy/match/path-template.ts";
 import { VirtualClock } from "#test/support/base/virtual-clock.ts";
 import { from, headOf } from "#test/support/replay/records.ts";
@@ -93,4 +93,13 @@ test("the rate follows recent calls, and only an open connection outlasts the re
   clock.pass(THREAD_RETENTION_MS);
   recorder.addConnection(from("shop", { protocol: "tcp" }), false);
   expect(recorder.take().groups).toMatchObject([{ connection: { protocol: "tcp" } }]);
+});
+
+test("a partner with many namespaces leaves room for the mesh's namespace of the same name", () => {
+  const { recorder } = thread();
+  recorder.trustDomain = "mesh.test";
+  for (let i = 0; i < CALL_GROUPS_MAX; i++)
+    recorder.group(from("", { caller: `spiffe://acme/ns/${i % 2 ? "default" : i}/sa/a${i}` }));
+  const own = Array.from({ length: 20 }, (_, i) => recorder.group(from(`web${i}`)));
+  expect(own).not.toContain(undefined);
 });

@@ -17,7 +17,8 @@ import {
 } from "#agent/api/telemetry/recorded-calls.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { DynamicQuota } from "#agent/base/dynamic-quota.ts";
-import { namespaceOf } from "#agent/policy/authz/identity-parts.ts";
+import { partnerNamespace } from "#agent/contracts/mesh/partner-namespace.ts";
+import { foreignDomainOf, namespaceOf } from "#agent/policy/authz/identity-parts.ts";
 import { type RecordedHead, requestAttributes, requestHash } from "./request-attributes.ts";
 
 /** Pairs of addresses for one client and port. Further connections share a group without addresses. */
@@ -46,6 +47,8 @@ export interface GroupCounters {
 export class CallRecorder {
   /** Called for the first new entry after each take(). */
   onNewCall = (): void => {};
+  /** The mesh's own. All clients of another share one part of the record. */
+  trustDomain: string | undefined;
   readonly #clock: Clock;
   /** By client and port, then by addresses. */
   readonly #groups = new Map<string, Map<string, GroupCounters>>();
@@ -79,7 +82,7 @@ export class CallRecorder {
     const destination = isFull ? undefined : recorded(given.destination);
     // The external clients of a gateway count as one, because they have any number of addresses.
     const owner = (isPlaintext ? source : caller) ?? workload;
-    const tenant = namespaceOf(caller) ?? "";
+    const tenant = this.#tenantOf(caller);
     if (caller !== undefined && !RECORDED_IDENTITY.test(caller)) return undefined;
     if (!this.#groupQuota.hasCapacityFor(owner, tenant)) return undefined;
     this.#groupQuota.take(owner, 1, tenant);
@@ -94,6 +97,11 @@ export class CallRecorder {
     };
     this.#groups.set(key, byAddresses.set(isFull ? "" : addresses, group));
     return group;
+  }
+
+  #tenantOf(caller: string | undefined): string {
+    const partner = this.trustDomain && foreignDomainOf(caller, this.trustDomain);
+    return partner ? partnerNamespace(partner) : (namespaceOf(caller) ?? "");
   }
 
   /** Records a connection or a UDP flow. Unless `isNew`, it only notes that one is still open. */

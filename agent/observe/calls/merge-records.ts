@@ -13,7 +13,7 @@ import {
   RECORDED_REQUESTS_MAX,
 } from "#agent/api/telemetry/recorded-calls.ts";
 import { interleave } from "#agent/base/interleave.ts";
-import { namespaceOf } from "#agent/policy/authz/identity-parts.ts";
+import { namespaceOf, trustDomainOf } from "#agent/policy/authz/identity-parts.ts";
 import { addressesMax, keyWithoutAddresses } from "./call-recorder.ts";
 
 /** With the counts, these stay below the server's limit of 2 MiB for a message. */
@@ -22,7 +22,7 @@ const REQUEST_CHARS_MAX = 1_000_000;
 
 /** Each key divides the share of the previous one. */
 const SHARE_KEYS: readonly ((connection: ConnectionAttributes) => unknown)[] = [
-  ({ caller }) => namespaceOf(caller),
+  ({ caller }) => `${trustDomainOf(caller)} ${namespaceOf(caller)}`,
   ({ caller }) => caller,
   ({ side, workload, service }) => `${side} ${workload} ${service}`,
   ({ protocol, port }) => `${protocol} ${port}`,

@@ -3,6 +3,7 @@
 import { accountOf, SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
 import { ISTIO_METRICS } from "#agent/api/telemetry/metric-tags.ts";
 import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
+import { isPartnerNamespace } from "#agent/contracts/mesh/partner-namespace.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import type { MetricsOverride, MetricsProvider } from "#agent/policy/telemetry.ts";
 import type { Relabel } from "./prometheus.ts";
@@ -97,10 +98,11 @@ const distinct = (all = ONLY_SCRAPED): Providers =>
 
 /**
  * Agents identify remote workloads only by their endpoints. A client without an endpoint is named
- * after its verified service account.
+ * after its verified service account, unless it is a partner's.
  */
 function withNamedCaller(labels: SeriesLabels): SeriesLabels {
   if (labels["source_workload"] !== "unknown") return labels;
+  if (isPartnerNamespace(labels["source_workload_namespace"] ?? "")) return labels;
   const [namespace, name] = accountOf(labels["source_principal"] ?? "")?.split("/") ?? [];
   if (name === undefined || namespace === SYSTEM_NAMESPACE) return labels;
   return { ...labels, source_workload: name, source_canonical_service: name };

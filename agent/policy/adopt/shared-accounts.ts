@@ -26,8 +26,11 @@ export class SharedAccounts {
     };
     for (const { host, serviceAccounts } of grants)
       for (const account of serviceAccounts) note(account, `host ${host}`);
+    const partners = resources.flatMap(({ kind, metadata }) =>
+      kind === "TrustDomain" ? metadata.name : [],
+    );
     for (const document of resources)
-      for (const account of accountsIn(document)) note(account, titleOf(document));
+      for (const account of accountsIn(document, partners)) note(account, titleOf(document));
   }
 
   /**
@@ -50,7 +53,7 @@ const matches = (pattern: string, account: string): boolean =>
     : account.startsWith(pattern.slice(0, -1));
 
 /** Negated fields count too: a DENY rule exempts the accounts in them. */
-function accountsIn(document: ResourceDocument): readonly string[] {
+function accountsIn(document: ResourceDocument, partners: readonly string[]): readonly string[] {
   const { namespace } = document.metadata;
   const qualified = (name: string): string => (name.includes("/") ? name : `${namespace}/${name}`);
   if (document.kind !== "AuthorizationPolicy") {
@@ -63,14 +66,18 @@ function accountsIn(document: ResourceDocument): readonly string[] {
         key === wanted ? [...values, ...notValues] : [],
       );
     const sources = from.flatMap(({ source }) => source ?? []);
-    const accounts = sources.flatMap((one) => [one.serviceAccounts, one.notServiceAccounts]);
+    const isPartner = (name: string): boolean =>
+      partners.includes(name.replace("spiffe://", "").split("/")[0] ?? "");
+    const accounts = sources
+      .filter(({ trustDomains }) => !trustDomains?.every(isPartner))
+      .flatMap((one) => [one.serviceAccounts, one.notServiceAccounts]);
     const principals = sources.flatMap((one) => [one.principals, one.notPrincipals]);
     return [
       ...[...accounts, valuesOf("source.serviceAccount")].flatMap((names = []) =>
         names.map(qualified),
       ),
       ...[...principals, valuesOf("source.principal")].flatMap((names = []) =>
-        names.flatMap(ofPrincipal),
+        names.filter((name) => !isPartner(name)).flatMap(ofPrincipal),
       ),
     ];
   });

@@ -1,6 +1,12 @@
 // Tests splitting a SPIFFE ID into its parts.
 import { expect, test } from "bun:test";
-import { accountOf, namespaceOf, principalOf, trustDomainOf } from "./identity-parts.ts";
+import {
+  accountOf,
+  namespaceOf,
+  principalOf,
+  shortIdentity,
+  trustDomainOf,
+} from "./identity-parts.ts";
 
 const partsOf = (identity: string | undefined) => [
   principalOf(identity),
@@ -20,4 +26,13 @@ test("an identity splits into trust domain, namespace and account, and missing p
   expect(partsOf("spiffe://lab/backend")).toEqual(["lab/backend", "lab", undefined, undefined]);
   expect(partsOf("spiffe://lab")).toEqual(["lab", "lab", undefined, undefined]);
   expect(partsOf(undefined)).toEqual([undefined, undefined, undefined, undefined]);
+});
+
+test.each([
+  ["spiffe://lab/ns/shop/sa/web", "shop/web"],
+  ["spiffe://acme/ns/shop/sa/web", "acme/ns/shop/sa/web"],
+  ["spiffe://acme.example/billing", "acme.example/billing"],
+  ["user:ann", "user:ann"],
+])("a message in the mesh `lab` names %s as %s", (identity, name) => {
+  expect(shortIdentity(identity, "lab")).toBe(name);
 });

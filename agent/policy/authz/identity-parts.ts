@@ -32,3 +32,20 @@ export function accountOf(identity: string | undefined): string | undefined {
   const end = identity.indexOf("/", start);
   return `${namespace}/${end < 0 ? identity.slice(start) : identity.slice(start, end)}`;
 }
+
+/** The trust domain of a partner's identity, or of a former partner's. Undefined for any other. */
+export function foreignDomainOf(identity: string | undefined, own: string): string | undefined {
+  const domain = trustDomainOf(identity);
+  return domain === own ? undefined : domain;
+}
+
+/**
+ * For messages: `NAMESPACE/ACCOUNT` for an identity of the mesh, and the whole principal for another
+ * trust domain's. `own` is undefined if the server is from a release without partners.
+ */
+export function shortIdentity(identity: string, own: string | undefined): string {
+  const isForeign = own !== undefined && foreignDomainOf(identity, own) !== undefined;
+  return isForeign
+    ? identity.slice(SCHEME.length)
+    : identity.replace(/^spiffe:\/\/[^/]+\/ns\/([^/]+)\/sa\//, "$1/");
+}

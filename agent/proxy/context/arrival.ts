@@ -4,11 +4,13 @@
 import { addressText } from "#agent/base/net/address-text.ts";
 import { isIpv6Text, isLinkLocal, isLoopback } from "#agent/base/net/ip-text.ts";
 import type { OriginalDestination, PlainTarget, Stream } from "#agent/base/net/net.ts";
+import { partnerNamespace } from "#agent/contracts/mesh/partner-namespace.ts";
 import type { Denial } from "#agent/observe/logs/denial-log.ts";
 import { type Party, type Traffic, UNKNOWN_PARTY } from "#agent/observe/metrics/request-metrics.ts";
 import { isOpen } from "#agent/policy/authorization-rules.ts";
 import type { ReachedPort } from "#agent/policy/authz/attributes.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
+import { foreignDomainOf } from "#agent/policy/authz/identity-parts.ts";
 import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
 import { isStrictByAddress } from "#agent/policy/local-workload.ts";
 import { dynamicServiceOf } from "#agent/policy/lookup/dynamic-names.ts";
@@ -372,8 +374,11 @@ export function inboundTraffic({ view, at, workload }: Inbound, caller: Caller):
  * Returns the known workload with that address and identity. Otherwise uses only the information in
  * the identity.
  */
-function callerParty({ tables }: MeshView, { identity, address }: Caller): Party {
+function callerParty({ tables, snapshot }: MeshView, { identity, address }: Caller): Party {
   if (identity === undefined) return UNKNOWN_PARTY;
+  const partner = foreignDomainOf(identity, snapshot.trustDomain);
+  if (partner !== undefined)
+    return { ...UNKNOWN_PARTY, namespace: partnerNamespace(partner), principal: identity };
   const known = tables.callerAt(identity, address);
   if (known !== undefined) {
     return partyOf(known.workload, known.namespace, identity, known.labels);

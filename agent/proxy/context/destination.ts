@@ -3,6 +3,7 @@
 
 import { isVirtual } from "#agent/base/net/ip-text.ts";
 import type { OriginalDestination } from "#agent/base/net/net.ts";
+import { partnerNamespace } from "#agent/contracts/mesh/partner-namespace.ts";
 import type { Party } from "#agent/observe/metrics/request-metrics.ts";
 import { defaultTcpRoute } from "#agent/policy/default-route.ts";
 import type { EgressListener } from "#agent/policy/local-workload.ts";
@@ -158,7 +159,10 @@ export function entersDirectly(client: ClientView, original: OriginalDestination
 }
 
 export function endpointParty({ endpoint }: Target): Party {
-  return partyOf(endpoint.workload, endpoint.namespace, endpoint.mesh?.identity, endpoint.labels);
+  const { workload, namespace, mesh, labels } = endpoint;
+  return mesh?.partner === undefined
+    ? partyOf(workload, namespace, mesh?.identity, labels)
+    : partyOf("", partnerNamespace(mesh.partner), mesh.identity, labels);
 }
 
 /**

@@ -78,14 +78,17 @@ const ENDPOINTS = new Map(
   ]),
 );
 
-export const hostOf = (resources: readonly ResourceDocument[]): Snapshot =>
+export const hostOf = (
+  resources: readonly ResourceDocument[],
+  services: readonly CatalogService[] = [],
+): Snapshot =>
   compile({
     epoch: 1,
     version: 1,
     mesh: { trustDomain: "lab", rootNamespace: "istio-system", outboundPolicy: "allow_any" },
     host: { name: "vm1", addresses: ["10.0.0.1"] },
     resources: [...WORKLOADS, ...resources],
-    services: SERVICES,
+    services: [...SERVICES, ...services],
     endpoints: ENDPOINTS,
     slots: new SlotAllocator(0, 5_000).draft(),
     ports: new PortAllocator().draft(),

@@ -4,7 +4,11 @@ import { readText } from "#agent/base/bytes.ts";
 import type { FieldValue, RequestMetadata } from "#agent/contracts/logs/logged-call.ts";
 import { FILTER_STATE, readMetadata } from "#agent/plugin/attributes.ts";
 import type { EndUser } from "#agent/policy/end-user.ts";
-import type { ChainRequest, HttpFilter } from "#agent/proxy/context/http-filter.ts";
+import type {
+  FilterRequest,
+  HttpFilter,
+  OutboundRequest,
+} from "#agent/proxy/context/http-filter.ts";
 import type { FilterFactory } from "#agent/proxy/filters/factory.ts";
 import {
   authorizerMetadataIn,
@@ -20,7 +24,7 @@ export const logMetadataFilter: FilterFactory = {
   createOutbound: (workload) => (logsMetadata(workload) ? FILTER : undefined),
 };
 
-const FILTER: HttpFilter<unknown, ChainRequest> = {
+const FILTER: HttpFilter<unknown, FilterRequest | OutboundRequest> = {
   onRequest(request) {
     const entry = request.active?.entry;
     if (entry !== undefined) entry.metadata = new LoggedMetadata(request);
@@ -33,11 +37,15 @@ class LoggedMetadata implements RequestMetadata {
   readonly metadata: Map<string, Uint8Array>;
   readonly #user: EndUser | undefined;
   readonly #peer: string | undefined;
+  readonly #trustDomain: string;
   readonly #ofAuthorizers: readonly Uint8Array[];
   /** A format often reads several keys of one namespace. */
   readonly #namespaces = new Map<string, unknown>();
 
-  constructor({ view, caller, filterState, streamFilters }: ChainRequest) {
+  constructor(request: FilterRequest | OutboundRequest) {
+    const { view, caller, filterState, streamFilters } = request;
+    const mesh = "inbound" in request ? request.inbound.view : request.client.mesh;
+    this.#trustDomain = mesh.snapshot.trustDomain;
     this.metadata = streamFilters.find((filter) => filter.metadata)?.metadata ?? new Map();
     this.#user = view.user;
     this.#peer = caller.identity;
@@ -55,7 +63,7 @@ class LoggedMetadata implements RequestMetadata {
       case "metadata.filter_metadata.envoy.filters.http.ext_authz":
         return readStructs(this.#ofAuthorizers);
       case "metadata.filter_metadata.istio_authn":
-        return istioAuthnMetadata(this.#user, this.#peer);
+        return istioAuthnMetadata(this.#user, this.#peer, this.#trustDomain);
       default:
         return undefined;
     }

@@ -1,7 +1,10 @@
 // The dynamic metadata that Envoy's and Istio's own filters write, in their layout.
+
 import { readLatin1, toByteString } from "#agent/base/bytes.ts";
+import { partnerNamespace } from "#agent/contracts/mesh/partner-namespace.ts";
 import { STRUCT_DEPTH_MAX } from "#agent/plugin/attributes.ts";
 import type { PropertyValue, Struct } from "#agent/plugin/plugin.ts";
+import { foreignDomainOf } from "#agent/policy/authz/identity-parts.ts";
 import { type EndUser, isNumberClaim, principalText } from "#agent/policy/end-user.ts";
 import { ProtobufReader } from "#agent/protocol/protobuf/reader.ts";
 import { checksIn } from "#agent/proxy/filters/ext-authz/client.ts";
@@ -19,18 +22,25 @@ export function toProperty(json: unknown, depth = 0): PropertyValue | undefined 
   );
 }
 
-/** The metadata of `istio_authn`, a filter that Istio had until 1.21. `peer` is a SPIFFE ID. */
+/**
+ * The metadata of `istio_authn`, a filter that Istio had until 1.21. `peer` is a SPIFFE ID. A plug-in
+ * may authorize by the namespace, so a partner's client has the one of its metrics.
+ */
 export function istioAuthnMetadata(
   user: EndUser | undefined,
   peer: string | undefined,
+  trustDomain: string,
 ): Struct | undefined {
   if (user === undefined && peer === undefined) return undefined;
   const claims = toProperty(user?.claims) as Struct | undefined;
   const principal = peer?.replace("spiffe://", "");
+  const partner = foreignDomainOf(peer, trustDomain);
   return {
     "source.principal": principal,
     "source.user": principal,
-    "source.namespace": /\/ns\/([^/]+)\//.exec(peer ?? "")?.[1],
+    "source.namespace": partner
+      ? partnerNamespace(partner)
+      : /\/ns\/([^/]+)\//.exec(peer ?? "")?.[1],
     "request.auth.principal": toProperty(principalText(user)),
     "request.auth.audiences": [claims?.["aud"]].flat()[0],
     "request.auth.presenter": claims?.["azp"],

@@ -177,7 +177,8 @@ const READERS: Record<AttributeName, Reader> = {
     user && { payload: toProperty(user.claims) },
   "metadata.filter_metadata.envoy.filters.http.ext_authz": (facts) =>
     readStructs(facts.authorizerMetadata),
-  "metadata.filter_metadata.istio_authn": (facts) => istioAuthnMetadata(facts.user, peerOf(facts)),
+  "metadata.filter_metadata.istio_authn": (facts) =>
+    istioAuthnMetadata(facts.user, peerOf(facts), snapshotOf(facts).trustDomain),
   "filter_state.io.istio.peer_principal": peerOf,
   "filter_state.io.istio.local_principal": ownIdentityOf,
   // Unlike xds.route_name, it follows the changes of earlier plug-ins, as the router will.
