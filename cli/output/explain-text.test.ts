@@ -87,6 +87,6 @@ test("a denial without a policy is printed with its cause and the next step", as
     "DENIED  spiffe://mesh/ns/default/sa/client -> default/server port 8080: a connection",
     "no Workload of the host declares that port",
     "",
-    "declare it in the Workload's `services`; `meshctl get workloads` lists the Workloads. For an ambient pod, check the passthrough entries (/usr/share/doc/ironmesh/docs/reference/istio.md#other-ports-of-the-host)",
+    "declare it in the Workload's `services`; `meshctl get workloads` lists the Workloads. For an ambient pod, check the passthrough entries (/usr/share/doc/ironmesh/docs/reference/istio.md#other-ports-of-the-host). For a partner, check the exports in `meshctl cluster partner list`",
   ]);
 });

@@ -11,6 +11,7 @@ import {
   readWorkload,
 } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { partnerOfHost } from "#agent/api/security/federation.ts";
 import { type GuardedProvider, guardedProviders } from "#agent/api/telemetry/provider-headers.ts";
 import { readServerHost } from "#agent/policy/compile/gateways/gateway-servers.ts";
 import {
@@ -162,11 +163,12 @@ export class NamespaceView {
     return /^[^.]+\.([^.]+)\.mesh$/.exec(this.#index.hosts.resolve(host, within))?.[1];
   }
 
-  /** True for a service of the mesh, and for a host of a ServiceEntry that is exported to this namespace. */
+  /** True for a service of the mesh or a partner, and for a host of a ServiceEntry that is exported to this namespace. */
   sees(host: string): boolean {
     if (this.namespaceOf(host) !== undefined) return true;
     const meant = this.#index.hosts.resolve(host, this.name);
     const isDeclared = this.#index.hosts.find(host, this.name) !== undefined;
+    if (!isDeclared && partnerOfHost(meant)) return true;
     return this.#all("ServiceEntry").some(
       (entry) =>
         hostsOf(entry).some(

@@ -13,6 +13,7 @@ import type { Candidate } from "./compile-hosts.ts";
 import { missingCallTargets, missingPatchTargets } from "./envoy-filter-references.ts";
 import { lintGatewayBindings, lintListeners } from "./lint-gateways.ts";
 import { KnownNames } from "./review/known-names.ts";
+import { lintExports } from "./review/partner-exports.ts";
 
 /** The advice in a warning reads all workloads, so the lint stops after this many. */
 const WARNINGS_MAX = 100;
@@ -47,6 +48,7 @@ export function referenceLinter(candidate: Candidate): (document: ResourceDocume
     ...missingPatchTargets(document, candidate, "warning"),
     ...missingCallTargets(document, candidate),
     ...names.lint(document),
+    ...lintExports(document, all),
   ];
 }
 

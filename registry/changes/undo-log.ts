@@ -4,7 +4,7 @@
 import { deflateRawSync, inflateRawSync } from "node:zlib";
 import type { LoggedRecord } from "#agent/api/operator/audit.ts";
 import { canonicalJson, refOf, titleOf } from "#agent/api/resource.ts";
-import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { type ResourceDocument, trustDomainStatusOf } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
 import type { Edit } from "#registry/model/edits.ts";
 import { secretsOf } from "#registry/model/redact.ts";
@@ -65,6 +65,13 @@ function writtenJson(document: ResourceDocument | undefined): string {
   return canonicalJson({ ...document, metadata, status: undefined });
 }
 
+/** A partner's endpoints may exceed the size limit, and the servers fetch them again. */
+function withoutImports(document: ResourceDocument | undefined): ResourceDocument | null {
+  const status = trustDomainStatusOf(document);
+  if (document === undefined || status === undefined) return document ?? null;
+  return { ...document, status: { ...status, imported: undefined } };
+}
+
 /**
  * Builds Commit.sealedEdits. Undefined: there are no edits, or they are too large. A Rollout's
  * status change is not an edit.
@@ -75,7 +82,7 @@ export function sealEdits(edits: readonly Edit[], at: Moment, cipher: Sealing): 
   for (const { before, after } of edits) {
     const [old, now] = [writtenJson(before), writtenJson(after)];
     if (old === now) continue;
-    pairs.push([before ?? null, after ?? null]);
+    pairs.push([withoutImports(before), withoutImports(after)]);
     chars += old.length + now.length;
     if (chars > JSON_CHARS_MAX) return undefined;
   }

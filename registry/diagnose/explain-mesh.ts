@@ -1,19 +1,23 @@
 // The mesh-wide directory for operators' `explain` queries. It resolves identities from resources
 // and grants, and compiles a workload's policies as its host's agent would.
 
+import { networksOfHosts } from "#agent/api/networks.ts";
 import { qualifiedNameOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import { carriesPartner } from "#agent/api/security/federation.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import { compileWorkloadsOf } from "#agent/policy/compile/compile.ts";
 import { PortAllocator, SlotAllocator } from "#agent/policy/compile/inputs/allocators.ts";
-import type { Directory } from "#agent/policy/explain/directory.ts";
+import { preferReady } from "#agent/policy/compile/services/networks.ts";
+import type { Directory, ImportedService } from "#agent/policy/explain/directory.ts";
 import { SLOTS_MAX } from "#registry/changes/compile-hosts.ts";
 import { selects } from "#registry/changes/dry-compile-slice.ts";
 import { type Part, partIn } from "#registry/changes/mesh-parts.ts";
 import { isGateway } from "#registry/changes/rule-references.ts";
 import { isPolicy } from "#registry/model/document-index.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
+import { importedIdentity } from "#registry/model/partners.ts";
 import type { Publication } from "#registry/model/units.ts";
 
 /** The directory for one config version. Each workload is compiled on first use and then cached. */
@@ -32,6 +36,8 @@ export function meshDirectory(publication: Publication, mesh: MeshSettings): Dir
       address: addresses[0],
     })),
     trustedNamespaces: facts.pods.trustedNamespaces,
+    partners: facts.partners.map(({ name, spec }) => ({ name, hasAgents: Boolean(spec.servers) })),
+    imported: (service, from) => importedBy(publication, service, from),
     podsBehind: (service) => facts.pods.behind(service),
     backing: (service) => backing(facts, service),
     gatewaysBetween: (from, to) => publication.networks.gatewaysBetween(from, to),
@@ -44,6 +50,29 @@ export function meshDirectory(publication: Publication, mesh: MeshSettings): Dir
       );
       return workload && { ...known, workload };
     },
+  };
+}
+
+function importedBy(
+  publication: Publication,
+  host: string,
+  from = "",
+): ImportedService | undefined {
+  const service = publication.facts.imported(host);
+  if (service === undefined) return undefined;
+  const { partner, ports, endpoints } = service;
+  const network = networksOfHosts(publication.resources).get(from);
+  const own = (publication.settings.partnerGateways ?? []).filter(
+    (gateway) => gateway.network === network && carriesPartner(gateway.services, partner),
+  );
+  return {
+    host,
+    partner,
+    ports: ports.map(({ port }) => port),
+    endpoints: endpoints.map((one) => ({
+      identity: importedIdentity(service, one),
+      addresses: own.length === 0 ? one.addresses : preferReady(own),
+    })),
   };
 }
 

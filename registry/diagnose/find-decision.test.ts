@@ -29,7 +29,11 @@ const DENY_ALL: Authorization = { deny: [], allow: [{ policy: "default/told", ru
 
 /** The reply that the agent of `web`'s host would send if it ran these policies. */
 function replyOf(host: string, position: Position, authorization = DENY_ALL): DecisionResponse {
-  const workload = serverWorkload({ name: "web", authorization });
+  const workload = serverWorkload({
+    name: "web",
+    authorization,
+    identity: "spiffe://mesh.test/ns/default/sa/web",
+  });
   const denials = new DenialLog({ nonce: 1, hashSeed: 1 }, { wallMs: () => 1, log: SILENT_LOG });
   denials.update(host, position);
   const id = denials.record({

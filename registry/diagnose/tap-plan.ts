@@ -9,6 +9,7 @@ import type { CatalogEndpoint } from "#agent/api/session/session.ts";
 import type { Tap, TapFilter, TapRequest, TapSide } from "#agent/api/session/taps.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
+import { trustDomainOf } from "#agent/policy/authz/identity-parts.ts";
 import {
   type Directory,
   findCaller,
@@ -103,6 +104,7 @@ function warningsOf({ from }: TapRequest, directory: Directory): string[] {
   const known = [...directory.workloads, ...directory.hosts].map((one) => one.identity);
   if (identity?.startsWith(GROUP_PREFIX)) return ["--from: calls record no groups: name a user"];
   if (identity === undefined || known.includes(identity) || isUserPrincipal(identity)) return [];
+  if (directory.partners?.some(({ name }) => name === trustDomainOf(identity))) return [];
   // Without the trust domain, so that the policies' alias `cluster.local` finds the real identity.
   const byAccount = new Map(known.map((one) => [accountOf(one) ?? one, one]));
   const account = accountOf(identity) ?? identity;

@@ -7,6 +7,7 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { EXPECTED_STATUSES, parseStatuses } from "#agent/api/schema/expected-statuses.ts";
 import { hostIdentity, spiffeIdOf } from "#agent/api/schema/spiffe.ts";
 import type { CatalogEndpoint, CatalogService } from "#agent/api/session/session.ts";
+import { trustDomainOf } from "#agent/policy/authz/identity-parts.ts";
 import { dynamicServiceOf } from "#agent/policy/lookup/dynamic-names.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { CatalogView } from "#registry/catalog/catalog.ts";
@@ -14,6 +15,7 @@ import { canonicalHost, serviceHostOf } from "#registry/catalog/draft.ts";
 import type { MeshState } from "#registry/store/store.ts";
 import { baseOf, documentsOf, ofKind } from "./document-index.ts";
 import { memo } from "./incremental.ts";
+import { importsOf, partnersIn, type StoredImport, type StoredPartner } from "./partners.ts";
 import { PodIndex } from "./pod-index.ts";
 
 export interface WorkloadFacts {
@@ -34,12 +36,14 @@ export interface WorkloadFacts {
 export class MeshIndex {
   #entries: ReturnType<typeof selectingEntriesIn> | undefined;
   #expectedStatuses: ReturnType<typeof expectedStatusesIn> | undefined;
+  #imports: ReturnType<typeof importsOf> | undefined;
   readonly resources: readonly ResourceDocument[];
   readonly services: ReadonlyMap<string, CatalogService>;
   /** By the service's host. Includes the unready ones. */
   readonly endpoints: ReadonlyMap<string, readonly CatalogEndpoint[]>;
   readonly catalog: Pick<CatalogView, "services" | "endpoints">;
   readonly pods: PodIndex;
+  readonly partners: readonly StoredPartner[];
   readonly #readyEndpoints = new Map<string, readonly CatalogEndpoint[]>();
   readonly #names: ReturnType<typeof namesOf>;
 
@@ -57,6 +61,7 @@ export class MeshIndex {
       this.endpoints,
       trustDomain,
     );
+    this.partners = partnersIn(this.resources);
     this.#names = namesOf(ofKind(this.resources, "Workload"), hosts, trustDomain);
   }
 
@@ -95,6 +100,16 @@ export class MeshIndex {
   /** The member host with this identity. */
   hostOf(identity: string): string | undefined {
     return this.#names.hostByIdentity.get(identity);
+  }
+  /** The name of the connected partner that has this identity. */
+  partnerOf(identity: string): string | undefined {
+    const domain = trustDomainOf(identity);
+    return this.partners.find(({ name }) => name === domain)?.name;
+  }
+  /** Undefined unless a partner exports this service. The catalog lacks its endpoints. */
+  imported(service: string): StoredImport | undefined {
+    this.#imports ??= importsOf(this.partners);
+    return this.#imports.get(service);
   }
   get hostCount(): number {
     return this.#names.hostByIdentity.size;

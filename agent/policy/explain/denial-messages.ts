@@ -217,7 +217,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "not_declared",
     {
       reason: "no Workload of the host declares that port",
-      hint: "declare it in the Workload's `services`; `meshctl get workloads` lists the Workloads. For an ambient pod, check the passthrough entries (/usr/share/doc/ironmesh/docs/reference/istio.md#other-ports-of-the-host)",
+      hint: "declare it in the Workload's `services`; `meshctl get workloads` lists the Workloads. For an ambient pod, check the passthrough entries (/usr/share/doc/ironmesh/docs/reference/istio.md#other-ports-of-the-host). For a partner, check the exports in `meshctl cluster partner list`",
     },
   ],
   [
@@ -314,7 +314,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "untrusted_issuer",
     {
       reason: "the client's certificate was issued by another CA",
-      hint: "if its host has not joined this mesh, run `meshctl join` there with a token from this server",
+      hint: "if its host has not joined this mesh, run `meshctl join` there with a token from this server; if it is a partner's, compare the roots in `meshctl cluster partner list` on both sides",
     },
   ],
   [
@@ -335,7 +335,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "expired",
     {
       reason: "the client's certificate has expired, or is not valid yet",
-      hint: "`meshctl check` on the client's host tests its clock and its connection to the config server; then run `meshctl host renew` there",
+      hint: "`meshctl check` on the client's host tests its clock and its connection to the config server; then run `meshctl host renew` there. For a partner's client, ask the partner's operator",
     },
   ],
   [
@@ -370,14 +370,14 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "not_spiffe",
     {
       reason: "the client's certificate has no SPIFFE ID, or several",
-      hint: "the mesh's CA did not issue this certificate: check its issuer",
+      hint: "the mesh's CA did not issue this certificate: check its issuer. A partner's client needs one SPIFFE ID with a path",
     },
   ],
   [
     "wrong_trust_domain",
     {
       reason: "the client's certificate is for another trust domain",
-      hint: "another CA under the mesh's root issued it: give the client an identity in this mesh's trust domain",
+      hint: "another CA under the mesh's root issued it: give the client an identity in this mesh's trust domain. For a partner's client, check `trustDomain` in the partner's TrustDomain",
     },
   ],
   [
@@ -429,7 +429,7 @@ const DENIAL_MESSAGES: ReadonlyMap<string, DenialMessage> = new Map([
     "unknown_server_name",
     {
       reason: "the client requested a workload or port that this host does not serve",
-      hint: "if the Workload was moved or changed, check with `meshctl status` that the client's agent has the latest configuration",
+      hint: "if the Workload was moved or changed, check with `meshctl status` that the client's agent has the latest configuration; for a partner's client, check in `meshctl cluster partner list` that it is connected and the service exported",
     },
   ],
   [

@@ -9,7 +9,7 @@ import type { ExplainError } from "#agent/api/session/explain.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import type { GatewayAddress } from "#agent/base/net/net.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
-import { principalOf } from "#agent/policy/authz/identity-parts.ts";
+import { foreignDomainOf, principalOf } from "#agent/policy/authz/identity-parts.ts";
 import type { LocalWorkload } from "#agent/policy/local-workload.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 
@@ -49,6 +49,23 @@ export interface PodIdentities {
   readonly dialled: readonly string[];
 }
 
+export interface KnownPartner {
+  readonly name: string;
+  /** False for a SPIFFE trust domain whose apps send mTLS themselves. */
+  readonly hasAgents: boolean;
+}
+
+export interface ImportedService {
+  readonly host: string;
+  readonly partner: string;
+  readonly ports: readonly number[];
+  /** `addresses` are those that the client's agent dials. */
+  readonly endpoints: readonly {
+    readonly identity: string;
+    readonly addresses: readonly GatewayAddress[];
+  }[];
+}
+
 /** A view of the mesh. The config server has all of it, and an agent has its own part. */
 export interface Directory {
   readonly epoch: number;
@@ -59,6 +76,10 @@ export interface Directory {
   readonly hosts: readonly KnownHost[];
   /** As in the snapshot. */
   readonly trustedNamespaces?: readonly string[] | undefined;
+  /** Absent: none. */
+  readonly partners?: readonly KnownPartner[] | undefined;
+  /** Undefined unless a partner exports the service. `from` is the client's host. */
+  imported?(service: string, from: string | undefined): ImportedService | undefined;
   /** Only a view of the whole mesh has it. `service` is the canonical host. */
   podsBehind?(service: string): PodIdentities;
   /** The groups of a user's latest login. Absent, or undefined: they are unknown. */
@@ -120,11 +141,13 @@ export function findCaller(directory: Directory, text: string): Result<KnownCall
   const pods = podsNamed(directory, text, services);
   if (pods.length > 1) return err(ambiguous(text, pods));
   if (pods[0] !== undefined) return ok(podCaller(pods[0]));
+  const foreign = foreignIdentityIn(text, directory);
+  if (foreign !== undefined) return ofIdentity(directory, foreign);
   return err(
     unknown(
       directory,
       text,
-      "--from takes a workload, a service, a SPIFFE ID, a trusted pod's NAMESPACE/ACCOUNT, a host, user:NAME, group:NAME, or `plaintext`",
+      "--from takes a workload, a service, a SPIFFE ID, PARTNER/PATH, a trusted pod's NAMESPACE/ACCOUNT, a host, user:NAME, group:NAME, or `plaintext`",
       [...directory.hosts.map(({ name }) => name), PLAINTEXT],
     ),
   );
@@ -162,7 +185,24 @@ function identityIn(text: string): string | undefined {
   return parseSpiffeId(full).ok ? full : undefined;
 }
 
+/**
+ * Parses an identity of another trust domain, whose path is free. Without a scheme, it differs from
+ * `NAMESPACE/NAME` by a dot, a longer path or a partner's name.
+ */
+export function foreignIdentityIn(
+  text: string,
+  { trustDomain, partners = [] }: Pick<Directory, "trustDomain" | "partners">,
+): string | undefined {
+  const [, scheme, domain, path] =
+    /^(spiffe:\/\/)?([a-z0-9._-]+)((?:\/[\w.-]+)+)$/.exec(text) ?? [];
+  if (domain === undefined || domain === trustDomain) return undefined;
+  const isIdentity =
+    scheme || /\..*\/|\/.*\//.test(text) || partners.some(({ name }) => name === domain);
+  return isIdentity ? `spiffe://${domain}${path}` : undefined;
+}
+
 function ofIdentity(directory: Directory, identity: string): Result<KnownCaller, ExplainError> {
+  if (foreignDomainOf(identity, directory.trustDomain)) return ok({ identity, address: undefined });
   const host = directory.hosts.find((one) => one.identity === identity);
   if (host !== undefined) return ok({ identity, address: host.address, host: host.name });
   const holder = directory.workloads.find((one) => one.identity === identity);

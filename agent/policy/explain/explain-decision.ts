@@ -19,6 +19,7 @@ import { denialMessage } from "./denial-messages.ts";
 import type { CompiledWorkload } from "./directory.ts";
 import { explain, limitPath } from "./explain.ts";
 import { type ExplainInput, findUnrecorded } from "./explain-input.ts";
+import { unlessUnexported } from "./explain-partners.ts";
 
 export interface Recorded {
   readonly record: DecisionRecord;
@@ -73,7 +74,9 @@ export function explainRecord(
   const port = portOf(workload, record.to.port);
   if (port === undefined) return undefined;
   const input = withGatewayRoutes(inputOf(record, port), gateways);
-  const explanation = explain(workload, port, { ...input, wantsOwnRule });
+  const byPolicies = explain(workload, port, { ...input, wantsOwnRule });
+  // The record does not show whether the caller named the service, so any export of the port counts.
+  const explanation = unlessUnexported(byPolicies, port, undefined);
   if (record.cause === "concurrency") return asConcurrencyLimited(explanation, record, workload);
   return record.cause === "rate_limit" ? asRateLimited(explanation, record, workload) : explanation;
 }

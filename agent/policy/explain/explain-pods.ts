@@ -12,15 +12,8 @@ export function unlessUntrusted(
   explanation: Explanation,
 ): Explanation {
   if (pod === undefined || isTrustedPod(directory, pod)) return explanation;
-  const denied = { verdict: "denied", query: explanation.query, steps: [], admit: [] } as const;
-  if (!pod.startsWith(`spiffe://${directory.trustDomain}/`))
-    return {
-      ...denied,
-      reason: `the handshake fails: the mesh's trust domain is ${directory.trustDomain}`,
-      notes: [],
-    };
   return {
-    ...denied,
+    ...{ verdict: "denied", query: explanation.query, steps: [], admit: [] },
     reason: `the handshake fails: no KubernetesCluster trusts the namespace ${namespaceOfIdentity(pod)}`,
     notes: ["add the namespace with `meshctl cluster connect`, or to `trustedNamespaces`"],
   };

@@ -8,6 +8,7 @@ import { bytesOf } from "#agent/base/bytes.ts";
 import { isLoopback } from "#agent/base/net/ip-text.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { reachedPort } from "#agent/policy/authz/clauses.ts";
+import { trustDomainOf } from "#agent/policy/authz/identity-parts.ts";
 import { directPortOf } from "#agent/policy/authz/kept-out.ts";
 import { userIn } from "#agent/policy/authz/recorded-claims.ts";
 import { portOf } from "#agent/policy/gateway-ports.ts";
@@ -28,6 +29,7 @@ import {
   type Directory,
   findCaller,
   findTarget,
+  type ImportedService,
   type KnownCaller,
   type KnownService,
   type KnownTarget,
@@ -35,6 +37,7 @@ import {
 } from "./directory.ts";
 import { explain } from "./explain.ts";
 import type { CalledWorkload, ExplainInput } from "./explain-input.ts";
+import { explainCallToPartner, unlessUnexported } from "./explain-partners.ts";
 import { explainCallToPods, unlessUntrusted } from "./explain-pods.ts";
 import { pluginNotes } from "./plugin-notes.ts";
 
@@ -45,10 +48,14 @@ export const RESULTS_MAX = 16;
  * Only a client's agent names the service. Without one, the call could be for any service on that
  * port.
  */
-const serviceNamedBy = (
+function serviceNamedBy(
+  { partners }: Directory,
   { identity, isPod }: KnownCaller,
   service: string | undefined,
-): string | undefined => (identity === undefined || isPod ? undefined : service);
+): string | undefined {
+  const partner = partners?.find(({ name }) => name === trustDomainOf(identity));
+  return identity === undefined || isPod || partner?.hasAgents === false ? undefined : service;
+}
 
 /** Receives the call as each workload's policies see it. */
 type CallVisitor = (workload: CalledWorkload, input: ExplainInput) => void;
@@ -64,11 +71,28 @@ export function explainQuery(
   if (!caller.ok) return caller;
   const target = findTarget(directory, query.to);
   if (!target.ok) return target;
+  const { service } = target.value;
+  const imported = service && directory.imported?.(service.host, caller.value.host);
+  if (imported !== undefined) return explainImport(directory, query, caller.value, imported);
   if (target.value.workloads.length > 0 || !target.value.pods?.dialled.length)
     return explainCallToWorkloads(directory, query, caller.value, target.value, visit);
   const { epoch, version } = directory;
   const results = explainCallToPods(directory, caller.value, target.value, query.port ?? 0);
   return ok({ epoch, version, results: results.slice(0, RESULTS_MAX), notes: [] });
+}
+
+function explainImport(
+  { epoch, version, trustDomain }: Directory,
+  { to, port = 0 }: ExplainQuery,
+  caller: KnownCaller,
+  service: ImportedService,
+): Result<ExplainResponse, ExplainError> {
+  if (port !== 0 && !service.ports.includes(port)) {
+    const hint = `its ports: ${service.ports.join(", ")}; choose one with --port`;
+    return err({ code: "no_such_port", message: `${to} has no port ${port}`, hint });
+  }
+  const results = [explainCallToPartner(caller, service, { trustDomain, port })];
+  return ok({ epoch, version, results, notes: [] });
 }
 
 function explainCallToWorkloads(
@@ -84,9 +108,9 @@ function explainCallToWorkloads(
   const port = calledPort(candidates, target.service, query);
   if (!port.ok) return port;
   const { identity, address, groups, note } = caller;
-  const { wallMs } = directory;
+  const { wallMs, partners = [] } = directory;
   const client: Caller = { identity, address: query.address ?? address ?? "", groups, wallMs };
-  const namedService = serviceNamedBy(caller, target.service?.host);
+  const namedService = serviceNamedBy(directory, caller, target.service?.host);
   const sender = compiledCaller(directory, caller);
   const results: ExplainResult[] = [];
   for (const candidate of candidates) {
@@ -109,7 +133,8 @@ function explainCallToWorkloads(
     if (!prepared.ok) return prepared;
     const input = prepared.value;
     visit?.(workload, input);
-    const explanation = unlessUntrusted(directory, pod, explain(workload, found, input));
+    const byPolicies = unlessUntrusted(directory, pod, explain(workload, found, input));
+    const explanation = unlessUnexported(byPolicies, found, namedService, partners);
     const call = { authority: input.request?.authority };
     const notes = [
       ...pathNotes(query, input.request),

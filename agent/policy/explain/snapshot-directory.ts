@@ -1,8 +1,9 @@
 // Builds an explain Directory from one agent's snapshot. It has the host's own workloads with their
 // policies, and the endpoints of other hosts.
 import { hostIdentity } from "#agent/api/schema/spiffe.ts";
+import { partnerOfHost } from "#agent/api/security/federation.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
-import type { Directory, KnownWorkload } from "./directory.ts";
+import type { Directory, ImportedService, KnownWorkload } from "./directory.ts";
 
 export function snapshotDirectory(snapshot: Snapshot): Directory {
   const { epoch, version, trustDomain, services, host, gateways, pathNormalization } = snapshot;
@@ -11,6 +12,8 @@ export function snapshotDirectory(snapshot: Snapshot): Directory {
     version,
     trustDomain,
     trustedNamespaces: snapshot.trustedNamespaces,
+    partners: snapshot.partners?.map(({ name, label }) => ({ name, hasAgents: Boolean(label) })),
+    imported: (service) => importedIn(snapshot, service),
     workloads: workloadsIn(snapshot),
     services,
     hosts: hostsIn(snapshot),
@@ -26,6 +29,22 @@ export function snapshotDirectory(snapshot: Snapshot): Directory {
         ? { workload, services, gateways, pathNormalization }
         : undefined;
     },
+  };
+}
+
+function importedIn(snapshot: Snapshot, host: string): ImportedService | undefined {
+  const { partners, services, clusters, endpoints } = snapshot;
+  const partner = partners?.find(({ name }) => name === partnerOfHost(host))?.name;
+  if (partner === undefined) return undefined;
+  const index = services.findIndex((one) => one.host === host);
+  return {
+    host,
+    partner,
+    ports: services[index]?.ports.map(({ port }) => port) ?? [],
+    endpoints: clusters
+      .flatMap((cluster) => (cluster.service === index ? cluster.endpoints : []))
+      .flatMap((at) => endpoints[at]?.mesh ?? [])
+      .map(({ identity, gateways = [] }) => ({ identity, addresses: gateways })),
   };
 }
 
@@ -47,8 +66,8 @@ function workloadsIn({ workloads, endpoints, host }: Snapshot): KnownWorkload[] 
 
 function hostsIn({ host, endpoints, trustDomain }: Snapshot): Directory["hosts"] {
   const addresses = new Map([[host.name, host.addresses[0]]]);
-  for (const { host: name, address } of endpoints)
-    if (name !== undefined && !addresses.has(name)) addresses.set(name, address);
+  for (const { host: name, address, mesh } of endpoints)
+    if (name !== undefined && !mesh?.partner && !addresses.has(name)) addresses.set(name, address);
   return [...addresses].map(([name, address]) => ({
     name,
     identity: hostIdentity(trustDomain, name),

@@ -3,6 +3,7 @@
 // the edits and evaluates the call again.
 
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { writtenPrincipal } from "#agent/api/security/unmatchable.ts";
 import { isUserPrincipal } from "#agent/api/security/user-principals.ts";
 import { CHANGES_MAX, type PolicyChange } from "#agent/api/session/explain.ts";
 import { ipFamily } from "#agent/base/net/ip-text.ts";
@@ -11,9 +12,9 @@ import type {
   AuthorizationRules,
   ConditionMatch,
 } from "#agent/policy/authorization-rules.ts";
-import { violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
+import { NO_ALLOW_POLICY, violatesStrictMtls } from "#agent/policy/authz/authorize.ts";
 import { isDropped } from "#agent/policy/authz/clauses.ts";
-import { accountOf, namespaceOf, principalOf } from "#agent/policy/authz/identity-parts.ts";
+import { accountOf, namespaceOf } from "#agent/policy/authz/identity-parts.ts";
 import {
   type Attribute,
   alternativesTruth,
@@ -24,6 +25,7 @@ import {
   ruleTruth,
   splitClauses,
 } from "#agent/policy/authz/partial-call.ts";
+import { partnerOf } from "#agent/policy/authz/partners.ts";
 import type { InboundPort } from "#agent/policy/local-workload.ts";
 import { isStrictByAddress } from "#agent/policy/local-workload.ts";
 import type { Caller } from "#agent/policy/request-view.ts";
@@ -48,10 +50,14 @@ export function suggestEdits(
   // ext_authz checks only requests, so CUSTOM policies act as DENY for a connection.
   const customPolicies =
     input.request === undefined ? extAuthz.flatMap(({ policies }) => policies) : [];
+  const admission = (): Part =>
+    partnerOf(input) === undefined
+      ? allowance(workload.namespace, allowPolicies, input)
+      : partnerAllowance(workload, allowPolicies, input, decided.policy === NO_ALLOW_POLICY);
   const parts = [
     violatesStrictMtls(input.caller, port) ? allowPlaintext(workload, port) : NOTHING,
     ...[...customPolicies, ...deny].flatMap(({ policy }) => exclusions(policy, input)),
-    decided.allowed ? NOTHING : allowance(workload.namespace, allowPolicies, input),
+    decided.allowed ? NOTHING : admission(),
     isKeptOut ? firstAllowance(workload, input) : NOTHING,
   ];
   if (parts.some(({ isImpossible }) => isImpossible))
@@ -151,7 +157,9 @@ function exclusions({ policy, rules }: AuthorizationRules, input: ExplainInput):
       const source = { source: { [clause]: [value] } };
       return [{ changes: [{ ...base, edit: "add", path, value: source, widens } as const] }];
     }
-    const account = listed === "principals" ? accountOf(input.caller.identity) : undefined;
+    // A partner's path may have no account.
+    const account =
+      listed === "principals" ? (accountOf(input.caller.identity) ?? value) : undefined;
     return rule.from.map((source, j): Part => {
       if (alternativesTruth([source], input) === false) return NOTHING;
       // A source with service accounts cannot also have principals.
@@ -159,6 +167,10 @@ function exclusions({ policy, rules }: AuthorizationRules, input: ExplainInput):
         account !== undefined && (source.serviceAccounts ?? source.notServiceAccounts)
           ? (["serviceAccounts", "notServiceAccounts", account] as const)
           : ([listed, clause, value] as const);
+      if (field === "serviceAccounts" && partnerOf(input) !== undefined)
+        return impossible(
+          `${policy} ${path}[${j}] has service accounts, which cannot exempt only a partner's client: write it with principals`,
+        );
       // A source that excludes all of its own values is invalid.
       if (source[field]?.every((one) => one === own || source[negated]?.includes(one)))
         return impossible(
@@ -199,20 +211,44 @@ function firstAllowance(workload: CalledWorkload, { caller, destination }: Expla
   const name = `${workload.namespace}/${value.metadata.name}`;
   return {
     changes: [{ kind: "AuthorizationPolicy", name, edit: "create", path: "", value }],
-    notes: [
-      `the first ALLOW policy denies all other clients: \`meshctl policy suggest ${workload.namespace}/${workload.name}\` adds those that have called`,
-    ],
+    notes: [firstPolicyNote(workload)],
   };
+}
+
+const firstPolicyNote = ({ namespace, name }: CalledWorkload): string =>
+  `the first ALLOW policy denies all other clients: \`meshctl policy suggest ${namespace}/${name}\` adds those that have called`;
+
+/** A partner gets a policy of this workload alone, because another may select further exports. */
+function partnerAllowance(
+  workload: CalledWorkload,
+  allow: Policies,
+  input: ExplainInput,
+  isFirst: boolean,
+): Part {
+  const operation = operationOf({ ...input, wantsOwnRule: true });
+  if (operation === undefined) return impossible(NO_OPERATION);
+  if (Object.keys(workload.labels).length === 0)
+    return impossible("no edit is suggested: give the workload a label that a policy can select");
+  const principals = [writtenPrincipal(input.caller.identity ?? "")];
+  const rule = { from: [{ source: { principals } }], to: [{ operation }] };
+  const value = allowPolicyFor(workload, [rule], "partners");
+  const name = `${workload.namespace}/${value.metadata.name}`;
+  const edit = allow.some(({ policy }) => policy === name)
+    ? ({ edit: "add", path: "spec.rules", value: rule } as const)
+    : ({ edit: "create", path: "", value } as const);
+  const notes = isFirst ? [firstPolicyNote(workload)] : [];
+  return { changes: [{ kind: "AuthorizationPolicy", name, ...edit }], notes };
 }
 
 /** A new ALLOW policy. It applies to the whole namespace if the workload has no labels. */
 export const allowPolicyFor = (
   { name, namespace, labels }: Pick<CalledWorkload, "name" | "namespace" | "labels">,
   rules: readonly object[],
+  clients = "clients",
 ) => ({
   apiVersion: "security.istio.io/v1",
   kind: "AuthorizationPolicy",
-  metadata: { name: `${name}-clients`, namespace },
+  metadata: { name: `${name}-${clients}`, namespace },
   spec: { ...(Object.keys(labels).length > 0 && { selector: { matchLabels: labels } }), rules },
 });
 
@@ -258,7 +294,7 @@ function byCaller(rule: AuthorizationRule, input: ExplainInput): Found | undefin
 }
 
 function sourceOf(caller: Caller): readonly ["principals" | "ipBlocks", string] | undefined {
-  const principal = principalOf(caller.identity);
+  const principal = caller.identity && writtenPrincipal(caller.identity);
   if (principal !== undefined) return isLiteral(principal) ? ["principals", principal] : undefined;
   return isOneAddress(caller.address) ? ["ipBlocks", caller.address] : undefined;
 }
@@ -301,6 +337,8 @@ function byCondition(rule: AuthorizationRule, input: ExplainInput): Found | unde
   return value === undefined ? undefined : { path, value, widens };
 }
 
+const NO_OPERATION =
+  "no edit is suggested: the method or path was not recorded, or a policy would read it as a pattern";
 const UNCONDITIONAL =
   "the new rule admits the client without the key, token or other condition that an existing rule requires";
 
@@ -311,10 +349,7 @@ function ownRule(namespace: string, allow: Policies, input: ExplainInput): Part 
   if (policy === undefined || sourceClause === undefined)
     return impossible("no edit is suggested: the client has no known identity or address");
   const operation = operationOf(input);
-  if (operation === undefined)
-    return impossible(
-      "no edit is suggested: the method or path was not recorded, or a policy would read it as a pattern",
-    );
+  if (operation === undefined) return impossible(NO_OPERATION);
   const [clause, value] = sourceClause;
   const rule = { from: [{ source: { [clause]: [value] } }], to: [{ operation }] };
   const base = { kind: "AuthorizationPolicy", name: policy, edit: "add" } as const;

@@ -48,9 +48,11 @@ export async function planApply(
   const before = storedAs(state.resources, documents.map(keyOf));
   await pauseAfter(documents.length);
   // A restored resource retains its creation time, which decides between conflicting rules.
-  const aged = withCreationTimes(members, new Map([...earlier, ...before]), nowMs);
+  // A restored partner retains the roots that the servers had followed.
+  const known = new Map([...earlier, ...before]);
+  const aged = withCreationTimes(members, known, nowMs);
   await pauseAfter(documents.length);
-  const dated = withPartnerStatuses(withStatuses(aged, before, nowMs), before, nowMs);
+  const dated = withPartnerStatuses(withStatuses(aged, before, nowMs), known, nowMs);
   const results = await mapInSlices(dated, (document): AppliedResource => {
     const ref = refOf(document);
     return { ref, change: changeOf(before.get(ref), document) };

@@ -14,7 +14,13 @@ import { configuresGateways, WORKLOAD_KINDS } from "./declared-mesh.ts";
 
 /** Each check may read all workloads. */
 const CHECKED_MAX = 200;
-const TARGET_KINDS = [...WORKLOAD_KINDS, "WorkloadEntry", "ServiceEntry", "KubernetesCluster"];
+const TARGET_KINDS = [
+  ...WORKLOAD_KINDS,
+  "WorkloadEntry",
+  "ServiceEntry",
+  "KubernetesCluster",
+  "TrustDomain",
+];
 
 /** `applied` names the resources that lint() has checked. */
 export async function brokenReferences(

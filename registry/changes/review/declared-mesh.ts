@@ -3,7 +3,6 @@
 
 import { isKindWith, kindOf } from "#agent/api/kinds.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import { suggest } from "#agent/api/schema/suggest.ts";
 import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import { type Sources, sortSources } from "#agent/policy/compile/inputs/sources.ts";
 import { policyTargetOf } from "#agent/policy/compile/workloads/workloads.ts";
@@ -26,6 +25,7 @@ const ACCESS_KINDS = [
   "ServiceEntry",
   "MeshConfig",
   "KubernetesCluster",
+  "TrustDomain",
 ];
 
 /** True for the kinds that declare listeners, whose workloads may be in other namespaces. */
@@ -44,12 +44,17 @@ export const declaredAccounts = (documents: readonly ResourceDocument[]): string
     return serviceAccount === undefined ? [] : `${metadata.namespace}/${serviceAccount}`;
   });
 
-/** `account` is `NAMESPACE/ACCOUNT`, if the principal is of this mesh. */
-export function readPrincipal(principal: string, trustDomain: string) {
-  const [, domain, account] = /^([^/]+)\/ns\/([^/]+\/sa\/[^/]+)$/.exec(principal) ?? [];
-  if ([trustDomain, "cluster.local", "*"].includes(domain ?? ""))
-    return { account: account?.replace("/sa/", "/") };
-  return { mistypedDomain: domain && suggest(domain, [trustDomain]) && domain };
+/**
+ * `account` is `NAMESPACE/ACCOUNT` for a principal of this mesh, or its whole path if that has another
+ * form. `otherDomain` is neither the mesh's nor a partner's.
+ */
+export function readPrincipal(principal: string, trustDomain: string, partners: readonly string[]) {
+  const [, domain, path = ""] = /^(?:spiffe:\/\/)?([^/:]+)\/(.+)$/.exec(principal) ?? [];
+  if (domain === undefined || partners.includes(domain)) return {};
+  const account = /^ns\/([^/]+\/sa\/[^/]+)$/.exec(path)?.[1]?.replace("/sa/", "/");
+  if (domain === "*") return { account };
+  if ([trustDomain, "cluster.local"].includes(domain)) return { account: account ?? `/${path}` };
+  return domain.includes("*") ? {} : { otherDomain: domain };
 }
 
 /** The same object while only rules change. */

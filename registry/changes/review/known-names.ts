@@ -1,5 +1,5 @@
 // Warns about references (agent/api/references.ts) whose target the mesh lacks. Every role may list
-// these names, so a warning reveals nothing. Patterns, and dissimilar trust domains, are not checked.
+// these names, so a warning reveals nothing. Patterns are not checked.
 
 import { PLUGIN_KINDS } from "#agent/api/extensions/plugin-resources.ts";
 import type { RateLimitSpec } from "#agent/api/ironmesh/rate-limit.ts";
@@ -24,6 +24,7 @@ import { unreachable } from "#agent/base/assert.ts";
 import { caCredentialOf } from "#agent/base/net/tls-settings.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { accountOf } from "#agent/policy/authz/identity-parts.ts";
+import { namesPartner } from "#agent/policy/authz/partners.ts";
 import { qualifiedGateway } from "#agent/policy/compile/routes/routes.ts";
 import { type Policy, policyScopeOf } from "#agent/policy/compile/workloads/policy-targets.ts";
 import type { Labels } from "#agent/policy/match/labels.ts";
@@ -42,6 +43,7 @@ import { listCredentials } from "#registry/model/gateway-secrets.ts";
 import { memo } from "#registry/model/incremental.ts";
 import { declaredAccounts, declaredMeshOf, readPrincipal } from "./declared-mesh.ts";
 import { suggestName } from "./name-advice.ts";
+import { sourcesOf } from "./partner-exports.ts";
 
 /** Each suggestion reads all names of its type. */
 const SUGGESTIONS_MAX = 8;
@@ -104,8 +106,30 @@ export class KnownNames {
     for (const [i, target] of document.kind === "BackendTLSPolicy" ? [] : targetRefs.entries())
       if (target.kind !== "Service" || backing(workloads, namespace, target.name).length === 0)
         yield [`spec.targetRefs[${i}].name`, this.#target(target, namespace)];
+    yield* this.#referencesIn(document);
+  }
+
+  /** The namespaces and accounts in a source that names a partner are unknown here. */
+  *#referencesIn(document: ResourceDocument): Iterable<[path: string, Lookup | undefined]> {
+    const ofPartners: string[] = [];
+    for (const { path, source } of sourcesOf(document)) {
+      if (this.#partners.some((name) => namesPartner(source, name))) ofPartners.push(path);
+      for (const [i, name] of (source.trustDomains ?? []).entries())
+        yield [`${path}.trustDomains[${i}]`, this.#trustDomain(name)];
+    }
     for (const one of references.getOrInsertComputed(document, referencesIn))
-      yield [one.path, this.#lookup(one, document)];
+      if (one.type === "principal" || !ofPartners.some((path) => one.path.startsWith(path)))
+        yield [one.path, this.#lookup(one, document)];
+  }
+
+  #trustDomain(name: string): Lookup | undefined {
+    const list = () => [this.#candidate.mesh.trustDomain, ...this.#partners];
+    const absence = "is not this mesh's or a partner's";
+    return name === "cluster.local" ? undefined : { noun: "trust domain", name, absence, list };
+  }
+
+  get #partners(): string[] {
+    return this.#ofKind("TrustDomain").map(({ metadata }) => metadata.name);
   }
 
   #selector(wanted: Labels, { kind, metadata: { namespace } }: ResourceDocument): Lookup {
@@ -189,10 +213,9 @@ export class KnownNames {
         return { noun: "secret", name, alias, absence, list: () => listCredentials(state.secrets) };
       }
       case "principal": {
-        const { account, mistypedDomain } = readPrincipal(name, mesh.trustDomain);
-        if (mistypedDomain === undefined) return account ? this.#account(account) : undefined;
-        const list = () => [mesh.trustDomain];
-        return { noun: "trust domain", name: mistypedDomain, absence: "is not this mesh's", list };
+        const { account, otherDomain } = readPrincipal(name, mesh.trustDomain, this.#partners);
+        if (otherDomain !== undefined) return this.#trustDomain(otherDomain);
+        return account ? this.#account(account) : undefined;
       }
       case "account":
         return this.#account(name.includes("/") ? name : `${namespace}/${name}`);

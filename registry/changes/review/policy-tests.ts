@@ -10,7 +10,12 @@ import { suggest } from "#agent/api/schema/suggest.ts";
 import { trustedNamespacesIn } from "#agent/api/security/trusted-namespaces.ts";
 import type { MeshSettings } from "#agent/api/session/session.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
-import { PLAINTEXT } from "#agent/policy/explain/directory.ts";
+import { trustDomainOf } from "#agent/policy/authz/identity-parts.ts";
+import {
+  foreignIdentityIn,
+  type KnownPartner,
+  PLAINTEXT,
+} from "#agent/policy/explain/directory.ts";
 import { furtherChecks } from "#agent/policy/explain/explain.ts";
 import { explainQuery } from "#agent/policy/explain/query.ts";
 import { timeSlices } from "#registry/changes/check-documents.ts";
@@ -26,6 +31,8 @@ interface Client {
   readonly from: string;
   /** Only for a pod: its namespace. */
   readonly trustedNamespaces?: readonly string[];
+  /** Only for a partner's client. */
+  readonly partners?: readonly KnownPartner[];
 }
 
 export interface TestFailure {
@@ -99,7 +106,9 @@ export class PolicyTestRunner {
           `spec.cases[${i}]`,
           `expects ${one.expect} from ${one.from} to ${one.to}, but ${text}`,
         ];
-        const isForeign = subject === "from" && clientOf(one, namespace)[0] !== namespace;
+        // A test must not block the disconnection of a partner, even one with its namespace's name.
+        const [owner, name] = clientOf(one, namespace);
+        const isForeign = subject === "from" && (owner !== namespace || name.includes("/"));
         failures.push({
           problem: { document, path, reason, severity: "error" },
           key: `${document} ${i} ${subject}`,
@@ -159,6 +168,8 @@ export class PolicyTestRunner {
       all.find((it) => it.name === name) ?? all.find(({ spec }) => spec.serviceAccount === name);
     const isPod =
       found === undefined && one.from.includes("/") && this.#trustedNamespaces.includes(namespace);
+    const ofPartner = found === undefined ? this.#partnerClient(one.from) : undefined;
+    if (ofPartner !== undefined) return ofPartner;
     if (found === undefined && !isPod)
       return err(
         undeclared(
@@ -171,6 +182,20 @@ export class PolicyTestRunner {
     const serviceAccount = found?.spec.serviceAccount ?? name;
     const from = spiffeIdOf({ trustDomain: this.#mesh.trustDomain, namespace, serviceAccount });
     return ok(isPod ? { from, trustedNamespaces: [namespace] } : { from });
+  }
+
+  /** Undefined: the text is no identity of another trust domain. */
+  #partnerClient(text: string): Result<Client, string> | undefined {
+    const partners = this.#declared.sources.TrustDomain.map(({ name, spec }) => ({
+      name,
+      hasAgents: Boolean(spec.servers),
+    }));
+    const from = foreignIdentityIn(text, { trustDomain: this.#mesh.trustDomain, partners });
+    if (from === undefined) return undefined;
+    const domain = trustDomainOf(from);
+    return partners.some(({ name }) => name === domain)
+      ? ok({ from, partners })
+      : err(`${domain} is no partner: correct the name, or connect it first`);
   }
 }
 
@@ -188,7 +213,7 @@ function undeclared(namespace: string, noun: string, name: string, known: string
 /** The reason why the case fails for this workload. Undefined: it passes. */
 function mismatchOf(
   { expect, assume = [], to, headers, sni, address, ...request }: PolicyTestCase,
-  { from, trustedNamespaces }: Client,
+  { from, ...known }: Client,
   workload: DeclaredWorkload,
   target: TestTarget,
 ): string | undefined {
@@ -198,7 +223,7 @@ function mismatchOf(
   if (expect === "DENY" && address === undefined && target.allowsAddresses)
     return `an ALLOW policy of ${name} matches on client addresses: give the case an \`address\``;
   const service = serviceOf(workload, to);
-  const directory = { ...target.directory, trustedNamespaces };
+  const directory = { ...target.directory, ...known };
   const query = {
     ...request,
     from,

@@ -1,7 +1,7 @@
 // Compiles the destination of a PolicyTest's case as an agent would, on a host of its own.
 
 import { typeOf } from "#agent/api/kinds.ts";
-import { targetingOf } from "#agent/api/resource.ts";
+import { readTrustDomain, targetingOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { CatalogService, MeshSettings } from "#agent/api/session/session.ts";
 import type { AuthorizationRule } from "#agent/policy/authorization-rules.ts";
@@ -103,7 +103,8 @@ export class TestTargets {
       work:
         WORK_PER_CASE +
         ruleCount / RULES_PER_WORK +
-        JSON.stringify(resources.map((one) => one.spec)).length / POLICY_CHARS_PER_WORK,
+        JSON.stringify(resources.map((one) => one.kind === "TrustDomain" || one.spec)).length /
+          POLICY_CHARS_PER_WORK,
     };
   }
 
@@ -113,6 +114,10 @@ export class TestTargets {
       metadata: { name, namespace },
     } = document;
     if (kind === "MeshConfig") return true;
+    if (kind === "TrustDomain")
+      return (readTrustDomain(document).exports ?? []).some((one) =>
+        one.endsWith(`.${workload.namespace}`),
+      );
     if (kind === "ServiceEntry")
       return namespace === workload.namespace && workload.backs.some((one) => one.name === name);
     if (configuresGateways(document)) return workload.serves.length > 0;

@@ -15,7 +15,26 @@ import {
 /** The attributes whose exact values name clients. */
 const NAMING = /^(?:principals|requestPrincipals|request\.auth\.claims\[(?:sub|email|groups)\])$/;
 
-/** An account has the same name in each trust domain. */
+const PARTNER = "spiffe://";
+
+/** Writes only the principals of partners with a scheme, because they name no account of the mesh. */
+export function withPartnersMarked(set: RequestSet, partners: readonly string[]): RequestSet {
+  const isOfPartner = (pattern: string): boolean => partners.includes(pattern.split("/")[0] ?? "");
+  return set.map((clause) => {
+    const { attribute, patterns } = clause;
+    if (attribute === "trustDomains" && patterns.every(isOfPartner))
+      return {
+        ...clause,
+        attribute: "principals",
+        patterns: patterns.map((one) => `${PARTNER}${one}/*`),
+      };
+    if (attribute !== "principals") return clause;
+    const bare = patterns.map((one) => one.replace(PARTNER, ""));
+    return { ...clause, patterns: bare.map((one) => (isOfPartner(one) ? PARTNER + one : one)) };
+  });
+}
+
+/** An account has the same name in each spelling of the mesh's trust domain. */
 const nameOf = (pattern: string): string => pattern.replace(/^[^/]*(?=\/ns\/[^/]+\/sa\/)/, "");
 const isName = (pattern: string): boolean => !nameOf(pattern).includes("*");
 const namesClients = ({ attribute, patterns, isNegated }: Clause): boolean =>
@@ -31,9 +50,9 @@ export const withoutIdentity = (sets: readonly RequestSet[]): RequestSet[] =>
     .filter((set) => set.every((clause) => clause.isNegated || !isIdentity(clause)))
     .map((set) => set.filter((clause) => !isIdentity(clause)));
 
-/** The patterns that name a namespace, or a network smaller than all addresses. */
+/** The patterns that name a namespace, a partner, or a network smaller than all addresses. */
 const NAMES_SOME: { readonly [attribute: string]: RegExp | undefined } = {
-  principals: /^[^*]+$|\/ns\/[^/*]+\//,
+  principals: /^[^*]+$|^spiffe:|\/ns\/[^/*]+\//,
   namespaces: /^[^*]+$/,
   ipBlocks: /(?<!\/0)$/,
 };

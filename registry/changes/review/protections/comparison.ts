@@ -9,6 +9,7 @@ import {
   isIdentity,
   WITH_IDENTITY,
   withNewExemptions,
+  withPartnersMarked,
 } from "./admissions.ts";
 import { type EntryPoint, isOpaque } from "./entry-points.ts";
 import type { MeshCoverage, Protection, Requests } from "./mesh-coverage.ts";
@@ -103,8 +104,11 @@ function widerAdmission(
 ): (readonly [protection: string, part: RequestSet | undefined])[] {
   const { localEndpoint, server } = now.entry;
   const isSameApp = localEndpoint === old?.entry.localEndpoint;
-  const had = old && (isSameApp || !localEndpoint) ? admittedAt(before, old) : undefined;
-  const has = admittedAt(after, now);
+  const partners = [before, after].flatMap(({ sources }) =>
+    sources.TrustDomain.map(({ name }) => name),
+  );
+  const had = old && (isSameApp || !localEndpoint) ? admittedAt(before, old, partners) : undefined;
+  const has = admittedAt(after, now, partners);
   if (has === undefined) return isSameApp || localEndpoint || had ? [] : [[LOOPBACK, []]];
   const isStrict = after.mtlsAt(now.entry) === "strict" && Boolean(had?.length);
   const sets = has.map((set) =>
@@ -123,12 +127,16 @@ function widerAdmission(
 }
 
 /** Undefined: no ALLOW policy applies. Other resources decide which tokens and addresses are believed. */
-function admittedAt(mesh: MeshCoverage, traffic: Traffic): RequestSet[] | undefined {
+function admittedAt(
+  mesh: MeshCoverage,
+  traffic: Traffic,
+  partners: readonly string[],
+): RequestSet[] | undefined {
   const { entry } = traffic;
   return mesh
     .admitted(mesh.protectionsOf(entry.target), entry, traffic)
     ?.map((set) => [
-      ...set,
+      ...withPartnersMarked(set, partners),
       ...(set.some((one) => needsUser(one) && !one.isNegated) ? [issuersAt(mesh, entry)] : []),
       ...proxiesFor(set, entry),
       ...(traffic.isPlaintext ? [{ ...WITH_IDENTITY, isNegated: true }] : []),

@@ -2,6 +2,8 @@
 // a change adds such a gap, and `meshctl status` lists them all.
 
 import { SYSTEM_NAMESPACE } from "#agent/api/schema/spiffe.ts";
+import { suggest } from "#agent/api/schema/suggest.ts";
+import { isMeshOrImported } from "#agent/api/security/federation.ts";
 import { trustedNamespacesIn } from "#agent/api/security/trusted-namespaces.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
@@ -17,7 +19,7 @@ import type { Comparison } from "./comparison.ts";
 import { DYNAMIC, type EntryPoint, isTask } from "./entry-points.ts";
 import type { MeshCoverage, Protection } from "./mesh-coverage.ts";
 import { type Call, clientsOf, portSettingsOf } from "./outbound-calls.ts";
-import { MATCH_WORK, needsUser, overlaps } from "./request-sets.ts";
+import { type Clause, MATCH_WORK, needsUser, overlaps } from "./request-sets.ts";
 
 export interface Gap {
   /** The title of the resource. */
@@ -190,10 +192,14 @@ function outranked(mesh: MeshCoverage, protection: Protection): Finding[] {
 const REGEX = /\.[*+]|[\^[\\|]|\$$|\(\?/;
 
 /** The patterns in the lists that restrict access: those of a DENY, and the exceptions of an ALLOW. */
-const restricting = ({ is, rules }: Protection, wanted: string): string[] => [
+const restricting = (
+  { is, rules }: Protection,
+  wanted: string,
+  sets = rules().flat(),
+): string[] => [
   ...new Set(
-    rules()
-      .flat(2)
+    sets
+      .flat()
       .filter(({ attribute, isNegated }) => attribute === wanted && isNegated === (is === "ALLOW"))
       .flatMap(({ patterns }) => patterns),
   ),
@@ -201,12 +207,20 @@ const restricting = ({ is, rules }: Protection, wanted: string): string[] => [
 
 /** The accounts of hosts, of pods and of other trust domains are unknown. */
 function unknownClients(mesh: MeshCoverage, protection: Protection): Finding[] {
-  const accounts = restricting(protection, "principals").flatMap((principal) => {
-    const { account = [], mistypedDomain } = readPrincipal(principal, mesh.settings.trustDomain);
-    return mistypedDomain ? principal : account;
+  const partners = mesh.sources.TrustDomain.map(({ name }) => name);
+  const isOfPartner = ({ attribute, patterns, isNegated }: Clause): boolean =>
+    attribute === "trustDomains" && !isNegated && patterns.some((one) => partners.includes(one));
+  const own = protection
+    .rules()
+    .flat()
+    .filter((set) => !set.some(isOfPartner));
+  const accounts = restricting(protection, "principals", own).flatMap((principal) => {
+    const { trustDomain } = mesh.settings;
+    const { account = [], otherDomain } = readPrincipal(principal, trustDomain, partners);
+    return otherDomain && suggest(otherDomain, [trustDomain, ...partners]) ? principal : account;
   });
   const foreign = [SYSTEM_NAMESPACE, ...trustedNamespacesIn(mesh.sources.KubernetesCluster)];
-  const unknown = [...accounts, ...restricting(protection, "namespaces")].filter(
+  const unknown = [...accounts, ...restricting(protection, "namespaces", own)].filter(
     (name) =>
       !name.includes("*") && !mesh.clients.has(name) && !foreign.includes(name.split("/")[0] ?? ""),
   );
@@ -221,7 +235,7 @@ function unusedTls(mesh: MeshCoverage, rule: DestinationRule, discovered?: Reado
   const alone = { namespace, titles: [], policy: spec.trafficPolicy, subsets: spec.subsets ?? [] };
   const named = [0, ...portSettingsOf(rule).map(({ port }) => port.number)];
   const declared = mesh.calls.portsAt(host);
-  const isInMesh = host.endsWith(".mesh") || coversHost(host, meshHost("*", namespace));
+  const isInMesh = isMeshOrImported(host) || coversHost(host, meshHost("*", namespace));
   const sourced = discovered?.keys().find((one) => coversHost(host, one)) ?? (!discovered && host);
   const calls: readonly Call[] = [
     ...declared,

@@ -2,6 +2,7 @@
 // agents' compiler which DestinationRule applies. Of a route's conditions it reads only ports and gateways.
 
 import type { SpecOfKind } from "#agent/api/resource.ts";
+import { isMeshOrImported } from "#agent/api/security/federation.ts";
 import { ProblemList } from "#agent/policy/compile/inputs/rule.ts";
 import type { DestinationRule, Sources } from "#agent/policy/compile/inputs/sources.ts";
 import type { WorkMeter } from "#agent/policy/compile/inputs/work-meter.ts";
@@ -73,7 +74,7 @@ export class OutboundCalls {
   tlsOf({ namespace: own, labels }: Viewer, { host, port, subset }: Call) {
     const declared =
       host.startsWith("*") && !this.services.has(host) ? undefined : this.portsAt(host);
-    const { namespace = host.split(".")[1] ?? "", isExternal = !host.endsWith(".mesh") } =
+    const { namespace = host.split(".")[1] ?? "", isExternal = !isMeshOrImported(host) } =
       declared?.[0] ?? {};
     // Without a ServiceEntry, a call passes through without any rule.
     const isUnknown = isExternal && declared?.every((one) => one.port !== port);
