@@ -2,6 +2,7 @@
 import type { PredictedEffect, Prediction } from "#agent/api/operator/prediction.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
 import { unreachable } from "#agent/base/assert.ts";
+import { shortIdentity } from "#agent/policy/authz/identity-parts.ts";
 
 const EFFECTS_PRINTED_MAX = 40;
 const CHANGES_PRINTED_MAX = 10;
@@ -14,7 +15,7 @@ export function predictionLines(prediction: Prediction): string[] {
   const isUnchanged = effects.length + changed.length === 0 && replayed > 0;
   const moreChanges = changed.length - CHANGES_PRINTED_MAX;
   return [
-    ...effects.slice(0, EFFECTS_PRINTED_MAX).map((one) => effectLine(one, effects)),
+    ...effects.slice(0, EFFECTS_PRINTED_MAX).map((one) => effectLine(one, prediction)),
     ...(omitted > 0 ? [`and ${omitted} more effects: see \`-o json\``] : []),
     ...(isUnchanged
       ? [`no recorded call changes (${replayed} distinct, from the last ${period(overMs)})`]
@@ -26,10 +27,10 @@ export function predictionLines(prediction: Prediction): string[] {
   ];
 }
 
-function effectLine(effect: PredictedEffect, all: readonly PredictedEffect[]): string {
+function effectLine(effect: PredictedEffect, { effects, trustDomain }: Prediction): string {
   const { kind, service, share, to, requests, reason } = effect;
-  const caller = callerName(effect);
-  const called = calledName(effect, all);
+  const caller = callerName(effect, trustDomain);
+  const called = calledName(effect, effects);
   const details = [...requests, rateText(effect)].join(", ") + (reason ? ` (${reason})` : "");
   const edge = `${caller} -> ${called}, ${details}`;
   switch (kind) {
@@ -68,10 +69,13 @@ function calledName(
 /** Omits the namespace `default`, and the mesh's DNS suffix. */
 const shortName = (name: string): string => name.replace(/^default\/|(\.default)?\.mesh$/, "");
 
-const callerName = ({ caller: identity, isGateway }: PredictedEffect): string =>
+const callerName = (
+  { caller: identity, isGateway }: PredictedEffect,
+  trustDomain: string | undefined,
+): string =>
   identity === UNKNOWN
     ? `${isGateway ? "external" : "plaintext"} clients`
-    : shortName(identity.replace(/^spiffe:\/\/[^/]+\/ns\/([^/]+)\/sa\//, "$1/"));
+    : shortName(shortIdentity(identity, trustDomain));
 
 const rounded = (value: number): number =>
   value >= 10 ? Math.round(value) : Number(value.toPrecision(2));

@@ -1,7 +1,7 @@
 // Compares the resources that hosts run with those that a restored server would send them. Pure.
 import type { RestoreFinding } from "#agent/api/operator/restore.ts";
 import { canonicalJson, refOf, titleOf } from "#agent/api/resource.ts";
-import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { type ResourceDocument, trustDomainStatusOf } from "#agent/api/schema/document.ts";
 import { withSecretsOf } from "#registry/model/provider-secrets.ts";
 import type { Publication } from "#registry/model/units.ts";
 import { type Evidence, resourceIn } from "./evidence.ts";
@@ -12,6 +12,7 @@ export function resourceFindings(evidence: Evidence, publication: Publication): 
   const findings: RestoreFinding[] = [];
   for (const [ref, document] of onHosts) {
     const before = onServer.get(ref) ?? stored.get(ref);
+    findings.push(...rootFindings(before, document));
     if (before !== undefined && contentOf(before) === contentOf(document)) continue;
     const [found, effect] = before
       ? ["differs on hosts", "hosts get the server's version"]
@@ -30,6 +31,22 @@ export function resourceFindings(evidence: Evidence, publication: Publication): 
             : "hosts get it",
     });
   return findings;
+}
+
+/** No apply restores a status, and the backup's roots cannot verify a partner that has rotated. */
+function rootFindings(
+  stored: ResourceDocument | undefined,
+  onHosts: ResourceDocument,
+): RestoreFinding[] {
+  const [old, now] = [stored, onHosts].map((one) => trustDomainStatusOf(one)?.roots);
+  if (
+    old === undefined ||
+    now === undefined ||
+    new Set(old).symmetricDifference(new Set(now)).size === 0
+  )
+    return [];
+  const effect = `hosts get the backup's roots: if the partner's calls then fail, run \`meshctl cluster partner connect ${onHosts.metadata.name}\` with its current root`;
+  return [{ subject: titleOf(onHosts), found: "has other roots on hosts", effect }];
 }
 
 /** The maps are by refOf(). For each resource, the host with the newest version decides. */

@@ -4,8 +4,8 @@
 import type { RecordedCall } from "#agent/api/messages/call-record.ts";
 import type { ChangedEdge, ChangedSettings } from "#agent/api/operator/prediction.ts";
 import type { ReadinessProbe } from "#agent/api/schema/probe.ts";
-import { accountOf } from "#agent/api/schema/spiffe.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
+import { shortIdentity } from "#agent/policy/authz/identity-parts.ts";
 import type { CallSettings, Setting } from "./call-settings.ts";
 import { weightOf } from "./effect-sums.ts";
 import type { KnownConnection } from "./known-call.ts";
@@ -71,10 +71,11 @@ export function undecidedSettings(
   effects: readonly CallEffect[],
   decision: "access" | "route",
   { side, caller, workload, service, port }: KnownConnection,
+  trustDomain: string,
 ): NewSetting[] {
   if (!effects.some(({ kind }) => kind === "unknown")) return [];
   const client =
-    caller === undefined ? "clients without an identity" : (accountOf(caller) ?? caller);
+    caller === undefined ? "clients without an identity" : shortIdentity(caller, trustDomain);
   const called = service ?? (side === "outbound" ? `port ${port}` : `${workload}:${port}`);
   const owner = `calls from ${client} to ${called}`;
   return [{ kind: decision, evidence: "calls", owner, names: [decision], fields: {} }];

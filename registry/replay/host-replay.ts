@@ -1,6 +1,7 @@
 // Replays recorded calls against one host's snapshot: finds the port, gateway server or service of
 // each call as the data path does, and evaluates its policies and routes.
 import type { RequestAttributes } from "#agent/api/messages/call-record.ts";
+import { isMeshOrImported } from "#agent/api/security/federation.ts";
 import { toleratesBypass } from "#agent/policy/authz/bypass.ts";
 import { allEndpointsOf } from "#agent/policy/clusters.ts";
 import {
@@ -272,7 +273,7 @@ export class HostReplay {
     const index = this.#services.get(service);
     const own =
       index === undefined ? undefined : portOf(this.snapshot, index, port, protocol === "udp");
-    if (protocol === "udp" || service.endsWith(".mesh")) return own;
+    if (protocol === "udp" || isMeshOrImported(service)) return own;
     if (own !== undefined && !service.startsWith("*") && !scope.isHidden(own)) return own;
     const named =
       protocol === "http"
@@ -288,7 +289,7 @@ export class HostReplay {
 
   #withoutService(connection: KnownConnection, request: KnownRequest, isOpen: boolean): Outcome {
     const { service, port, protocol, destination, serverName } = connection;
-    if (service?.endsWith(".mesh")) return NO_SERVICE;
+    if (service !== undefined && isMeshOrImported(service)) return NO_SERVICE;
     if (service !== undefined && isOpen) return dependsOn("the name's address outside the mesh");
     // The agent reads a host or an SNI only on the ports of services.
     const name = protocol === "http" ? request.recorded.authority : serverName;

@@ -1,6 +1,6 @@
 // Builds the narrowest AuthorizationPolicy rules that allow a set of recorded calls.
 import type { ConnectionAttributes, RequestAttributes } from "#agent/api/messages/call-record.ts";
-import { principalOf } from "#agent/policy/authz/identity-parts.ts";
+import { writtenPrincipal } from "#agent/api/security/unmatchable.ts";
 import { ID_SEGMENT } from "#agent/policy/match/path-template.ts";
 import { KnownRequest } from "./known-call.ts";
 import { type CalledPort, inputOf } from "./replay-access.ts";
@@ -67,7 +67,7 @@ const listedAddress = ({ side, caller, source }: ConnectionAttributes): string |
 
 function sourceOf(connection: ConnectionAttributes): object {
   const [{ caller }, source] = [connection, listedAddress(connection)];
-  if (caller !== undefined) return { principals: [principalOf(caller)] };
+  if (caller !== undefined) return { principals: [writtenPrincipal(caller)] };
   return { notPrincipals: [ANY], ...(source ? { ipBlocks: [source] } : {}) };
 }
 

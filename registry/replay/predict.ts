@@ -44,6 +44,7 @@ export async function predict(
 ): Promise<Prediction> {
   const run = new ReplayRun(change, deps);
   const [sums, settings] = [new EffectSums(), new SettingSums()];
+  const { trustDomain } = change.after.mesh;
   const { unitCount } = change.after.publication;
   const clients = new ChangedClients(change);
   await pauseAfter(unitCount);
@@ -116,8 +117,8 @@ export async function predict(
       settings.add(host, counted, call, (now.services.length > 0 ? now : old).services, [
         ...ofEndpoints,
         ...newSettings(old, now).filter(({ kind }) => kind !== ofEndpoints[0]?.kind),
-        ...undecidedSettings(ofPolicies, "access", connection),
-        ...undecidedSettings(ofRoutes, "route", connection),
+        ...undecidedSettings(ofPolicies, "access", connection, trustDomain),
+        ...undecidedSettings(ofRoutes, "route", connection, trustDomain),
       ]);
     });
   };
@@ -134,10 +135,13 @@ export async function predict(
       if (before.has(group.connection) && !isCallerGone(group, change.before))
         await replayGroup(host, group, { before, after });
   });
-  const { effects } = sums;
-  const needsTap = run.isRedacted && effects.some(({ kind }) => kind === "unknown");
   // The first apply of a new mesh must not depend on its agents.
   const hasWorkloads = hosts.some((host) => change.before.publication.workloadsOn(host).length > 0);
+  return { ...resultOf(run, sums, hasWorkloads), changed: settings.changed, trustDomain };
+}
+
+function resultOf(run: ReplayRun, { effects }: EffectSums, hasWorkloads: boolean) {
+  const needsTap = run.isRedacted && effects.some(({ kind }) => kind === "unknown");
   return {
     effects: effects.slice(0, EFFECTS_MAX),
     omitted: Math.max(0, effects.length - EFFECTS_MAX),
@@ -148,7 +152,6 @@ export async function predict(
       ...(needsTap ? ["paths, hosts and addresses, which require the tap role"] : []),
     ],
     hasFailed: hasWorkloads && (run.hasFailed || run.overMs === undefined),
-    changed: settings.changed,
   };
 }
 
@@ -166,7 +169,7 @@ function bypassReplay(
   const effects = newRestrictions(before.bypass(connection), after.bypass(connection));
   const isInbound = connection.side === "inbound";
   const reason = "an open connection bypasses the agent, so the stages cannot test it";
-  const undecided = undecidedSettings(effects, "route", connection).map(
+  const undecided = undecidedSettings(effects, "route", connection, after.snapshot.trustDomain).map(
     (setting) => ({ ...setting, evidence: "confirmation", reason }) as const,
   );
   return (call) => {

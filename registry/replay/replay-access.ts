@@ -14,6 +14,7 @@ import {
   findUnknown,
   scopeTruth,
 } from "#agent/policy/authz/partial-call.ts";
+import { unexportedTo } from "#agent/policy/authz/partner-exports.ts";
 import { otherReadings } from "#agent/policy/authz/readings.ts";
 import type { InboundPort, LocalWorkload } from "#agent/policy/local-workload.ts";
 import { coversHost } from "#agent/policy/oidc/policy.ts";
@@ -36,6 +37,9 @@ export function replayAccess(
   const { workload, port } = called;
   const { authorization } = workload;
   const input = inputOf(called, connection, recorded);
+  const { service } = input.destination;
+  const partner = unexportedTo(connection.caller, workload.identity, port, service);
+  if (partner !== undefined) return certain("refused", `not exported to the partner ${partner}`);
   if (connection.mayChangeIdentity && port.mtls === "strict") return dependsOn(IDENTITY);
   if (violatesStrictMtls(input.caller, port))
     return certain("refused", `${port.mtlsBy?.policy ?? "the port"} requires mTLS`);

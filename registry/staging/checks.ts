@@ -5,10 +5,10 @@ import { isKindWith, kindOf } from "#agent/api/kinds.ts";
 import type { ChangedEdge, ChangedSettings, Prediction } from "#agent/api/operator/prediction.ts";
 import { meshLimitCount } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import { accountOf } from "#agent/api/schema/spiffe.ts";
 import { UNKNOWN } from "#agent/api/session/edges.ts";
 import type { ChangeScope } from "#agent/api/staging/stage-report.ts";
 import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
+import { shortIdentity } from "#agent/policy/authz/identity-parts.ts";
 import type { Edit } from "#registry/model/edits.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
 import type { Publication } from "#registry/model/units.ts";
@@ -31,7 +31,7 @@ export interface StagePlan {
 }
 
 export function planStages(
-  { changed }: Pick<Prediction, "changed">,
+  { changed, trustDomain }: Pick<Prediction, "changed" | "trustDomain">,
   stageMs: number,
   traffic: RecentTraffic | undefined,
 ): StagePlan {
@@ -42,7 +42,7 @@ export function planStages(
     if (evidence === "confirmation") return reason;
     return isLive(settings)
       ? undefined
-      : `no such call began lately, and the last came from ${clientName(edges[0])}`;
+      : `no such call began lately, and the last came from ${clientName(trustDomain, edges[0])}`;
   };
   const checked = changed.filter((settings) => settings.evidence === "probe" || isLive(settings));
   return {
@@ -55,9 +55,12 @@ export function planStages(
   };
 }
 
-const clientName = ({ reporter, workload, caller }: Partial<ChangedEdge> = {}): string =>
+const clientName = (
+  trustDomain: string | undefined,
+  { reporter, workload, caller }: Partial<ChangedEdge> = {},
+): string =>
   (reporter === "source" && workload) ||
-  (caller === undefined ? "a client without an identity" : (accountOf(caller) ?? caller));
+  (caller === undefined ? "a client without an identity" : shortIdentity(caller, trustDomain));
 
 export interface ChecksInput extends Pick<StageChecks, "isConfirmed" | "needsEvidence"> {
   readonly edits: readonly Edit[];

@@ -10,6 +10,7 @@ import {
   compareSamples,
   DEFAULT_CRITERIA,
 } from "#agent/contracts/health/compare-samples.ts";
+import { shortIdentity } from "#agent/policy/authz/identity-parts.ts";
 import type { Period, Sample, Samples } from "./samples.ts";
 
 /** For each class of outcome: the least rise of its share, and the least number of samples with it. */
@@ -203,8 +204,8 @@ export function listed(names: Iterable<string>): string {
 
 /** `CLIENTS -> SERVICES`. A gateway's own responses and handshakes have no service. */
 export function edgesText(edges: readonly Sample[]): string {
-  const callers = edges.map(({ caller }) =>
-    caller === UNKNOWN ? "external clients" : caller.replace(/^.*\/ns\/(.*)\/sa\//, "$1/"),
+  const callers = edges.map(({ caller, trustDomain }) =>
+    caller === UNKNOWN ? "external clients" : shortIdentity(caller, trustDomain),
   );
   const services = edges.map(({ service, workload, isPublic }) =>
     service === UNKNOWN && isPublic ? workload : service,

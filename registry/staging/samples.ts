@@ -27,6 +27,8 @@ export interface Period extends Activity {
 
 export interface Sample extends EdgeName, SilenceSample {
   readonly host: string;
+  /** The mesh's own, for the client's name in messages. */
+  readonly trustDomain?: string | undefined;
   readonly before: Period;
   readonly now: Period;
   /** A call succeeded that began after the change. */
@@ -54,6 +56,7 @@ const MIXED_SAMPLES = 1;
 export function samplesOf(
   { phase, checks, canaries }: Pick<StagedRecord, "phase" | "checks" | "canaries">,
   reports: readonly HostReport[],
+  trustDomain?: string,
 ): Samples {
   const [exposed, controls]: [Sample[], Sample[]] = [[], []];
   const { scope } = checks;
@@ -67,7 +70,8 @@ export function samplesOf(
     );
     if (scoped === undefined) continue;
     const byPeers = isEnforcedByPeers(scoped, scope) || isToCaller(scoped, scope);
-    const sample = samplerOf(report, edge, checks);
+    const sampler = samplerOf(report, edge, checks);
+    const sample = (before: Stage[], now: Stage[]) => ({ ...sampler(before, now), trustDomain });
     const isControl = !byPeers && !canaries.includes(report.host);
     if (isControl) controls.push(sample(["baseline"], ["canary"]));
     if (phase === "watching") exposed.push(sample(...lastPeriodsOf(isControl, byPeers)));

@@ -26,6 +26,7 @@ import {
 import { isBaselineOver, probeVerdict, verdictOf } from "./verdict.ts";
 
 export interface StageControllerDeps extends ReportsDeps {
+  readonly mesh: { readonly settings: { readonly trustDomain: string } };
   readonly pending: PendingChanges;
   readonly store: Pick<Store, "state">;
   readonly clock: Clock;
@@ -146,7 +147,7 @@ export class StageController {
     reports: readonly HostReport[],
     elapsedMs: number,
   ): Transition | undefined {
-    const verdict = verdictOf(record, reports, elapsedMs);
+    const verdict = verdictOf(record, reports, elapsedMs, this.#deps.mesh.settings.trustDomain);
     const nowMs = this.#deps.clock.wallMs();
     if (verdict.is === "wait") return undefined;
     if (verdict.is === "roll_back") return rollBack(record, verdict.notes, nowMs);

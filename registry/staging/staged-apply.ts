@@ -75,9 +75,13 @@ export async function applyOrStage(
   const planned = await mesh.apply({ ...request, isDryRun: true, precedesCommit: !given.isDryRun });
   if (!planned.ok) return planned;
   const { prediction } = planned.value;
-  const { changed = [] } = prediction ?? {};
+  const { changed = [], trustDomain } = prediction ?? {};
   const traffic = changed.length === 0 ? undefined : await lastHour(deps);
-  const { isStaged, checked, unverifiable } = planStages({ changed }, stageMs, traffic);
+  const { isStaged, checked, unverifiable } = planStages(
+    { changed, trustDomain },
+    stageMs,
+    traffic,
+  );
   const plan = { ...planned.value, isStaged, unverifiable };
   if (request.isDryRun) return ok(plan);
   const whyWait = (change: NewChange, state: MeshState): string | undefined => {

@@ -92,10 +92,11 @@ export function verdictOf(
   staged: Staged,
   reports: readonly HostReport[],
   elapsedMs: number,
+  trustDomain?: string,
 ): Verdict {
   const { checks, awaited, stageMs } = staged;
   const stage = staged.phase === "watching" ? "all" : "canary";
-  const samples = samplesOf(staged, reports);
+  const samples = samplesOf(staged, reports, trustDomain);
   const vanished = findVanished(samples);
   const outages = outagesOf(reports, staged);
   const lasting = outages.filter(({ isPersistent }) => isPersistent);

@@ -71,7 +71,7 @@ test("a rare client is refused with the time of its last call, until its Workloa
   await repo.admin("delete workload job --yes");
   expect(await dryRun(onlyShop)).not.toContain("refuses");
   atHello({ connection: { ...connection, caller: "spiffe://other.test/ns/a/sa/b" }, calls: rare });
-  expect(await dryRun(onlyShop)).toContain("refuses");
+  expect(await dryRun(onlyShop)).not.toContain("refuses"); // its trust domain is no partner
 });
 
 test.each([
