@@ -145,7 +145,9 @@ export function endpointsTable(
 function transportText(mesh: Snapshot["endpoints"][number]["mesh"]): string {
   if (mesh === undefined) return "plaintext";
   const gateways = mesh.gateways?.map(({ address, port }) => `${bracketed(address)}:${port}`) ?? [];
-  const way = gateways.length === 0 ? "" : `, by gateway ${gateways.join(" or ")}`;
+  // A partner's address may be that of its host.
+  const by = mesh.partner === undefined ? "by gateway" : "through";
+  const way = gateways.length === 0 ? "" : `, ${by} ${gateways.join(" or ")}`;
   return `mTLS ${mesh.identity}${way}`;
 }
 

@@ -2,6 +2,7 @@
 
 import { Option } from "commander";
 import { latencyText } from "#agent/api/operator/latency-text.ts";
+import { partnerOfHost } from "#agent/api/security/federation.ts";
 import type { BreakdownRow } from "#agent/api/session/breakdown.ts";
 import type {
   Dimension,
@@ -211,8 +212,8 @@ export const whyRefused = ({ edges }: GraphView): string[] =>
   edges.flatMap(({ explain, isToPods }) => {
     if (explain === undefined) return [];
     const { from, to } = explain;
-    return isToPods
-      ? `why refused: \`meshctl explain --from ${from} --to ${to}\` shows the principal that the cluster's policies see`
+    return isToPods || partnerOfHost(to)
+      ? `why refused: \`meshctl explain --from ${from} --to ${to}\` shows the principal that the ${isToPods ? "cluster" : "partner"}'s policies see`
       : `why refused: \`meshctl tap ${to} --from ${from} --failed\` shows ids for \`meshctl explain ID\``;
   });
 

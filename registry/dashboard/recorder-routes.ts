@@ -81,7 +81,7 @@ export function recorderRoutes(deps: RecorderDeps) {
       const { from, to, mtls } = c.req.query();
       const edge = from && to ? { from, to, isMtls: mtls === "all" } : undefined;
       const wanted = edge && hub.latest ? all.filter(isOnEdge(edge, hub.latest)) : all;
-      const rows = refusalRows(wanted, c.var.session.roles);
+      const rows = refusalRows(wanted, c.var.session.roles, mesh.settings.trustDomain);
       const hosts = hub.latest?.facts.hostCount ?? 0;
       const page: RefusalsPage = { ...coverage, atMs: clock.wallMs(), rows, hosts };
       return rows.some(({ call }) => call) ? audited(c, page) : c.json(page);
@@ -95,7 +95,12 @@ export function recorderRoutes(deps: RecorderDeps) {
         return refuse(c, 403, "forbidden", `this needs the role ${tapperOf(namespace)} or admin`);
       const workload =
         hub.latest && compiledOn(host, record.to.workload, hub.latest, mesh.settings);
-      const page: RefusalPage = refusalPage(found.value, workload, clock.wallMs());
+      const page: RefusalPage = refusalPage(
+        found.value,
+        workload,
+        clock.wallMs(),
+        mesh.settings.trustDomain,
+      );
       return audited(c, page);
     });
 }

@@ -6,6 +6,8 @@ import type { DecisionRecord } from "#agent/api/messages/decision.ts";
 import { sanitized } from "#agent/api/messages/failed-call.ts";
 import { mayTap, type Role, tapperOf } from "#agent/api/operator/roles.ts";
 import type { RefusalPage, RefusalRow, RefusedCall } from "#agent/api/session/recordings.ts";
+import { NO_ALLOW_POLICY } from "#agent/policy/authz/authorize.ts";
+import { shortIdentity } from "#agent/policy/authz/identity-parts.ts";
 import { denialMessage } from "#agent/policy/explain/denial-messages.ts";
 import { type CompiledWorkload, PLAINTEXT } from "#agent/policy/explain/directory.ts";
 import { explainRecord } from "#agent/policy/explain/explain-decision.ts";
@@ -17,12 +19,18 @@ import { kindOf, type Refusal, summed } from "./denials.ts";
 export const namespaceOf = ({ to }: DecisionRecord): string => to.workload?.split("/")[0] ?? "*";
 
 /** Without the tap role, each kind of denial is one row with no details of individual requests. */
-export function refusalRows(refusals: readonly Refusal[], roles: readonly Role[]): RefusalRow[] {
+export function refusalRows(
+  refusals: readonly Refusal[],
+  roles: readonly Role[],
+  trustDomain?: string,
+): RefusalRow[] {
   const isOpen = ({ record }: Refusal): boolean => mayTap(roles, namespaceOf(record));
   const closed = refusals.filter((one) => !isOpen(one));
   return [
-    ...refusals.filter(isOpen).map((one) => ({ ...rowOf(one), call: callOf(one) })),
-    ...[...Map.groupBy(closed, kindOf).values()].flatMap(summed).map(rowOf),
+    ...refusals.filter(isOpen).map((one) => ({ ...rowOf(one, trustDomain), call: callOf(one) })),
+    ...[...Map.groupBy(closed, kindOf).values()]
+      .flatMap(summed)
+      .map((one) => rowOf(one, trustDomain)),
   ].sort((a, b) => b.lastAtMs - a.lastAtMs);
 }
 
@@ -59,9 +67,10 @@ export function refusalPage(
   refusal: Refusal,
   compiled: Pick<CompiledWorkload, "workload" | "gateways"> | undefined,
   atMs: number,
+  trustDomain?: string,
 ): RefusalPage {
   const { record } = refusal;
-  const { role: _, ...row } = rowOf(refusal);
+  const { role: _, ...row } = rowOf(refusal, trustDomain);
   const known = { ...row, atMs, call: callOf(refusal), edits: [] };
   if (record.cause === "connection" || record.cause === "authentication")
     return { ...known, notes: [denialMessage(record.by).hint ?? []].flat() };
@@ -83,7 +92,7 @@ export function refusalPage(
 export function reasonOf({ cause, by, version }: DecisionRecord): string {
   const then = `in version ${version}`;
   const reasons = {
-    authorization: `AuthorizationPolicy ${by}, ${then}`,
+    authorization: `${by === NO_ALLOW_POLICY ? "no ALLOW policy names the client" : `AuthorizationPolicy ${by}`}, ${then}`,
     peer_authentication: `PeerAuthentication is STRICT ${then}, and the caller used plaintext`,
     rate_limit: `RateLimit ${by} was exhausted`,
     concurrency: `ConcurrencyLimit ${by} was exhausted`,
@@ -93,10 +102,11 @@ export function reasonOf({ cause, by, version }: DecisionRecord): string {
   return sanitized(reasons[cause]);
 }
 
-function rowOf({ record }: Refusal): RefusalRow {
+function rowOf({ record }: Refusal, trustDomain: string | undefined): RefusalRow {
   const { from, to, cause, times, lastAtMs } = record;
   return {
     identity: from.identity && sanitized(from.identity),
+    client: from.identity && sanitized(shortIdentity(from.identity, trustDomain)),
     workload: to.workload,
     service: to.service && sanitized(to.service),
     cause,

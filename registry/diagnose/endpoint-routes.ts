@@ -7,6 +7,7 @@ import type { EndpointsResponse, EndpointView } from "#agent/api/operator/endpoi
 import { qualifiedNameOf, readServiceEntry, specOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { CatalogService } from "#agent/api/session/session.ts";
+import { principalOf } from "#agent/policy/authz/identity-parts.ts";
 import { PROBERS } from "#agent/policy/health-checks.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import { canonicalHost } from "#registry/catalog/draft.ts";
@@ -17,6 +18,7 @@ import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { queryParams } from "#registry/http/validation.ts";
 import { ofKind } from "#registry/model/document-index.ts";
 import { EMPTY_MESH_INDEX, type MeshIndex } from "#registry/model/mesh-index.ts";
+import { importedAddresses, importedIdentity } from "#registry/model/partners.ts";
 import { blockedPaths } from "#registry/push/blocked-hosts.ts";
 import { queryHosts } from "#registry/push/host-queries.ts";
 import type { TrafficMonitor } from "#registry/traffic/outages/traffic-monitor.ts";
@@ -81,11 +83,28 @@ async function listEndpoints(services: readonly CatalogService[], facts: MeshInd
       return { service, address, ...owner, ...stateOf(endpoint, facts, factsOf(host)) };
     }),
   );
-  return [...listed, ...entries.flatMap((entry) => outsideEndpoints(entry, probesOf))].sort(
+  const imported = services.flatMap(({ host }) => importedEndpoints(host, facts));
+  return [
+    ...listed,
+    ...imported,
+    ...entries.flatMap((entry) => outsideEndpoints(entry, probesOf)),
+  ].sort(
     (a, b) =>
       a.service.localeCompare(b.service) ||
       a.address.localeCompare(b.address, "en", { numeric: true }),
   );
+}
+
+/** A partner lists only its ready endpoints, at the mesh ports of their hosts or at its gateways. */
+function importedEndpoints(service: string, facts: MeshIndex): EndpointView[] {
+  const imported = facts.imported(service);
+  if (imported === undefined) return [];
+  return imported.endpoints.map((one) => ({
+    service,
+    address: importedAddresses(one).join(","),
+    state: "ready",
+    reason: `the partner lists it, as ${principalOf(importedIdentity(imported, one))}`,
+  }));
 }
 
 /** A ServiceEntry's endpoints without an agent. Agents build them, so the catalog has none. */

@@ -88,7 +88,8 @@ export function tapRoutes(deps: ServerCore) {
       const ticket = JSON.stringify({ request, untilMs: atMs + TICKET_MS } satisfies Ticket);
       const response = { ticket: cipher.seal(sealOf(c), ticket), target, side };
       const warnings = plan.value.warnings();
-      return reply<TapResponse>(c, { ...response, warnings, servers: otherServers() });
+      const { trustDomain } = mesh.settings;
+      return reply<TapResponse>(c, { ...response, trustDomain, warnings, servers: otherServers() });
     })
     .post("/v1/taps/calls", jsonBody(pollBody, BODY_BYTES_MAX), async (c) => {
       const opened = cipher.open(sealOf(c), c.req.valid("json").ticket);

@@ -7,6 +7,7 @@ import { namespaceOfIdentity } from "#agent/api/security/trusted-namespaces.ts";
 import { USER_IDENTITY } from "#agent/api/security/user-principals.ts";
 import { isIngress, UNKNOWN } from "#agent/api/session/edges.ts";
 import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
+import { partnerNamespace } from "#agent/contracts/mesh/partner-namespace.ts";
 import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";
 
 export type EdgeRefusal =
@@ -102,12 +103,12 @@ function isDestination(
 
 /**
  * A client without an identity must be anonymous. One with an identity must be a workload or host
- * of the mesh, a user, or be in a namespace that a cluster may use.
+ * of the mesh, a user, a partner's, or be in a namespace that a cluster may use.
  */
 function isCaller({ workload, namespace, identity }: EdgeEnd, facts: MeshIndex): boolean {
   if (identity === UNKNOWN) return workload === UNKNOWN;
   if (USER_IDENTITY.test(identity)) return workload === UNKNOWN && namespace === UNKNOWN;
-  if (facts.pods.isTrusted(identity)) return true;
+  if (facts.pods.isTrusted(identity) || facts.partnerOf(identity) !== undefined) return true;
   if (workload !== UNKNOWN) return facts.workload(namespace, workload)?.identity === identity;
   return facts.hostOf(identity) !== undefined || facts.workloadsOf(identity).length > 0;
 }
@@ -117,6 +118,12 @@ export function normalized(sample: EdgeSample, facts: MeshIndex): EdgeSample {
   if (isIngress(sample)) return sample;
   const { source, destination, service } = sample;
   if (sample.reporter === "destination") {
+    const partner = facts.partnerOf(source.identity);
+    if (partner !== undefined)
+      return {
+        ...sample,
+        source: { ...source, workload: UNKNOWN, namespace: partnerNamespace(partner) },
+      };
     const isWorkload =
       facts.workload(source.namespace, source.workload)?.identity === source.identity;
     return isWorkload || !facts.pods.isTrusted(source.identity)

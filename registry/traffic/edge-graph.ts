@@ -5,6 +5,7 @@
 // drawn as the first service that it backs, so that chains stay connected.
 
 import type { EdgeEnd, FailedResponse } from "#agent/api/messages/edge-report.ts";
+import { isMeshOrImported, partnerOfHost } from "#agent/api/security/federation.ts";
 import { isUserPrincipal } from "#agent/api/security/user-principals.ts";
 import {
   EDGE_REPORT_INTERVAL_MS,
@@ -20,7 +21,9 @@ import {
 import { remainder } from "#agent/contracts/health/call-outcome.ts";
 import { DENIED_RATIO } from "#agent/contracts/health/health.ts";
 import { taskWorkloadOf } from "#agent/contracts/hosts/task-mark.ts";
+import { isPartnerNamespace } from "#agent/contracts/mesh/partner-namespace.ts";
 import { mapSteps, type Steps } from "#agent/io/slices.ts";
+import { principalOf } from "#agent/policy/authz/identity-parts.ts";
 import { PLAINTEXT } from "#agent/policy/explain/directory.ts";
 import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";
 import {
@@ -420,6 +423,10 @@ export const hasAttempts = (sum: Float64Array): boolean =>
 /** These nodes stand for all unknown clients, and for all undeclared destinations. */
 export const isAnonymous = ({ id }: Node): boolean => id.startsWith("external/");
 
+/** True if no agent of the mesh reports the calls that this node receives. */
+export const isOutside = ({ kind, name }: Node): boolean =>
+  kind === "external" || Boolean(partnerOfHost(name));
+
 const edgeId = (from: Node, to: Node, protocol: string): string =>
   `${from.id}>${to.id}>${protocol}`;
 
@@ -444,7 +451,7 @@ class Naming {
 
   service(host: string): Node {
     const { name, namespace } = this.#facts.services.get(host) ?? { name: host, namespace: "" };
-    const isOurs = host.endsWith(".mesh") || this.#facts.endpointsOf(host).some((e) => e.hasAgent);
+    const isOurs = isMeshOrImported(host) || this.#facts.endpointsOf(host).some((e) => e.hasAgent);
     return { id: `service/${host}`, name, namespace, kind: isOurs ? "service" : "external" };
   }
 
@@ -485,6 +492,8 @@ class Naming {
     if (workload !== UNKNOWN) return this.#workload(namespace, workload);
     if (identity === UNKNOWN) return CLIENTS;
     if (isUserPrincipal(identity)) return { ...CLIENTS, id: identity, name: identity };
+    if (isPartnerNamespace(namespace))
+      return { ...CLIENTS, id: `identity/${identity}`, name: principalOf(identity) ?? "" };
     const host = this.#facts.hostOf(identity);
     if (host !== undefined) return { id: `host/${host}`, name: host, namespace: "", kind: "host" };
     const [known] = this.#facts.workloadsOf(identity);
@@ -539,11 +548,10 @@ function nodeView(
   facts: MeshIndex,
   { downHosts }: GraphQuery,
 ): NodeView {
-  const endpoints = node.id.startsWith("service/")
-    ? facts
-        .endpointsOf(node.id.slice("service/".length))
-        .filter(({ host }) => !downHosts?.has(host))
-    : [];
+  const service = node.id.startsWith("service/") ? node.id.slice("service/".length) : "";
+  const endpoints =
+    facts.imported(service)?.endpoints ??
+    facts.endpointsOf(service).filter(({ host }) => !downHosts?.has(host));
   const versions = new Set(endpoints.flatMap(({ labels }) => labels["version"] ?? []));
   return {
     ...node,

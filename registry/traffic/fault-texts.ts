@@ -1,6 +1,7 @@
 // Describes the faults that agents report (docs/reference/status.md#reasons). Pure. A newer agent's
 // unknown reason appears by its name.
 
+import { partnerOfHost } from "#agent/api/security/federation.ts";
 import { PEER_FAULT } from "#agent/contracts/health/call-fault.ts";
 import { isDenied, type Outcome } from "#agent/contracts/health/call-outcome.ts";
 import { isKeptOutBy, KEPT_OUT } from "#agent/policy/authz/kept-out.ts";
@@ -107,11 +108,17 @@ function textsOf(fault: ReportedFault): Texts | undefined {
       ];
 }
 
+const toPartner = ({ error = "no reply" }: ReportedFault): Texts => [
+  `host %h cannot connect to the partner's endpoint %s (${error})`,
+  "run `meshctl check` on %h, and `meshctl cluster partner list` in both meshes",
+];
+
 /** `destination` is the name that `meshctl` accepts. */
 export function describeFault(fault: ReportedFault, destination: string): FaultText {
   const { reason, subject, host } = fault;
   const mayBeApp = Object.hasOwn(MAY_BE_APP, reason);
-  const [text, hint] = textsOf(fault) ??
+  const ofPartner = partnerOfHost(destination) && reason === "connect_failure";
+  const [text, hint] = (ofPartner ? toPartner(fault) : textsOf(fault)) ??
     (mayBeApp ? MAY_BE_APP[reason] : undefined) ?? [
       `the agent on %h reports ${reason} (%s)`,
       "run `meshctl tap %n --failed`",

@@ -610,4 +610,8 @@ test("cross-network gateways are listed, and unresponsive ones are reported", ()
   expect(findingsFor(silent)).toEqual([
     ["gateways", "error", "no gateway of another network answers: 203.0.113.2 port 15443"],
   ]);
+  const ofPartner = { ...silent, partner: "acme" };
+  expect(findingsFor(ofPartner)).toEqual([
+    ["partner", "warning", "the partner acme does not respond at 203.0.113.2 port 15443"],
+  ]);
 });

@@ -7,6 +7,7 @@ import { wholeNumber } from "#agent/api/options/option-table.ts";
 import { TAIL_MAX, TAP_RATE_MAX, type TapKind } from "#agent/api/session/taps.ts";
 import { PHASES, phaseField } from "#agent/base/format/phases.ts";
 import type { AccessRecord } from "#agent/contracts/logs/logged-call.ts";
+import { shortIdentity } from "#agent/policy/authz/identity-parts.ts";
 import { EXIT_FAILED, usage } from "#cli/base/failure.ts";
 import { safeText } from "#cli/base/safe-text.ts";
 import {
@@ -151,12 +152,18 @@ async function tap(
   for (const warning of started.warnings ?? []) terminal.err(`warning: ${warning}`);
   const calls = { inbound: "calls to", outbound: "calls from", callers: "callers' calls to" };
   terminal.err(`${calls[started.side]} ${started.target}; each appears when it ends`);
-  await print(cli, rounds, options);
+  await print(cli, rounds, options, started.trustDomain);
 }
 
-async function print(cli: CommandContext, rounds: TapRounds, options: TapOptions): Promise<void> {
+async function print(
+  cli: CommandContext,
+  rounds: TapRounds,
+  options: TapOptions,
+  trustDomain: string | undefined,
+): Promise<void> {
   const { terminal } = cli;
-  const lineOf = options.output === "json" ? jsonText : textOf;
+  const lineOf = (call: AccessRecord): string =>
+    options.output === "json" ? jsonText(call) : textOf(call, trustDomain);
   const untilMs = terminal.nowMs() + (options.for ?? Number.POSITIVE_INFINITY);
   for (let left = options.count ?? Number.POSITIVE_INFINITY; ; await terminal.sleep(POLL_MS)) {
     const round = await rounds.next();
@@ -174,13 +181,13 @@ async function print(cli: CommandContext, rounds: TapRounds, options: TapOptions
  * Each value is sanitized to one word, so that a client or host cannot forge a column or inject
  * terminal escapes.
  */
-function textOf(call: AccessRecord): string {
+function textOf(call: AccessRecord, trustDomain: string | undefined): string {
   const word = (...names: readonly string[]): string => {
     const value = names.map((name) => call[name]).find((one) => one !== undefined && one !== "");
     return safeText(`${value ?? "-"}`).replaceAll(/\s/g, "_");
   };
   const identity = (...names: readonly string[]): string =>
-    word(...names).replace(/^spiffe:\/\/[^/]+\/ns\/([^/]+)\/sa\//, "$1/");
+    shortIdentity(word(...names), trustDomain);
   const extras = Object.entries({
     flags: "response_flags",
     grpc: "grpc_status",

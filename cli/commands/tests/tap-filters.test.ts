@@ -17,6 +17,7 @@ const directory = mkdtempSync(`${tmpdir()}/ironmesh-tap-filters-`);
 const env = { IRONMESH_CONFIG: `${directory}/contexts.json` };
 const meshctl = (...words: string[]) => runMeshctl(words, { env });
 let control: ReportingMesh;
+let clientDomain = TRUST_DOMAIN;
 
 const planes = new DocumentMesh(`${EXTERNAL_SERVICE}  endpoints: [{ address: 192.0.2.1 }]
 ---
@@ -81,7 +82,12 @@ async function join(name: string, address: string, account: string, host: Host):
     outputs.read(tap);
     if (isNew) makeCalls();
     const { lines, skipped, isLogged } = outputs.read(tap);
-    const reply = { lines, skipped, isLogged, isNew, unseenConnections: 0 };
+    const renamed = lines.map((line) =>
+      line
+        .replaceAll("//mesh/ns/default/sa/client", `//${clientDomain}/ns/default/sa/client`)
+        .replaceAll("//mesh/", `//${TRUST_DOMAIN}/`),
+    );
+    const reply = { lines: renamed, skipped, isLogged, isNew, unseenConnections: 0 };
     agent.send({ type: "reply", name: "tap", requestId: message.requestId, result: reply });
   });
 }
@@ -175,4 +181,12 @@ test("a tap line has both identities, or the address or service of an end withou
     "client-vm default/client -> server.default.mesh GET /no-endpoint 503 flags=UH",
     "client-vm default/client -> 192.0.2.1:80 GET /client-out 200",
   ]);
+});
+
+test("a tap line names a partner's client whole", async () => {
+  clientDomain = "acme";
+  const [line] = await tap("server").finally(() => {
+    clientDomain = TRUST_DOMAIN;
+  });
+  expect(line).toStartWith("server-vm acme/ns/default/sa/client -> default/server GET /ok");
 });

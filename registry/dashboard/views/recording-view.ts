@@ -4,6 +4,7 @@
 import type { FailedCallView, RecordingPage } from "#agent/api/operator/page-views.ts";
 import { tapperOf } from "#agent/api/operator/roles.ts";
 import { TRACE_URL, traceUrlOf } from "#agent/api/schema/trace-url.ts";
+import { partnerOfHost } from "#agent/api/security/federation.ts";
 import type { RecordingSummary } from "#agent/api/session/recordings.ts";
 import { reasonOf } from "#registry/diagnose/denial-view.ts";
 import { maySee, ownNamespaceOf, type Viewer } from "#registry/diagnose/recorded-paths.ts";
@@ -33,7 +34,9 @@ export function summaryOf(recording: Recording, atMs: number): RecordingSummary 
 
 function nameOf({ kind, name, namespace }: Recording["edge"]["source"]): string {
   if (kind === "host") return `host ${name}`;
-  return kind === "external" || namespace === "" ? name : `${name}.${namespace}`;
+  return kind === "external" || namespace === "" || partnerOfHost(name)
+    ? name
+    : `${name}.${namespace}`;
 }
 
 export function recordingPage(

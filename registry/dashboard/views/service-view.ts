@@ -18,6 +18,7 @@ import type { CatalogService } from "#agent/api/session/session.ts";
 import { coversHost, HostResolver, meshHost } from "#agent/policy/match/hosts.ts";
 import { labelsMatch } from "#agent/policy/match/labels.ts";
 import type { MeshIndex } from "#registry/model/mesh-index.ts";
+import { importedAddresses, importedIdentity } from "#registry/model/partners.ts";
 import type { IndexedChange } from "./change-index.ts";
 import { matchedOf } from "./policies-view.ts";
 import { effectOf } from "./resource-text.ts";
@@ -60,6 +61,16 @@ function endpointsOf(
   facts: MeshIndex,
   connected: readonly string[],
 ): EndpointView[] {
+  const imported = facts.imported(host);
+  if (imported !== undefined)
+    return imported.endpoints.map((one) => ({
+      addresses: importedAddresses(one),
+      host: "",
+      workload: `${imported.partner}/${imported.namespace}/${one.workload}`,
+      version: one.labels["version"],
+      identity: importedIdentity(imported, one),
+      isConnected: undefined,
+    }));
   return facts.endpointsOf(host).map((endpoint) => {
     const { address, workload, namespace, labels, hasAgent, ports } = endpoint;
     const at = address.includes(":") ? `[${address}]` : address;

@@ -7,7 +7,7 @@ import { latencyText } from "#agent/api/operator/latency-text.ts";
 import type { MeshProblem } from "#agent/api/operator/mesh-problem.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import { countBad, describeMostFrequent } from "#registry/traffic/edge-figures.ts";
-import { type Edge, explainNameOf } from "#registry/traffic/edge-graph.ts";
+import { type Edge, explainNameOf, isOutside } from "#registry/traffic/edge-graph.ts";
 import { FIELD, MINUTE_MS, type ReportedFault, SLOT_MS } from "#registry/traffic/edge-record.ts";
 import { countFaults, describeFault, mainFault } from "#registry/traffic/fault-texts.ts";
 import type { Outage } from "./outage-rules.ts";
@@ -42,7 +42,7 @@ export interface Finding
 }
 
 const checkApp = ({ destination }: Edge): string =>
-  `check the app of ${destination.name} and the network to it${destination.kind === "external" ? "" : ", and run `meshctl check` on its hosts"}`;
+  `check the app of ${destination.name} and the network to it${isOutside(destination) ? "" : ", and run `meshctl check` on its hosts"}`;
 
 const countText = (count: number): string => Math.max(1, Math.round(count)).toLocaleString("en-US");
 const partText = (part: number, all: number, calls: string): string =>

@@ -12,6 +12,7 @@ import {
   hasAttempts,
   INGRESS,
   isAnonymous,
+  isOutside,
 } from "#registry/traffic/edge-graph.ts";
 import {
   connectionOutcomes,
@@ -298,7 +299,7 @@ function feedDetectors(
   const sum = idleSlots > 0 ? NO_TRAFFIC : edge.sum;
   const isUndeclared = isAnonymous(destination);
   // Only an agent at the server can recognize a blocking read.
-  const mayBlock = protocol === "tcp" && destination.kind === "external" && repliesToOthers;
+  const mayBlock = protocol === "tcp" && isOutside(destination) && repliesToOthers;
   // A gateway's failed dials are also on its outbound edges.
   const mayBeScan = source === INGRESS || (isAnonymous(source) && !hasReplied);
   const outcomes = { replies: replyOutcomes(sum, protocol), connections: connectionOutcomes(sum) };
@@ -381,7 +382,7 @@ function chooseFinding(
 /** Unlike the detectors, this needs no steady traffic, and finds short freezes between many responses. */
 function describeStalls({ edge, stalledSlots, frozenSlots }: TrackedEdge): Finding[] {
   // Only an agent at the server can recognize a blocking read.
-  if (edge.destination.kind === "external") return [];
+  if (isOutside(edge.destination)) return [];
   const slots = stalledSlots.filter(Boolean).length;
   const isFrozen = frozenSlots >= FROZEN_SLOTS_MIN;
   if (!isFrozen && slots < STALLED_SLOTS_MIN) return [];

@@ -124,7 +124,13 @@ function differences<Value>(
 }
 
 const byKey = (documents: readonly ResourceDocument[]) =>
-  new Map(documents.map((document) => [refOf(document), document]));
+  new Map(documents.map((document) => [refOf(document), withoutPartnerStatus(document)]));
+
+/** The servers rewrite it whenever the partner's endpoints change. */
+function withoutPartnerStatus(document: ResourceDocument): ResourceDocument {
+  const { status: _, ...written } = document;
+  return document.kind === "TrustDomain" ? written : document;
+}
 
 class Version {
   readonly facts: MeshIndex;
@@ -144,6 +150,7 @@ class Version {
         return this.#withServices(`${namespace}/${name}`);
       case "MeshConfig":
       case "KubernetesCluster":
+      case "TrustDomain":
         return [WHOLE_MESH];
       case "Namespace":
         return [`namespace/${name}`, ...this.#gateways];

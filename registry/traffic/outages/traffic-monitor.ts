@@ -7,6 +7,7 @@ import { EDGE_REPORT_INTERVAL_MS, UNKNOWN } from "#agent/api/session/edges.ts";
 import type { MemberReport } from "#agent/api/session/gossip.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { PeriodicTask, type TaskDeps } from "#agent/base/periodic-task.ts";
+import { isPartnerNamespace } from "#agent/contracts/mesh/partner-namespace.ts";
 import { runInSlices } from "#agent/io/slices.ts";
 import type { MeshIndex, WorkloadFacts } from "#registry/model/mesh-index.ts";
 import type { HostRecord, SealedSecret } from "#registry/store/store.ts";
@@ -143,10 +144,15 @@ export class TrafficMonitor {
       edges,
       baselines: whole.baselines,
       isReporting: (host, edge) => this.#isReporting(host, edge),
+      // The mesh does not know whether a partner's client should still run.
       isRetired: ({ clients }) =>
         clients
           .values()
-          .every((name) => !name.endsWith(`/${UNKNOWN}`) && !facts().workloadNamed(name)),
+          .every(
+            (name) =>
+              isPartnerNamespace(name.split("/")[0] ?? "") ||
+              (!name.endsWith(`/${UNKNOWN}`) && !facts().workloadNamed(name)),
+          ),
     });
     await runInSlices(steps);
     this.#noteOmissions(whole);

@@ -55,9 +55,9 @@ function finder(): HTMLElement {
 
 type Refusal = Omit<RefusalRow, "role">;
 
-/** The client as `NAMESPACE/ACCOUNT`, or its address if it has no identity. */
-function callerText({ identity, call }: Refusal): string {
-  if (identity !== undefined) return identity.replace(/^.*?\/ns\/([^/]+)\/sa\//, "$1/");
+/** The client's name, or its address if it has no identity. */
+function callerText({ client, call }: Refusal): string {
+  if (client !== undefined) return client;
   return call?.fromAddress ? `${call.fromAddress} (no identity)` : "no identity";
 }
 
