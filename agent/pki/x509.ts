@@ -163,9 +163,12 @@ export interface CreatedCsr {
   readonly keyPem: string;
 }
 
-/** A fresh P-256 key and a PKCS#10 request for one SPIFFE ID. */
-export async function createCsr(identity: string): Promise<CreatedCsr> {
-  const { publicKey, privateKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
+/** A PKCS#10 request for one SPIFFE ID. `keyPem` is a P-256 key; default: a new one. */
+export async function createCsr(identity: string, keyPem?: string): Promise<CreatedCsr> {
+  const { publicKey, privateKey } =
+    keyPem === undefined
+      ? generateKeyPairSync("ec", { namedCurve: "P-256" })
+      : { publicKey: createPublicKey(keyPem), privateKey: createPrivateKey(keyPem) };
   const csr = writeCsr(identity, publicKey.export({ type: "spki", format: "der" }), privateKey);
   return {
     csrPem: writePem(csr, "CERTIFICATE REQUEST"),

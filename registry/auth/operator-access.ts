@@ -1,8 +1,11 @@
 // Computes changes to operators and join tokens: create, set roles, extend, revoke. Pure: the store
 // calls these functions inside its transaction.
 import type { RevokedGroupTokens } from "#agent/api/operator/operator-api.ts";
+import { claimsText } from "#agent/api/operator/pipelines.ts";
 import { isAdmin, normalizeRoles, type Role } from "#agent/api/operator/roles.ts";
+import { labelsText } from "#agent/api/summary.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { sha256Hex } from "#agent/io/sha256.ts";
 import {
   type Access,
   type AccessChange,
@@ -170,7 +173,20 @@ export const groupTokensOf = (name: string, tokens: readonly TokenRecord[], nowM
 const joinTokensCreatedBy = (name: string, tokens: readonly TokenRecord[], nowMs: number) =>
   tokens.filter((one) => one.createdBy === name && isUsable(one, nowMs));
 
-const revokedLine = ({ host, group, secretSha256 }: TokenRecord): string =>
-  group === undefined
+function revokedLine({ host, group, rule, secretSha256 }: TokenRecord): string {
+  if (rule !== undefined) return `remove join rule ${rule.name}`;
+  return group === undefined
     ? `revoke join token for host ${host}`
     : `revoke token ${secretSha256.slice(0, TOKEN_ID_CHARS)} of group ${group.name}`;
+}
+
+/** What a join rule admits and grants, for the audit log and the review of a restore. */
+export function ruleText({ rule, host, group, serviceAccounts, labels }: TokenRecord): string {
+  const { method, issuer, ca, claims = {} } = rule ?? {};
+  const all = claimsText(claims); // may list a thousand keys
+  const bound =
+    all.length > 2_000 ? `${all.slice(0, 2_000)}... with the hash ${sha256Hex(all)}` : all;
+  const machines = [method, issuer, ca && `CA file ${sha256Hex(ca)}`, bound];
+  const grants = serviceAccounts.join(", ") || "-";
+  return `hosts ${host} of group ${group?.name}, labels ${labelsText(labels)}, grants ${grants}, for ${machines.filter(Boolean).join(" ")}`;
+}

@@ -1,5 +1,6 @@
 // Verifies a CI system's OIDC token (RFC 7519, RFC 8725) against a pipeline's binding. The keys come
-// only from the binding's issuer, never from the token. Loaded at the first use.
+// only from the binding's issuer, never from the token. Join rules verify machines' tokens with it
+// too. Loaded at the first use.
 import { createLocalJWKSet, errors, type JSONWebKeySet, type JWTPayload, jwtVerify } from "jose";
 import type { Pipeline, PipelineRequest } from "#agent/api/operator/pipelines.ts";
 import type { Clock } from "#agent/base/clock.ts";
@@ -39,6 +40,7 @@ export interface TokenFailure {
   readonly code: "provider_failed" | "invalid_token" | "claim_mismatch";
   readonly message: string;
 }
+type TokenSource = Pick<PipelineRequest, "issuer" | "audience" | "caPem">;
 type Keys = Result<ReturnType<typeof createLocalJWKSet>, TokenFailure>;
 
 export class PipelineTokens {
@@ -51,7 +53,7 @@ export class PipelineTokens {
   }
 
   /** The issuer's keys, or its failure, from a fetch that began at most `ageMaxMs` ago. */
-  keys(source: PipelineRequest, ageMaxMs: number): Promise<Keys> {
+  keys(source: TokenSource, ageMaxMs: number): Promise<Keys> {
     const [id, atMs] = [`${source.issuer} ${source.caPem}`, this.#clock.nowMs()];
     for (const [other, one] of this.#fetches)
       if (atMs - one.atMs >= (other === id ? ageMaxMs : KEYS_AGE_MAX_MS))
@@ -60,11 +62,16 @@ export class PipelineTokens {
     return fetch.keys;
   }
 
+  /** Checks the signature, the issuer, the audience and the times. */
+  async claims(token: string, source: TokenSource): Promise<Result<JWTPayload, TokenFailure>> {
+    const verified = await this.#claims(token, source, KEYS_AGE_MAX_MS);
+    // The issuer may have recovered, or have a new key.
+    return verified.ok ? verified : this.#claims(token, source, FETCH_INTERVAL_MS);
+  }
+
   /** A failure's message has the token's own values, and never the binding's. */
   async verify(token: string, pipeline: Pipeline): Promise<Result<VerifiedToken, TokenFailure>> {
-    let verified = await this.#claims(token, pipeline, KEYS_AGE_MAX_MS);
-    // The issuer may have recovered, or have a new key.
-    if (!verified.ok) verified = await this.#claims(token, pipeline, FETCH_INTERVAL_MS);
+    const verified = await this.claims(token, pipeline);
     if (!verified.ok) return verified;
     const claims = verified.value;
     const shown = (name: string) => `${name}=${printable(valuesOf(claims, name).join())}`;
@@ -91,15 +98,15 @@ export class PipelineTokens {
 
   async #claims(
     token: string,
-    pipeline: Pipeline,
+    source: TokenSource,
     keysAgeMaxMs: number,
   ): Promise<Result<JWTPayload, TokenFailure>> {
-    const keys = await this.keys(pipeline, keysAgeMaxMs);
+    const keys = await this.keys(source, keysAgeMaxMs);
     if (!keys.ok) return keys;
     try {
       const { payload } = await jwtVerify(token, keys.value, {
-        issuer: pipeline.issuer,
-        audience: pipeline.audience,
+        issuer: source.issuer,
+        audience: source.audience,
         algorithms: ALGORITHMS,
         requiredClaims: ["exp", "sub"],
         maxTokenAge: TOKEN_AGE_MAX_SECONDS,
@@ -114,7 +121,7 @@ export class PipelineTokens {
   }
 }
 
-async function fetchKeys({ issuer, audience, caPem }: PipelineRequest): Promise<Keys> {
+async function fetchKeys({ issuer, audience, caPem }: TokenSource): Promise<Keys> {
   try {
     const discovered = await discoverProvider({ issuer, clientId: audience, caPem });
     const url = discovered.serverMetadata().jwks_uri;
@@ -129,7 +136,7 @@ async function fetchKeys({ issuer, audience, caPem }: PipelineRequest): Promise<
 }
 
 /** A claim or its elements as text. JSON rounds large numbers, so those count as absent, like objects. */
-const valuesOf = (claims: JWTPayload, name: string): string[] =>
+export const valuesOf = (claims: JWTPayload, name: string): string[] =>
   [claimAt(claims, name)]
     .flat()
     .filter((one) => ["string", "boolean"].includes(typeof one) || Number.isSafeInteger(one))
@@ -139,5 +146,5 @@ const matches = (pattern: string, value: string): boolean =>
   pattern.endsWith("*") ? value.startsWith(pattern.slice(0, -1)) : value === pattern;
 
 /** A pipeline's author chooses many values, such as a branch's name. */
-const printable = (text: string): string =>
+export const printable = (text: string): string =>
   text.slice(0, VALUE_CHARS_MAX).replace(/[^\x20-\x7e]/g, "?");

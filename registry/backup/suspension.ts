@@ -4,6 +4,7 @@
 import type { Pipeline } from "#agent/api/operator/pipelines.ts";
 import type { SuspendedCredential } from "#agent/api/operator/restore.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
+import { ruleText } from "#registry/auth/operator-access.ts";
 import { pipelinesIn, pipelineText, sealPipeline } from "#registry/auth/pipeline-store.ts";
 import { isLoginSecret, PROVIDER, type Provider } from "#registry/auth/session-store.ts";
 import type { SecretCipher } from "#registry/keys/secret-cipher.ts";
@@ -44,12 +45,12 @@ export const suspendAccess =
 
 /**
  * After a compromise of the root. A token's holder may have sent it to the thief, so all tokens end
- * for good, also suspended ones. The OpenID login and pipelines are suspended, because
+ * for good, also suspended ones. The OpenID login, pipelines and join rules are suspended, because
  * the thief may have bound a role.
  */
 export function revokeAccess(access: Access, cipher: SecretCipher): AccessRows {
   const all = [...suspendedIn(access, cipher), ...credentialsIn(access, cipher)];
-  const logins = all.filter(({ provider, pipeline }) => provider ?? pipeline);
+  const logins = all.filter(({ provider, pipeline, token }) => provider ?? pipeline ?? token?.rule);
   const login = [...new Map(logins.map((one) => [one.name, one])).values()];
   return { ...withoutCredentials(access), putSecrets: [seal(cipher, SUSPENDED_ACCESS, login)] };
 }
@@ -100,7 +101,8 @@ function credentialsIn(access: Access, cipher: SecretCipher): Suspended[] {
   for (const token of access.tokens) {
     const name = `token/${token.secretSha256.slice(0, TOKEN_ID_CHARS)}`;
     const detail = `group ${token.group?.name}; created by ${token.createdBy}`;
-    if (token.group !== undefined) found.push({ name, detail, token });
+    if (token.rule) found.push({ name: `rule/${token.rule.name}`, detail: ruleText(token), token });
+    else if (token.group !== undefined) found.push({ name, detail, token });
   }
   for (const pipeline of pipelinesIn(cipher, access.secrets))
     found.push({ name: `pipeline/${pipeline.name}`, detail: pipelineText(pipeline), pipeline });

@@ -114,7 +114,7 @@ export function problemsOfAccounts(
   return problems;
 }
 
-function problemsOfGrant(
+export function problemsOfGrant(
   { host, serviceAccounts, addresses, ttlMs, group }: JoinGrant,
   existingAccounts: readonly string[],
 ): Problem[] {

@@ -7,9 +7,10 @@ import { WHOLE_HOST } from "#agent/api/session/drain.ts";
 import { generationOf } from "#registry/ca/membership-serial.ts";
 import { withNextGeneration } from "#registry/revocation/ended-identities.ts";
 import { AUDIT_INFIX, AUDIT_PREFIX } from "#registry/store/audit-classes.ts";
-import type { HostRecord, HostSettings } from "#registry/store/store.ts";
+import { findMachine } from "#registry/store/machines.ts";
+import type { HostRecord, HostSettings, MeshState, TableChanges } from "#registry/store/store.ts";
 
-export interface HostChange {
+export interface HostChange extends TableChanges<"machines"> {
   readonly putHosts: readonly HostRecord[];
   readonly removeHosts?: readonly string[];
   readonly actions: readonly string[];
@@ -38,6 +39,15 @@ export const removeHost = (name: string): ComputeHosts =>
     removeHosts: [name],
     actions: [`${AUDIT_PREFIX.removeHost}${name}`],
   }));
+
+/** The machine of a host that leaves by itself may join again with any key. */
+export function releaseMachine(name: string, state: MeshState): TableChanges<"machines"> {
+  const { group, joinedAtMs = 0 } = state.hosts.find((host) => host.name === name) ?? {};
+  const id = group?.machine;
+  if (id === undefined) return {};
+  const { evidence = "" } = findMachine(id, state);
+  return { putMachines: [{ id, host: name, evidence, joinedAtMs }] };
+}
 
 /** Removes every host for which `reasonOf` returns a reason, and writes that reason into the audit. */
 export const removeHostsWhere =

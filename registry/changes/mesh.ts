@@ -39,7 +39,7 @@ import { Candidates } from "./candidates.ts";
 import { checkDocuments } from "./check-documents.ts";
 import type { Candidate } from "./compile-hosts.ts";
 import { linesOfDiscovered } from "./discovered-change.ts";
-import { type ComputeHosts, removeHost, setHostAddress } from "./host-changes.ts";
+import { type ComputeHosts, releaseMachine, removeHost, setHostAddress } from "./host-changes.ts";
 import { HostReports } from "./host-reports.ts";
 import { planApply } from "./plan/apply-plan.ts";
 import type {
@@ -300,13 +300,13 @@ export class Mesh {
   removeHost(name: string, user: string): Promise<Result<ApplyResponse, Refusal>> {
     return this.#serial.run(() =>
       this.#change({ user, isDryRun: false }, (state) => {
+        const isLeaving = user === `host/${name}`;
         const changed =
           removeHost(name)(state.hosts) ??
-          (user === `host/${name}`
-            ? undefined
-            : revokeLeftHost(state, name, this.#deps.clock.wallMs()));
+          (isLeaving ? undefined : revokeLeftHost(state, name, this.#deps.clock.wallMs()));
         if (changed === undefined) return err({ code: "not_found", problems: [] });
-        return ok({ change: { put: [], remove: [], ...changed }, problems: [] });
+        const released = isLeaving ? releaseMachine(name, state) : {};
+        return ok({ change: { put: [], remove: [], ...changed, ...released }, problems: [] });
       }),
     );
   }

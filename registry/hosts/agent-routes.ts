@@ -7,6 +7,7 @@ import {
   addressesBody,
   type CertificateRequest,
   certificateBody,
+  type JoinRequest,
   joinBody,
   type ReadinessRequest,
   readinessBody,
@@ -39,7 +40,7 @@ import { blockedPaths, describeInbound } from "#registry/push/blocked-hosts.ts";
 import { REVOCATIONS_MAX } from "#registry/revocation/revocation-feeds.ts";
 import { joinKeyOf, underFormerRoot } from "#registry/rotation/former-root.ts";
 import type { RootRotation } from "#registry/rotation/root-rotation.ts";
-import type { HostRecord } from "#registry/store/store.ts";
+import type { Attestation, HostRecord } from "#registry/store/store.ts";
 import { witnessAddress } from "./address-witnesses.ts";
 import { checkJoin, type JoinCheckDeps, NEW_TOKEN, refuseJoin } from "./check-join.ts";
 import { type Returning, returningHost } from "./expired-renewal.ts";
@@ -193,12 +194,20 @@ async function readReport<T extends Pick<ReadinessRequest, "addresses">>(
 }
 
 async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): Promise<Response> {
-  const { hub, issuer, clock } = deps;
   const body = await readBody(c, joinBody);
-  if (!body.ok) return body.error;
-  const { host, secret, csr } = body.value;
+  return body.ok ? admitHost(c, deps, body.value, hashOfSecret(body.value.secret)) : body.error;
+}
+
+/** `secretSha256` is the key of a token, or with `attestation` that of a join rule. */
+export async function admitHost(
+  c: Context<{ Bindings: Bindings }>,
+  deps: AgentRoutesDeps,
+  { host, csr, wallMs }: Omit<JoinRequest, "secret">,
+  secretSha256: string,
+  attestation?: Attestation,
+): Promise<Response> {
+  const { hub, issuer, clock } = deps;
   const { remoteAddress } = c.env;
-  const secretSha256 = hashOfSecret(secret);
   const isStored = (await deps.store.token(secretSha256)) !== undefined;
   const waitMs = deps.limits.join(remoteAddress, isStored ? secretSha256 : "");
   if (waitMs > 0) return tooSoon(c, waitMs, "too many rejected join tokens from this address");
@@ -209,42 +218,31 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
     observedAddress: remoteAddress,
     requestSha256: hashOfSecret(csr),
     renewableMs: deps.renewableMs,
+    attestation,
   };
   // Check the token first: signing costs a thousand times more than a lookup, and this route is
   // unauthenticated.
   const good = await checkJoin(use, deps);
-  if (!good.ok) return refuseJoin(c, good.error, host);
+  if (!good.ok) return refuseJoin(c, good.error, use);
   const { token } = good.value;
   const { group } = good.value.host;
-  const aheadMs = body.value.wallMs - use.atMs;
+  const aheadMs = wallMs - use.atMs;
   if (Math.abs(aheadMs) >= BACKDATE_MS)
     return refuse(c, 403, "wrong_clock", clockText(aheadMs), SET_CLOCK);
   const other = await findOtherMachine(deps, { host, remoteAddress });
   if (other?.waitMs !== undefined)
     return tooSoon(c, other.waitMs, `the server has just started, and ${host} may still reconnect`);
-  if (other !== undefined)
-    return refuse(
-      c,
-      409,
-      "host_is_connected",
-      `${host} is already a member, connected from ${whereText(other.remoteAddress)}`,
-      {
-        hint: `the token was not used. Join this machine under another name; to replace that host, first run \`meshctl host remove ${host}\``,
-      },
-    );
-  if (group !== undefined && hub.revocations.list.ids.size >= REVOCATIONS_MAX)
-    return tooSoon(c, 60_000, "the revocation list is full, because too many hosts have left");
-  const groupWaitMs =
-    group === undefined ? 0 : deps.limits.groupJoin(group.tokenId, token.group?.hostsMax);
-  if (groupWaitMs > 0) return tooSoon(c, groupWaitMs, "too many hosts joined with this token");
+  if (other !== undefined) return refuseConnected(c, host, other.remoteAddress, attestation);
+  const delay = group && delayGroupJoin(c, deps, group.tokenId, token.group?.hostsMax);
+  if (delay !== undefined) return delay;
   // Sign before redeeming the token, so that a bad CSR does not consume it.
   const issued = await issuer.issue(csr, { ...good.value.host, serviceAccounts: [] });
   if (!issued.ok) return refuse(c, 403, issued.error, CSR_REFUSALS[issued.error], RETRY_JOIN);
-  const joined = await deps.joins.add(
-    { ...use, joinKey: joinKeyOf(issued.value) },
-    token.createdBy,
-  ); // authoritative: others may have used the token meanwhile
-  if (!joined.ok) return refuseJoin(c, joined.error, host);
+  const joinKey = joinKeyOf(issued.value);
+  if (attestation && attestation.publicKey !== joinKey)
+    return refuse(c, 403, "csr_wrong_key", "the evidence is bound to another key than the CSR's");
+  const joined = await deps.joins.add({ ...use, joinKey }, token.createdBy); // authoritative: others may have used the token meanwhile
+  if (!joined.ok) return refuseJoin(c, joined.error, use);
   if (membershipIdOf(joined.value) !== membershipIdOf(good.value.host))
     return tooSoon(c, 1, `${host} joined or left meanwhile`); // the repeated request gets the right serial
   if (joined.value.joinedAtMs === use.atMs) deps.limits.admitted(remoteAddress); // not for a retried join
@@ -257,6 +255,21 @@ async function join(c: Context<{ Bindings: Bindings }>, deps: AgentRoutesDeps): 
     certificates: issued.value.certificates,
     trustBundle: issuer.trustBundle,
   } satisfies JoinResponse);
+}
+
+function delayGroupJoin(c: Context, deps: AgentRoutesDeps, tokenId: string, hostsMax?: number) {
+  if (deps.hub.revocations.list.ids.size >= REVOCATIONS_MAX)
+    return tooSoon(c, 60_000, "the revocation list is full, because too many hosts have left");
+  const waitMs = deps.limits.groupJoin(tokenId, hostsMax);
+  return waitMs > 0 ? tooSoon(c, waitMs, "too many hosts joined with this token") : undefined;
+}
+
+function refuseConnected(c: Context, host: string, from?: string, attestation?: Attestation) {
+  const message = `${host} is already a member, connected from ${whereText(from)}`;
+  const hint = attestation
+    ? `this machine is a clone of it, and needs a certificate or TPM of its own. To replace that host instead, stop it, and let an admin run \`meshctl host machine reset ${attestation.machine}\``
+    : `the token was not used. Join this machine under another name; to replace that host, first run \`meshctl host remove ${host}\``;
+  return refuse(c, 409, "host_is_connected", message, { hint });
 }
 
 /**
@@ -367,7 +380,7 @@ const UNPROVEN =
   "this host is known at other addresses: try again when the server has stored this address";
 const JOIN_ANEW = { hint: "join this machine with its own token: meshctl join" };
 const SET_CLOCK = {
-  hint: "set the clock (timedatectl set-ntp true), then join with the same token: it was not used",
+  hint: "set the clock (timedatectl set-ntp true), then repeat the join: a token stays valid",
 };
 const RETRY_JOIN = { hint: "run `meshctl join -` again: the token was not used" };
 

@@ -101,10 +101,22 @@ export const NEW_TOKEN = {
   hint: "ask an operator for a new token: meshctl host token create --host HOST",
 };
 
-export function refuseJoin(c: Context, refusal: JoinRefusal, host: string): Response {
-  const hint = nextAfter(refusal, host);
-  return refuse(c, isTemporary(refusal) ? 409 : 403, refusal, REFUSALS[refusal], { hint });
+export function refuseJoin(c: Context, refusal: JoinRefusal, use: TokenUse): Response {
+  const ofRule = use.attestation && RULE_REFUSALS[refusal];
+  const [message, hint] = ofRule ?? [REFUSALS[refusal], nextAfter(refusal, use.host)];
+  return refuse(c, isTemporary(refusal) ? 409 : 403, refusal, message, { hint });
 }
+
+const SEE_RULES = "an admin compares this with `meshctl host rule list`";
+const RULE_REFUSALS: Partial<Record<JoinRefusal, readonly [message: string, hint: string]>> = {
+  token_unknown: ["the rule was changed or removed during the join", "join again"],
+  token_wrong_host: ["the name does not match the rule's pattern", SEE_RULES],
+  token_wrong_address: ["the rule does not admit hosts from this address", SEE_RULES],
+  group_full: [
+    "the rule's group has its maximum number of hosts",
+    "try again when a host has left, or ask an admin to raise the rule's --max-hosts",
+  ],
+};
 
 const REFUSALS: Readonly<Record<JoinRefusal, string>> = {
   token_unknown:
@@ -115,6 +127,10 @@ const REFUSALS: Readonly<Record<JoinRefusal, string>> = {
   token_wrong_address: "the token does not admit hosts from this address",
   name_taken: "another host has this name, or an operator has reserved it",
   group_full: "the token's group has its maximum number of hosts",
+  challenge_used: "the challenge was already used for a join",
+  machine_joined: "another join of this machine came first",
+  machine_renamed: "this machine is a member under another name",
+  machine_blocked: "an admin has blocked this machine",
 };
 
 function nextAfter(refusal: JoinRefusal, host: string): string {
@@ -127,6 +143,12 @@ function nextAfter(refusal: JoinRefusal, host: string): string {
       return "join with another --name, or without one; `meshctl host remove HOST` frees a name";
     case "group_full":
       return "try again when a host has left, or ask an operator for a token with a higher --max-hosts";
+    case "machine_renamed":
+      return "join without --name, or first remove that host; `meshctl host machine list` names it";
+    case "challenge_used":
+    case "machine_joined":
+    case "machine_blocked":
+      return "join again";
     default:
       return NEW_TOKEN.hint;
   }

@@ -1,5 +1,6 @@
 // Wires the life cycle of hosts into the server: joins, sessions, addresses, upgrades and removal.
 
+import { stsEndpointOf } from "#agent/api/session/attestation.ts";
 import type { ServerCore } from "#registry/core/core.ts";
 import { hostQueryTopics, topic } from "#registry/http/peers.ts";
 import {
@@ -13,6 +14,9 @@ import type { RootRotation } from "#registry/rotation/root-rotation.ts";
 import type { EdgeHistory } from "#registry/traffic/edge-history.ts";
 import { AbsentHosts } from "./absent-hosts.ts";
 import { agentRoutes } from "./agent-routes.ts";
+import { attestedJoinRoutes } from "./attestation/join-routes.ts";
+import { ruleRoutes } from "./attestation/rule-routes.ts";
+import type { EvidenceVerifier } from "./attestation/verifier.ts";
 import { DuplicateSessions } from "./duplicate-sessions.ts";
 import { finalizeRoutes } from "./finalize-routes.ts";
 import { grantRoutes } from "./grant-routes.ts";
@@ -55,16 +59,23 @@ export function hostsFeature(
     commit: (batch) => mesh.join(...batch),
     sessionCount: () => hub.sessionCount,
   });
-  const deps = { ...core, ...uses, absent, joins };
+  let loaded: Promise<EvidenceVerifier> | undefined;
+  const verifier = () =>
+    (loaded ??= import("./attestation/verifier.ts").then(
+      (one) => new one.EvidenceVerifier(core.clock),
+    ));
+  const sts = stsEndpointOf(process.env["AWS_REGION"] || "us-east-1", process.env);
+  const deps = { ...core, ...uses, absent, joins, verifier, sts };
   return {
     absent,
     agentSessions: new Sessions(config, deps),
     routes: hostRoutes(deps)
       .route("/", tokenRoutes(deps))
+      .route("/", ruleRoutes(deps))
       .route("/", grantRoutes(deps))
       .route("/", upgradeRoutes(deps))
       .route("/", finalizeRoutes(deps)),
-    publicRoutes: agentRoutes(deps),
+    publicRoutes: agentRoutes(deps).route("/", attestedJoinRoutes(deps)),
     topics: {
       statuses: topic(statusesQuery, ({ epoch }, isStrict) =>
         statusesShareOf(epoch, core, isStrict),

@@ -161,7 +161,16 @@ function viewOf(
     ...(claims.length === 0
       ? {}
       : { otherAddresses: claims.map(({ address, isHeld }) => ({ address, isHeld })) }),
-    ...(group === undefined ? {} : { group: { name: group.name, tokenId: group.tokenId } }),
+    ...(group === undefined
+      ? {}
+      : {
+          group: {
+            name: group.name,
+            tokenId: group.tokenId,
+            rule: group.rule,
+            machine: group.machine,
+          },
+        }),
     ...(removeAfterMs === undefined ? {} : { removeAfterMs }),
     ...(awayMs === undefined ? {} : { disconnectedMs: Math.round(awayMs) }),
   };
@@ -170,8 +179,9 @@ function viewOf(
 async function validGroupTokenOf(
   host: string,
   { store, clock }: HostRoutesDeps,
-): Promise<Pick<RemoveHostResponse, "validGroupToken">> {
-  const id = (await store.host(host))?.group?.tokenId;
+): Promise<Pick<RemoveHostResponse, "validGroupToken" | "machine">> {
+  const { tokenId: id, machine } = (await store.host(host))?.group ?? {};
+  if (machine !== undefined) return { machine };
   if (id === undefined) return {};
   const { tokens } = await store.access();
   const token = tokens.find(({ secretSha256 }) => secretSha256.startsWith(id));

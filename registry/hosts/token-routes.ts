@@ -24,7 +24,7 @@ import { hostLabels, removeAfterSeconds } from "./routes.ts";
 const GROUP_HOSTS_MAX = 10_000;
 const FROM_BLOCKS_MAX = 32;
 
-const tokenBody = z.strictObject({
+export const tokenBody = z.strictObject({
   host: z.string().describe("With `group`: a name pattern such as `web-*`."),
   serviceAccounts: z.array(z.string()).describe("`NAMESPACE/ACCOUNT`"),
   ttlSeconds: z.int().default(TOKEN_TTL_DEFAULT_MS / 1000),
@@ -55,7 +55,7 @@ export function tokenRoutes(deps: ServerCore) {
     .post("/v1/tokens", jsonBody(tokenBody), (c) => create(c, c.req.valid("json"), deps))
     .get("/v1/tokens", async (c) => {
       const [{ tokens }, { hosts }] = [await store.access(), await store.state()];
-      const usable = tokens.filter((one) => isUsable(one, clock.wallMs()));
+      const usable = tokens.filter((one) => isUsable(one, clock.wallMs()) && !one.rule);
       usable.sort((a, b) => a.createdAtMs - b.createdAtMs);
       return reply<TokensResponse>(c, { tokens: usable.map((one) => viewOf(one, hosts)) });
     })
@@ -101,25 +101,30 @@ function createdLine({ host, group, serviceAccounts, secretSha256 }: TokenRecord
 }
 
 /** Revokes the token before removing its hosts, so that no host joins in between. */
-async function revoke(
+export async function revoke(
   c: Context<OperatorEnv>,
   id: string,
   removesHosts: boolean,
   { store, mesh, clock }: ServerCore,
+  { title, notFound: [message, hint] } = {
+    title: `token ${id}`,
+    notFound: [
+      "no unused join token has this id",
+      "`meshctl host token list` shows them; remove a host that already joined with `meshctl host remove`",
+    ] as [message: string, hint: string],
+  },
 ) {
   const user = c.get("operator");
   const revoked = await mesh.changeAccess(revokeToken(id, { user, atMs: clock.wallMs() }));
   const isMember = ({ group }: HostRecord): boolean => group?.tokenId === id;
   const names = (await store.state()).hosts.filter(isMember).map(({ name }) => name);
   if (!revoked.ok && !(removesHosts && names.length > 0))
-    return refuse(c, 404, "not_found", "no unused join token has this id", {
-      hint: "`meshctl host token list` shows them; remove a host that already joined with `meshctl host remove`",
-    });
+    return refuse(c, 404, "not_found", message, { hint });
   if (!removesHosts) return reply<RevokeTokenResponse>(c, { remaining: names });
-  const reasonOf = (host: HostRecord) => (isMember(host) ? `token ${id} is revoked` : undefined);
+  const reasonOf = (host: HostRecord) => (isMember(host) ? `${title} is revoked` : undefined);
   const removed = await mesh.changeHosts(user, removeHostsWhere(reasonOf));
   if (removed.ok) return reply<RevokeTokenResponse>(c, { remaining: [], removed: names });
-  return refuse(c, 409, removed.error.code, "the token is revoked, but its hosts still remain", {
+  return refuse(c, 409, removed.error.code, `${title} is revoked, but its hosts still remain`, {
     hint: "run the same command again",
     problems: removed.error.problems,
   });

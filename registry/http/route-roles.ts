@@ -44,6 +44,8 @@ const NEEDS: { readonly [route: string]: Need } = {
   "GET /v1/revocations": "read",
   "GET /v1/revocations/hosts": "read",
   "GET /v1/tokens": "read",
+  "GET /v1/join-rules": "read",
+  "GET /v1/machines": "read",
   "GET /v1/hosts": "read",
   "GET /v1/secrets": "read",
   "GET /v1/operators": "read",

@@ -2,7 +2,9 @@
 // before it. Pure.
 
 import type { Revocation } from "#agent/api/session/revocations.ts";
+import { err } from "#agent/base/result.ts";
 import { revocationsOf, withWithdrawal } from "#registry/revocation/ended-identities.ts";
+import { MachinePlan } from "./machines.ts";
 import { findRow } from "./sorted-rows.ts";
 import {
   type HostRecord,
@@ -10,12 +12,13 @@ import {
   type JoinVerdict,
   joinLine,
   TABLES,
+  type TableChanges,
   type Tables,
   type TokenRecord,
   type TokenUse,
 } from "./store.ts";
 
-export interface JoinPlan {
+export interface JoinPlan extends TableChanges<"machines" | "challenges"> {
   /** In the order of the uses. */
   readonly verdicts: readonly JoinVerdict[];
   readonly putHosts: readonly HostRecord[];
@@ -36,22 +39,26 @@ export function planJoins(uses: readonly TokenUse[], stored: Tables): JoinPlan {
   const sizeOf = (group: string): number =>
     countMembers(stored.hosts, group) + (grown.get(group) ?? 0);
   const putRevocations: Revocation[] = [];
+  const machines = new MachinePlan(stored);
   let audit: JoinPlan["audit"];
   const verdicts = uses.map((use) => {
-    const { secretSha256, atMs, requestSha256 } = use;
+    const { secretSha256, atMs, requestSha256, attestation } = use;
+    const refusal = attestation && machines.refusal(attestation, use.host);
+    if (refusal !== undefined) return err(refusal);
     const token = tokens.get(secretSha256) ?? findRow(stored.tokens, TABLES.tokens, secretSha256);
     const holder = hosts.get(use.host) ?? findRow(stored.hosts, TABLES.hosts, use.host);
     const verdict = hostOfUse(token, use, holder, sizeOf);
     if (!verdict.ok || token === undefined || verdict.value === holder) return verdict;
     if (token.group === undefined)
       tokens.set(secretSha256, { ...token, usedAtMs: atMs, requestSha256 });
+    if (attestation !== undefined) machines.add(attestation, use);
     const ended = revocationsOf(holder, verdict.value, use);
     hosts.set(verdict.value.name, ended.reduce(withWithdrawal, verdict.value));
     putRevocations.push(...ended);
     grow(holder, -1);
     grow(verdict.value, 1);
     audit ??= { user: token.createdBy, actions: [], atMs };
-    audit.actions.push(joinLine(verdict.value));
+    audit.actions.push(joinLine(verdict.value, attestation));
     return verdict;
   });
   return {
@@ -59,6 +66,7 @@ export function planJoins(uses: readonly TokenUse[], stored: Tables): JoinPlan {
     putHosts: [...hosts.values()],
     putTokens: [...tokens.values()],
     putRevocations,
+    ...machines.changes,
     audit,
   };
 }

@@ -6,6 +6,7 @@
 import { groupOf } from "#agent/api/kinds.ts";
 import type { LoggedRecord } from "#agent/api/operator/audit.ts";
 import { serviceKey, taskKey } from "#agent/api/operator/discovered.ts";
+import type { JoinRule } from "#agent/api/operator/join-rules.ts";
 import type { Silence } from "#agent/api/operator/mesh-problem.ts";
 import type { TokenGroup } from "#agent/api/operator/operator-api.ts";
 import type { ChangedSettings, PredictedEffect } from "#agent/api/operator/prediction.ts";
@@ -47,6 +48,9 @@ export const TABLES = {
   /** Includes used and expired tokens, for DEAD_TOKEN_RETENTION_MS. */
   tokens: ({ secretSha256 }: TokenRecord) => secretSha256,
   secrets: ({ name }: SealedSecret) => name,
+  /** See machines.ts. */
+  machines: ({ id }: MachineRecord) => id,
+  challenges: ({ id }: SpentChallenge) => id,
   /** At most one row. */
   uptime: (_: UptimeRecord) => "servers",
   /** See requirements.ts. */
@@ -103,6 +107,41 @@ export interface HostGroup {
    * join request's hash.
    */
   readonly membership: string;
+  /** The join rule that admitted it, and the id of its machine. Absent: it had a token. */
+  readonly rule?: string;
+  readonly machine?: string;
+}
+
+/** A machine that a join rule has admitted. The row outlives its host. */
+export interface MachineRecord {
+  readonly id: string;
+  /** The name, the evidence and the time of its latest join. */
+  readonly host: string;
+  readonly evidence: string;
+  readonly joinedAtMs: number;
+  /** The key that must sign its next join. Absent: it has left the mesh, or is blocked. */
+  readonly joinKey?: string | undefined;
+  readonly isBlocked?: boolean;
+}
+
+export interface SpentChallenge {
+  readonly id: string;
+  /** No server accepts the challenge after this time. */
+  readonly untilMs: number;
+}
+
+/** The verified evidence of a join by a rule. */
+export interface Attestation {
+  readonly machine: string;
+  /** For the audit log. */
+  readonly evidence: string;
+  /** The host's new key, to which the evidence is bound. */
+  readonly publicKey: string;
+  /** The machine's earlier join key, if that has signed the request. */
+  readonly provenKey?: string | undefined;
+  /** Identifies the version of the rule that the evidence matched. */
+  readonly ruleCreatedAtMs: number;
+  readonly challenge: SpentChallenge;
 }
 
 /** A host that joined. */
@@ -249,6 +288,8 @@ export interface TokenRecord extends HostSettings {
   readonly host: string;
   /** Present: the token is reusable, and is never marked as used. */
   readonly group?: TokenGroup;
+  /** Present: it has no secret, and admits machines by their evidence. */
+  readonly rule?: JoinRule;
   readonly serviceAccounts: readonly string[];
   readonly addresses: readonly string[];
   readonly createdBy: string;
@@ -376,6 +417,8 @@ export interface TokenUse {
   readonly joinKey?: string;
   /** For the revocation of a group member that this host replaces. Default: 0. */
   readonly renewableMs?: number;
+  /** Present if `secretSha256` is the key of a rule. */
+  readonly attestation?: Attestation | undefined;
 }
 
 export type TokenRefusal =
@@ -384,7 +427,11 @@ export type TokenRefusal =
   | "token_expired"
   | "token_wrong_host"
   | "name_taken"
-  | "group_full";
+  | "group_full"
+  | "challenge_used"
+  | "machine_joined"
+  | "machine_renamed"
+  | "machine_blocked";
 
 export type JoinVerdict = Result<HostRecord, TokenRefusal>;
 
@@ -566,7 +613,9 @@ export function hostOfUse(
   holder: HostRecord | undefined,
   sizeOf: (group: string) => number,
 ): Result<HostRecord, TokenRefusal> {
-  if (token === undefined) return err("token_unknown");
+  const ruleCreatedAtMs = token?.rule && token.createdAtMs;
+  if (token === undefined || ruleCreatedAtMs !== use.attestation?.ruleCreatedAtMs)
+    return err("token_unknown");
   if (token.group !== undefined) return hostOfGroupUse(token, token.group, use, holder, sizeOf);
   // A group member chose its own name. Its certificates must not gain the grants of a token for
   // that name.
@@ -612,7 +661,7 @@ const retainedAtRejoin = (before: HostRecord | undefined) => ({
 
 /**
  * A group token only creates hosts. It never replaces one, not even an unreachable member of its
- * own group.
+ * own group. A rule replaces only the host of the same machine; see machines.ts.
  */
 function hostOfGroupUse(
   token: TokenRecord,
@@ -625,12 +674,14 @@ function hostOfGroupUse(
   if (membership === undefined || !matchesPattern(token.host, use.host))
     return err("token_wrong_host");
   const tokenId = token.secretSha256.slice(0, TOKEN_ID_CHARS);
+  const machine = use.attestation?.machine;
   const isSameRequest =
-    holder?.group?.tokenId === tokenId && holder.group.membership === membership;
+    !machine && holder?.group?.tokenId === tokenId && holder.group.membership === membership;
   if (isSameRequest && use.atMs - holder.joinedAtMs < REPEAT_MAX_MS) return ok(holder);
   if (use.atMs >= token.expiresAtMs) return err("token_expired");
-  if (holder !== undefined) return err("name_taken");
-  if (sizeOf(name) >= hostsMax) return err("group_full");
+  if (holder !== undefined && (!machine || holder.group?.machine !== machine))
+    return err("name_taken");
+  if (holder?.group?.name !== name && sizeOf(name) >= hostsMax) return err("group_full");
   return ok({
     name: use.host,
     serviceAccounts: token.serviceAccounts,
@@ -640,7 +691,12 @@ function hostOfGroupUse(
     memberSinceMs: memberSince(use.atMs),
     ...settingsOf(token, undefined),
     ...(use.joinKey === undefined ? {} : { joinKey: use.joinKey }),
-    group: { name, tokenId, membership },
+    group: {
+      name,
+      tokenId,
+      membership,
+      ...(machine && token.rule && { rule: token.rule.name, machine }),
+    },
   });
 }
 
@@ -655,7 +711,10 @@ function settingsOf(token: HostSettings, before: HostSettings | undefined): Host
 }
 
 /** The audit line of a join. */
-export const joinLine = ({ name, group }: HostRecord): string =>
-  group === undefined
-    ? `${AUDIT_PREFIX.joinHost}${name}`
-    : `${AUDIT_PREFIX.joinHost}${name}${AUDIT_INFIX.group}${group.name} with token ${group.tokenId}`;
+export function joinLine({ name, group }: HostRecord, attestation?: Attestation): string {
+  if (group === undefined) return `${AUDIT_PREFIX.joinHost}${name}`;
+  const means = attestation
+    ? `by rule ${group.rule} as machine ${attestation.machine}: ${attestation.evidence}`
+    : `with token ${group.tokenId}`;
+  return `${AUDIT_PREFIX.joinHost}${name}${AUDIT_INFIX.group}${group.name} ${means}`;
+}

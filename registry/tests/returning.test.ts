@@ -115,7 +115,7 @@ async function certificateOf(identity: string, days: number, ca = directory): Pr
 
 /** Requests new certificates for these identities, authenticated by the certificate `host`. */
 async function renew(host: Credentials, ...identities: readonly string[]) {
-  const requests = await Promise.all(identities.map(createCsr));
+  const requests = await Promise.all(identities.map((identity) => createCsr(identity)));
   const csrs = requests.map(({ csrPem }) => csrPem);
   const response = await apiRequest<CertificateResponse>(
     registry,

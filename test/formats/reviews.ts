@@ -55,6 +55,10 @@ export const REVIEWS: readonly Review[] = [
       "An upgraded store has no such row, and keeps format 2, until the upgrade is finalized or a resource uses a new field. Then 0.1.0 must refuse the store.",
   },
   {
+    paths: ["store(tables)(machines)", "store(tables)(challenges)"],
+    olderPeer: "Only joins by a rule write such rows, and a rule needs a finalized upgrade.",
+  },
+  {
     paths: ["session(queries).exchange", "session(to server)(type=reply)(name=exchange)"],
     reason:
       "A server sends the query only if the agent's hello names it, and an agent only replies.",

@@ -106,6 +106,8 @@ export interface ListResponse {
 export interface RemoveHostResponse {
   /** Id of the group token with which the host joined. Absent: it had none, or that token admits no more hosts. */
   readonly validGroupToken?: string;
+  /** The id of its machine, if a join rule admitted it. */
+  readonly machine?: string;
   readonly epoch: number;
   readonly version: number;
 }
@@ -177,7 +179,13 @@ export interface HostView {
   readonly labels: { readonly [name: string]: string };
   /** `NAMESPACE/NAME` of the Workloads that name or select the host. */
   readonly workloads: readonly string[];
-  readonly group?: { readonly name: string; readonly tokenId: string };
+  readonly group?: {
+    readonly name: string;
+    readonly tokenId: string;
+    /** The join rule that admitted it, and the id of its machine. Absent: it had a token. */
+    readonly rule?: string | undefined;
+    readonly machine?: string | undefined;
+  };
   /** Absent: the server never removes the host. */
   readonly removeAfterMs?: number;
   /**

@@ -43,8 +43,15 @@ const OTHER_OWNER_CLAIMS = [
   ...["oidc.circleci.com/project-id", "repositoryUuid", "workspaceUuid", "sub"],
 ];
 
+/** Whether the issuer is a public CI system. */
+export const isPipelineIssuer = (issuer: string): boolean =>
+  OWNER_CLAIMS.has(URL.parse(issuer)?.hostname ?? "");
+
 /** Returns a message if the claims would admit the pipelines of the issuer's other customers. */
-export function ownerProblem({ issuer, claims }: PipelineRequest): string | undefined {
+export function ownerProblem({
+  issuer,
+  claims,
+}: Pick<PipelineRequest, "issuer" | "claims">): string | undefined {
   const names = OWNER_CLAIMS.get(URL.parse(issuer)?.hostname ?? "") ?? OTHER_OWNER_CLAIMS;
   const isExact = (name: string) => claims[name]?.every((value) => !value.endsWith("*"));
   if (names.some(isExact)) return undefined;

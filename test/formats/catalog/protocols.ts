@@ -11,6 +11,8 @@ import {
 } from "../readers/format.ts";
 
 const SESSION = "agent/api/session/session.ts";
+const ATTESTATION = "agent/api/session/attestation.ts";
+const ATTESTATION_REQUESTS = "agent/api/messages/attestation.ts";
 const HOST_REQUESTS = "agent/api/messages/host-requests.ts";
 const TRANSFER = "agent/control/gossip/revocation-transfer.ts";
 
@@ -64,6 +66,16 @@ export const PROTOCOLS: Formats = {
   "field-set": list(["agent/policy/fail-closed/enforced-fields.ts"], () => [...FIELD_SETS.keys()]),
 
   "host-request(join)": zod(HOST_REQUESTS, "joinBody"),
+  "attestation(constants)": constants(
+    ATTESTATION,
+    "JOIN_METHODS .+_PATH BINDING_PREFIX STS_.+ GET_CALLER_IDENTITY",
+  ),
+  "attestation(challenge)": zod(ATTESTATION_REQUESTS, "challengeBody"),
+  "attestation(challenge reply)": type(ATTESTATION, "ChallengeResponse"),
+  "attestation(evidence)": zod(ATTESTATION_REQUESTS, "evidenceBody"),
+  "attestation(evidence reply)": type(ATTESTATION, "EvidenceResponse"),
+  "attestation(ticket)": zod(ATTESTATION_REQUESTS, "ticketBody"),
+  "attestation(sealed)": type("registry/hosts/attestation/join-routes.ts", "Sealed"),
   "host-request(certificates)": zod(HOST_REQUESTS, "certificateBody"),
   "host-request(addresses)": zod(HOST_REQUESTS, "addressesBody"),
   "host-request(readiness)": zod(HOST_REQUESTS, "readinessBody"),

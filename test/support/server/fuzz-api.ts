@@ -71,6 +71,14 @@ const secret = { authorities: mesh.registry.trustBundle.map(rootOf).join("") };
 await send("PUT", "/v1/secrets/spare", secret);
 const token = { host: "web-*", serviceAccounts: [], group: { name: "web", hostsMax: 3 } };
 await send("POST", "/v1/tokens", token);
+const rule = {
+  method: "tpm",
+  claims: { key: ["0"] },
+  names: "metal-*",
+  serviceAccounts: [],
+  group: { name: "metal", hostsMax: 3 },
+};
+await send("PUT", "/v1/join-rules/spare", rule);
 const { tokens } = await send<{ tokens: { id: string }[] }>("GET", "/v1/tokens");
 const tap = { kind: "tap", target: "hello", nonce: "a", rate: 1, tail: 0 };
 const { ticket } = await send("POST", "/v1/taps", tap);
@@ -93,6 +101,8 @@ const EXAMPLES: Record<string, Record<string, unknown>> = {
   "post /v1/taps/calls": { body: { ticket } },
   "post /v1/tokens": { body: token },
   "delete /v1/tokens/{id}": { id: tokens[0]?.id },
+  "put /v1/join-rules/{name}": { name: "metal", body: rule },
+  "delete /v1/join-rules/{name}": { name: "spare" },
   "post /v1/hosts/{name}/grants": {
     name: "shop",
     body: { change: "add", serviceAccounts: ["a/b"] },
