@@ -29,9 +29,14 @@ const PROGRAMS: Programs = {
   migrate: async (options) => (await import("#registry/main.ts")).migrateServer(options),
   backups: async () => (await import("#registry/main.ts")).openBackups(),
   ca: async (options) => (await import("#registry/main.ts")).openCa(options),
-  join: async (token, stateDir, choice) => {
+  join: async (means, stateDir, choice) => {
+    const deps = { wallMs: () => Date.now(), log: await stderrLog(), env: process.env };
+    if (typeof means !== "string") {
+      const attested = await import("#agent/control/identity/attestation/attested-join.ts");
+      return attested.joinByAttestation(means, stateDir, deps, choice);
+    }
     const { joinHost } = await import("#agent/control/identity/join.ts");
-    return joinHost(token, stateDir, { wallMs: () => Date.now(), log: await stderrLog() }, choice);
+    return joinHost(means, stateDir, deps, choice);
   },
   redirect,
   containers: async (report) =>

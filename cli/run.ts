@@ -13,6 +13,7 @@ import { addCa } from "./commands/admin/ca.ts";
 import { addContext } from "./commands/admin/context.ts";
 import { addGrant } from "./commands/admin/grant.ts";
 import { addHostCommands } from "./commands/admin/host.ts";
+import { addJoinRule } from "./commands/admin/join-rule.ts";
 import { addLogin } from "./commands/admin/login.ts";
 import { addOidc } from "./commands/admin/oidc.ts";
 import { addOperator } from "./commands/admin/operator.ts";
@@ -90,7 +91,7 @@ const addAuth = noun("auth", "log in, manage operators, and read the audit log",
   "All operators": [addOperator, addOidc, addPipeline, addAudit],
 });
 const addHost = noun("host", "manage hosts, their join tokens and their grants", {
-  "With your login": [addHostCommands, addToken, addGrant, addMembers],
+  "With your login": [addHostCommands, addToken, addJoinRule, addGrant, addMembers],
   "On the host, as root": [addRedirect, addRenew, addReconnect, addLeave],
 });
 const addPartner = noun("partner", "manage federation with other meshes and SPIFFE trust domains", {

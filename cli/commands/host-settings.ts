@@ -1,5 +1,6 @@
 // Parses and formats host labels and removal times on the command line.
 
+import type { HostView } from "#agent/api/operator/operator-api.ts";
 import { duration } from "#agent/api/options/duration-type.ts";
 import { usage } from "#cli/base/failure.ts";
 import { parser } from "#cli/client/command-context.ts";
@@ -19,6 +20,11 @@ export function addLabel(text: string, before: Labels = {}): Labels {
 /** Whole seconds of `90s`, `15m`, `12h` or `30d`. `flag` names the option in errors. */
 export const parseSeconds = (flag: string, text: string, min = "1s", max = "366d"): number =>
   Math.floor(parser(flag, duration(min, max))(text) / 1_000);
+
+export function groupText(group: HostView["group"]): string {
+  if (group === undefined) return "-";
+  return `${group.name} (${group.rule === undefined ? `token ${group.tokenId}` : `rule ${group.rule}`})`;
+}
 
 export const removalText = (afterMs: number | undefined): string =>
   afterMs === undefined ? "never" : shortDuration(afterMs);

@@ -5,6 +5,7 @@ import type { PluginTestReport, Sample } from "#agent/api/extensions/plugin-samp
 import type { CallRecord } from "#agent/api/messages/call-record.ts";
 import type { AgentOptions } from "#agent/api/options/agent-options.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import type { AttestationOptions } from "#agent/api/session/attestation.ts";
 import type { Problem, Result } from "#agent/base/result.ts";
 import type { ClientPath } from "#agent/contracts/hosts/firewall-probe.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
@@ -69,11 +70,15 @@ export interface Programs extends OfflinePrograms {
   migrate(options: ServerOptions): ReturnType<Server["migrateServer"]>;
   backups(): ReturnType<Server["openBackups"]>;
   ca(options: ServerOptions): ReturnType<Server["openCa"]>;
-  /** `choice` is for group tokens: see NameChoice in agent/control/identity/join.ts. */
+  /** `choice` is for group tokens and rules: see joinHost() and joinByAttestation(). */
   join(
-    token: string,
+    means: string | AttestationOptions,
     stateDir: string,
-    choice?: { readonly name?: string | undefined; readonly previous?: string | undefined },
+    choice?: {
+      readonly name?: string | undefined;
+      readonly previous?: string | undefined;
+      readonly previousDir?: string;
+    },
   ): Promise<JoinOutcome>;
   redirect(verb: RedirectVerb, options: AgentOptions, how?: ApplyOptions): Promise<RedirectOutcome>;
   /**

@@ -12,6 +12,7 @@
 import { randomInt } from "node:crypto";
 import { existsSync, mkdirSync, renameSync, rmSync, statSync } from "node:fs";
 import { join, resolve } from "node:path";
+import type { AttestationOptions } from "#agent/api/session/attestation.ts";
 import { parseJoinToken } from "#agent/api/session/join-token.ts";
 import { Backoff } from "#agent/base/backoff.ts";
 import { SeededRandom } from "#agent/base/clock.ts";
@@ -26,7 +27,8 @@ import { run, runOrFail } from "./system.ts";
 import { AGENT_UNIT, CONTAINERS_UNIT, REDIRECT_UNIT } from "./unit-files.ts";
 
 export interface FirstBoot {
-  readonly tokenFile: string;
+  /** The path of a token's file, or the options of a join by a rule. */
+  readonly source: string | AttestationOptions;
   readonly stateDir: string;
   readonly name: string | undefined;
   /** Installs the agent's service. Undefined if the caller runs the agent itself. */
@@ -36,7 +38,7 @@ export interface FirstBoot {
 const FILE_POLL_MS = 1_000;
 const RETRY = { baseMs: 1_000, maxMs: 30_000 };
 /** Errors that a retry with the same token can overcome. */
-const TEMPORARY = ["unreachable", "wrong_clock", "group_full", "name_taken"];
+const TEMPORARY = ["unreachable", "wrong_clock", "group_full", "name_taken", "not_attested"];
 /** The files that a join produces. `host.json` comes last, because it marks the host as joined. */
 const JOIN_RESULT = ["identities", "trust.json", "host.json"];
 const AGAIN = "correct that; the next run resumes here";
@@ -77,14 +79,19 @@ async function joinIfNeeded(cli: CommandContext, boot: FirstBoot): Promise<boole
     // Checked again before each attempt, because an operator may have joined this host by hand.
     const need = await needOf(boot);
     if (need === undefined) return false;
-    const token = await readToken(cli, boot.tokenFile);
-    if (!token.isReady) {
+    const { source, name, stateDir: previousDir } = boot;
+    const token = typeof source === "string" ? await readToken(cli, source) : undefined;
+    if (token?.isReady === false) {
       await pause(`${need.reason}; waiting for a token: ${token.text}`, need.pollMs);
       continue;
     }
     if (!isPrepared) await boot.prepare?.();
     isPrepared = true;
-    const done = await programs.join(token.text, joining, { name: boot.name, previous: need.host });
+    const done = await programs.join(token?.text ?? source, joining, {
+      name,
+      previous: need.host,
+      previousDir,
+    });
     if (done.ok) {
       terminal.out(
         `${need.reason}; now it has joined ${done.value.trustDomain} as ${done.value.host}`,
@@ -123,7 +130,7 @@ async function needOf({ stateDir, prepare }: FirstBoot): Promise<Need | undefine
     case "removed_by_operator":
       throw new CommandFailure(
         `an operator removed ${membership.host}, so it does not join again by itself`,
-        "`meshctl join --token-file FILE` joins it again; `meshctl host leave` ends these checks",
+        "`meshctl join` with a token or with --server joins it again; `meshctl host leave` ends these checks",
       );
   }
 }

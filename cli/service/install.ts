@@ -1,6 +1,6 @@
 // Installs this host's agent as a systemd service (executable, units, user and state directory),
 // and starts it. Every step is idempotent.
-import { existsSync, realpathSync, statSync } from "node:fs";
+import { existsSync, realpathSync, rmSync, statSync } from "node:fs";
 import { basename } from "node:path";
 import { copyAtomicSync, createParent, writeAtomicSync } from "#agent/io/atomic-file.ts";
 import { SYSCTL_FILE } from "#agent/io/host-files.ts";
@@ -18,9 +18,11 @@ import {
   AGENT_USER,
   CONTAINERS_UNIT,
   EXECUTABLE,
+  JOIN_DROP_IN,
   JOIN_FILES,
   JOIN_TOKEN_FILE,
   JOIN_UNIT,
+  joinDropInText,
   REDIRECT_UNIT,
   RESOLVED_OPTIONS,
   SYSUSERS,
@@ -84,9 +86,9 @@ export function installService(): void {
 /**
  * Enables the unit that joins at boot, and starts it if systemd is running. Also works in an
  * image's chroot. Does not wait for the unit, because cloud-init calls this from its own unit
- * during boot.
+ * during boot. With `args`, the unit passes those to `meshctl join` instead of its token file.
  */
-export function installJoinUnit(acceptedGaps: readonly string[]): void {
+export function installJoinUnit(acceptedGaps: readonly string[], args?: readonly string[]): void {
   refuseSelfInstall("run `meshctl join --wait` from a unit of your own");
   if (!isRoot())
     throw new CommandFailure("only root can install units", "sudo meshctl join --at-boot");
@@ -95,8 +97,14 @@ export function installJoinUnit(acceptedGaps: readonly string[]): void {
   writeMissing(JOIN_FILES);
   createParent(JOIN_TOKEN_FILE);
   if (acceptedGaps.length > 0) installFile(ACCEPTED_GAPS_FILE, `${acceptedGaps.join("\n")}\n`);
-  runOrFail(again, "systemctl", "enable", "--quiet", JOIN_UNIT);
-  if (isSystemdHost()) runOrFail(again, "systemctl", "start", "--no-block", JOIN_UNIT);
+  const isChanged = args !== undefined || existsSync(JOIN_DROP_IN);
+  const executable = isPackaged() ? "/usr/bin/meshctl" : EXECUTABLE;
+  if (args === undefined) rmSync(JOIN_DROP_IN, { force: true });
+  else installFile(JOIN_DROP_IN, joinDropInText(executable, args));
+  runOrFail(again, "systemctl", "enable", "--quiet", JOIN_UNIT); // also reloads the units
+  // A running unit may still wait with its former options.
+  const verb = isChanged ? "restart" : "start";
+  if (isSystemdHost()) runOrFail(again, "systemctl", verb, "--no-block", JOIN_UNIT);
 }
 
 /** Requires a joined state directory. Returns when the agent reports that it is ready. */

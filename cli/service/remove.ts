@@ -28,6 +28,7 @@ import {
   CONTAINERS_UNIT,
   EXECUTABLE,
   HOLD_FILE,
+  JOIN_DROP_IN,
   JOIN_TOKEN_FILE,
   JOIN_UNIT,
   REDIRECT_UNIT,
@@ -128,6 +129,8 @@ export function removeFiles(options: AgentOptions, isPurged: boolean): readonly 
   remove(AGENT_CONFIG);
   remove(AGENT_ENVIRONMENT);
   remove(JOIN_TOKEN_FILE);
+  remove(JOIN_DROP_IN);
+  removeIfEmpty(dirname(JOIN_DROP_IN));
   remove(ACCEPTED_GAPS_FILE);
   remove(HOLD_FILE);
   removeIfEmpty(dirname(AGENT_CONFIG));

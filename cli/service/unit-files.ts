@@ -50,6 +50,8 @@ export const REDIRECT_UNIT = "ironmesh-redirect.service";
 export const CONTAINERS_UNIT = "ironmesh-containers.socket";
 /** Joins at boot with the token in JOIN_TOKEN_FILE. */
 export const JOIN_UNIT = "ironmesh-join.service";
+/** Makes that unit join by a rule instead. */
+export const JOIN_DROP_IN = `/etc/systemd/system/${JOIN_UNIT}.d/attestation.conf`;
 export const JOIN_TOKEN_FILE = "/etc/ironmesh/join-token";
 /** Keeps `--accept-gap` for that unit. The previous release would reject it in AGENT_CONFIG. */
 export const ACCEPTED_GAPS_FILE = "/etc/ironmesh/accepted-gaps";
@@ -151,6 +153,21 @@ export const PACKAGED_FILES: readonly UnitFile[] = [...AGENT_FILES, ...SERVER_FI
     path: packagedPath(file.path),
     text: withDomain(withLauncher(file)).replaceAll("/usr/local/bin", "/usr/bin"),
   }));
+
+/** The text of JOIN_DROP_IN. `args` follow `meshctl join --wait`. */
+export function joinDropInText(executable: string, args: readonly string[]): string {
+  // systemd.service(5), "Command lines": JSON's escapes are valid, and % and $ are doubled.
+  const quoted = args.map((arg) => JSON.stringify(arg).replace(/[%$]/g, "$&$&"));
+  return `# Written by \`meshctl join --at-boot --server\`.
+[Service]
+ExecStart=
+ExecStart=${executable} join --wait ${quoted.join(" ")}
+# Allows the TPM, and no other device.
+PrivateDevices=no
+DevicePolicy=closed
+DeviceAllow=/dev/tpmrm0 rw
+`;
+}
 
 /** Only comments, so that every default is the agent's own. */
 export const AGENT_CONFIG_TEXT = `# Options of this host's agent, one a line, as \`meshctl agent --help\` lists them but without the dashes:

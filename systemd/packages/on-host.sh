@@ -217,6 +217,8 @@ after_removal() {
 purge() {
   for file in $settings; do rm -f "$file" "$file.removed"; done
   rm -rf "$state/agent" "$state/agent.joining" "$state/agent.joined" "$config" "$hold" /etc/ironmesh/agent.env /etc/ironmesh/join-token /etc/ironmesh/accepted-gaps /var/log/ironmesh-agent /run/ironmesh-workload
+  rm -f /etc/systemd/system/ironmesh-join.service.d/attestation.conf
+  rmdir /etc/systemd/system/ironmesh-join.service.d 2>/dev/null || true
   forget_unit join agent redirect containers
   ! getent passwd ironmesh >/dev/null || userdel ironmesh
   if [ -e "$state/server/store.sqlite" ]; then

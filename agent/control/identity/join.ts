@@ -47,6 +47,7 @@ export interface JoinRefusal {
     | "not_a_config_server"
     | "unreachable"
     | "refused"
+    | "not_attested"
     | "bad_name"
     | "name_taken"
     | "group_full"
@@ -76,6 +77,20 @@ export interface NameChoice {
 }
 
 const NEW_TOKEN = "ask an operator for a new token: meshctl host token create --host HOST";
+const TOKEN_WORDS = {
+  pin: "the token",
+  place: "the token",
+  it: "It",
+  newPin: "a new token",
+  hint: NEW_TOKEN,
+};
+const RULE_WORDS = {
+  pin: "--ca-sha256",
+  place: "--server",
+  it: "The evidence",
+  newPin: "the new hash",
+  hint: "ask an admin for the new hash",
+};
 const PEEK_TIMEOUT_MS = 5_000;
 /** An autoscaler starts hundreds of hosts at once, so a busy server is retried. */
 const BUSY_TRIES = 6;
@@ -120,7 +135,7 @@ export async function joinHost(
     const hint = `use a token for ${before.host}, or remove ${stateDir} first`;
     return err({ code: "joined_under_other_name", message, hint });
   }
-  return joinByAny(token.value, stateDir, deps);
+  return joinWithToken(token.value, stateDir, deps);
 }
 
 /** Tries the candidate names in order until one is free. */
@@ -135,15 +150,19 @@ async function joinGroup(
     name === undefined
       ? namesFor(token.host, known, hostname(), () => crypto.randomUUID().slice(0, 6))
       : [name];
-  let joined = await joinByAny({ ...token, host: first }, stateDir, deps);
+  let joined = await joinWithToken({ ...token, host: first }, stateDir, deps);
   for (const host of others) {
     if (joined.ok || joined.error.code !== "name_taken") break;
-    joined = await joinByAny({ ...token, host }, stateDir, deps);
+    joined = await joinWithToken({ ...token, host }, stateDir, deps);
   }
   return joined;
 }
 
-async function tryWriting(stateDir: string): Promise<Result<void, JoinRefusal>> {
+/** `hasToken` is false for a join by a rule, here and below. It only chooses the messages. */
+export async function tryWriting(
+  stateDir: string,
+  hasToken = true,
+): Promise<Result<void, JoinRefusal>> {
   try {
     createParent(stateDir);
     for (const directory of [stateDir, join(stateDir, "identities")]) {
@@ -157,23 +176,33 @@ async function tryWriting(stateDir: string): Promise<Result<void, JoinRefusal>> 
     const isForRoot = code === "EACCES" || code === "EPERM";
     return err({
       code: "cannot_write",
-      message: `cannot store this host's keys in ${stateDir}: ${message}. The token was not used`,
+      message: `cannot store this host's keys in ${stateDir}: ${message}${unused(hasToken)}`,
       hint: isForRoot
-        ? "join as root: sudo meshctl join -; or choose another --state-dir"
-        : "free some space, or choose another --state-dir; then join with the same token",
+        ? `join as root: sudo meshctl join ${hasToken ? "-" : "..."}; or choose another --state-dir`
+        : `free some space, or choose another --state-dir; then ${again(hasToken)}`,
     });
   }
 }
 
-async function joinByAny(
-  token: JoinToken,
-  stateDir: string,
+const unused = (hasToken: boolean): string => (hasToken ? ". The token was not used" : "");
+const again = (hasToken: boolean): string => (hasToken ? "join with the same token" : "join again");
+
+const joinWithToken = (token: JoinToken, stateDir: string, deps: JoinDeps) =>
+  joinByAny(token.servers, (server) => joinBy(server, token, stateDir, deps), deps);
+
+type JoinAt = (server: string) => Promise<Result<HostState, JoinRefusal>>;
+
+/** Tries the servers in order, and again while they are busy. */
+export async function joinByAny(
+  servers: readonly string[],
+  joinAt: JoinAt,
   deps: JoinDeps,
+  hasToken = true,
 ): Promise<Result<HostState, JoinRefusal>> {
   const [seed = 0] = crypto.getRandomValues(new Int32Array(1));
   const backoff = new Backoff(BUSY_BACKOFF, new SeededRandom(seed));
   for (let tries = 1; ; tries++) {
-    const joined = await joinByEach(token, stateDir, deps);
+    const joined = await joinByEach(servers, joinAt, hasToken);
     if (joined.ok || tries === BUSY_TRIES) return joined;
     const { retryAfterMs = Number.POSITIVE_INFINITY, message: reason } = joined.error;
     if (retryAfterMs > BUSY_WAIT_MAX_MS) return joined;
@@ -184,22 +213,22 @@ async function joinByAny(
 }
 
 async function joinByEach(
-  token: JoinToken,
-  stateDir: string,
-  deps: JoinDeps,
+  servers: readonly string[],
+  joinAt: JoinAt,
+  hasToken: boolean,
 ): Promise<Result<HostState, JoinRefusal>> {
   const reasons: string[] = [];
   const waits: number[] = [];
-  for (const server of token.servers) {
-    const joined = await joinBy(server, token, stateDir, deps);
+  for (const server of servers) {
+    const joined = await joinAt(server);
     if (joined.ok || joined.error.code !== "unreachable") return joined;
     reasons.push(`${server}: ${joined.error.message}`);
     if (joined.error.retryAfterMs !== undefined) waits.push(joined.error.retryAfterMs);
   }
   return err({
     code: "unreachable",
-    message: `cannot reach any config server in the token (${reasons.join("; ")})`,
-    hint: "check that the server runs and that this host may reach it; then join again with the same token",
+    message: `cannot ${hasToken ? "reach any config server in the token" : "join at any config server"} (${reasons.join("; ")})`,
+    hint: `check that the server runs and that this host may reach it; then join again${hasToken ? " with the same token" : ""}`,
     ...(waits.length === 0 ? {} : { retryAfterMs: Math.min(...waits) }),
   });
 }
@@ -210,12 +239,8 @@ async function joinBy(
   stateDir: string,
   deps: JoinDeps,
 ): Promise<Result<HostState, JoinRefusal>> {
-  const peer = await peek(new URL(server));
-  if (!peer.ok) return peer;
-  const anchor = await findAnchor(peer.value, token, server, deps.wallMs());
+  const anchor = await trustServer(server, token.caSha256, deps);
   if (!anchor.ok) return anchor;
-  const wrong = checkClock(peer.value, server, deps.wallMs()) ?? (await checkRuntime(peer.value));
-  if (wrong !== undefined) return err(wrong);
   const { trustDomain, root } = anchor.value;
   const maker = new PkiCertificateMaker({ trustDomain }, deps);
   const identity = hostIdentity(trustDomain, token.host);
@@ -228,11 +253,47 @@ async function joinBy(
   const tls = serverTls({ trustDomain, roots: [root] }, undefined);
   const result = await postJson(new URL("/v1/join", server), request, tls);
   if (!result.ok) return err(refusalOf(result.error));
-  const response = readResponse(result.value);
+  const { host, servers } = token;
+  return storeJoin(result.value, { ...anchor.value, host, keyPem, servers }, stateDir, deps);
+}
+
+export interface Anchor {
+  readonly trustDomain: string;
+  readonly root: string;
+}
+
+/** Steps 1 and 2 above. */
+export async function trustServer(
+  server: string,
+  caSha256: string,
+  deps: JoinDeps,
+  hasToken = true,
+): Promise<Result<Anchor, JoinRefusal>> {
+  const peer = await peek(new URL(server));
+  if (!peer.ok) return peer;
+  const anchor = await findAnchor(peer.value, { caSha256, hasToken }, server, deps.wallMs());
+  if (!anchor.ok) return anchor;
+  const wrong =
+    checkClock(peer.value, server, deps.wallMs(), hasToken) ??
+    (await checkRuntime(peer.value, hasToken));
+  return wrong === undefined ? anchor : err(wrong);
+}
+
+/** Verifies the server's response, and writes the host's state. */
+export async function storeJoin(
+  body: unknown,
+  request: Anchor & Pick<HostState, "host" | "servers"> & { readonly keyPem: string },
+  stateDir: string,
+  deps: JoinDeps,
+): Promise<Result<HostState, JoinRefusal>> {
+  const { trustDomain, root, host, keyPem, servers } = request;
+  const maker = new PkiCertificateMaker({ trustDomain }, deps);
+  const identity = hostIdentity(trustDomain, host);
+  const response = readResponse(body);
   const roots = response?.trustBundle ?? [];
   const hasPinned = roots.some((pem) => sha256OfAnchor(pem) === sha256OfAnchor(root));
   const checked = await maker.check({ identity, keyPem }, response?.certificates ?? [], roots);
-  if (response === undefined || !checked.ok || response.host !== token.host || !hasPinned) {
+  if (response === undefined || !checked.ok || response.host !== host || !hasPinned) {
     const why = checked.ok ? "unknown format" : checked.error;
     const message = `invalid response from the config server: ${why}`;
     return err({ code: "bad_response", message, hint: NEW_TOKEN });
@@ -244,7 +305,7 @@ async function joinBy(
   await rm(join(stateDir, "identities"), { recursive: true, force: true });
   await writeIdentity(stateDir, { identity, certificates, keyPem, issuedAtMs, ...checked.value });
   await writeDurably(join(stateDir, JOIN_KEY_FILE), keyPem);
-  const state = { host: token.host, trustDomain, servers: token.servers, joinedAtMs: issuedAtMs };
+  const state = { host, trustDomain, servers, joinedAtMs: issuedAtMs };
   await writeHostState(stateDir, state); // last, because this file marks the host as joined
   await forgetAttempt(stateDir);
   return ok(state);
@@ -312,26 +373,25 @@ function unreachable(message: string, isBusy: boolean, retryAfterMs = 0): JoinRe
  */
 async function findAnchor(
   peer: PeerChain,
-  token: JoinToken,
+  { caSha256, hasToken }: { readonly caSha256: string; readonly hasToken: boolean },
   server: string,
   nowMs: number,
-): Promise<Result<{ trustDomain: string; root: string }, JoinRefusal>> {
+): Promise<Result<Anchor, JoinRefusal>> {
   const claimed = claimedAnchors(peer.chain);
-  const pinned = claimed.find((pem) => sha256OfAnchor(pem) === token.caSha256);
-  const successor = pinned
-    ? undefined
-    : await fetchSuccessor(new URL(server), [token.caSha256], nowMs);
+  const pinned = claimed.find((pem) => sha256OfAnchor(pem) === caSha256);
+  const successor = pinned ? undefined : await fetchSuccessor(new URL(server), [caSha256], nowMs);
+  const { pin, it, hint, newPin, place } = hasToken ? TOKEN_WORDS : RULE_WORDS;
   if (successor?.isCompromised) {
-    const message = "the token is from before a compromise of the mesh's root. It was not sent";
-    return err({ code: "wrong_ca", message, hint: NEW_TOKEN });
+    const message = `${pin} is from before a compromise of the mesh's root. ${it} was not sent`;
+    return err({ code: "wrong_ca", message, hint });
   }
   const root = pinned ?? successor?.successorPem;
   if (root === undefined) {
     const presented = sha256OfAnchor(claimed.at(-1) ?? "") ?? "none";
     return err({
       code: "wrong_ca",
-      message: `${server} does not present the CA that the token pins: the token has ${token.caSha256}, the server ${presented}. The token was not sent`,
-      hint: "if the server was reinstalled or its former CA has expired, ask for a new token; if not, another machine is answering at its address",
+      message: `${server} does not present the CA that ${pin} pins: ${pin} has ${caSha256}, the server ${presented}. ${hasToken ? "The token" : it} was not sent`,
+      hint: `if the server was reinstalled or its former CA has expired, ask for ${newPin}; if not, another machine is answering at its address`,
     });
   }
   const identity = parseSpiffeId(peer.identity ?? "");
@@ -340,18 +400,21 @@ async function findAnchor(
     return err({
       code: "not_a_config_server",
       message,
-      hint: "check the server's address in the token",
+      hint: `check the server's address in ${place}`,
     });
   }
   return ok({ trustDomain: identity.value.trustDomain, root });
 }
 
 /** Names a feature of the CA that Deno rejects, because its TLS error does not. */
-async function checkRuntime({ chain }: PeerChain): Promise<JoinRefusal | undefined> {
+async function checkRuntime(
+  { chain }: PeerChain,
+  hasToken: boolean,
+): Promise<JoinRefusal | undefined> {
   if (isBun) return undefined;
   const feature = (await import("#agent/pki/deno-limits.ts")).unsupportedByDeno(chain);
   if (feature === undefined) return undefined;
-  const message = `the mesh's CA has ${feature}, which Deno does not support. The token was not used`;
+  const message = `the mesh's CA has ${feature}, which Deno does not support${unused(hasToken)}`;
   return { code: "unsupported_ca", message, hint: "run this agent on Bun" };
 }
 
@@ -363,17 +426,18 @@ function checkClock(
   { validMs: [from, to] }: PeerChain,
   server: string,
   nowMs: number,
+  hasToken: boolean,
 ): JoinRefusal | undefined {
   if (!(nowMs < from || nowMs > to)) return undefined;
   const [begin, end, now] = [from, to, nowMs].map((ms) => new Date(ms).toISOString());
   return {
     code: "wrong_clock",
-    message: `it is ${now} by this host's clock, and the certificate of ${server} is valid from ${begin} to ${end}. The token was not used`,
-    hint: "set this host's clock (timedatectl set-ntp true), then join with the same token; if the clock is right, check the server's",
+    message: `it is ${now} by this host's clock, and the certificate of ${server} is valid from ${begin} to ${end}${unused(hasToken)}`,
+    hint: `set this host's clock (timedatectl set-ntp true), then ${again(hasToken)}; if the clock is right, check the server's`,
   };
 }
 
-function refusalOf(failure: RequestFailure): JoinRefusal {
+export function refusalOf(failure: RequestFailure): JoinRefusal {
   if (failure.is === "too_soon") return unreachable(failure.reason, true, failure.retryAfterMs);
   if (failure.is === "unreachable") return unreachable(failure.reason, failure.isBusy === true);
   const message = `the config server rejected the request (${failure.code}): ${failure.message}`;

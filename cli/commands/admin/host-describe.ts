@@ -9,7 +9,7 @@ import {
   contextOption,
   outputOption,
 } from "#cli/client/command-context.ts";
-import { removalText } from "#cli/commands/host-settings.ts";
+import { groupText, removalText } from "#cli/commands/host-settings.ts";
 import { examples } from "#cli/help/help.ts";
 import {
   certificateText,
@@ -63,7 +63,8 @@ export const addHostDescribe: AddCommand = (host, cli) => {
           ["labels", labelsText(labels)],
           ["workloads", workloads.join(", ") || "-"],
           ["service accounts", serviceAccounts.join(", ") || "-"],
-          ["group", group === undefined ? "-" : `${group.name} (token ${group.tokenId})`],
+          ["group", groupText(group)],
+          ...(group?.machine === undefined ? [] : [["machine", group.machine]]),
           ["remove after", removalText(removeAfterMs)],
           ...configProblems(status).map((text) => ["problem", text]),
           ...hostWarnings(status, nowMs).map((text) => ["warning", text]),

@@ -26,7 +26,7 @@ import {
 } from "#cli/client/command-context.ts";
 import { reportConfirmations } from "#cli/client/confirmations.ts";
 import { adminOf, adminOption } from "#cli/client/local-agent.ts";
-import { addLabel, parseSeconds, removalText } from "#cli/commands/host-settings.ts";
+import { addLabel, groupText, parseSeconds, removalText } from "#cli/commands/host-settings.ts";
 import { examples } from "#cli/help/help.ts";
 import { print, shortDuration, type Table } from "#cli/output/output.ts";
 import { whyNotServing } from "#cli/service/membership.ts";
@@ -152,7 +152,7 @@ const tableOf = (hosts: readonly HostView[]): Table => ({
       name,
       labelsText(labels),
       workloads.join(", ") || "-",
-      group === undefined ? "-" : `${group.name} (token ${group.tokenId})`,
+      groupText(group),
       removalText(removeAfterMs),
       absentMs === undefined ? "-" : shortDuration(absentMs),
       drainedText(drained),
@@ -215,8 +215,10 @@ export async function removeHost(
 ): Promise<void> {
   if (!isHostName(host)) throw usage(`${JSON.stringify(host)} is not a valid host name`);
   const client = clientOf(cli, options);
-  const { epoch, version, validGroupToken } = await sendConfirmed(cli.terminal, options, (query) =>
-    client.v1.hosts[":name"].$delete({ param: { name: host }, query }),
+  const { epoch, version, validGroupToken, machine } = await sendConfirmed(
+    cli.terminal,
+    options,
+    (query) => client.v1.hosts[":name"].$delete({ param: { name: host }, query }),
   );
   const hosts = await reportConfirmations(client, cli.terminal);
   await print(
@@ -225,6 +227,10 @@ export async function removeHost(
     { host, epoch, version, ...hosts },
     `removed ${host} from the mesh in version ${epoch}.${version}`,
   );
+  if (machine !== undefined)
+    cli.terminal.err(
+      `warning: ${host} can join again by a rule, with its former key. To prevent that: meshctl host machine block ${machine}`,
+    );
   if (validGroupToken !== undefined)
     cli.terminal.err(
       `warning: ${host} can join again with its group token. To prevent that: meshctl host token revoke ${validGroupToken}`,

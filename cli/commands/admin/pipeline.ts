@@ -72,7 +72,7 @@ const addSet: AddCommand = (pipeline, cli) => {
   );
 };
 
-function parseClaims(texts: readonly string[]): BoundClaims {
+export function parseClaims(texts: readonly string[]): BoundClaims {
   const claims = new Map<string, string[]>();
   for (const text of texts) {
     const [, name, value = ""] = /^([^=]+)=(.+)$/.exec(text) ?? [];

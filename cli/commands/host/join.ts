@@ -6,6 +6,7 @@ import {
   MANUAL_SETUP_PAGE,
   STATE_DIR,
 } from "#agent/api/options/agent-options.ts";
+import type { AttestationOptions } from "#agent/api/session/attestation.ts";
 import { isNamePattern, parseJoinToken } from "#agent/api/session/join-token.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
 import { readSecret } from "#cli/base/secret.ts";
@@ -38,17 +39,17 @@ import {
   JOIN_UNIT,
 } from "#cli/service/unit-files.ts";
 import { warningFor } from "#cli/token-argument.ts";
+import { argumentsOf, attestationOf, withAttestationOptions } from "./attestation-options.ts";
 import { printHostProblems } from "./check.ts";
 
 /** Timeout from the start of the service to its first served version. */
 const SERVING_MAX_MS = 15_000;
 
 const defineJoin = (program: Command) =>
-  program
-    .command("join")
+  withAttestationOptions(program.command("join"))
     .summary("join this host to the mesh")
     .description(
-      "Joins the mesh with a token from `meshctl host token create`. It verifies the server, generates the host's key and requests its first certificate. As root on a systemd host, it then installs and starts the agent's service. Elsewhere, run `meshctl agent` as a dedicated user.",
+      "Joins the mesh with a token from `meshctl host token create`, or with --server by a rule from `meshctl host rule set`. It verifies the server, generates the host's key and requests its first certificate. As root on a systemd host, it then installs and starts the agent's service. Elsewhere, run `meshctl agent` as a dedicated user.",
     )
     .argument(
       "[token]",
@@ -61,7 +62,7 @@ const defineJoin = (program: Command) =>
     .option("--no-check", "do not run `meshctl check` afterwards")
     .option(
       "--name <name>",
-      "with a group token: name of this host (default: derived from its hostname)",
+      "with a group token or --server: name of this host (default: derived from its hostname)",
     )
     .option(
       "--accept-gap <names>",
@@ -77,7 +78,7 @@ const defineJoin = (program: Command) =>
     .addOption(
       new Option(
         "--at-boot",
-        `install and start ${JOIN_UNIT}, which joins as soon as ${JOIN_TOKEN_FILE} exists`,
+        `install and start ${JOIN_UNIT}, which joins at --server, or as soon as ${JOIN_TOKEN_FILE} exists`,
       ).conflicts(["run", "wait", "name", "tokenFile"]),
     );
 type JoinOptions = OptionsOf<typeof defineJoin>;
@@ -89,6 +90,7 @@ export const addJoin: AddCommand = (program, cli) => {
     "meshctl join -",
     "meshctl join --token-file /root/token",
     "meshctl join --at-boot",
+    "meshctl join --at-boot --server https://mesh-1:15010 --ca-sha256 5e0f...",
   );
 };
 
@@ -102,19 +104,15 @@ async function join(
   const begunMs = terminal.nowMs();
   const installs =
     given.service && run !== true && stateDir === STATE_DIR && isSystemdHost() && isRoot();
-  if (given.atBoot ?? given.wait) return joinUnattended(cli, arg, given, installs);
+  const attestation = attestationOf(given, arg ?? given.tokenFile);
+  if (given.atBoot ?? given.wait) return joinUnattended(cli, arg, given, installs, attestation);
   // The token is single-use, so check for obstacles on this host first.
   const foreground = run === true ? await foregroundOptions(cli, stateDir) : undefined;
   if (installs) await preflight(cli, given.acceptGap);
   else await checkGuard(cli, foreground, given.acceptGap);
-  const token = await readToken(terminal, arg, given.tokenFile);
-  if (installs) {
-    const parsed = parseJoinToken(token);
-    if (!parsed.ok)
-      throw usage(parsed.error, "ask an operator: meshctl host token create --host HOST");
-    installService();
-  }
-  terminal.out(await useToken(cli, token, given));
+  const means = attestation ?? (await readToken(terminal, arg, given.tokenFile));
+  if (installs) installFor(means);
+  terminal.out(await joinOnce(cli, means, given));
   if (installs) {
     startService(stateDir);
     terminal.out(
@@ -130,21 +128,28 @@ async function join(
   terminal.err(`next: run \`meshctl agent${where}\` as a dedicated user; see ${MANUAL_SETUP_PAGE}`);
 }
 
+function installFor(means: string | AttestationOptions): void {
+  const parsed = typeof means === "string" ? parseJoinToken(means) : undefined;
+  if (parsed?.ok === false)
+    throw usage(parsed.error, "ask an operator: meshctl host token create --host HOST");
+  installService();
+}
+
 /**
- * Returns a line for the user. A member does not use a group token again, because it would count
+ * Returns a line for the user. A member does not use a group token or rule again, because it would count
  * twice against the group's limit.
  */
-async function useToken(
+async function joinOnce(
   { programs }: CommandContext,
-  token: string,
+  means: string | AttestationOptions,
   { stateDir, name }: JoinOptions,
 ): Promise<string> {
-  const parsed = parseJoinToken(token);
-  const isGroupToken = parsed.ok && isNamePattern(parsed.value.host);
-  const membership = isGroupToken ? await readMembership(stateDir) : undefined;
+  const parsed = typeof means === "string" ? parseJoinToken(means) : undefined;
+  const isForGroup = parsed === undefined || (parsed.ok && isNamePattern(parsed.value.host));
+  const membership = isForGroup ? await readMembership(stateDir) : undefined;
   if (membership?.is === "member")
-    return `${membership.host} is a member already, so the token was not used; to join anew, run \`meshctl host leave\` first`;
-  const joined = await programs.join(token, stateDir, { name });
+    return `${membership.host} is a member already${parsed ? ", so the token was not used" : ""}; to join anew, run \`meshctl host leave\` first`;
+  const joined = await programs.join(means, stateDir, { name });
   if (!joined.ok) throw new CommandFailure(joined.error.message, joined.error.hint || undefined);
   return `${joined.value.host} has joined ${joined.value.trustDomain}`;
 }
@@ -154,18 +159,21 @@ async function joinUnattended(
   arg: string | undefined,
   { atBoot, tokenFile, stateDir, name, service, acceptGap }: JoinOptions,
   installs: boolean,
+  attestation: AttestationOptions | undefined,
 ): Promise<void> {
   if (atBoot === true) {
     if (arg !== undefined || stateDir !== STATE_DIR || !service)
       throw usage(
-        "--at-boot takes no token and no option but --accept-gap",
+        "--at-boot takes no token and no option but --accept-gap and those of --server",
         `put the token into ${JOIN_TOKEN_FILE}`,
       );
-    installJoinUnit(acceptGap ?? []);
-    cli.terminal.out(`${JOIN_UNIT} is enabled: it joins as soon as ${JOIN_TOKEN_FILE} exists`);
+    installJoinUnit(acceptGap ?? [], attestation && argumentsOf(attestation));
+    const when = attestation ? "a rule admits this machine" : `${JOIN_TOKEN_FILE} exists`;
+    cli.terminal.out(`${JOIN_UNIT} is enabled: it joins as soon as ${when}`);
     return;
   }
-  if (arg !== undefined || tokenFile === undefined || tokenFile === "-")
+  const source = attestation ?? tokenFile;
+  if (arg !== undefined || source === undefined || source === "-")
     throw usage("--wait reads the token from a file", "name the file with --token-file");
   const prepare = async (): Promise<void> => {
     await preflight(cli, acceptGap);
@@ -173,7 +181,7 @@ async function joinUnattended(
   };
   if (!installs) await checkGuard(cli, undefined, acceptGap);
   await joinWhenReady(cli, {
-    tokenFile,
+    source,
     stateDir,
     name,
     prepare: installs ? prepare : undefined,

@@ -34,7 +34,7 @@ const env = { HOME: root, XDG_CONFIG_HOME: root };
 const programs = {
   kernelGaps: async (_options): ReturnType<Programs["kernelGaps"]> => [],
   join: (token, stateDir, choice) =>
-    joinHost(token, stateDir, { wallMs: Date.now, log: SILENT_LOG }, choice),
+    joinHost(`${token}`, stateDir, { wallMs: Date.now, log: SILENT_LOG }, choice),
 } as Programs;
 let server: GroupServer;
 let token: string;
@@ -149,7 +149,7 @@ test("the join unit waits while an admin keeps the agent stopped, but joins afte
   const outcomeIf = (units: string): Promise<string> => {
     const script = `#!/bin/sh\n[ "$1" = is-active ] && echo inactive || echo ${units}\n`;
     writeFileSync(join(bin, "systemctl"), script, { mode: 0o755 });
-    const boot = { tokenFile, stateDir: join(root, "c"), name: undefined, prepare };
+    const boot = { source: tokenFile, stateDir: join(root, "c"), name: undefined, prepare };
     return joinWhenReady(context, boot).then(
       () => "waits",
       (cause: Error) => cause.message,
