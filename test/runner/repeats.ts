@@ -187,6 +187,11 @@ const OWN_SUITES: readonly Repeat[] = [
     "registry/{federation,spiffe}/**",
     "agent/{io/*-chain,os/tls/trust/partner-trust,proxy/inbound/sidecar}.ts",
   ),
+  repeat(
+    ["e2e/attestation/*"],
+    "{registry/hosts,agent/control/identity}/attestation/**",
+    "test/support/attestation/**",
+  ),
   repeat(["e2e/vault/*"], "registry/credentials/vault/**", "registry/ca/**"),
   repeat(
     ["e2e/observability/{envoy,integrations,logs,prometheus,telemetry,traces}", "browser/recorder"],
