@@ -10,6 +10,7 @@ mesh_agent_exclusive_service_accounts: false
 mesh_agent_confirm_broken_calls: false
 mesh_agent_address: ""
 mesh_agent_accepted_gaps: []
+mesh_agent_attestation: []
 mesh_agent_server: "{{ groups['mesh_server'][0] }}"
 mesh_agent_ready_seconds: 30
 mesh_agent_drain_seconds: 300

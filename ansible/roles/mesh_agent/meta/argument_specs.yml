@@ -48,6 +48,11 @@ argument_specs:
         choices: [table-owner, socket-wildcard]
         default: []
         description: The gaps of the guard with which a host may join, as on RHEL 8 and Debian 11. `meshctl check` names them.
+      mesh_agent_attestation:
+        type: list
+        elements: str
+        default: []
+        description: Options of `meshctl join` for a join by a rule, such as `--server=URL` and `--ca-sha256=HASH`. The role then creates no token.
       mesh_agent_server:
         type: str
         default: "{{ groups['mesh_server'][0] }}"

@@ -236,8 +236,39 @@
     path: /var/lib/ironmesh/agent/host.json
   register: mesh_agent_joined
 
+- name: Join the mesh by a rule
+  when: not mesh_agent_joined.stat.exists and not ansible_check_mode and mesh_agent_attestation | length > 0
+  block:
+    - name: Refuse an address, which only a token can state
+      ansible.builtin.assert:
+        that: mesh_agent_address | length == 0
+        fail_msg: mesh_agent_address needs a join token. Remove it, or remove mesh_agent_attestation.
+        quiet: true
+
+    # Runs as root, because the agent's user cannot read the machine's key or use its TPM.
+    - name: Join with the machine's evidence
+      ansible.builtin.command:
+        argv: >-
+          {{
+            ['meshctl', 'join', '--no-service', '--no-check', '--name', mesh_agent_host]
+            + mesh_agent_attestation
+            + (['--accept-gap', mesh_agent_accepted_gaps | join(',')] if mesh_agent_accepted_gaps else [])
+          }}
+        creates: /var/lib/ironmesh/agent/host.json
+      environment:
+        PATH: "{{ mesh_agent_path }}"
+
+- name: Give the host's keys to the agent's user
+  ansible.builtin.command:
+    cmd: chown --changes --no-dereference --recursive --from root ironmesh:ironmesh /var/lib/ironmesh/agent
+  register: mesh_agent_chown
+  changed_when: mesh_agent_chown.stdout | length > 0
+  when:
+    - not ansible_check_mode and mesh_agent_attestation | length > 0
+    - not mesh_agent_joined.stat.exists or mesh_agent_joined.stat.uid == 0
+
 - name: Join the mesh
-  when: not mesh_agent_joined.stat.exists and not ansible_check_mode
+  when: not mesh_agent_joined.stat.exists and not ansible_check_mode and mesh_agent_attestation | length == 0
   block:
     - name: Create a join token
       ansible.builtin.command:
