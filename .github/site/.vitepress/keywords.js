@@ -211,6 +211,7 @@ export const KEYWORDS = {
   "docs/tasks/rate-limits.md#share-an-apps-capacity-fairly": "concurrent requests, overload, load shedding, noisy neighbour",
   "docs/tasks/rate-limits.md#share-one-limit-across-the-mesh": "global rate limit, quota per API key",
   "docs/tasks/rollouts.md#canary-rollouts": "canary release or deployment, progressive, automatic rollback, abort, pause, promote",
+  "docs/tasks/join-rules.md#choose-the-evidence": "node attestation, IAM role, instance identity, secretless",
   "docs/tasks/scaling-groups.md#absent-hosts": "clean up terminated or stale instances automatically",
   "docs/tasks/scaling-groups.md#group-tokens": "reusable join token, many hosts",
   "docs/tasks/scaling-groups.md#join-at-first-boot": "cloud-init, user data, automatically",
