@@ -11,7 +11,6 @@ import {
   SUBJECT_FORMS,
 } from "#agent/api/operator/oidc.ts";
 import { err, ok } from "#agent/base/result.ts";
-import { isSafeUrl } from "#agent/pki/oidc/provider-fetch.ts";
 import { refuse } from "#registry/http/errors.ts";
 import { reply } from "#registry/http/reply.ts";
 import { bearerOf, type OperatorEnv } from "#registry/http/require-operator.ts";
@@ -19,6 +18,7 @@ import { jsonBody } from "#registry/http/validation.ts";
 import { rolesField } from "./access-routes.ts";
 import { type LoginRoutesDeps, refuseLogin } from "./login-routes.ts";
 import { NO_PROVIDER } from "./logins.ts";
+import { caField, issuerField, word } from "./oidc-fields.ts";
 import { revokedGroupTokens, revokeJoinTokensOf } from "./operator-access.ts";
 import {
   haveSameSubjects,
@@ -30,18 +30,6 @@ import {
 
 export const BINDINGS_MAX = 1_000;
 
-export const word = z
-  .string()
-  .regex(/^[\x21-\x7e]{1,512}$/, "must be printable ASCII without spaces");
-export const issuerField = word.refine((text) => {
-  const url = URL.parse(text);
-  return url !== null && isSafeUrl(url) && !/[?#]/.test(text) && url.username + url.password === "";
-}, "must be an https URL without query or password");
-export const caField = z
-  .string()
-  .max(262_144)
-  .includes("BEGIN CERTIFICATE", "must be certificates in PEM")
-  .optional();
 const providerBody: z.ZodType<ProviderRequest> = z.strictObject({
   issuer: issuerField,
   clientId: word,

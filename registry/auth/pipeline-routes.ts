@@ -19,7 +19,7 @@ import type { OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody } from "#registry/http/validation.ts";
 import { rolesField } from "./access-routes.ts";
 import { OIDC_BODY_BYTES_MAX, withinLoginBudget } from "./login-routes.ts";
-import { caField, issuerField, word } from "./oidc-routes.ts";
+import { caField, issuerField, word } from "./oidc-fields.ts";
 import {
   changePipeline,
   logInPipeline,

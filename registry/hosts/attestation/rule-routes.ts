@@ -12,7 +12,7 @@ import { canonicalJson } from "#agent/api/resource.ts";
 import { dnsLabel } from "#agent/api/schema/schema-parts.ts";
 import { JOIN_METHODS } from "#agent/api/session/attestation.ts";
 import { err, ok } from "#agent/base/result.ts";
-import { issuerField, word } from "#registry/auth/oidc-routes.ts";
+import { issuerField, word } from "#registry/auth/oidc-fields.ts";
 import { ruleText } from "#registry/auth/operator-access.ts";
 import { problemsOfGrant, TOKEN_TTL_DEFAULT_MS } from "#registry/ca/join-tokens.ts";
 import { hashOfSecret } from "#registry/ca/secrets.ts";
