@@ -29,7 +29,9 @@ import { parseAccount } from "./token-create.ts";
 const CLAIMS_CHARS_MAX = 120;
 
 export const addJoinRule: AddCommand = (host, cli) => {
-  const rule = host.command("rule").summary("let machines join by their evidence, without a token");
+  const rule = host
+    .command("rule")
+    .summary("manage the rules by which machines join without a token");
   for (const add of [addSet, addList, addRemove]) add(rule, cli);
   const machine = host.command("machine").summary("list, reset and block machines of join rules");
   for (const add of [addMachineList, addMachineChanges]) add(machine, cli);
@@ -59,7 +61,10 @@ const addSet: AddCommand = (rule, cli) => {
       collect,
     )
     .option("--issuer <url>", "issuer of the tokens, exactly as they name it")
-    .option("--ca-file <file>", "CAs of the machines' certificates, or of the issuer's own")
+    .option(
+      "--ca-file <file>",
+      "file with the CAs of the machines' certificates, or of the issuer's own",
+    )
     .option("--account-claim <name>", "for oidc: claim that names your account (default: sub)")
     .option(
       "--machine-claim <name>",
