@@ -204,7 +204,10 @@ function underDeno(deno: string): void {
   test("machines join by their evidence", () => {
     // Only the large tier's set-up installs swtpm and moto.
     const names = withRepeats(["certificates"], ["tpm", "aws"]).flat();
-    suites(names.map((name) => `test/e2e/attestation/${name}.test.ts`));
+    suites([
+      "cli/commands/tests/join-rules.test.ts",
+      ...names.map((name) => `test/e2e/attestation/${name}.test.ts`),
+    ]);
   });
 
   test("the embedded store passes the Store contract", () => {

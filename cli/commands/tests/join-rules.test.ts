@@ -261,10 +261,9 @@ test.each([
     "different methods: tpm, x509",
   ],
 ])("join %s is a usage error", async (line, message) => {
-  expect(await meshctl(["join", ...line.split(" ")])).toMatchObject({
-    exitCode: 2,
-    err: expect.stringContaining(message),
-  });
+  const { exitCode, err } = await meshctl(["join", ...line.split(" ")]);
+  expect(err).toContain(message);
+  expect(exitCode).toBe(2);
 });
 
 test("the join unit gets its options in systemd's quoting", () => {
