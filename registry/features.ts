@@ -13,6 +13,7 @@ import { clustersFeature } from "./clusters/feature.ts";
 import type { ServerCore } from "./core/core.ts";
 import { credentialsFeature } from "./credentials/feature.ts";
 import { dashboardFeature } from "./dashboard/feature.ts";
+import { delegationFeature } from "./delegation/feature.ts";
 import { explainRoutes } from "./diagnose/explain-routes.ts";
 import { statusFeature } from "./diagnose/status-routes.ts";
 import { tapRoutes } from "./diagnose/tap-routes.ts";
@@ -76,6 +77,7 @@ export async function createFeatures(core: ServerCore) {
     staging: stagingFeature(core),
     rollout: rolloutFeature(core),
     adoption: adoptionFeature(core),
+    delegation: delegationFeature(core),
   };
   const { traffic, quota, credentials, rotation, auth, rollout, adoption } = first;
   const hosts = hostsFeature(core, {

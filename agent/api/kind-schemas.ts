@@ -18,6 +18,7 @@ import { namespaceSchema } from "./gateway-api/namespace.ts";
 import { bodyLimitSchema } from "./ironmesh/body-limit.ts";
 import { compressionSchema } from "./ironmesh/compression.ts";
 import { concurrencyLimitSchema } from "./ironmesh/concurrency-limit.ts";
+import { delegationSchema } from "./ironmesh/delegation.ts";
 import { errorPageSchema } from "./ironmesh/error-page.ts";
 import { healthCheckSchema } from "./ironmesh/health-check.ts";
 import { kubernetesClusterSchema } from "./ironmesh/kubernetes-cluster.ts";
@@ -82,6 +83,7 @@ export const KIND_SCHEMAS = {
   Workload: workloadSchema,
   TaskWorkload: taskWorkloadSchema,
   PolicyTest: policyTestSchema,
+  Delegation: delegationSchema,
   KubernetesGateway: kubernetesGatewaySchema,
   GatewayClass: gatewayClassSchema,
   HTTPRoute: httpRouteSchema,

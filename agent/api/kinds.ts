@@ -488,6 +488,17 @@ const TABLE = {
     recompiles: "all",
     ifUnsupported: "ignore",
   },
+  Delegation: {
+    ...IRONMESH,
+    plural: "delegations",
+    shortNames: [],
+    appliesTo: "changes",
+    isReferenced: false,
+    sentTo: "none",
+    role: "admin",
+    recompiles: "all",
+    ifUnsupported: "ignore",
+  },
   KubernetesGateway: {
     ...GATEWAY_API,
     documentKind: "Gateway",

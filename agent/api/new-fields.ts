@@ -10,6 +10,7 @@ import { isMapping, type ResourceDocument } from "./schema/document.ts";
  */
 export const NEW_FIELDS: readonly string[] = [
   "PolicyTest.cases.assume",
+  "Delegation",
   "HealthCheck.probe.httpGet.expectedStatuses",
   "Workload.probe.httpGet.expectedStatuses",
   "Workload.services.probe.httpGet.expectedStatuses",

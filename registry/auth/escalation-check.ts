@@ -6,7 +6,9 @@ import { writerOf } from "#agent/api/operator/roles.ts";
 import { refOf, titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import type { Problem } from "#agent/base/result.ts";
-import type { EditCheck } from "#registry/model/edits.ts";
+import { delegationsOf, exceededLimits, isDelegated } from "#registry/delegation/limits.ts";
+import { inNamespace } from "#registry/model/document-index.ts";
+import type { Edit, EditCheck } from "#registry/model/edits.ts";
 import { NamespaceView, sharedBy } from "./namespace-view.ts";
 import { PROBLEMS_MAX, specViolations } from "./writer-rules.ts";
 
@@ -18,7 +20,8 @@ import { PROBLEMS_MAX, specViolations } from "./writer-rules.ts";
 export const escalationCheck =
   (written: ReadonlySet<string>): EditCheck =>
   (edits, documents) => {
-    if (edits.every(({ before, after }) => sharedBy(before) === sharedBy(after))) return [];
+    const stranded = [...written].flatMap((name) => strandedWorkloads(name, edits, documents));
+    if (edits.every(({ before, after }) => sharedBy(before) === sharedBy(after))) return stranded;
     const edited = new Set(edits.map(({ subject }) => refOf(subject)));
     const untouched = documents.filter((one) => !edited.has(refOf(one)));
     const before = NamespaceView.forStored(documents);
@@ -37,5 +40,27 @@ export const escalationCheck =
     return untouched
       .filter(({ metadata }) => written.has(metadata.namespace))
       .flatMap(problemsOf)
+      .concat(stranded)
       .slice(0, PROBLEMS_MAX);
   };
+
+/** The Workloads that the edits move out of their Delegation. They would keep their hosts, users and ports. */
+function strandedWorkloads(
+  namespace: string,
+  edits: readonly Edit[],
+  documents: readonly ResourceDocument[],
+): Problem[] {
+  if (delegationsOf(documents, namespace).length === 0) return [];
+  const own = edits.filter(({ subject }) => subject.metadata.namespace === namespace);
+  if (own.length === 0) return [];
+  const edited = new Set(own.map(({ subject }) => refOf(subject)));
+  const untouched = inNamespace(documents, namespace).filter((one) => !edited.has(refOf(one)));
+  const after = [...untouched, ...own.flatMap((edit) => edit.after ?? [])];
+  return untouched
+    .filter((one) => one.kind === "Workload" && isDelegated(one, documents))
+    .flatMap((one): Problem[] => {
+      const [limit] = exceededLimits(one, after) ?? [["kind"]];
+      const reason = `would lie outside every Delegation of ${namespace} after this change`;
+      return limit ? [{ document: titleOf(one), path: limit[0], reason, severity: "error" }] : [];
+    });
+}

@@ -4,15 +4,11 @@
 
 import { dynamicRangesOf } from "#agent/api/ironmesh/dynamic-ports.ts";
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
-import {
-  qualifiedNameOf,
-  readServiceEntry,
-  readWorkload,
-  type SpecOfKind,
-} from "#agent/api/resource.ts";
+import { qualifiedNameOf, readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { addTo } from "#agent/base/add-to.ts";
 import { isInRanges } from "#agent/base/net/port-ranges.ts";
+import { selectedPorts } from "#registry/delegation/claims.ts";
 import { withGroupMembers } from "#registry/model/group-members.ts";
 import { withSelectedHosts } from "#registry/model/selected-hosts.ts";
 import type { MeshState } from "#registry/store/store.ts";
@@ -101,10 +97,11 @@ function indexHosts(state: MeshState) {
     if (document.kind === "Workload")
       for (const host of readWorkload(document).hosts) addTo(byHost, host, document);
   return new Map(
-    state.hosts.map(({ name, serviceAccounts }) => [
-      name,
-      { serviceAccounts, workloads: byHost.get(name) ?? [] },
-    ]),
+    state.hosts.map(({ name, serviceAccounts: all, delegatedAccounts = [] }) => {
+      // A writer can cause a delegated grant, so that is no admin's consent.
+      const serviceAccounts = all.filter((one) => !delegatedAccounts.includes(one));
+      return [name, { serviceAccounts, workloads: byHost.get(name) ?? [] }];
+    }),
   );
 }
 
@@ -132,12 +129,4 @@ function indexSelectedPorts({ resources }: MeshState): ReadonlyMap<string, reado
   for (const { document } of resources)
     for (const port of selectedPorts(document)) addTo(found, document.metadata.namespace, port);
   return found;
-}
-
-function selectedPorts(document: ResourceDocument): number[] {
-  if (document.kind === "Sidecar")
-    return ((document.spec as SpecOfKind["Sidecar"]).ingress ?? []).map(({ port }) => port.number);
-  if (document.kind !== "ServiceEntry") return [];
-  const { workloadSelector, ports = [] } = readServiceEntry(document);
-  return workloadSelector ? ports.map(({ number, targetPort = number }) => targetPort) : [];
 }

@@ -1,6 +1,7 @@
-// Limits the changes that a namespace writer may make to a Workload. A Workload redirects processes
-// and ports on hosts, and its service names resolve everywhere. So only an admin creates or deletes
-// one, and a writer may change only the fields listed here, and `hosts` (placement-rules.ts).
+// Limits the changes that a namespace writer may make to a Workload outside any Delegation. It
+// redirects processes and ports on hosts, and its service names resolve everywhere. So only an admin
+// creates or deletes one, and a writer may change only the fields listed here, and `hosts`
+// (placement-rules.ts).
 
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
 import { NETWORK } from "#agent/api/networks.ts";
@@ -9,6 +10,7 @@ import { canonicalJson, readWorkload } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { isUdpPort } from "#agent/api/schema/port-protocol.ts";
 import { LOCATIONS_ANNOTATION, TASK_LABEL } from "#agent/contracts/hosts/task-mark.ts";
+import type { Edit } from "#registry/model/edits.ts";
 import type { Placements } from "./placement-rules.ts";
 import type { Violation } from "./route-rules.ts";
 
@@ -29,17 +31,10 @@ const LABEL_CHARS_MAX = 1_024;
 const PORTS_MAX = 32;
 
 export function* workloadViolations(
-  before: ResourceDocument | undefined,
-  after: ResourceDocument | undefined,
+  before: ResourceDocument,
+  after: ResourceDocument,
   placements: Placements | undefined,
 ): Iterable<Violation> {
-  if (before === undefined || after === undefined) {
-    yield [
-      "kind",
-      "is Workload, which redirects a host's processes and ports: a writer only edits one",
-    ];
-    return;
-  }
   const [old, now] = [readWorkload(before), readWorkload(after)];
   if (old.process.agent === true) {
     yield [
@@ -65,9 +60,14 @@ export function* workloadViolations(
   for (const [i, { name, probe }] of (now.services ?? []).entries())
     if (!isSame(old.services?.find((service) => service.name === name)?.probe, probe))
       yield* probeViolations(now, probe, `spec.services[${i}].probe`);
-  if (portCountOf(now) > Math.max(PORTS_MAX, portCountOf(old)))
+}
+
+/** These also bound a delegated Workload. */
+export function* sizeViolations({ before, after }: Edit): Iterable<Violation> {
+  if (after === undefined) return;
+  if (portCountOf(after) > Math.max(PORTS_MAX, before ? portCountOf(before) : 0))
     yield ["spec.services", `have more than ${PORTS_MAX} ports`];
-  if (labelCharsOf(after) > Math.max(LABEL_CHARS_MAX, labelCharsOf(before)))
+  if (labelCharsOf(after) > Math.max(LABEL_CHARS_MAX, before ? labelCharsOf(before) : 0))
     yield ["metadata.labels", `have more than ${LABEL_CHARS_MAX} characters`];
 }
 
@@ -90,8 +90,8 @@ const metadataViolations = (before: ResourceDocument, after: ResourceDocument): 
     ([part, name]) => before.metadata[part]?.[name] !== after.metadata[part]?.[name],
   ).map(([part, name, reason]) => [`metadata.${part}["${name}"]`, reason]);
 
-const portCountOf = ({ services = [] }: WorkloadSpec): number =>
-  services.flatMap(({ ports }) => ports).length;
+export const portCountOf = (workload: ResourceDocument): number =>
+  (readWorkload(workload).services ?? []).flatMap(({ ports }) => ports).length;
 
 const labelCharsOf = ({ metadata }: ResourceDocument): number =>
   JSON.stringify(metadata.labels ?? {}).length;

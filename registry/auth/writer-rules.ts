@@ -17,6 +17,8 @@ import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import { REGEX_SIZE_SUM_MAX, regexSizeIn } from "#agent/api/schema/regex.ts";
 import type { Problem } from "#agent/base/result.ts";
 import { keyUrlsOf } from "#agent/policy/compile/workloads/request-authentication.ts";
+import { isDelegated } from "#registry/delegation/limits.ts";
+import { WriterLimits } from "#registry/delegation/writer-limits.ts";
 import type { Edit, EditCheck } from "#registry/model/edits.ts";
 import { NamespaceView } from "./namespace-view.ts";
 import { Placements } from "./placement-rules.ts";
@@ -30,7 +32,7 @@ import {
   WILDCARD_HOSTS,
 } from "./route-rules.ts";
 import { expressionSizeOf, telemetryViolations } from "./telemetry-rules.ts";
-import { workloadViolations } from "./workload-rules.ts";
+import { portCountOf, sizeViolations, workloadViolations } from "./workload-rules.ts";
 
 /**
  * Per-namespace quotas for writers, because every agent compiles every route. Workloads do not
@@ -39,6 +41,9 @@ import { workloadViolations } from "./workload-rules.ts";
 export const NAMESPACE_RESOURCES_MAX = 500;
 export const NAMESPACE_CHARS_MAX = 1_048_576;
 const NAMESPACE_ROUTES_MAX = 2_000;
+/** A host runs up to 512 Workloads, and each service takes a virtual IP. */
+const NAMESPACE_WORKLOADS_MAX = 100;
+const NAMESPACE_PORTS_MAX = 500;
 /** One request may be compared with each value, once for each line of a repeated header. */
 const NAMESPACE_POLICY_VALUES_MAX = 16_384;
 /** Data threads parse them, at up to 20 µs for each character. */
@@ -101,6 +106,7 @@ export function writerCheck(roles: readonly Role[]): EditCheck | undefined {
   const written = writableNamespaces(roles);
   return (edits, documents, state) => {
     const placements = state && new Placements(state);
+    const limits = state && new WriterLimits(state, edits);
     return [...Map.groupBy(edits, (edit) => edit.subject.metadata.namespace)]
       .flatMap(([namespace, some]) => {
         if (!written.includes(namespace)) return some.map(foreignNamespaceProblem);
@@ -108,9 +114,10 @@ export function writerCheck(roles: readonly Role[]): EditCheck | undefined {
         if (full.length > 0) return full;
         const own = NamespaceView.forWriting(namespace, documents);
         return some.flatMap((edit) =>
-          [...violationsOf(edit, own, placements)].map(([path, reason]) =>
-            problem(edit, path, `${reason}; only an admin may write this`),
-          ),
+          (edit.subject.kind === "Workload"
+            ? violationsOfWorkload(edit, own, placements, limits)
+            : forAdmin(violationsOf(edit, own))
+          ).map(([path, reason]) => problem(edit, path, reason)),
         );
       })
       .slice(0, PROBLEMS_MAX);
@@ -131,22 +138,33 @@ const problem = ({ subject }: Edit, path: string, reason: string): Problem => ({
   severity: "error",
 });
 
+const forAdmin = (violations: Iterable<Violation>): Violation[] =>
+  [...violations].map(([path, reason]) => [path, `${reason}; only an admin may write this`]);
+
+function violationsOfWorkload(
+  edit: Edit,
+  own: NamespaceView,
+  placements: Placements | undefined,
+  limits: WriterLimits | undefined,
+): Violation[] {
+  const { before, after, subject } = edit;
+  const common = forAdmin([...specViolations(subject, own), ...sizeViolations(edit)]);
+  const delegated = limits?.ofDelegated(edit);
+  if (delegated !== undefined) return [...common, ...delegated];
+  if (before === undefined || after === undefined) {
+    const reason = `is Workload, which redirects a host's processes and ports: ask an admin for a Delegation of its hosts, user and ports to the namespace ${own.name}`;
+    return [...common, ["kind", reason]];
+  }
+  const foreign = limits?.ofOthers(before, after) ?? [];
+  return [...common, ...forAdmin([...workloadViolations(before, after, placements), ...foreign])];
+}
+
 /**
  * Also checks the stored version: a writer cannot replace or delete a resource that only an admin
  * could write.
  */
-function* violationsOf(
-  { before, after, subject }: Edit,
-  own: NamespaceView,
-  placements: Placements | undefined,
-): Iterable<Violation> {
-  const kind = kindOf(subject);
-  if (kind === "Workload")
-    return yield* [
-      ...specViolations(subject, own),
-      ...workloadViolations(before, after, placements),
-    ];
-  if (!isWritable(kind))
+function* violationsOf({ before, after, subject }: Edit, own: NamespaceView): Iterable<Violation> {
+  if (!isWritable(kindOf(subject)))
     return yield ["kind", `is ${subject.kind}, which affects hosts or other namespaces`];
   const fresh = after === undefined ? [] : specViolations(after, own);
   yield* fresh;
@@ -180,8 +198,15 @@ function quotaProblems(
   documents: readonly ResourceDocument[],
 ): Problem[] {
   const stored = documents.filter(({ metadata }) => metadata.namespace === namespace);
+  const isTeams = (one: ResourceDocument) => one.kind === "Workload" && isDelegated(one, documents);
   const quotas: readonly (readonly [number, string, (one: ResourceDocument) => number])[] = [
     [NAMESPACE_RESOURCES_MAX, "resources", ({ kind }) => (kind === "Workload" ? 0 : 1)],
+    [NAMESPACE_WORKLOADS_MAX, "delegated Workloads", (one) => Number(isTeams(one))],
+    [
+      NAMESPACE_PORTS_MAX,
+      "ports in delegated Workloads",
+      (one) => (isTeams(one) ? portCountOf(one) : 0),
+    ],
     [
       NAMESPACE_ROUTES_MAX,
       `routes (matches times destinations times hosts; a wildcard host counts as ${WILDCARD_HOSTS})`,

@@ -72,6 +72,7 @@ export function sizeProblems(before: number, after: number, { hub, remote }: Fle
 type Finding = readonly [path: string, reason: string];
 
 function olderAgents(document: ResourceDocument, { hub, remote }: Fleet): Finding[] {
+  if (document.kind === "Delegation") return []; // no agent receives it, or anything new from it
   const kind = `${document.apiVersion}/${document.kind}`;
   const without = [...hub.hostsThatCannotRun(kind), ...(remote?.capabilities.without(kind) ?? [])];
   const unable = Map.groupBy(

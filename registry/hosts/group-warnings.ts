@@ -4,7 +4,7 @@ import type { MeshStatus } from "#agent/api/operator/operator-api.ts";
 import type { Clock } from "#agent/base/clock.ts";
 import { warningPeriodMs } from "#agent/contracts/certificates/expiry.ts";
 import { isUsable } from "#registry/auth/operator-access.ts";
-import { clashesIn } from "#registry/model/selected-hosts.ts";
+import { clashesIn, clashText } from "#registry/model/selected-hosts.ts";
 import type { HostRecord, MeshState, TokenRecord } from "#registry/store/store.ts";
 import type { AbsentHosts } from "./absent-hosts.ts";
 import { sizeOfGroup } from "./token-routes.ts";
@@ -29,10 +29,7 @@ export function groupWarnings(
       const own = usable.filter(({ group }) => group?.name === name);
       return aboutGroup(name, own, state.hosts, clock.wallMs());
     }),
-    ...[...clashes.values()].map(
-      ({ host, winner, loser }) =>
-        `${loser} does not run on host ${host}, because ${winner} has the same processes there`,
-    ),
+    ...[...clashes.values()].map(clashText),
     ...(deferredCount === 0
       ? []
       : [

@@ -143,6 +143,7 @@ export class ResourceReach {
       case "ReferenceGrant":
         return { scope: `references to namespace ${namespace}` };
       case "PolicyTest":
+      case "Delegation":
       case "Namespace":
         return { scope: `namespace ${namespace}` };
       case "MeshConfig":

@@ -39,6 +39,9 @@ function reasonOf(
 ): Revocation["reason"] | undefined {
   if (after.serviceAccounts.includes(account))
     return generationOf(after, account) === generationOf(before, account) ? undefined : "reissued";
+  // Unlike a withdrawal, this leaves no WorkloadGroup closed on the host, and the grant may return.
+  if (before.delegatedAccounts?.includes(account) && !after.delegatedAccounts?.includes(account))
+    return "undone";
   const isUndone = after.step?.phase === "rolled_back" && before.step?.phase !== "rolled_back";
   return isUndone && after.step?.granted === account ? "undone" : "withdrawn";
 }

@@ -191,6 +191,8 @@ export interface HostRecord extends HostSettings {
   readonly grantGenerations?: { readonly [account: string]: number };
   /** When each `NAMESPACE/ACCOUNT` was last withdrawn. Its tasks and WorkloadGroups stay closed. */
   readonly withdrawnAtMs?: { readonly [account: string]: number };
+  /** The `serviceAccounts` that a Delegation granted. They end with their last Workload on the host. */
+  readonly delegatedAccounts?: readonly string[];
   /** Its latest step of `meshctl adopt --apply`. */
   readonly step?: StepRecord;
 }
@@ -657,6 +659,7 @@ const retainedAtRejoin = (before: HostRecord | undefined) => ({
   ...(before?.claims && { claims: before.claims }),
   ...(before?.grantGenerations && { grantGenerations: before.grantGenerations }),
   ...(before?.withdrawnAtMs && { withdrawnAtMs: before.withdrawnAtMs }),
+  ...(before?.delegatedAccounts && { delegatedAccounts: before.delegatedAccounts }),
 });
 
 /**

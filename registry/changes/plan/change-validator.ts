@@ -16,6 +16,8 @@ import { withNameAdvice } from "#registry/changes/review/name-advice.ts";
 import { reviewChange } from "#registry/changes/review/review.ts";
 import { NOT_UNDOABLE, type Sealing, sealEdits } from "#registry/changes/undo-log.ts";
 import { type Fleet, sizeProblems } from "#registry/changes/version-skew.ts";
+import { withDelegatedGrants } from "#registry/delegation/grants.ts";
+import { delegationProblems } from "#registry/delegation/limits.ts";
 import { documentsOf } from "#registry/model/document-index.ts";
 import { excessDynamicAddresses } from "#registry/model/dynamic-ports.ts";
 import { editsOf } from "#registry/model/edits.ts";
@@ -73,7 +75,7 @@ export class ChangeValidator {
       return err<Refusal>({ code: "change_pending", problems: [] });
     return stage === undefined || computed.change.actions.length === 0
       ? valid
-      : this.#startStages(state, computed, valid.value, stage);
+      : this.#startStages(state, computed, valid.value, stage, by);
   }
 
   /** Undoes the fewest pending changes, so that the change is valid with each outcome of the others. */
@@ -123,13 +125,14 @@ export class ChangeValidator {
     computed: Computed,
     whole: Valid,
     stage: Stage,
+    by: Author,
   ) {
     const current = this.#candidates.ofStored(state);
     if (!current.ok) return err<Refusal>({ code: "invalid_resource", problems: current.error });
     const versions = { before: current.value, after: whole.candidate };
     const start = stage(state, computed.change, versions);
     if (!start.ok) return start;
-    const change = this.#withReadiness(state, start.value);
+    const change = this.#withEffects(state, start.value, by);
     const candidate = this.#candidates.make(stateAfter(state, change));
     if (!candidate.ok) return err<Refusal>({ code: "invalid_resource", problems: candidate.error });
     return ok({ ...whole, change, candidate: candidate.value });
@@ -137,15 +140,14 @@ export class ChangeValidator {
 
   /** Runs all checks of a change: its plan and the review. */
   async #validateOne(state: MeshState, given: Computed, by: Author) {
-    const revoking = this.#withRevocations(state, given, by);
-    const computed = { ...revoking, change: this.#withReadiness(state, revoking.change) };
+    const computed = { ...given, change: this.#withEffects(state, given.change, by) };
     await pauseAfter(computed.change.put.length);
     const all = () => documentsOf(stateAfter(state, computed.change).resources);
     const problems = trustDomainProblems(computed.change.put, all, this.#settings.trustDomain);
     if (problems.length > 0) return err<Refusal>({ code: "invalid_resource", problems });
     const planned = await this.#plan(state, computed);
     if (!planned.ok) return planned;
-    const pending = pendingBeside(state, revoking.change);
+    const pending = pendingBeside(state, given.change);
     const reviewed = await reviewChange(state, computed.review, this.#settings, pending);
     if (!reviewed.ok) return reviewed;
     const warnings = [...planned.value.warnings, ...reviewed.value.warnings];
@@ -155,11 +157,13 @@ export class ChangeValidator {
     return ok({ ...planned.value, change, review: { ...reviewed.value, warnings } });
   }
 
-  #withRevocations(state: MeshState, computed: Computed, { user }: Author): Computed {
+  /** Adds what follows for the hosts: delegated grants, revocations and readiness. */
+  #withEffects(state: MeshState, change: Change, { user }: Author): Change {
     const { clock, renewableMs } = this.#deps;
-    const isRoutine = auditClassOf({ user, actions: computed.change.actions }) === "scaling";
+    const isRoutine = auditClassOf({ user, actions: change.actions }) === "scaling";
     const context = { atMs: clock.wallMs(), renewableMs, isRoutine };
-    return { ...computed, change: withRevocations(state, computed.change, context) };
+    const granting = withDelegatedGrants(state, change, () => stateAfter(state, change));
+    return this.#withReadiness(state, withRevocations(state, granting, context));
   }
 
   #withReadiness(state: MeshState, change: Change): Change {
@@ -221,6 +225,7 @@ export class ChangeValidator {
     await pauseAfter(rows);
     const broken = [
       ...selectionProblems(stored, titles, change.put),
+      ...delegationProblems(change.put, documentsOf(candidate.state.resources)),
       ...change.put
         .filter((document) => document.kind === "EnvoyFilter" && titles.includes(titleOf(document)))
         .flatMap((document) => missingPatchTargets(document, candidate, "error")),

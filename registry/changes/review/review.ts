@@ -12,6 +12,7 @@ import { WorkExceeded, WorkMeter } from "#agent/policy/compile/inputs/work-meter
 import { meshHost } from "#agent/policy/match/hosts.ts";
 import { isGateway } from "#registry/changes/rule-references.ts";
 import { TOO_MUCH_WORK, WORK_MAX, type WorkLimit } from "#registry/changes/work-limit.ts";
+import { isDelegated } from "#registry/delegation/limits.ts";
 import { withDerivedResources } from "#registry/model/derived-resources.ts";
 import { documentsOf, isRoute, ofKind } from "#registry/model/document-index.ts";
 import type { Edit } from "#registry/model/edits.ts";
@@ -92,7 +93,15 @@ export async function reviewChange(
 async function roleProblems(outcomes: readonly Versions[], writableNamespaces: readonly string[]) {
   for (const versions of outcomes) {
     const how = await comparisonOf(versions);
-    const { weakened = [] } = how ? await findLosses({ ...how, writableNamespaces }) : {};
+    const delegated = new Set(
+      versions.edits
+        .map(({ before, subject }) => before ?? subject)
+        .filter((one) => one.kind === "Workload" && isDelegated(one, versions.before))
+        .map(titleOf),
+    );
+    const { weakened = [] } = how
+      ? await findLosses({ ...how, writableNamespaces, delegated })
+      : {};
     if (weakened.length > 0)
       return weakened.slice(0, LISTED_FAILURES_MAX).map(({ subject, protection }): Problem => {
         const reason = `the change removes ${protection} from ${subject}, which an admin requires; only an admin may do this`;
@@ -213,7 +222,6 @@ const targetsGateway = ({ before, after }: Edit): boolean =>
       specOf(one, one.kind).targetRefs?.some(({ kind }) => kind === "Gateway"),
   );
 
-/** Only an admin can make such an edit. */
 function changesIdentity({ before, after }: Edit): boolean {
   if (before === undefined || !WORKLOAD_KINDS.includes(before.kind)) return false;
   if (after?.kind !== "Workload") return true;

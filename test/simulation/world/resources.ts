@@ -45,6 +45,7 @@ const TABLE: Record<Kind, Variants | string> = {
   ConcurrencyLimit: CONCURRENCY_LIMITS,
   BodyLimit: BODY_LIMITS,
   ListenerPolicy: LISTENER_POLICIES,
+  Delegation: "it changes no traffic, and registry/delegation/ has a generated test of its own",
   GatewayClass: "it changes no traffic",
   WorkloadGroup: "it claims all other processes of a host, and trials share their hosts",
   WasmPlugin: "it runs in TrafficExtension's sandbox, and no registry is simulated",

@@ -32,6 +32,8 @@ export interface Comparison {
   readonly affected: ReadonlySet<string>;
   /** Present: only the protections that a writer of these namespaces cannot edit count. */
   readonly writableNamespaces?: readonly string[] | undefined;
+  /** The titles of the writer's edited Workloads that a Delegation covers. */
+  readonly delegated?: ReadonlySet<string>;
 }
 
 export interface Traffic extends Requests {
@@ -242,7 +244,7 @@ const ignoresPaths = (set: RequestSet): boolean =>
 
 function lostMtls(old: Traffic, now: Traffic | undefined, how: Comparison): string[] {
   const { before, after } = how;
-  // Only an admin sets `address`.
+  // On loopback, STRICT is the default.
   const isRequired = before.isStrictByDefault || old.entry.workload.spec.address === "loopback";
   if (how.writableNamespaces && !isRequired) return [];
   const ports = [...before.mtlsPortsOf(old.entry), ...(now ? after.mtlsPortsOf(now.entry) : [])];

@@ -73,6 +73,11 @@ function* subjectsOf(how: Comparison): Iterable<Subject> {
       yield egress(`namespace ${namespace}`, { ...OTHER, namespace });
   for (const workload of before.workloadsNamed(affected).filter((one) => !isTask(one)))
     yield egress(`workload ${workload.namespace}/${workload.name}`, workload);
+  // Until now, the processes of a new Workload had the mesh's outbound policy.
+  yield* after
+    .workloadsNamed(how.delegated ?? [])
+    .filter(({ title }) => !before.declarations.has(title))
+    .map(({ title, namespace, name }) => egress(`workload ${namespace}/${name}`, { ...OTHER, title }));
   if (writableNamespaces) return;
   yield [
     "the mesh",

@@ -53,6 +53,12 @@ export async function portLosses(how: Comparison) {
 
 function lossesOf({ host, earlier, later }: Pair, how: Comparison): Loss[] {
   how.after.work.spend(1);
+  // A team decides which of its ports are in the mesh, but none enters with an exception from STRICT.
+  const only = earlier && later ? undefined : (earlier ?? later);
+  if (only !== undefined && how.delegated?.has(only.workload.title)) {
+    const isExempt = later && how.after.isStrictByDefault && how.after.mtlsAt(later) !== "strict";
+    return isExempt ? [{ protection: "STRICT mTLS", example: "" }] : [];
+  }
   const [had, has] = [earlier, later].map((entry) => entry && { ...allAt({ host }), entry });
   const beginsToFailOpen = earlier && later && failsOpen(later) && !failsOpen(earlier);
   const whileDown = beginsToFailOpen ? lossesBetween(had, undefined, how) : [];
