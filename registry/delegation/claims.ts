@@ -1,5 +1,5 @@
 // Finds the processes and ports that a Workload takes on each of its hosts, and compares them with a
-// delegated Workload's. The server cannot resolve users, so whatever may overlap counts. Pure.
+// delegated Workload's. Pure.
 
 import { dynamicRangesOf } from "#agent/api/ironmesh/dynamic-ports.ts";
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
@@ -57,21 +57,30 @@ export function maySelect(
   return user === undefined ? !(container ?? network ?? cgroups) : isUser(user.toLowerCase());
 }
 
-/** What the delegated Workload would take from another one on the same host, if anything. */
+/** What both Workloads claim if they share a host: their user's `processes`, or a port. */
 export function contestedBy(
   delegated: ResourceDocument,
   other: ResourceDocument,
   documents: Documents,
 ): string | undefined {
   const [own, theirs] = [readWorkload(delegated), readWorkload(other)];
-  if (theirs.process.agent) return "ports"; // a gateway listens wherever a Gateway says
-  const isSame = (name: string) => name === own.process.user?.toLowerCase();
-  if (maySelect(theirs.process, isSame)) return "processes";
+  if (theirs.process.user?.toLowerCase() === own.process.user?.toLowerCase()) return "processes";
   const [declared, dynamic] = [portsOf(other, documents), dynamicRangesOf(theirs.dynamicPorts)];
   const port = portsOf(delegated, documents).find(
     (one) => declared.includes(one) || isInRanges(dynamic, one),
   );
   return port === undefined ? undefined : `port ${port}`;
+}
+
+/** Like contestedBy(), and includes what only the host could rule out. */
+export function mayTake(
+  delegated: ResourceDocument,
+  other: ResourceDocument,
+  documents: Documents,
+): string | undefined {
+  const { process } = readWorkload(other);
+  if (process.agent) return "ports"; // a gateway listens wherever a Gateway says
+  return maySelect(process, () => false) ? "processes" : contestedBy(delegated, other, documents);
 }
 
 /** True if a Workload or a Delegation lists or selects the host. */

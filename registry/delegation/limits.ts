@@ -83,7 +83,7 @@ const PROBE_TARGET_FIELDS = {
 /** The mesh's own labels and annotations can name networks, tasks and further processes. */
 const RESERVED_KEY = /(?:^|\.)(?:ironmesh\.dev|istio\.io)\//i;
 const OPEN_KEY = new RegExp(
-  `^(?:${APPLY_SET}|${EXPECTED_STATUSES}|service\\.istio\\.io/canonical-\\w+|topology\\.istio\\.io/subzone)$`,
+  `^(?:${APPLY_SET}|${EXPECTED_STATUSES}|ironmesh\\.dev/backup|service\\.istio\\.io/canonical-\\w+|topology\\.istio\\.io/subzone)$`,
 );
 
 export const readDelegation = (document: ResourceDocument) => specOf(document, "Delegation");
@@ -103,7 +103,10 @@ export function exceededLimits(
   documents: Documents,
 ): Limit[] | undefined {
   const [closest] = delegationsOf(documents, workload.metadata.namespace)
-    .map((delegation) => [...otherProcesses(delegation, workload), ...otherPorts(delegation, workload, documents)])
+    .map((delegation) => [
+      ...otherProcesses(delegation, workload),
+      ...otherPorts(delegation, workload, documents),
+    ])
     .sort((a, b) => a.length - b.length);
   return closest && [...adminFields(workload), ...closest];
 }
@@ -113,7 +116,10 @@ function lacking(delegation: ResourceDocument, field: "hosts" | "users" | "ports
   return `${what} is not among the \`${field}\` of ${titleOf(delegation)} (${has || "none"}): ask an admin to add it`;
 }
 
-function* otherProcesses(delegation: ResourceDocument, workload: ResourceDocument): Iterable<Limit> {
+function* otherProcesses(
+  delegation: ResourceDocument,
+  workload: ResourceDocument,
+): Iterable<Limit> {
   const [given, spec] = [readDelegation(delegation), readWorkload(workload)];
   const labels = given.hostSelector?.matchLabels;
   const selector = labels && `\`hostSelector: { matchLabels: ${JSON.stringify(labels)} }\``;
@@ -190,7 +196,7 @@ function* probeFields(
 
 function unlisted(value: object, fields: Fields<Record<string, unknown>>, path: string): Limit[] {
   return Object.keys(value).flatMap((name): Limit[] => {
-    const rule = fields[name] ?? "is not part of any Delegation";
+    const rule = Object.hasOwn(fields, name) ? fields[name] : "is not part of any Delegation";
     return rule === true ? [] : [[`${path}.${name}`, `${rule}: ${ASK}`]];
   });
 }

@@ -12,9 +12,12 @@ import { documentsOf, inNamespace, ofKind } from "#registry/model/document-index
 import type { Edit } from "#registry/model/edits.ts";
 import { accountOfGroup } from "#registry/model/group-members.ts";
 import { indexer } from "#registry/model/incremental.ts";
-import type { MeshState } from "#registry/store/store.ts";
-import { contestedBy, isPlacedOn, maySelect, portsOf } from "./claims.ts";
+import type { HostRecord, MeshState } from "#registry/store/store.ts";
+import { isPlacedOn, maySelect, mayTake, portsOf } from "./claims.ts";
 import { exceededLimits, isDelegated, type Limit, rangesOf, readDelegation } from "./limits.ts";
+
+/** Each delegated grant ends in a revocation, and a full list of those pauses all groups' joins. */
+const NAMESPACE_GRANTS_MAX = 10_000;
 
 const byHost = indexer((document: ResourceDocument) =>
   document.kind === "Workload" ? new Set(readWorkload(document).hosts) : [],
@@ -31,6 +34,7 @@ export class WriterLimits {
   readonly #documents: readonly ResourceDocument[];
   readonly #edited: ReadonlySet<string>;
   readonly #written: readonly ResourceDocument[];
+  readonly #grantCounts = new Map<string, number>();
 
   /** `state` is the one before the change, and `edits` are all of its edits. */
   constructor(state: MeshState, edits: readonly Edit[]) {
@@ -84,23 +88,24 @@ export class WriterLimits {
     return [...joined, ...absent.values().map((name) => ({ name }))];
   }
 
-  /** A conflict that an admin has caused since does not block other edits: the Workload skips that host. */
+  /** An edit that changes nothing on a host passes, even if an admin has caused a conflict there since. */
   *#taken(before: ResourceDocument | undefined, after: ResourceDocument): Iterable<Limit> {
     const running = byHost(documentsOf(withDerivedResources(this.#state).state.resources));
-    const contested = (own: ResourceDocument, other: ResourceDocument) =>
-      contestedBy(own, other, this.#documents);
-    const rivals = this.#written.filter((one) => one !== after && contested(after, one));
-    for (const host of this.#hostsOf(after)) {
-      const isKnown = (other: ResourceDocument) =>
-        before && isPlacedOn(readWorkload(before), host) && contested(before, other);
+    const contested = (other: ResourceDocument) => mayTake(after, other, this.#documents);
+    const [old, now] = [before, after].map(
+      (one) => one && [readWorkload(one).process, portsOf(one, this.#documents)],
+    );
+    const unchanged = before && isSameJson(old, now) ? readWorkload(before) : {};
+    const rivals = this.#written.filter((one) => one !== after && contested(one));
+    for (const host of this.#hostsOf(after).filter((one) => !isPlacedOn(unchanged, one))) {
       const other = [
-        ...running(host.name).filter((one) => !this.#edited.has(refOf(one)) && !isKnown(one)),
+        ...running(host.name).filter((one) => !this.#edited.has(refOf(one))),
         ...rivals.filter((one) => isPlacedOn(readWorkload(one), host)),
-      ].find((one) => contested(after, one));
+      ].find(contested);
       if (other !== undefined)
         return yield [
           "spec",
-          `may take ${contested(after, other)} of ${titleOf(other)} on ${host.name}: choose another host, user or port, or ask an admin to change that Workload`,
+          `may take ${contested(other)} of ${titleOf(other)} on ${host.name}: choose another host, user or port, or ask an admin to change that Workload`,
         ];
     }
   }
@@ -122,6 +127,32 @@ export class WriterLimits {
         "spec.serviceAccount",
         `is the identity of ${titleOf(other)}, which only an admin may place: choose another account`,
       ];
+    const { namespace } = after.metadata;
+    const count = this.#grantCounts.getOrInsertComputed(namespace, () => this.#grantsOf(namespace));
+    if (count > NAMESPACE_GRANTS_MAX)
+      yield [
+        "spec.serviceAccount",
+        `would give the namespace more than ${NAMESPACE_GRANTS_MAX} current and revoked grants: reuse an account that its hosts have, or ask an admin to apply this Workload`,
+      ];
+  }
+
+  /** The namespace's delegated, revoked and new grants together. 0 if the change needs no new one. */
+  #grantsOf(namespace: string): number {
+    const { hosts, revocations = [] } = this.#state;
+    const isOwn = (account = "") => account.startsWith(`${namespace}/`);
+    const added = this.#written.flatMap((one) => {
+      const spec = readWorkload(one);
+      const account = `${one.metadata.namespace}/${spec.serviceAccount}`;
+      const lacks = (host: HostRecord) =>
+        isPlacedOn(spec, host) && !host.serviceAccounts.includes(account);
+      return isOwn(account) ? hosts.filter(lacks) : [];
+    });
+    if (added.length === 0) return 0;
+    const earlier = [
+      ...hosts.flatMap(({ delegatedAccounts = [] }) => delegatedAccounts),
+      ...revocations.map(({ account }) => account),
+    ];
+    return added.length + earlier.filter(isOwn).length;
   }
 
   /** A namesake can take `NAME` and `NAME.service.consul` from the service that has them now. */

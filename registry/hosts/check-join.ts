@@ -2,7 +2,7 @@
 // rejection. The store rechecks the name and the group's size in the transaction that adds the
 // host.
 import type { Context } from "hono";
-import { readWorkload } from "#agent/api/resource.ts";
+import { specOf } from "#agent/api/resource.ts";
 import type { Log } from "#agent/base/log.ts";
 import { err, ok, type Result } from "#agent/base/result.ts";
 import { addressBlocks } from "#agent/policy/match/address-block.ts";
@@ -85,15 +85,16 @@ async function checkGroupJoin(
 
 /**
  * Whether the name is reserved for a particular machine: it has its own unused token, or a Workload
- * lists it.
+ * or a Delegation lists it.
  */
 async function isReserved({ use }: GroupJoin, store: Store): Promise<boolean> {
   const { tokens } = await store.access();
   if (tokens.some((one) => one.host === use.host && isUsable(one, use.atMs))) return true;
   const { resources } = await store.state();
   return resources.some(
-    ({ document }) =>
-      document.kind === "Workload" && readWorkload(document).hosts.includes(use.host),
+    ({ document, document: { kind } }) =>
+      (kind === "Workload" || kind === "Delegation") &&
+      specOf(document, kind).hosts?.includes(use.host),
   );
 }
 

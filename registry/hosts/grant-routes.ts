@@ -35,9 +35,13 @@ export function grantRoutes(deps: ServerCore & LossCheckDeps) {
     })
     .post("/v1/hosts/:name/grants", confirmQuery, jsonBody(grantBody), inTurn(deps), async (c) => {
       const body = c.req.valid("json");
-      const { change, serviceAccounts: requested } = body;
+      const { change, serviceAccounts: named } = body;
       const host = c.req.param("name");
-      const before = (await store.host(host))?.serviceAccounts ?? [];
+      const { serviceAccounts: before = [], delegatedAccounts = [] } =
+        (await store.host(host)) ?? {};
+      // An inventory lists only the admin's grants.
+      const delegated = delegatedAccounts.filter((one) => change === "set" && before.includes(one));
+      const requested = [...named, ...delegated];
       const problems = problemsOf(body, before);
       if (problems.length > 0)
         return refuse(c, 400, "invalid_grant", "this grant is invalid", { problems });

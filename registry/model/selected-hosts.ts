@@ -21,7 +21,7 @@ export interface Clash {
    */
   readonly winner: string;
   readonly loser: string;
-  /** Present if the loser is delegated, and the winner is not: what the two may share. */
+  /** Present if the loser is delegated, and the winner is not: what both declare. */
   readonly contested?: string;
 }
 
@@ -60,7 +60,7 @@ function resolved(document: ResourceDocument, hosts: readonly string[]): Resourc
 export const clashesIn = (state: State): readonly Clash[] => select(state).clashes;
 
 export const clashText = ({ host, winner, loser, contested }: Clash): string =>
-  `${loser} does not run on host ${host}, because ${winner} ${contested ? `may use its ${contested}` : "has the same processes"} there`;
+  `${loser} does not run on host ${host}, because ${winner} ${contested ? `also declares its ${contested}` : "has the same processes"} there`;
 
 function select({ resources, hosts }: State): Selection {
   const documents = resources.map(({ document }) => document);

@@ -67,7 +67,11 @@ test("a group token cannot take a name that a host has, a Workload lists or anot
   await server.join(await server.token({ ...ONE_HOST, host: "web-off" }), "web-off");
   await server.token({ ...ONE_HOST, host: "web-invited" });
   await apply("admin", { hosts: ["web-listed"] });
-  for (const name of ["web-off", "web-invited", "web-listed"])
+  const metadata = { name: "team", namespace: "team" };
+  const spec = { hosts: ["web-delegated"], users: ["team"] };
+  const documents = [{ apiVersion: "ironmesh.dev/v1", kind: "Delegation", metadata, spec }];
+  await server.operate("POST", "/v1/apply?now=1", { documents });
+  for (const name of ["web-off", "web-invited", "web-listed", "web-delegated"])
     expect((await server.join(token, name)).outcome).toBe("name_taken");
   expect((await server.join(token, "db-1")).outcome).toBe("token_wrong_host");
   // A server without group tokens compares name and pattern literally, and then needs a CSR for

@@ -11,6 +11,7 @@ export const SWEEPS = files(
   "agent/policy/{fail-closed/closed-properties,explain/tests/explain-properties}",
   "agent/proxy/{tests/sockets,http/tests/interleaving}",
   "cli/{base/safe-text,change/coverage}",
+  "registry/delegation/captures",
   "registry/{push/tests/incremental,diagnose/explain-mesh,replay/tests/settings,replay/tests/live-decisions}",
   "test/{documents/reviewed-access,golden/parts,routes/fields,routes/destinations,decisions/fields}",
   "test/fuzz/*",

@@ -15,7 +15,7 @@ export interface Revocation {
   readonly host: string;
   /**
    * Of a membership: an operator `removed` the host, or it `left` or was absent. Of a grant: an
-   * operator has `withdrawn` it, its adoption step was `undone`, or it stays and is `reissued`.
+   * operator has `withdrawn` it, its adoption step or delegated Workload was `undone`, or it stays and is `reissued`.
    * Of a user: its token or session has ended, so it is `logged_out`.
    */
   readonly reason: "removed" | "left" | "withdrawn" | "undone" | "reissued" | "logged_out";

@@ -27,7 +27,7 @@ type GrantOptions = OutputOptions & ServerOptions & ConfirmOptions;
 const VERBS: Readonly<Record<"add" | "remove" | "set", string>> = {
   add: "grant service accounts to a host",
   remove: "revoke service accounts from a host",
-  set: "replace the service accounts of a host",
+  set: "replace the service accounts of a host, except a team's",
 };
 
 export const addGrant: AddCommand = (program, cli) => {

@@ -50,6 +50,7 @@ import {
 } from "./request-sets.ts";
 
 const OTHER_KINDS = [
+  "Delegation",
   "RequestAuthentication",
   "RateLimit",
   "BodyLimit",

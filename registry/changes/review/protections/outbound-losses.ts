@@ -77,7 +77,9 @@ function* subjectsOf(how: Comparison): Iterable<Subject> {
   yield* after
     .workloadsNamed(how.delegated ?? [])
     .filter(({ title }) => !before.declarations.has(title))
-    .map(({ title, namespace, name }) => egress(`workload ${namespace}/${name}`, { ...OTHER, title }));
+    .map(({ title, namespace, name }) =>
+      egress(`workload ${namespace}/${name}`, { ...OTHER, title }),
+    );
   if (writableNamespaces) return;
   yield [
     "the mesh",
