@@ -26,6 +26,7 @@ test("--yes grants an account that another host holds only if the operator names
     "GET /v1/grants": async () => ({
       hosts: [{ host: "old", serviceAccounts: ["default/vault"] }],
     }),
+    "GET /v1/adoption/steps": async () => ({ steps: [] }),
     "POST /v1/adoption/steps": () => Promise.reject(new Error("the step begins")),
   };
   const client = typedRoutes(async (method, path) =>
@@ -39,6 +40,7 @@ test("--yes grants an account that another host holds only if the operator names
   const apply = (...sharedAccounts: readonly string[]) =>
     applySteps(client, terminal, {
       files: [],
+      waveSize: 50,
       isDryRun: false,
       isApproved: true,
       sharedAccounts,

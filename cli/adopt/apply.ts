@@ -1,27 +1,36 @@
-// Implements `meshctl adopt --apply`. This process only starts steps and
-// prints their outcome. The hosts and the server promote or roll back each step without it.
+// Implements `meshctl adopt --apply`. This process only starts waves of steps and
+// prints their outcome. The hosts and the server promote or roll back each wave without it.
 
 import type { ProposedWorkload } from "#agent/api/operator/proposal.ts";
 
 import { readResources } from "#agent/api/read-yaml.ts";
 import { titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
-import { type StepRequest, type StepView, stepTitle } from "#agent/api/session/adoption.ts";
+import {
+  type StepRequest,
+  type StepView,
+  stepTitle,
+  WAVE_FAILED,
+} from "#agent/api/session/adoption.ts";
 import { separatedText } from "#agent/policy/adopt/accounts.ts";
 import { SharedAccounts } from "#agent/policy/adopt/shared-accounts.ts";
 import { CommandFailure } from "#cli/base/failure.ts";
 import type { Terminal } from "#cli/base/terminal.ts";
 import { followChange } from "#cli/change/follow-change.ts";
-import type { ServerClient } from "#cli/client/server-client.ts";
+import { TURN_POLL_MS, TURN_WAIT_MS } from "#cli/change/staged-change.ts";
+import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
 import { printProblems, readValidFiles } from "#cli/commands/resource-files.ts";
 import { editedSince } from "./content.ts";
 import { ADOPTION_STEPS, throwIfUnverified } from "./pending-steps.ts";
 import { planSteps, type Timing } from "./plan.ts";
+import { planWaves, type Wave } from "./waves.ts";
 
 export interface ApplyOptions extends Timing {
   /** If empty, the server's proposal is applied. */
   readonly files: readonly string[];
   readonly recursive?: true | undefined;
+  /** The most steps in one wave. */
+  readonly waveSize: number;
   readonly isDryRun: boolean;
   readonly isApproved: boolean;
   /** Names that are one account on all hosts. `isApproved` may grant them although the mesh uses them. */
@@ -31,23 +40,32 @@ export interface ApplyOptions extends Timing {
 export async function applySteps(
   client: ServerClient,
   terminal: Terminal,
-  { files, recursive, isDryRun, isApproved, sharedAccounts, ...timing }: ApplyOptions,
-): Promise<{ steps: string[] }> {
+  { files, recursive, isDryRun, isApproved, sharedAccounts, waveSize, ...timing }: ApplyOptions,
+): Promise<{ steps: string[]; waveSizes: number[] }> {
   const wanted =
     files.length > 0
       ? (await readValidFiles({ filename: files, recursive }, terminal)).resources
       : await proposed(client, terminal, sharedAccounts);
-  const [{ resources }, { hosts }, grants] = await Promise.all([
+  const [{ resources }, { hosts }, grants, { waveStepsMax = 1 }] = await Promise.all([
     client.v1.resources.$get({ query: {} }),
     client.v1.status.$get(),
     client.v1.grants.$get(),
+    client.v1.adoption.steps.$get(),
   ]);
   const connected = hosts.filter(({ isConnected }) => isConnected);
   const addresses = new Map(connected.map(({ name, address }) => [name, address]));
   const steps = planSteps(wanted, resources, addresses, timing);
-  const result = { steps: steps.map(planText) };
+  const waves = planWaves(steps, Math.min(waveSize, waveStepsMax));
+  const result = {
+    steps: waves.flat().map(planText),
+    waveSizes: waves.map(({ length }) => length),
+  };
   if (steps.length === 0) terminal.out("nothing to do: the mesh already has all these resources");
-  for (const [i, text] of result.steps.entries()) terminal.out(`${i + 1}. ${text}`);
+  if (waveStepsMax === 1 && Math.min(waveSize, steps.length) > 1)
+    terminal.err("warning: the steps run one at a time until all config servers are upgraded");
+  const waveOf = waves.flatMap((wave, at) => wave.map(() => at + 1));
+  for (const [i, text] of result.steps.entries())
+    terminal.out(`${i + 1}. ${text} (wave ${waveOf[i]})`);
   const shared = warnOfShared(steps, new SharedAccounts(grants.hosts, resources), terminal);
   if (isDryRun || steps.length === 0) return result;
   if (files.length === 0)
@@ -55,28 +73,76 @@ export async function applySteps(
   terminal.err(
     `A step is rolled back within ${timing.withinMs / 1_000} s unless its checks pass, even if this command ends. \`meshctl adopt promote ID\` or \`abort\` decides sooner.`,
   );
+  await runWaves(client, terminal, resources, waves);
+  return result;
+}
+
+/** `planned` holds the stored resources at planning time. */
+async function runWaves(
+  client: ServerClient,
+  terminal: Terminal,
+  planned: readonly ResourceDocument[],
+  waves: readonly Wave[],
+): Promise<void> {
+  const steps = waves.flat();
   const unprobed: StepView[] = [];
-  for (const [i, step] of steps.entries()) {
-    const edited = editedSince(
-      resources,
-      steps.slice(0, i + 1),
-      (await client.v1.resources.$get({ query: {} })).resources,
-    );
+  let count = 0;
+  for (const [i, wave] of waves.entries()) {
+    const started = await startInTurn(client, terminal, planned, waves.slice(0, i + 1));
+    for (const step of wave) terminal.out(`[${++count}/${steps.length}] ${stepTitle(step)}`);
+    const later = waves.slice(i + 1).flat();
+    for (const view of await followWave(client, terminal, started))
+      if (!wave.some((step) => step.host === view.host && isProbedBy(later, step)))
+        unprobed.push(view);
+  }
+  terminal.out(`all ${steps.length} steps are promoted. \`meshctl dashboard\` shows the traffic.`);
+  throwIfUnverified(unprobed);
+}
+
+/** Starts the last of `waves`, after the changes that have waited for the previous one. */
+async function startInTurn(
+  client: ServerClient,
+  terminal: Terminal,
+  planned: readonly ResourceDocument[],
+  waves: readonly Wave[],
+): Promise<StepView> {
+  const untilMs = terminal.nowMs() + TURN_WAIT_MS;
+  const mustWait = async () =>
+    terminal.nowMs() < untilMs && (await client.v1.adoption.steps.$get()).hasOtherChanges === true;
+  const [first, ...others] = waves.at(-1) as Wave;
+  const puts = waves.map((wave) => ({ put: wave.flatMap(({ put }) => put) }));
+  for (;;) {
+    if (await mustWait()) terminal.err("waiting for another operator's change");
+    while (await mustWait()) await terminal.sleep(TURN_POLL_MS);
+    const { resources } = await client.v1.resources.$get({ query: {} });
+    const edited = editedSince(planned, puts, resources);
     if (edited !== undefined)
       throw new CommandFailure(
         `${titleOf(edited)} has changed since the steps were planned`,
         "run this command again: it plans the remaining steps anew",
       );
-    const started = await client.v1.adoption.steps.$post({ json: step });
-    terminal.out(`[${i + 1}/${steps.length}] ${started.title}`);
-    const log = (line: string) => terminal.out(`  ${line}`);
-    const ended = await followChange(ADOPTION_STEPS, client, terminal, started, log);
-    if (ended.phase !== "promoted") ADOPTION_STEPS.throwIfFailed(ended);
-    if (!isProbedBy(steps.slice(i + 1), step)) unprobed.push(ended);
+    try {
+      const json = others.length === 0 ? first : { ...first, others };
+      return await client.v1.adoption.steps.$post({ json });
+    } catch (error) {
+      if (!(error instanceof Refusal && (await mustWait()))) throw error;
+    }
   }
-  terminal.out(`all ${steps.length} steps are promoted. \`meshctl dashboard\` shows the traffic.`);
-  throwIfUnverified(unprobed);
-  return result;
+}
+
+/** Resolves to the promoted steps. Throws for the step that caused a rollback. */
+async function followWave(client: ServerClient, terminal: Terminal, started: StepView) {
+  const log = (line: string) => terminal.out(`  ${line}`);
+  const ended = await followChange(ADOPTION_STEPS, client, terminal, started, log);
+  const all = started.wave === undefined ? [] : await ADOPTION_STEPS.list(client);
+  const others = all.filter(({ id, wave }) => wave === started.wave && id !== started.id);
+  const views = [ended, ...others];
+  if (ended.phase !== "promoted")
+    ADOPTION_STEPS.throwIfFailed(views.find(({ notes }) => notes[0] !== WAVE_FAILED) ?? ended);
+  for (const { id, title, notes } of others)
+    for (const line of [`step ${id}: promoted, ${title}`, ...notes.map((note) => `  ${note}`)])
+      log(line);
+  return views;
 }
 
 /** A later step's probe tests the identity of a client that was idle during its own step. */

@@ -14,12 +14,12 @@ export const hasSameContent = (a: ResourceDocument, b: ResourceDocument): boolea
   isWithin(a, b) && isWithin(b, a);
 
 /**
- * Returns a resource of the last step that was edited since planning, if any. `planned` holds the
+ * Returns a resource of the last step or wave that was edited since planning, if any. `planned` holds the
  * stored resources at planning time.
  */
 export function editedSince(
   planned: readonly ResourceDocument[],
-  steps: readonly StepRequest[],
+  steps: readonly Pick<StepRequest, "put">[],
   now: readonly ResourceDocument[],
 ): ResourceDocument | undefined {
   const puts = steps.map(({ put }) => put as readonly ResourceDocument[]);

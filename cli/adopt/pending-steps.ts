@@ -8,6 +8,7 @@ export const ADOPTION_STEPS: PendingKind<StepView> = {
   noun: "step",
   command: "meshctl adopt",
   graceMs: 90_000,
+  endTogether: true,
   list: async (client) => (await client.v1.adoption.steps.$get()).steps,
   decide: (client, id, action) =>
     client.v1.adoption.steps[":id"].$post({ param: { id }, json: { action } }),
@@ -16,7 +17,7 @@ export const ADOPTION_STEPS: PendingKind<StepView> = {
     if (phase === "rolled_back")
       throw new CommandFailure(
         `${title} was rolled back: ${notes.join("; ")}`,
-        "earlier steps stay. Fix the cause and repeat `meshctl adopt --apply`: it resumes here",
+        "earlier waves stay. Fix the cause and repeat `meshctl adopt --apply`: it resumes here",
         EXIT_ROLLED_BACK,
       );
     throwIfUnverified([{ title, notes }]);

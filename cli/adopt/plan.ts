@@ -2,8 +2,8 @@
 // current state to exactly the file, so a second run resumes.
 //
 // Clients get their identities first, because the policies admit them by name. Then each Workload's
-// first host is adopted service by service. Its other hosts follow one at a time with all services,
-// because the hosts of a Workload share its list of services.
+// first host is adopted service by service. Its other hosts get all services in one step each,
+// because the hosts of a Workload share its list of services. waves.ts decides which steps run at once.
 
 import {
   canonicalJson,
@@ -271,7 +271,7 @@ function placeholderOf(workload: ResourceDocument, host: string): ResourceDocume
   return { ...partOf(workload, [host], []), metadata: { ...workload.metadata, name } };
 }
 
-function selects(policy: ResourceDocument, { metadata }: ResourceDocument): boolean {
+export function selects(policy: ResourceDocument, { metadata }: ResourceDocument): boolean {
   if (!POLICY_KINDS.includes(policy.kind) || policy.metadata.namespace !== metadata.namespace)
     return false;
   const { selector } = policy.spec as { selector?: { matchLabels?: Record<string, string> } };

@@ -17,6 +17,8 @@ export interface PendingKind<View extends PendingView> {
   readonly command: string;
   /** A change may stay unreadable for this long after its deadline. */
   readonly graceMs: number;
+  /** All that run at one time are promoted or rolled back together. */
+  readonly endTogether?: true;
   /** Further columns of `status`, by title. */
   readonly columns?: Readonly<Record<string, (view: View) => string>>;
   /** Newest first. */

@@ -8,8 +8,8 @@ import { Refusal, type ServerClient } from "#cli/client/server-client.ts";
 import { shortDuration } from "#cli/output/output.ts";
 import type { PendingKind } from "./follow-change.ts";
 
-const TURN_POLL_MS = 1_000;
-const TURN_WAIT_MS = 300_000;
+export const TURN_POLL_MS = 1_000;
+export const TURN_WAIT_MS = 300_000;
 
 /** Repeats the request when a pending change ends, because each one makes the server query all agents. */
 export async function inTurn<T>(

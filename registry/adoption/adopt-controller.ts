@@ -1,4 +1,4 @@
-// Starts, advances and ends the steps of `meshctl adopt --apply`. pending-changes.ts enforces their
+// Starts, advances and ends the waves of `meshctl adopt --apply`. pending-changes.ts enforces their
 // deadline.
 
 import { typeOf } from "#agent/api/kinds.ts";
@@ -9,14 +9,17 @@ import { sourceOf } from "#agent/api/operator/discovered.ts";
 import { refOf, titleOf } from "#agent/api/resource.ts";
 import { DEFAULT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import {
+  isPendingPhase,
   type StepReportResponse,
   type StepRequest,
   type StepView,
-  stepTitle,
+  WAVE_STEPS_MAX,
+  type WaveRequest,
 } from "#agent/api/session/adoption.ts";
-import type { Clock } from "#agent/base/clock.ts";
+import { type Clock, sleep, type Timers } from "#agent/base/clock.ts";
 import { err, ok, type Problem, type Result } from "#agent/base/result.ts";
 import { isSameJson } from "#agent/base/same-json.ts";
+import { Serial } from "#agent/base/serial.ts";
 import { checkDocuments } from "#registry/changes/check-documents.ts";
 import { withCreationTimes } from "#registry/changes/creation-times.ts";
 import type { Mesh } from "#registry/changes/mesh.ts";
@@ -28,30 +31,41 @@ import { NO_CHANGE, type PendingTransition } from "#registry/pending/pending-cha
 import type { PendingChanges, PendingRefusal } from "#registry/pending/pending-changes.ts";
 import type { Hub } from "#registry/push/hub.ts";
 import type { MeshSessions } from "#registry/push/mesh-sessions.ts";
-import { keyOf, type MeshState, type StepRecord, type Store } from "#registry/store/store.ts";
 import {
-  applyStepReport,
+  keyOf,
+  keyText,
+  type MeshState,
+  type StepRecord,
+  type Store,
+} from "#registry/store/store.ts";
+import {
+  applyStepReports,
   callersOf,
   contentOf,
+  type HostStepReport,
   historyOf,
   isParty,
   mayProceed,
+  merged,
   PREPARES_MAX_MS,
-  pendingIn,
-  undoStep,
+  pendingWave,
   updateStep,
+  waveIn,
 } from "./adoption-steps.ts";
 
 const KINDS = ["Workload", "AuthorizationPolicy", "PeerAuthentication"];
 /** For each host. An entry can have 5 KB of notes. */
 const HISTORY_MAX = 3;
+/** The reports of a wave are collected for this long. */
+const BATCH_MS = 250;
 
 export interface AdoptControllerDeps {
   readonly mesh: Mesh;
   readonly hub: Hub;
-  readonly meshSessions: Pick<MeshSessions, "remoteCapabilities">;
+  readonly meshSessions: Pick<MeshSessions, "remoteCapabilities" | "olderServers">;
   readonly store: Pick<Store, "state">;
   readonly clock: Clock;
+  readonly timers: Timers;
   readonly pending: PendingChanges;
 }
 
@@ -60,6 +74,8 @@ const hasError = (problems: readonly Problem[]): boolean =>
 
 export class AdoptController {
   readonly #deps: AdoptControllerDeps;
+  readonly #serial = new Serial();
+  #batch: { readonly reports: HostStepReport[]; readonly stored: Promise<void> } | undefined;
 
   constructor(deps: AdoptControllerDeps) {
     this.#deps = deps;
@@ -68,108 +84,147 @@ export class AdoptController {
   /** Each host's latest steps, newest first. */
   async views(): Promise<readonly StepView[]> {
     const state = await this.#deps.store.state();
+    const [running] = waveIn(state.hosts);
+    const leftMs = running ? this.#deps.pending.leftMs(state, running.step.id) : 0;
     return state.hosts
-      .flatMap((host) =>
-        historyOf(host, host.step && this.#deps.pending.leftMs(state, host.step.id)),
-      )
+      .flatMap((host) => historyOf(host, host.step && isPendingPhase(host.step.phase) ? leftMs : 0))
       .sort((a, b) => b.sinceMs - a.sinceMs)
       .map(({ view }) => ({ ...view, storeFault: this.#deps.pending.storeFaultOf(view.id) }));
   }
 
-  /**
-   * Validates the step as `apply` would, then requests its host to prepare. No resource changes
-   * yet.
-   */
-  async start(
-    request: StepRequest,
-    { by, credential }: Pick<StepRecord, "by" | "credential">,
-  ): Promise<Result<StepView, PendingRefusal>> {
-    const { mesh, hub, store, clock } = this.#deps;
-    const { put: given, remove: names, ...checks } = request;
-    const { documents, problems } = await checkDocuments(given);
-    const remote = await this.#deps.meshSessions.remoteCapabilities();
-    const all = [...problems, ...(await versionSkewProblems(documents, { hub, remote }, false))];
-    if (hasError(all)) return err({ message: "the step's resources are invalid", problems: all });
-    const foreign = documents.find(
-      ({ kind, metadata }) =>
-        !KINDS.includes(kind) || metadata.namespace !== checks.workload.namespace,
-    );
-    if (foreign !== undefined) return err({ message: `a step cannot apply ${titleOf(foreign)}` });
-    const state = await store.state();
-    const stored = new Map(state.resources.map(({ document }) => [refOf(document), document]));
-    const nowMs = clock.wallMs();
-    const { namespace } = checks.workload;
-    const remove = names.map((name) => ({ ...typeOf("Workload"), namespace, name }));
-    const refs = [...documents, ...remove.map((key) => ({ ...key, metadata: key }))].map(refOf);
-    const content = contentOf(checks, [
-      ...documents,
-      ...refs.flatMap((one) => stored.get(one) ?? []),
-    ]);
-    const found = undeclaredServices(state).find(
-      (one) =>
-        (one.namespace ?? DEFAULT_NAMESPACE) === namespace && content.services.includes(one.name),
-    );
-    if (found !== undefined)
-      return err({
-        message: `the step would take over all traffic of the service ${found.name} from the source ${sourceOf(found)}: rename the service in the file, or declare it with \`meshctl apply\``,
-      });
-    const step: StepRecord = {
-      id: crypto.randomUUID().slice(0, 13),
-      by,
-      credential,
-      checks,
-      phase: "preparing",
-      put: withCreationTimes(documents, stored, nowMs).map((one) =>
-        withApplySet(one, applySetOf(stored.get(refOf(one)))),
-      ),
-      remove,
-      content,
-      isLocating: callersOf({ checks }).length > 0,
-      version: state.version,
-      sinceMs: nowMs,
-      untilMs: nowMs + PREPARES_MAX_MS,
-      ready: [],
-      passed: [],
-      notes: [],
-      history: [],
-    };
-    const whole = { put: step.put, remove: step.remove, putHosts: [], actions: ["adopt"] };
-    const busy = this.#refuseStart(state, checks.host);
-    if (busy !== undefined) return err({ message: busy });
-    const dryRun = await mesh.change({ user: by, isDryRun: true }, () => whole);
-    if (!dryRun.ok)
-      return err({ message: "the step conflicts with the mesh's configuration", ...dryRun.error });
-    return await this.#commit(by, step.id, (now) => {
-      const host = now.hosts.find(({ name }) => name === checks.host);
-      const refusal = this.#refuseStart(now, checks.host);
-      if (host === undefined || refusal !== undefined) return refusal ?? "";
-      const current = storedAs(now.resources, [...documents.map(keyOf), ...remove]);
-      if (refs.some((ref) => !isSameJson(current.get(ref), stored.get(ref))))
-        return "an operator has just changed the step's resources: run the command again";
-      const history = historyOf(host).slice(0, HISTORY_MAX);
-      return updateStep({ ...host, step }, { history }, "preparing");
-    });
+  /** A server of the previous release would run one step of a wave without the others' watchdogs. */
+  async waveStepsMax(): Promise<number> {
+    const { older } = await this.#deps.meshSessions.olderServers();
+    return older.length === 0 ? WAVE_STEPS_MAX : 1;
   }
 
   /**
-   * Confirms or undoes a step for an operator. A confirmed step becomes permanent only once its
-   * host has reached the server.
+   * Validates the wave as `apply` would, then requests its hosts to prepare. No resource changes
+   * yet. Resolves to the view of its first step.
+   */
+  async start(
+    { others = [], ...first }: WaveRequest,
+    author: Pick<StepRecord, "by" | "credential">,
+  ): Promise<Result<StepView, PendingRefusal>> {
+    const { mesh, store } = this.#deps;
+    const requests = [first, ...others];
+    if (others.length > 0 && others.length >= (await this.waveStepsMax()))
+      return err({ message: "an older config server cannot run waves: run the command again" });
+    const state = await store.state();
+    const planned = await this.#records(requests, author, state);
+    if (!planned.ok) return planned;
+    const steps = planned.value;
+    const [put, remove] = [steps.flatMap((one) => one.put), steps.flatMap((one) => one.remove)];
+    const busy = this.#refuseStart(state, requests);
+    if (busy !== undefined) return err({ message: busy });
+    const whole = { put, remove, putHosts: [], actions: ["adopt"] };
+    const dryRun = await mesh.change({ user: author.by, isDryRun: true }, () => whole);
+    if (!dryRun.ok)
+      return err({ message: "the step conflicts with the mesh's configuration", ...dryRun.error });
+    const keys = [...put.map(keyOf), ...remove];
+    const stored = storedAs(state.resources, keys);
+    return await this.#commit(author.by, steps[0]?.id ?? "", (now) => {
+      const refusal = this.#refuseStart(now, requests);
+      if (refusal !== undefined) return refusal;
+      const current = storedAs(now.resources, keys);
+      if (keys.map(keyText).some((ref) => !isSameJson(current.get(ref), stored.get(ref))))
+        return "an operator has just changed the step's resources: run the command again";
+      return merged(
+        now.hosts.flatMap((host) => {
+          const step = steps.find(({ checks }) => checks.host === host.name);
+          const history = step && historyOf(host).slice(0, HISTORY_MAX);
+          return history ? updateStep({ ...host, step }, { history }, "preparing") : [];
+        }),
+      );
+    });
+  }
+
+  async #records(
+    requests: readonly StepRequest[],
+    author: Pick<StepRecord, "by" | "credential">,
+    state: MeshState,
+  ): Promise<Result<StepRecord[], PendingRefusal>> {
+    const { hub, clock, meshSessions } = this.#deps;
+    const fleet = { hub, remote: await meshSessions.remoteCapabilities() };
+    const [nowMs, discovered] = [clock.wallMs(), undeclaredServices(state)];
+    const ids = requests.map(() => crypto.randomUUID().slice(0, 13));
+    const wave = ids.length > 1 ? { id: ids[0] ?? "", size: ids.length } : undefined;
+    const steps: StepRecord[] = [];
+    const putLater = new Set<string>();
+    for (const [at, { put: given, remove: names, ...checks }] of [
+      ...requests.entries(),
+    ].reverse()) {
+      const { documents, problems } = await checkDocuments(given);
+      const all = [...problems, ...(await versionSkewProblems(documents, fleet, false))];
+      if (hasError(all)) return err({ message: "the step's resources are invalid", problems: all });
+      const { namespace } = checks.workload;
+      const foreign = documents.find(
+        ({ kind, metadata }) => !KINDS.includes(kind) || metadata.namespace !== namespace,
+      );
+      if (foreign !== undefined) return err({ message: `a step cannot apply ${titleOf(foreign)}` });
+      const remove = names.map((name) => ({ ...typeOf("Workload"), namespace, name }));
+      const keys = [...documents.map(keyOf), ...remove];
+      const stored = storedAs(state.resources, keys);
+      const replaced = keys.flatMap((key) => stored.get(keyText(key)) ?? []);
+      const content = contentOf(checks, [...documents, ...replaced]);
+      const found = discovered.find(
+        (one) =>
+          (one.namespace ?? DEFAULT_NAMESPACE) === namespace && content.services.includes(one.name),
+      );
+      if (found !== undefined)
+        return err({
+          message: `the step would take over all traffic of the service ${found.name} from the source ${sourceOf(found)}: rename the service in the file, or declare it with \`meshctl apply\``,
+        });
+      const own = documents.filter((one) => !putLater.has(refOf(one)));
+      for (const one of own) putLater.add(refOf(one));
+      steps.unshift({
+        id: ids[at] ?? "",
+        ...author,
+        checks,
+        wave,
+        phase: "preparing",
+        put: withCreationTimes(own, stored, nowMs).map((one) =>
+          withApplySet(one, applySetOf(stored.get(refOf(one)))),
+        ),
+        remove,
+        content,
+        isLocating: callersOf({ checks }).length > 0,
+        version: state.version,
+        sinceMs: nowMs,
+        untilMs: nowMs + PREPARES_MAX_MS,
+        ready: [],
+        passed: [],
+        notes: [],
+        history: [],
+      });
+    }
+    return ok(steps);
+  }
+
+  /**
+   * Confirms or undoes a step, with its wave, for an operator. A confirmed wave becomes permanent only
+   * once its hosts have reached the server.
    */
   decide(id: string, action: ChangeAction, by: string) {
     return this.#commit(by, id, ({ hosts }) => {
       const view = hosts.flatMap((one) => historyOf(one)).find((one) => one.view.id === id)?.view;
       if (view === undefined) return `there is no step ${id}`;
-      const host = pendingIn(hosts);
-      if (host?.step.id !== id) return `too late: ${view.title} is already ${view.phase}`;
-      const { phase, checks, notes } = host.step;
-      if (action === "abort") return undoStep(host, [`aborted by ${by}`]);
+      const wave = waveIn(hosts);
+      const step = wave.find((host) => host.step.id === id)?.step;
+      if (step === undefined) return `too late: ${view.title} is already ${view.phase}`;
+      if (action === "abort")
+        return pendingWave(wave)?.end("rolled_back", [`aborted by ${by}`], 0) ?? NO_CHANGE;
       // Confirming disables the checks, so a confirmation meant for the previous step must not
       // apply to this one.
-      if (phase === "preparing")
-        return `too early: ${stepTitle(checks)} is not applied yet; try it, then promote it`;
-      if (host.step.confirmedBy !== undefined) return NO_CHANGE;
-      const change = { confirmedBy: by, notes: [...notes, `promoted by ${by}`] };
-      return updateStep(host, change, "promoted");
+      if (step.phase === "preparing")
+        return `too early: ${view.title} is not applied yet; try it, then promote it`;
+      if (step.confirmedBy !== undefined) return NO_CHANGE;
+      return merged(
+        wave.map((host) => {
+          const notes = [...host.step.notes, `promoted by ${by}`];
+          return updateStep(host, { confirmedBy: by, notes }, "promoted");
+        }),
+      );
     });
   }
 
@@ -178,26 +233,45 @@ export class AdoptController {
    * involve the host is reported as undone.
    */
   async onReport(from: string, report: StepReport): Promise<StepReportResponse> {
-    const { store, clock, pending } = this.#deps;
+    const { store, pending } = this.#deps;
     if (report.event === "running") return pending.timeOf(report.id);
-    const ofReport = (step: StepRecord | undefined) =>
-      step?.id === report.id && isParty(step, from);
-    const before = pendingIn((await store.state()).hosts)?.step;
-    // The operator who started the step is the author of its resources.
-    const user = report.event === "confirmed" && before !== undefined ? before.by : `host/${from}`;
-    if (ofReport(before))
-      await this.#commit(user, report.id, (state) => {
-        const host = pendingIn(state.hosts);
-        if (host === undefined || !ofReport(host.step)) return NO_CHANGE;
-        return applyStepReport(state, host, from, report, clock.wallMs());
-      });
+    // Hosts repeat a report while they wait, and most of those change nothing.
+    const sent = { ...report, from };
+    const { putHosts } = applyStepReports(await store.state(), [sent], 0);
+    if (putHosts.length > 0) await this.#add(sent, putHosts[0]?.step?.wave ? BATCH_MS : 0);
     const after = await store.state();
-    const step = after.hosts.map((host) => host.step).find(ofReport);
-    if (step === undefined) return { phase: "rolled_back", mayProceed: false };
+    const { hosts } = after;
+    const step = hosts.find((host) => host.step?.id === report.id)?.step;
+    if (step === undefined || !isParty(step, from))
+      return { phase: "rolled_back", mayProceed: false };
+    const leftMs = pending.leftMs(after, step.id);
     return {
       phase: step.phase,
-      mayProceed: mayProceed(step, report.event, pending.leftMs(after, step.id)),
+      mayProceed: mayProceed(waveIn(hosts), step.id, report.event, leftMs),
     };
+  }
+
+  /** Each version reaches every host, so the reports that arrive during one commit share the next. */
+  #add(report: HostStepReport, waitMs: number): Promise<void> {
+    this.#batch ??= { reports: [], stored: this.#serial.run(() => this.#commitBatch(waitMs)) };
+    this.#batch.reports.push(report);
+    return this.#batch.stored;
+  }
+
+  async #commitBatch(waitMs: number): Promise<void> {
+    const { store, clock, pending, timers } = this.#deps;
+    await sleep(timers, waitMs);
+    const reports = this.#batch?.reports ?? [];
+    this.#batch = undefined;
+    const compute = (state: MeshState) => applyStepReports(state, reports, clock.wallMs());
+    const [step, sender] = [waveIn((await store.state()).hosts)[0]?.step, reports[0]?.from];
+    if (step === undefined) return;
+    // The operator who started the step is the author of its resources.
+    const isLast = reports.some(({ event }) => event === "confirmed");
+    const machine = reports.every(({ from }) => from === sender)
+      ? `host/${sender}`
+      : "server/adopt";
+    await pending.commit({ user: isLast ? step.by : machine }, step.id, compute);
   }
 
   /** `compute` returns the change, or the reason to reject it. */
@@ -212,8 +286,9 @@ export class AdoptController {
     return view === undefined ? err({ message: `there is no step ${id}` }) : ok(view);
   }
 
-  #refuseStart(state: MeshState, host: string): string | undefined {
-    if (!state.hosts.some(({ name }) => name === host)) return `no host ${host} has joined`;
+  #refuseStart(state: MeshState, steps: readonly StepRequest[]): string | undefined {
+    const absent = steps.find(({ host }) => !state.hosts.some(({ name }) => name === host));
+    if (absent !== undefined) return `no host ${absent.host} has joined`;
     const [pending] = pendingOf(state);
     return pending && this.#deps.pending.busyMessage(pending);
   }

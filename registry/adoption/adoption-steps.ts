@@ -1,5 +1,8 @@
-// The server's state machine for a step of `meshctl adopt --apply`, which is a pending change
-// (pending-change.ts). A step is stored in its host's record. Pure.
+// The server's state machine for a wave of `meshctl adopt --apply`, which is a pending change
+// (pending-change.ts). Each of its steps is stored in its host's record. Pure.
+//
+// A wave is a two-phase commit. No host runs its resources until all have armed their watchdogs, none
+// disarms until all have passed their checks, and the resources are stored once all have disarmed.
 
 import type { StepReport } from "#agent/api/messages/host-requests.ts";
 import { readWorkload } from "#agent/api/resource.ts";
@@ -7,12 +10,15 @@ import { ROOT_NAMESPACE } from "#agent/api/schema/constants.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
 import {
   isPendingPhase,
+  NOTE_CHARS_MAX,
   NOTES_MAX,
+  type PendingStep,
   type StepChecks,
   type StepContent,
   type StepView,
   stepTitle,
   undoAfterMs,
+  WAVE_FAILED,
 } from "#agent/api/session/adoption.ts";
 import {
   commitPending,
@@ -26,32 +32,72 @@ import type { HostRecord, MeshState, StepHistoryEntry, StepRecord } from "#regis
 export const PREPARES_MAX_MS = 60_000;
 /** Client hosts that are not ready by then do not probe. */
 const CALLERS_READY_MAX_MS = 25_000;
+const WAITS = ["ready", "armed", "passed", "confirmed"] as const;
 
 export type StepHost = HostRecord & { readonly step: StepRecord };
+type Wave = readonly StepHost[];
 
-/** The host with the pending step. The mesh has at most one. */
-export const pendingIn = (hosts: readonly HostRecord[]): StepHost | undefined =>
-  hosts.find((host): host is StepHost => !!host.step && isPendingPhase(host.step.phase));
+/** The hosts with a pending step. The mesh has at most one wave. */
+export const waveIn = (hosts: readonly HostRecord[]): Wave =>
+  hosts.filter((host): host is StepHost => !!host.step && isPendingPhase(host.step.phase));
 
-export function pendingStep(host: StepHost): PendingChange {
-  const { step } = host;
-  const { id, by, checks, confirmedBy, content, isLocating } = step;
-  const phase = isPendingPhase(step.phase) ? step.phase : "preparing";
-  const [address = ""] = host.addresses;
-  const isConfirmed = confirmedBy !== undefined;
+const hasReached = ({ waitsAt }: StepRecord, point: (typeof WAITS)[number]): boolean =>
+  waitsAt !== undefined && WAITS.indexOf(waitsAt) >= WAITS.indexOf(point);
+
+/** A host that leaves, or joins again, loses its step. */
+const isComplete = (wave: Wave): boolean => wave.length === (wave[0]?.step.wave?.size ?? 1);
+
+export function pendingWave(wave: Wave): PendingChange | undefined {
+  const [first] = wave;
+  if (first === undefined) return undefined;
+  const { step } = first;
+  const steps = wave.map((host) => host.step);
+  const whole = isComplete(wave) ? steps : [];
+  const put = whole.flatMap((one) => one.put);
+  const more = wave.length > 1 ? ` and ${wave.length - 1} more` : "";
+  const partiesTo = (name: string) => wave.filter((host) => isParty(host.step, name));
+  const hasNewCaller = steps.some(({ checks }) => checks.isNewCaller);
   return {
-    record: step,
+    record: { ...step, put, remove: whole.flatMap((one) => one.remove) },
+    stepIds: steps.map(({ id }) => id),
+    fault: isComplete(wave) ? undefined : "a host of the wave has left the mesh, or joined again",
     title: "the pending step of `meshctl adopt --apply`",
-    deadlineMs: phase === "preparing" ? PREPARES_MAX_MS : undoAfterMs(checks),
+    deadlineMs: step.phase === "preparing" ? PREPARES_MAX_MS : undoAfterMs(step.checks),
     busyMessage: (seconds) =>
-      `${by} is adopting ${stepTitle(checks)}, with up to ${seconds} s left: wait, or run \`meshctl adopt abort\``,
-    overdueNotes: () => overdueNotes(host),
-    unitFor: () => ({ ...checks, id, phase, address, isConfirmed, content, isLocating }),
-    dependsOn: (document) => isPolicyOf(step, document),
+      `${step.by} is adopting ${stepTitle(step.checks)}${more}, with up to ${seconds} s left: wait, or run \`meshctl adopt abort\``,
+    overdueNotes: () => overdueNotes(wave),
+    // Any step tells an uninvolved host the phase and the deadline.
+    unitFor: (name) => unitOf(partiesTo(name)[0] ?? first),
+    moreUnitsFor: (name) => partiesTo(name).slice(1).map(unitOf),
+    // A rule may admit or route calls by an identity that a rollback takes away.
+    mayAffect: (kind) => hasNewCaller && kind !== "Workload",
+    dependsOn: (document) => isPolicyOf(put, document),
     end: (last, notes) =>
-      last === "rolled_back"
-        ? undoStep(host, notes)
-        : updateStep(host, { phase: last, put: [], remove: [], notes }, last),
+      merged(
+        wave.map((host) =>
+          last === "rolled_back"
+            ? undoStep(host, notes)
+            : updateStep(host, { phase: last, put: [], remove: [] }, last),
+        ),
+      ),
+  };
+}
+
+function unitOf({ step, addresses: [address = ""] }: StepHost): PendingStep {
+  const { id, checks, confirmedBy, content, isLocating } = step;
+  const phase = isPendingPhase(step.phase) ? step.phase : "preparing";
+  const isConfirmed = confirmedBy !== undefined;
+  return { ...checks, id, phase, address, isConfirmed, content, isLocating };
+}
+
+/** Of two records of one host, the later one stays. */
+export function merged(all: readonly PendingTransition[]): PendingTransition {
+  const hosts = new Map(all.flatMap(({ putHosts }) => putHosts).map((host) => [host.name, host]));
+  return {
+    put: all.flatMap(({ put }) => put),
+    remove: all.flatMap(({ remove }) => remove),
+    putHosts: [...hosts.values()],
+    actions: all.flatMap(({ actions }) => actions),
   };
 }
 
@@ -72,6 +118,7 @@ const viewOf = (step: StepRecord, leftMs: number): StepView => ({
   host: step.checks.host,
   title: stepTitle(step.checks),
   by: step.by,
+  wave: step.wave?.id,
   ...(isPendingPhase(step.phase) ? { phase: "running", stage: step.phase } : { phase: step.phase }),
   leftMs: Math.round(leftMs),
   notes: step.notes,
@@ -94,7 +141,7 @@ export function updateStep(
 }
 
 /** Undoes a step, and revokes the grant that it made. */
-export function undoStep(host: StepHost, notes: readonly string[]): PendingTransition {
+function undoStep(host: StepHost, notes: readonly string[]): PendingTransition {
   const serviceAccounts = host.serviceAccounts.filter((one) => one !== host.step.granted);
   const change = { phase: "rolled_back", put: [], remove: [], notes } as const;
   return updateStep(
@@ -105,7 +152,10 @@ export function undoStep(host: StepHost, notes: readonly string[]): PendingTrans
 }
 
 /** A policy for the step's Workload changes what its probes compare. */
-function isPolicyOf({ put }: StepRecord, { kind, metadata, spec }: ResourceDocument): boolean {
+function isPolicyOf(
+  put: readonly ResourceDocument[],
+  { kind, metadata, spec }: ResourceDocument,
+): boolean {
   if (kind !== "AuthorizationPolicy" && kind !== "PeerAuthentication") return false;
   const { selector } = spec as { selector?: { matchLabels?: Record<string, string> } };
   return put.some(
@@ -118,8 +168,10 @@ function isPolicyOf({ put }: StepRecord, { kind, metadata, spec }: ResourceDocum
   );
 }
 
-/** Notes that explain why the step timed out. */
-function overdueNotes({ name, step }: StepHost): readonly string[] {
+/** Notes that explain why the wave timed out, by the step that is furthest behind. */
+function overdueNotes(wave: Wave): readonly string[] {
+  const late = WAITS.flatMap((point) => wave.filter(({ step }) => !hasReached(step, point)));
+  const { name, step } = late[0] ?? (wave[0] as StepHost);
   if (step.phase === "preparing")
     return [`${name} did not arm its dead-man's switch: its agent is not connected`];
   const silent = callersOf(step).filter((one) => !step.passed.includes(one));
@@ -131,47 +183,94 @@ function overdueNotes({ name, step }: StepHost): readonly string[] {
 export const callersOf = ({ checks }: Pick<StepRecord, "checks">): readonly string[] =>
   [...new Set(checks.probes.map(({ host }) => host))].filter((host) => host !== checks.host);
 
-export const isParty = (step: StepRecord, host: string): boolean =>
-  step.checks.host === host || callersOf(step).includes(host);
+export const isParty = ({ checks }: StepRecord, host: string): boolean =>
+  checks.host === host || checks.probes.some((probe) => probe.host === host);
 
-/** Whether the step's host may continue after this event. */
-export function mayProceed(step: StepRecord, event: StepReport["event"], leftMs: number): boolean {
-  const haveAll = (hosts: readonly string[]) => callersOf(step).every((one) => hosts.includes(one));
-  if (!isPendingPhase(step.phase)) return false;
-  if (event === "passed") return step.confirmedBy !== undefined || haveAll(step.passed);
-  return haveAll(step.ready) || PREPARES_MAX_MS - leftMs > CALLERS_READY_MAX_MS;
+const areProbed = (step: StepRecord, done: readonly string[]): boolean =>
+  callersOf(step).every((one) => done.includes(one));
+
+const hasPassed = (step: StepRecord): boolean =>
+  step.confirmedBy !== undefined || areProbed(step, step.passed);
+
+/** Whether the host of the step `id` may continue after this event. */
+export function mayProceed(wave: Wave, id: string, event: StepReport["event"], leftMs: number) {
+  const steps = wave.map(({ step }) => step);
+  const point = event === "passed" ? event : "ready";
+  if (!steps.some((step) => step.id === id) || !isComplete(wave)) return false;
+  if (steps.some((step) => step.id !== id && !hasReached(step, point))) return false;
+  if (event === "passed") return steps.every(hasPassed);
+  const isLate = PREPARES_MAX_MS - leftMs > CALLERS_READY_MAX_MS;
+  return isLate || steps.every((step) => areProbed(step, step.ready));
+}
+
+export interface HostStepReport extends StepReport {
+  /** The host name from the sender's certificate. */
+  readonly from: string;
 }
 
 /**
- * Applies a report from a party of the pending step. A repeated or out-of-order report changes
- * nothing, so a host can cause only a few versions.
+ * Applies reports to the pending wave. One that is repeated, out of order or not from a party of its
+ * step changes nothing, so a host can cause only a few versions.
  */
-export function applyStepReport(
+export function applyStepReports(
   state: MeshState,
-  host: StepHost,
-  from: string,
-  { event, notes, listenAddresses = [] }: StepReport,
+  reports: readonly HostStepReport[],
   nowMs: number,
 ): PendingTransition {
+  let wave = waveIn(state.hosts);
+  const changes: PendingTransition[] = [];
+  const keep = (change: PendingTransition): void => {
+    changes.push(change);
+    wave = waveIn(wave.map((old) => change.putHosts.find(({ name }) => name === old.name) ?? old));
+  };
+  for (const report of reports) {
+    const host = wave.find(({ step }) => step.id === report.id && isParty(step, report.from));
+    if (host !== undefined)
+      keep(report.event === "failed" ? failed(wave, host, report) : advanced(host, report));
+  }
+  const haveAll = (point: (typeof WAITS)[number]) =>
+    isComplete(wave) && wave.every(({ step }) => hasReached(step, point));
+  if (haveAll("armed") && wave[0]?.step.phase === "preparing")
+    keep(merged(wave.map((host) => applying(host, nowMs))));
+  const done = haveAll("confirmed") ? pendingWave(wave) : undefined;
+  if (done !== undefined) keep(commitPending(state, done, [], nowMs));
+  return merged(changes);
+}
+
+function advanced(host: StepHost, report: HostStepReport): PendingTransition {
   const { step } = host;
-  const isOwn = from === host.name;
-  const allNotes = [...step.notes, ...notes].slice(0, NOTES_MAX);
-  if (event === "failed") return failed(host, from, notes);
-  if (isOwn && event === "ready" && step.isLocating === true) return located(host, listenAddresses);
-  if (!isOwn && event === "ready" && step.phase === "preparing" && !step.ready.includes(from))
+  const { from, event } = report;
+  const notes = [...step.notes, ...report.notes].slice(0, NOTES_MAX);
+  if (from === host.name) return advancedByOwn(host, report, notes);
+  if (event === "ready" && step.phase === "preparing" && !step.ready.includes(from))
     return updateStep(host, { ready: [...step.ready, from] }, `${from} is ready to probe`);
-  if (!isOwn && event === "passed" && step.phase === "watching" && !step.passed.includes(from))
-    return updateStep(
-      host,
-      { passed: [...step.passed, from], notes: allNotes },
-      `${from} probed it`,
-    );
-  if (isOwn && event === "armed" && step.phase === "preparing") return armed(host, nowMs);
-  if (isOwn && event === "applied" && step.phase === "applying")
-    return updateStep(host, { phase: "watching", notes: allNotes }, "applied");
-  if (isOwn && event === "confirmed" && step.phase !== "preparing")
-    return commitPending(state, pendingStep(host), allNotes, nowMs);
+  if (event === "passed" && step.phase === "watching" && !step.passed.includes(from))
+    return updateStep(host, { passed: [...step.passed, from], notes }, `${from} probed it`);
   return NO_CHANGE;
+}
+
+function advancedByOwn(
+  host: StepHost,
+  { event, listenAddresses }: StepReport,
+  notes: readonly string[],
+): PendingTransition {
+  const { step } = host;
+  if (event === "ready" && step.isLocating === true) return located(host, listenAddresses ?? []);
+  if (event === "applied" && step.phase === "applying")
+    return updateStep(host, { phase: "watching", notes }, "applied");
+  const isInWave = step.wave !== undefined;
+  const isDue = {
+    // With addresses, the report precedes the host's baseline.
+    ready: isInWave && step.phase === "preparing" && listenAddresses === undefined,
+    armed: step.phase === "preparing",
+    passed: isInWave && step.phase === "watching",
+    confirmed: step.phase !== "preparing",
+  };
+  const waitsAt = WAITS.find((point) => point === event && isDue[point]);
+  if (waitsAt === undefined || hasReached(step, waitsAt)) return NO_CHANGE;
+  const change = updateStep(host, { waitsAt, ...(event === "confirmed" && { notes }) }, waitsAt);
+  // A step that runs alone goes on in the same version, which has a line for that.
+  return isInWave ? change : { ...change, actions: [] };
 }
 
 /**
@@ -198,13 +297,15 @@ function located(
 }
 
 /** Handles a failure report. An operator's confirmation overrules other hosts' probes. */
-function failed(host: StepHost, from: string, notes: readonly string[]): PendingTransition {
-  if (from === host.name) return undoStep(host, notes);
-  if (host.step.confirmedBy !== undefined) return NO_CHANGE;
-  return undoStep(host, [...notes, `reported by ${from}`]);
+function failed(wave: Wave, host: StepHost, { from, notes }: HostStepReport): PendingTransition {
+  const isOwn = from === host.name;
+  if (!isOwn && host.step.confirmedBy !== undefined) return NO_CHANGE;
+  const reasons = isOwn ? notes : [...notes, `reported by ${from}`];
+  const cause = `${stepTitle(host.step.checks)}: ${notes[0] ?? "failed"}`.slice(0, NOTE_CHARS_MAX);
+  return merged(wave.map((one) => undoStep(one, one === host ? reasons : [WAVE_FAILED, cause])));
 }
 
-function armed(host: StepHost, nowMs: number): PendingTransition {
+function applying(host: StepHost, nowMs: number): PendingTransition {
   const { checks, ready } = host.step;
   const account = `${checks.workload.namespace}/${checks.workload.serviceAccount}`;
   const granted = host.serviceAccounts.includes(account) ? undefined : account;

@@ -3,7 +3,12 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import type { GrantsResponse, ListResponse } from "#agent/api/operator/operator-api.ts";
 import type { ProposalView } from "#agent/api/operator/proposal.ts";
-import type { StepReportResponse, StepsResponse, StepView } from "#agent/api/session/adoption.ts";
+import {
+  type StepReportResponse,
+  type StepsResponse,
+  type StepView,
+  WAVE_FAILED,
+} from "#agent/api/session/adoption.ts";
 import { fullTierTest } from "#test/support/base/full-tier.ts";
 import { eventually } from "#test/support/hosts/hosts.ts";
 import { apiRequest } from "#test/support/server/config-server-client.ts";
@@ -24,29 +29,26 @@ const workload = (name: string, uid: number) => ({
   spec: { hosts: ["db"], serviceAccount: name, process: { uid } },
 });
 let uid = 2_000;
+const stepOf = (name: string, withinMs = 60_000, more: object = {}) => ({
+  host: "db",
+  workload: { namespace: "default", name, serviceAccount: name },
+  services: [],
+  ports: [],
+  hasUdp: false,
+  isNewCaller: true,
+  routes: [],
+  remove: [],
+  withinMs,
+  watchMs: 1_000,
+  ignoresTraffic: false,
+  probes: [{ host: "web", port: 80 }],
+  put: [workload(name, uid++)],
+  ...more,
+});
 const start = (name: string, withinMs = 60_000, more: object = {}, operator = mesh.operatorToken) =>
-  apiRequest<StepView>(
-    mesh.registry,
-    "POST",
-    "/v1/adoption/steps",
-    {
-      host: "db",
-      workload: { namespace: "default", name, serviceAccount: name },
-      services: [],
-      ports: [],
-      hasUdp: false,
-      isNewCaller: true,
-      routes: [],
-      remove: [],
-      withinMs,
-      watchMs: 1_000,
-      ignoresTraffic: false,
-      probes: [{ host: "web", port: 80 }],
-      put: [workload(name, uid++)],
-      ...more,
-    },
-    { operator },
-  );
+  apiRequest<StepView>(mesh.registry, "POST", "/v1/adoption/steps", stepOf(name, withinMs, more), {
+    operator,
+  });
 const report = async (host: string, id: string, event: string, notes: string[] = []) =>
   (
     await mesh.requestAs<StepReportResponse>(host, "POST", "/v1/adoption/reports", {
@@ -95,6 +97,83 @@ test("a step is stored only when its own host reports it confirmed; other hosts 
   await report("db", id, "confirmed");
   expect(await latest()).toMatchObject({ phase: "promoted", notes: ["?[2Jfine"] });
   expect(await storedAndGranted("first")).toEqual([true, true]);
+});
+
+/** Starts a wave that adds `db` and then `other` to one Workload. Resolves to the report function of each. */
+async function startWave(name: string) {
+  const first = workload(name, uid++);
+  const both = { ...first, spec: { ...first.spec, hosts: ["db", "other"] } };
+  const others = [stepOf(name, 60_000, { host: "other", put: [both], probes: [] })];
+  const { wave } = (await start(name, 60_000, { put: [first], probes: [], others })).body;
+  const { steps } = (await mesh.request<StepsResponse>("GET", "/v1/adoption/steps")).body;
+  const as = (host: string) => (event: string, notes?: string[]) =>
+    report(
+      host,
+      steps.find((one) => one.wave === wave && one.host === host)?.id ?? "",
+      event,
+      notes,
+    );
+  return [as("db"), as("other")] as const;
+}
+
+test("no host of a wave goes on before all others have, and it is stored when all have confirmed", async () => {
+  const [db, other] = await startWave("waved");
+  expect(await db("ready")).toMatchObject({ mayProceed: false });
+  expect(await other("ready")).toMatchObject({ mayProceed: true });
+  expect(await db("armed")).toMatchObject({ phase: "preparing" });
+  expect(await other("armed")).toMatchObject({ phase: "applying" });
+  await Promise.all([db("applied"), other("applied")]);
+  expect(await db("passed")).toMatchObject({ mayProceed: false });
+  expect(await other("passed")).toMatchObject({ mayProceed: true });
+  await db("confirmed");
+  expect(await storedAndGranted("waved")).toEqual([false, true]);
+  expect(await other("confirmed")).toMatchObject({ phase: "promoted" });
+  const { body } = await mesh.request<ListResponse>("GET", "/v1/resources?name=waved");
+  expect(body.resources).toMatchObject([{ spec: { hosts: ["db", "other"] } }]);
+});
+
+test("one failure rolls back the whole wave, during which only a change that may rely on it waits", async () => {
+  const [db, other] = await startWave("broken");
+  await Promise.all([db("armed"), other("armed")]);
+  const apply = async (document: object) =>
+    (
+      await mesh.request("POST", "/v1/apply?predict=0&confirm=unpredicted", {
+        documents: [document],
+      })
+    ).body.error?.code;
+  const list = async () => (await mesh.request<StepsResponse>("GET", "/v1/adoption/steps")).body;
+  const spec = { selector: { matchLabels: { app: "else" } } };
+  const policy = {
+    ...workload("relying", 0),
+    apiVersion: "security.istio.io/v1",
+    kind: "AuthorizationPolicy",
+    spec,
+  };
+  expect([await apply(workload("beside", uid++)), (await list()).hasOtherChanges]).toEqual([
+    undefined,
+    false,
+  ]);
+  expect([await apply(policy), (await list()).hasOtherChanges]).toEqual(["change_pending", true]);
+  expect(await apply(workload("broken", uid++))).toBe("change_pending");
+  await other("failed", ["no route"]);
+  expect((await list()).steps.slice(0, 2)).toMatchObject([
+    {
+      host: "db",
+      phase: "rolled_back",
+      notes: [WAVE_FAILED, "the identity broken on other: no route"],
+    },
+    { host: "other", phase: "rolled_back", notes: ["no route"] },
+  ]);
+  expect(await storedAndGranted("broken")).toEqual([false, false]);
+});
+
+fullTierTest()("a wave that loses a host is rolled back", async () => {
+  await mesh.join("leaving", "10.0.0.9");
+  const others = [stepOf("left", 60_000, { host: "leaving", probes: [] })];
+  await start("left", 60_000, { others });
+  await mesh.request("DELETE", "/v1/hosts/leaving");
+  await eventually("the undo", async () => (await latest())?.phase === "rolled_back");
+  expect((await latest())?.notes).toEqual([expect.stringContaining("has left the mesh")]);
 });
 
 test("the step of a revoked operator is undone with its grant, although its host confirms it", async () => {

@@ -15,9 +15,10 @@ import {
   STEP_REPORT_PATH,
   STEP_WITHIN_MAX_MS,
   STEP_WITHIN_MIN_MS,
-  type StepRequest,
   type StepsResponse,
   type StepView,
+  WAVE_STEPS_MAX,
+  type WaveRequest,
 } from "#agent/api/session/adoption.ts";
 import type { Result } from "#agent/base/result.ts";
 import { problemsOfAccounts } from "#registry/ca/join-tokens.ts";
@@ -28,6 +29,7 @@ import { reply } from "#registry/http/reply.ts";
 import { credentialOf, type OperatorEnv } from "#registry/http/require-operator.ts";
 import { jsonBody, queryParams } from "#registry/http/validation.ts";
 import type { PendingRefusal } from "#registry/pending/pending-changes.ts";
+import { stagedIn } from "#registry/staging/staged-changes.ts";
 import type { AdoptController } from "./adopt-controller.ts";
 import type { Observations } from "./observations.ts";
 
@@ -37,33 +39,50 @@ export interface AdoptionDeps extends ServerCore {
 }
 
 const REPORT_BYTES_MAX = 32_768;
+const WAVE_BYTES_MAX = 8_388_608;
 const hostName = z.string().refine(isHostName, "must be a host's name");
 const account = z.string().regex(/^[a-z0-9-]{1,63}\/[a-z0-9-]{1,63}$/);
 
-const stepBody: z.ZodType<StepRequest> = z
-  .strictObject({
-    host: hostName,
-    workload: z.strictObject({ namespace: dnsLabel, name: dnsLabel, serviceAccount: dnsLabel }),
-    services: z.array(dnsLabel).max(PROBES_MAX),
-    ports: z
-      .array(z.strictObject({ port, service: dnsLabel, kind: z.enum(PROBE_KINDS) }))
-      .max(PROBES_MAX),
-    hasUdp: z.boolean(),
-    isNewCaller: z.boolean(),
-    probes: z
-      .array(z.strictObject({ host: hostName, account: account.optional(), port }))
-      .max(PROBES_MAX),
-    routes: z.array(z.string().refine(isAddress, "must be an IP address")).max(ROUTES_MAX),
-    withinMs: z.int().min(STEP_WITHIN_MIN_MS).max(STEP_WITHIN_MAX_MS),
-    watchMs: z.int().min(0),
-    ignoresTraffic: z.boolean(),
-    put: z.array(z.unknown()).min(1).max(32),
-    remove: z.array(dnsLabel).max(1),
+const stepFields = z.strictObject({
+  host: hostName,
+  workload: z.strictObject({ namespace: dnsLabel, name: dnsLabel, serviceAccount: dnsLabel }),
+  services: z.array(dnsLabel).max(PROBES_MAX),
+  ports: z
+    .array(z.strictObject({ port, service: dnsLabel, kind: z.enum(PROBE_KINDS) }))
+    .max(PROBES_MAX),
+  hasUdp: z.boolean(),
+  isNewCaller: z.boolean(),
+  probes: z
+    .array(z.strictObject({ host: hostName, account: account.optional(), port }))
+    .max(PROBES_MAX),
+  routes: z.array(z.string().refine(isAddress, "must be an IP address")).max(ROUTES_MAX),
+  withinMs: z.int().min(STEP_WITHIN_MIN_MS).max(STEP_WITHIN_MAX_MS),
+  watchMs: z.int().min(0),
+  ignoresTraffic: z.boolean(),
+  put: z.array(z.unknown()).min(1).max(32),
+  remove: z.array(dnsLabel).max(1),
+});
+const waveBody: z.ZodType<WaveRequest> = stepFields
+  .extend({
+    others: z
+      .array(stepFields)
+      .max(WAVE_STEPS_MAX - 1)
+      .optional(),
   })
-  .refine(({ watchMs, withinMs }) => watchMs * 2 <= withinMs, {
-    path: ["watchMs"],
-    error: "must be at most half of withinMs",
-  });
+  .refine(
+    ({ others = [], ...first }) =>
+      [first, ...others].every((one) => one.watchMs * 2 <= one.withinMs),
+    {
+      path: ["watchMs"],
+      error: "must be at most half of withinMs",
+    },
+  )
+  .refine(
+    ({ host, withinMs, others = [] }) =>
+      new Set([host, ...others.map((one) => one.host)]).size > others.length &&
+      others.every((one) => one.withinMs === withinMs),
+    { path: ["others"], error: "must each have another host, and the same withinMs" },
+  );
 
 const proposalQuery = z.object({ shared: z.string().optional() });
 const decisionBody = z.strictObject({ action: z.enum(CHANGE_ACTIONS) });
@@ -91,19 +110,24 @@ export function hostAdoptionRoutes(deps: AdoptionDeps) {
     });
 }
 
-export function adoptionRoutes({ store, steps, observations }: AdoptionDeps) {
+export function adoptionRoutes({ store, steps, observations, pending }: AdoptionDeps) {
   return new Hono<OperatorEnv>()
     .get("/v1/adoption/proposal", queryParams(proposalQuery), async (c) =>
       reply(c, observations.proposal(await store.state(), c.req.valid("query").shared?.split(","))),
     )
-    .get("/v1/adoption/steps", async (c) => reply<StepsResponse>(c, { steps: await steps.views() }))
-    .post("/v1/adoption/steps", jsonBody(stepBody), async (c) => {
+    .get("/v1/adoption/steps", async (c) => {
+      const waveStepsMax = await steps.waveStepsMax();
+      const hasOtherChanges = pending.isAwaited || stagedIn(await store.state()).length > 0;
+      return reply<StepsResponse>(c, { steps: await steps.views(), waveStepsMax, hasOtherChanges });
+    })
+    .post("/v1/adoption/steps", jsonBody(waveBody, WAVE_BYTES_MAX), async (c) => {
       const body = c.req.valid("json");
-      const { host, workload } = body;
-      const existingAccounts = (await store.host(host))?.serviceAccounts ?? [];
-      const problems = problemsOfAccounts(
-        [`${workload.namespace}/${workload.serviceAccount}`],
-        existingAccounts,
+      const { hosts } = await store.state();
+      const problems = [body, ...(body.others ?? [])].flatMap(({ host, workload }) =>
+        problemsOfAccounts(
+          [`${workload.namespace}/${workload.serviceAccount}`],
+          hosts.find(({ name }) => name === host)?.serviceAccounts ?? [],
+        ),
       );
       if (problems.length > 0)
         return refuse(c, 400, "invalid_grant", "the step's grant is invalid", { problems });

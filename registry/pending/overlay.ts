@@ -40,7 +40,10 @@ export class Overlay<Stored extends { viewFor(host: string): HostView }> {
     const [stored, running] = [this.stored.viewFor(host), this.runningOn([host])];
     const view = running === this.stored ? stored : (running?.viewFor(host) ?? complete);
     const [added, replaced] = [onlyIn(view, stored), onlyIn(stored, view)];
-    const steps = this.changes.map((change) => change.unitFor(host));
+    const steps = this.changes.flatMap((change) => [
+      change.unitFor(host),
+      ...(change.moreUnitsFor?.(host) ?? []),
+    ]);
     const body = canonicalJson({ is: "step", steps, units: hashesOf(added) } satisfies UnitBody);
     const key = `${body}${hashesOf(replaced)}`;
     const fallbacks = () => replaced.map((unit) => `${FALLBACK_PREFIX}${unit.body}}`);

@@ -1,4 +1,4 @@
-// A pending change: a step of `meshctl adopt --apply`, or a staged change of resources. Its
+// A pending change: a wave of `meshctl adopt --apply`, or a staged change of resources. Its
 // resources are stored outside the configuration and overlay it. They enter the configuration only
 // at the commit, so an undo deletes no resource and overwrites no operator's edit. Pure: Mesh
 // computes each change inside its transaction.
@@ -43,6 +43,14 @@ export interface PendingChange {
   overdueNotes(): readonly string[];
   /** The host runs the change unless the result's phase is `preparing`. */
   unitFor(host: string): PendingUnit;
+  /** For a wave: the further steps in which the host takes part. */
+  moreUnitsFor?(host: string): readonly PendingUnit[];
+  /** For a wave: the ids of all its steps. */
+  readonly stepIds?: readonly string[];
+  /** Why it must be undone at once. */
+  readonly fault?: string | undefined;
+  /** False if no change of this kind that is stored without stages can rely on it. Absent: any may. */
+  mayAffect?(kind: string): boolean;
   /** True if an edit of another resource invalidates the checks. */
   dependsOn(document: ResourceDocument): boolean;
   /** Ends the record, and changes no resource. */

@@ -13,6 +13,8 @@ import { NO_CHANGE, type PendingChange, type PendingTransition } from "./pending
 import { PendingClock } from "./pending-clock.ts";
 
 const CHECK_MS = 500;
+/** A waiting command repeats its request after a second, and its prediction takes a few more. */
+const AWAITED_MS = 8_000;
 
 export interface PendingDeps extends AuthorDeps, RuntimeDeps {
   readonly mesh: Mesh;
@@ -33,6 +35,7 @@ export class PendingChanges {
   /** By the id of a change. Its command has ended with that error, so it must not continue later. */
   readonly #storeFaults = new Map<string, string>();
   #isChecking = false;
+  #awaitedAtMs = Number.NEGATIVE_INFINITY;
 
   /** Construct it after Mesh.open(). */
   constructor(deps: PendingDeps) {
@@ -57,7 +60,8 @@ export class PendingChanges {
 
   /** See PendingView.storeFault. */
   storeFaultOf(id: string): string | undefined {
-    return withId(this.#published, id) && this.#storeFaults.get(id);
+    const pending = withId(this.#published, id);
+    return pending && this.#storeFaults.get(pending.record.id);
   }
 
   /** Every agent that runs the change sends this query once, so it is served from memory. */
@@ -72,6 +76,16 @@ export class PendingChanges {
   /** The reason why a change must wait for `pending`, with the next action. */
   busyMessage(pending: PendingChange): string {
     return pending.busyMessage(Math.ceil(this.#time.leftMs(pending) / 1_000));
+  }
+
+  /** Records that an operator's change must wait. */
+  markAwaited(): void {
+    this.#awaitedAtMs = this.#deps.clock.nowMs();
+  }
+
+  /** True if that change may still be waiting for its turn at this server. */
+  get isAwaited(): boolean {
+    return this.#deps.clock.nowMs() - this.#awaitedAtMs < AWAITED_MS;
   }
 
   /**
@@ -95,8 +109,9 @@ export class PendingChanges {
       return typeof change === "string" ? NO_CHANGE : change;
     });
     const done = await stored.catch((cause: unknown) => {
-      if (cause instanceof StoreDiskFault && withId(this.#published, id))
-        this.#storeFaults.set(id, cause.message);
+      const pending = withId(this.#published, id);
+      if (cause instanceof StoreDiskFault && pending)
+        this.#storeFaults.set(pending.record.id, cause.message);
       throw cause;
     });
     if (refusal !== undefined) return err({ message: refusal });
@@ -107,7 +122,7 @@ export class PendingChanges {
 
   /** Undefined: the change may continue. */
   async #undoNotes(pending: PendingChange): Promise<readonly string[] | undefined> {
-    const fault = this.#storeFaults.get(pending.record.id);
+    const fault = this.#storeFaults.get(pending.record.id) ?? pending.fault;
     if (fault !== undefined) return [fault];
     if (this.#time.leftMs(pending) === 0) return pending.overdueNotes();
     const access = await this.#deps.store.access();
@@ -142,4 +157,4 @@ export class PendingChanges {
 }
 
 const withId = (changes: readonly PendingChange[], id: string): PendingChange | undefined =>
-  changes.find(({ record }) => record.id === id);
+  changes.find(({ record, stepIds }) => record.id === id || stepIds?.includes(id));

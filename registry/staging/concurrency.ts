@@ -24,7 +24,7 @@ export function blockingChange(
   return all.find((pending) => {
     if (sharesNamespace(results, pending, rootNamespace)) return true;
     if (scope === undefined) return false;
-    // A step of an adoption has no scope, and runs alone.
+    // A wave of an adoption has no scope. It runs alone, because its hosts persist all that they run.
     const other = stagedIn(state).find(({ id }) => id === pending.record.id)?.checks.scope;
     return other === undefined || all.length >= PENDING_MAX || sharesTraffic(scope, other);
   });
@@ -37,13 +37,15 @@ export function blockingChange(
  */
 function sharesNamespace(
   results: NewChange["results"],
-  { record: { put, remove } }: PendingChange,
+  { record: { put, remove }, mayAffect }: PendingChange,
   rootNamespace: string,
 ): boolean {
   const keys = [...put.map(({ metadata }) => metadata), ...remove];
   const pending = new Set<string | undefined>(keys.map(({ namespace }) => namespace));
   return results.some(({ ref, change }) => {
-    const namespace = ref.split("/")[2];
+    const [, kind = "", namespace] = ref.split("/");
+    // A wave's own resources need no rule here: conflictWith() makes their changes wait.
+    if (mayAffect && (change === "unchanged" || !mayAffect(kind))) return false;
     const isMeshWide = pending.has(rootNamespace) || namespace === rootNamespace;
     return pending.has(namespace) || (isMeshWide && change !== "unchanged");
   });

@@ -86,6 +86,7 @@ export async function applyOrStage(
   if (request.isDryRun) return ok(plan);
   const whyWait = (change: NewChange, state: MeshState): string | undefined => {
     const blocking = blockingChange(change, state, mesh.settings.rootNamespace);
+    if (blocking !== undefined) deps.pending.markAwaited();
     return blocking && deps.pending.busyMessage(blocking);
   };
   const busy = whyWait(plan, stored);

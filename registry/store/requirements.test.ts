@@ -40,6 +40,12 @@ test("a staged change with a new field prevents a rollback until it has ended", 
   expect(obstaclesAfter(staged([NEW]), staged([]))).toEqual([[USE], []]);
 });
 
+test("a wave of an adoption prevents a rollback until it has ended, and a single step never does", () => {
+  const step = (phase: string, wave?: object) => ({ putHosts: [{ step: { phase, wave } }] });
+  const commits = [step("watching"), step("preparing", { id: "1" }), step("promoted", { id: "1" })];
+  expect(obstaclesAfter(...commits)).toEqual([[], ["a wave of `meshctl adopt` is running"], []]);
+});
+
 test("a finalized upgrade is the only obstacle that is named, and a new mesh has no rollback", () => {
   const use = { key: "x", release: VERSION, reason: USE };
   expect(serverRollback([use, finalization("ann", Date.UTC(2027, 0, 8))])).toEqual({

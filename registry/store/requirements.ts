@@ -3,12 +3,13 @@
 // this release, the previous one can open the store, so the servers can be rolled back.
 //
 // A row appears in the transaction that causes it: the mesh's creation, the finalization of an
-// upgrade, or a resource with a new field. The row of a resource disappears with that field.
+// upgrade, a resource with a new field, or a wave of an adoption. The last two disappear with their cause.
 
 import { newFieldsIn } from "#agent/api/new-fields.ts";
 import type { ServerRollback } from "#agent/api/operator/servers.ts";
 import { titleOf } from "#agent/api/resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { isPendingPhase } from "#agent/api/session/adoption.ts";
 import { formatList } from "#agent/base/format/list-format.ts";
 import { compareReleases, PREVIOUS_VERSION, VERSION } from "#agent/base/release.ts";
 import { type Commit, keyOf, keyText, type Requirement, type TableChanges } from "./store.ts";
@@ -32,7 +33,7 @@ export const finalization = (user: string, atMs: number): Requirement => ({
 
 /** The rows that follow from a commit's resources and staged changes. */
 export function requirementChanges(
-  { put, remove, putStaged = [], removeStaged = [] }: Commit,
+  { put, remove, putStaged = [], removeStaged = [], putHosts = [], removeHosts = [] }: Commit,
   stored: readonly Requirement[],
   findNewFields: (document: ResourceDocument) => readonly string[] = newFieldsIn,
 ): TableChanges<"requirements"> {
@@ -52,7 +53,22 @@ export function requirementChanges(
     );
     return reason === undefined ? [] : { key, release: VERSION, reason };
   });
-  const removeRequirements = stored.flatMap(({ key }) => (written.has(key) ? key : []));
+  // The previous release would run one step of a wave, and take the other hosts for unchanged.
+  const waves = new Map(
+    putHosts.flatMap(({ step }) => (step?.wave ? [[`wave/${step.wave.id}`, step.phase]] : [])),
+  );
+  for (const [key, phase] of waves)
+    if (isPendingPhase(phase))
+      putRequirements.push({
+        key,
+        release: VERSION,
+        reason: "a wave of `meshctl adopt` is running",
+      });
+  const isOver = (key: string) =>
+    waves.has(key) || (key.startsWith("wave/") && removeHosts.length > 0);
+  const removeRequirements = stored.flatMap(({ key }) =>
+    written.has(key) || isOver(key) ? key : [],
+  );
   return { putRequirements, removeRequirements };
 }
 

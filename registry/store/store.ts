@@ -258,6 +258,10 @@ export interface StageChecks {
 /** A step of `meshctl adopt --apply`. */
 export interface StepRecord extends PendingRecord {
   readonly checks: StepChecks;
+  /** Absent: it runs alone. Each resource of a wave is in the `put` of only one step. */
+  readonly wave?: { readonly id: string; readonly size: number } | undefined;
+  /** The last report of its own host, at which it waits for the other steps of its wave. */
+  readonly waitsAt?: "ready" | "armed" | "passed" | "confirmed" | undefined;
   readonly content: StepContent;
   /** See PendingStep. */
   readonly isLocating?: boolean;

@@ -11,6 +11,16 @@ export const REVIEWS: readonly Review[] = [
       "It is in NEW_FIELDS, so it needs this release on every server. No host receives it.",
   },
   {
+    paths: ["resource(Delegation)"],
+    olderPeer:
+      "It is in NEW_FIELDS, so it needs this release on every server. No host receives it.",
+  },
+  {
+    paths: ["api(POST /v1/adoption/steps)(body).others?"],
+    olderPeer:
+      "The CLI sends it only to a server that announces `waveStepsMax`, which is 1 beside a server of 0.1.0.",
+  },
+  {
     paths: ["api(GET /v1/port-forward/endpoints)(query).endpoint?"],
     olderPeer:
       "The CLI sends it only with --endpoint. A server of 0.1.0 then refuses the query, so no other endpoint is used.",

@@ -3,12 +3,16 @@
 //
 //   preparing --host armed auto-revert--> applying --host runs the step--> watching --host disarmed--> promoted
 //        +----------------------------------+------------------------------------+--failure, deadline, operator--> rolled_back
+//
+// The steps of a wave change one host each. They are applied together, and end together.
 
 import type { WorkloadSpec } from "#agent/api/ironmesh/workload.ts";
 import type { FinalPhase, PendingView } from "#agent/api/operator/change-phases.ts";
 
 export const STEP_WITHIN_MIN_MS = 10_000;
 export const STEP_WITHIN_MAX_MS = 3_600_000;
+/** The steps of a wave. One host may probe for all of them, within its rate limits. */
+export const WAVE_STEPS_MAX = 50;
 export const PROBES_MAX = 64;
 export const ROUTES_MAX = 8;
 export const NOTES_MAX = 16;
@@ -64,12 +68,17 @@ export interface StepChecks {
   readonly ignoresTraffic: boolean;
 }
 
-/** POST /v1/adoption/steps */
 export interface StepRequest extends StepChecks {
   /** Workloads, AuthorizationPolicies and PeerAuthentications. */
   readonly put: readonly unknown[];
   /** Names of Workloads, in the namespace of `workload`. */
   readonly remove: readonly string[];
+}
+
+/** POST /v1/adoption/steps. Of several steps that put one resource, the last decides. */
+export interface WaveRequest extends StepRequest {
+  /** The further steps of the wave, each for another host. See StepsResponse.waveStepsMax. */
+  readonly others?: readonly StepRequest[] | undefined;
 }
 
 /** Details that the server derives from a step's resources. */
@@ -116,12 +125,20 @@ export interface StepReportResponse {
 /** A step, for operators. */
 export interface StepView extends PendingView {
   readonly host: string;
+  /** The id of its wave's first step. Absent: the step ran alone. */
+  readonly wave?: string | undefined;
 }
+/** The first note of a step that was rolled back only because of its wave. */
+export const WAVE_FAILED = "its wave was rolled back";
 /** The note of a promoted step without any evidence of success. */
 export const STEP_NOT_VERIFIED = "not verified: the step has no probe, and too few calls succeeded";
 /** GET /v1/adoption/steps */
 export interface StepsResponse {
   readonly steps: readonly StepView[];
+  /** The most steps that a wave may have now. Absent: 1. */
+  readonly waveStepsMax?: number | undefined;
+  /** A staged change runs, or a change has waited for the last wave. The next wave should wait for it. */
+  readonly hasOtherChanges?: boolean | undefined;
 }
 
 export const isPendingPhase = (phase: PendingChangePhase): phase is PendingStep["phase"] =>

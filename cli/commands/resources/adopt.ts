@@ -6,7 +6,11 @@ import type { Observation } from "#agent/api/operator/observation.ts";
 import { STATE_DIR } from "#agent/api/options/agent-options.ts";
 import { duration } from "#agent/api/options/duration-type.ts";
 import { ADMIN_SOCKET } from "#agent/api/session/admin.ts";
-import { STEP_WITHIN_MAX_MS, STEP_WITHIN_MIN_MS } from "#agent/api/session/adoption.ts";
+import {
+  STEP_WITHIN_MAX_MS,
+  STEP_WITHIN_MIN_MS,
+  WAVE_STEPS_MAX,
+} from "#agent/api/session/adoption.ts";
 import { readBoundedText } from "#agent/io/bounded-file.ts";
 import { ADOPTION_STEPS } from "#cli/adopt/pending-steps.ts";
 import { CommandFailure, usage } from "#cli/base/failure.ts";
@@ -35,6 +39,7 @@ const MODES = {
     "recursive",
     "confirmWithin",
     "stageDuration",
+    "waveSize",
     "output",
     "ignoreTraffic",
     "dryRun",
@@ -47,12 +52,17 @@ type Mode = keyof typeof MODES;
 
 const WATCH_MS = 10_000;
 
+function parseWaveSize(text: string): number {
+  if (/^[1-9]\d*$/.test(text) && Number(text) <= WAVE_STEPS_MAX) return Number(text);
+  throw usage(`--wave-size must be a number from 1 to ${WAVE_STEPS_MAX}`);
+}
+
 const defineAdopt = (program: Command) =>
   program
     .command("adopt")
     .summary("propose and apply resources for services that already run")
     .description(
-      "Brings running services into the mesh. First, --observe records a host's listeners, clients and protocols, and a joined host sends them to the config server. Without options, the command then prints the proposed Workloads and least-privilege AuthorizationPolicies. Finally, --apply applies them, one service and host at a time. A step is rolled back if a probe's result changes, or the host loses the server.",
+      "Brings running services into the mesh. First, --observe records a host's listeners, clients and protocols, and a joined host sends them to the config server. Without options, the command then prints the proposed Workloads and least-privilege AuthorizationPolicies. Finally, --apply applies them in steps that each change one host, and runs those in growing waves. A wave is rolled back if a probe's result changes, or one of its hosts loses the server.",
     )
     .argument("[file...]", "observation files from --save; prints their proposal without a server")
     .option("--observe", "observe this host's traffic, as root; Ctrl-C stops early")
@@ -89,6 +99,12 @@ const defineAdopt = (program: Command) =>
       "--stage-duration <duration>",
       "with --apply: how long a step's checks must pass (default: 10s)",
       parser("--stage-duration", duration("1s")),
+    )
+    .option(
+      "--wave-size <hosts>",
+      "with --apply: the most hosts that change at once",
+      parseWaveSize,
+      WAVE_STEPS_MAX,
     )
     .option("--ignore-traffic", "with --apply: keep a step even if real clients are denied or fail")
     .option("--dry-run", "with --apply: list the steps and change nothing")
@@ -195,6 +211,7 @@ async function apply(cli: CommandContext, given: AdoptOptions): Promise<void> {
       recursive: given.recursive,
       withinMs,
       watchMs,
+      waveSize: given.waveSize,
       ignoresTraffic: given.ignoreTraffic === true,
       isDryRun: given.dryRun === true,
       isApproved: given.yes === true,

@@ -34,7 +34,7 @@ export function addPendingCommands<View extends PendingView>(
   const select = (views: readonly View[], id: string | undefined): View => {
     const named = views.filter((view) => view.id === (id ?? view.id));
     const running = named.filter((view) => !hasEnded(view));
-    if (running.length > 1)
+    if (running.length > 1 && !kind.endTogether)
       throw new CommandFailure(
         `${running.length} ${noun}s are running`,
         `name one: ${running.map((view) => `${view.id} (by ${view.by})`).join(", ")}`,

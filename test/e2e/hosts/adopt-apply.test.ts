@@ -253,6 +253,55 @@ test("a step is rolled back on the host and its clients when the agent and the s
   await expectUndone();
 });
 
+test("a wave changes two hosts that probe each other, and a failure on one rolls back both", async () => {
+  const apps = await mesh.hosts.nodeProgram(
+    new URL("../programs/adopt-apps.ts", import.meta.url).pathname,
+  );
+  const wave = [
+    ["first", "b", 7810, "client"],
+    ["left", "a", 7820, "backend"],
+    ["right", "b", 7830, "client"],
+  ] as const;
+  const call = (host: "a" | "b", port: number) =>
+    sh("c", UID.outside, `curl -s -m 5 -w '%{http_code}' http://${ADDRESS[host]}:${port}/`);
+  const documents = wave.map(([name, host, port, client]) => {
+    const env = { REFUSES: file(`${name}-refuses`) };
+    mesh.hosts.spawn(host, ["node", apps, `${port}`], { uid: 55_000 + port, log: name, env });
+    return SHOP_YAML.replaceAll("shop", name)
+      .replace("[b]", `[${host}]`)
+      .replace(`${UID.secureOne}`, `${55_000 + port}`)
+      .replace(`${SHOP}`, `${port}`)
+      .replace("[client]", `[${client}]`);
+  });
+  writeFileSync(file("wave.yaml"), documents.join("\n---"));
+  const codes = () => Promise.all(wave.map(([, host, port]) => call(host, port)));
+  await eventually("the apps respond", async () => `${await codes()}` === "200,200,200");
+  const adopt = (...args: string[]) =>
+    mesh.operate("adopt", "--apply", "-f", file("wave.yaml"), ...args);
+
+  const failing = adopt("--stage-duration", "8s");
+  const isTaken = async () =>
+    (await sh("a", 0, "nft -s list ruleset; iptables-save")).includes("7820");
+  await eventually("the second wave is applied", isTaken, 90_000);
+  writeFileSync(file("right-refuses"), "");
+  const { code, stdout, stderr } = await failing;
+  rmSync(file("right-refuses"));
+  expect(stdout).toMatch(/left on a.*\(wave 2\)\n.*right on b.*\(wave 2\)/);
+  expect([code, stderr]).toEqual([3, expect.stringContaining("right on b was rolled back")]);
+  await eventually("both hosts roll back", async () => `${await codes()}` === "403,200,200");
+  expect(await mesh.meshctl("host", "grant", "list")).not.toMatch(/left|right/);
+  await expectUndone();
+
+  // A new run starts with one step again, so the first service returns to the plan.
+  writeFileSync(file("first.yaml"), documents[0] ?? "");
+  await mesh.meshctl("delete", "-f", file("first.yaml"), "--now", "--yes", "--wait");
+  const passing = await adopt("--stage-duration", "1s");
+  expect(passing).toMatchObject({ code: 0 });
+  expect(passing.stdout).toContain("port 7820 for default/backend on b: HTTP 200, as before");
+  expect(passing.stdout).toContain("port 7830 for default/client on a: HTTP 200, as before");
+  expect(await codes()).toEqual(["403", "403", "403"]);
+});
+
 test("an operator can abort or promote a step early, and a concurrent step is rejected", async () => {
   const slowly = ["--confirm-within", "10m", "--stage-duration", "5m"];
   const first = adoptShop(...slowly);
