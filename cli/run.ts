@@ -48,6 +48,7 @@ import { addStatus } from "./commands/observe/status.ts";
 import { addLogs, addTap } from "./commands/observe/tap.ts";
 import { addTop } from "./commands/observe/top.ts";
 import { addPortForward } from "./commands/port-forward.ts";
+import { addAccessGrant, addAccessList, addAccessRevoke } from "./commands/resources/access.ts";
 import { addAdopt } from "./commands/resources/adopt.ts";
 import { addApply } from "./commands/resources/apply.ts";
 import { addDelete } from "./commands/resources/delete.ts";
@@ -105,6 +106,9 @@ const addResource = noun("resource", "validate, import or undo resources, and ma
   Files: [addValidate, addSchema, addImport, addPlugin],
   "Stored resources": [addUndo, addSecret],
 });
+const addAccess = noun("access", "grant, list and revoke people's access to services", {
+  Commands: [addAccessGrant, addAccessList, addAccessRevoke],
+});
 const addPolicy = noun("policy", "propose and test policies, and show the use of quotas", {
   Commands: [addPolicySuggest, addPolicyTest, addQuota],
 });
@@ -123,6 +127,7 @@ const GROUPS: Readonly<Record<string, Readonly<Record<string, AddCommand>>>> = {
     diff: addDiff,
     rollout: addRollout,
     policy: addPolicy,
+    access: addAccess,
     resource: addResource,
   },
   "Observe traffic": {
