@@ -36,6 +36,7 @@ const ON_SHARED_MESH = files(
   "test/e2e/security/{identity,own-listener}",
   "test/e2e/traffic/{consistent-hash,short-names}",
   "test/e2e/observability/latency",
+  "test/e2e/security/teams",
 );
 
 function fast(): Stage[] {
