@@ -35,6 +35,7 @@ test("--yes grants an account that another host holds only if the operator names
   const errorLines: string[] = [];
   const terminal = {
     out() {},
+    nowMs: () => 0,
     err: (line: string) => errorLines.push(line),
   } as unknown as Terminal;
   const apply = (...sharedAccounts: readonly string[]) =>

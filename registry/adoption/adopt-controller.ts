@@ -58,6 +58,8 @@ const KINDS = ["Workload", "AuthorizationPolicy", "PeerAuthentication"];
 const HISTORY_MAX = 3;
 /** The reports of a wave are collected for this long. */
 const BATCH_MS = 250;
+/** Each report costs a TLS handshake, so the response to a repeated one waits up to this long for news. */
+const HOLD_MAX_MS = 2_000;
 
 export interface AdoptControllerDeps {
   readonly mesh: Mesh;
@@ -233,22 +235,32 @@ export class AdoptController {
    * involve the host is reported as undone.
    */
   async onReport(from: string, report: StepReport): Promise<StepReportResponse> {
-    const { store, pending } = this.#deps;
+    const { store, pending, timers } = this.#deps;
     if (report.event === "running") return pending.timeOf(report.id);
     // Hosts repeat a report while they wait, and most of those change nothing.
     const sent = { ...report, from };
     const { putHosts } = applyStepReports(await store.state(), [sent], 0);
     if (putHosts.length > 0) await this.#add(sent, putHosts[0]?.step?.wave ? BATCH_MS : 0);
-    const after = await store.state();
-    const { hosts } = after;
-    const step = hosts.find((host) => host.step?.id === report.id)?.step;
+    const asks = report.event === "passed" || (report.event === "ready" && !report.listenAddresses);
+    const isRepeat = asks && putHosts.length === 0;
+    for (let heldMs = 0; ; heldMs += BATCH_MS) {
+      const { isWaiting, ...response } = await this.#responseTo(sent);
+      if (!isRepeat || !isWaiting || heldMs >= HOLD_MAX_MS) return response;
+      await sleep(timers, BATCH_MS);
+    }
+  }
+
+  /** `isWaiting`: the sender waits for other hosts of its wave. */
+  async #responseTo({ id, event, from }: HostStepReport) {
+    const { store, pending } = this.#deps;
+    const state = await store.state();
+    const step = state.hosts.find((host) => host.step?.id === id)?.step;
     if (step === undefined || !isParty(step, from))
-      return { phase: "rolled_back", mayProceed: false };
-    const leftMs = pending.leftMs(after, step.id);
-    return {
-      phase: step.phase,
-      mayProceed: mayProceed(waveIn(hosts), step.id, report.event, leftMs),
-    };
+      return { phase: "rolled_back", mayProceed: false, isWaiting: false } as const;
+    const { phase, wave, checks } = step;
+    const may = mayProceed(waveIn(state.hosts), id, event, pending.leftMs(state, id));
+    const isWaiting = !may && wave !== undefined && from === checks.host && isPendingPhase(phase);
+    return { phase, mayProceed: may, isWaiting };
   }
 
   /** Each version reaches every host, so the reports that arrive during one commit share the next. */

@@ -1,6 +1,8 @@
 // Times `meshctl adopt --apply` for a fleet, in real time: `npm run bench:adopt -- [HOSTS [OPTION...]]`.
 // The CLI, the config server, the sessions and the clients' part of a step are real. A script plays
 // each host's own part, so no firewall changes, and no probe leaves the process.
+// Unlike agents, the hosts reuse the connections of their reports, because they share one core.
+import { Agent } from "node:https";
 import type { PendingStep } from "#agent/api/session/adoption.ts";
 import { STEP_PREFIX } from "#agent/api/session/session.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
@@ -9,7 +11,11 @@ import { PendingRunner } from "#agent/control/pending/pending-changes.ts";
 import { type StepDeps, StepOver, StepRun } from "#agent/control/pending/step-run.ts";
 import { sha256Hex } from "#agent/io/sha256.ts";
 import { systemClock, systemTimers } from "#agent/os/sys/clock.ts";
-import { type Credentials, TestAgent } from "#test/support/server/config-server-client.ts";
+import {
+  apiRequest,
+  type Credentials,
+  TestAgent,
+} from "#test/support/server/config-server-client.ts";
 import { input, openRepository } from "#test/support/server/resource-repository.ts";
 import { fleetOf } from "./fleet.ts";
 
@@ -57,14 +63,18 @@ const { documents, addresses } = fleetOf(Number(count));
 const repo = await openRepository();
 const { mesh } = repo;
 let isDone = false;
+let reports = 0;
 for (const [host, address] of addresses) {
   await mesh.join(host, address);
   mesh.agent(host).socket.terminate();
-  const agent = new TestAgent(mesh.registry, mesh.credentialsOf(host) as Credentials);
+  const credentials = mesh.credentialsOf(host) as Credentials;
+  const agent = new TestAgent(mesh.registry, credentials);
   await agent.opened();
   agent.hello(host);
+  const as = { host: credentials, agent: new Agent({ keepAlive: true }) };
   const post = async (path: string, body: unknown) => {
-    const response = await mesh.requestAs(host, "POST", path, body).catch(() => undefined);
+    reports++;
+    const response = await apiRequest(mesh.registry, "POST", path, body, as).catch(() => undefined);
     return response?.status === 200 ? ok(response.body) : err({});
   };
   const deps = {
@@ -94,6 +104,7 @@ console.log({
   waveSizes: waveSizes.join(" "),
   seconds: Math.round((performance.now() - startMs) / 1_000),
   cpuSeconds: Math.round((user + system) / 1e6),
+  reports,
   versions: (await repo.stored()).version - version,
   differs: (await repo.admin("diff -f -", input(...documents))).exitCode !== 0,
 });

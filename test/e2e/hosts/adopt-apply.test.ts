@@ -263,7 +263,11 @@ test("a wave changes two hosts that probe each other, and a failure on one rolls
     ["right", "b", 7830, "client"],
   ] as const;
   const call = (host: "a" | "b", port: number) =>
-    sh("c", UID.outside, `curl -s -m 5 -w '%{http_code}' http://${ADDRESS[host]}:${port}/`);
+    sh(
+      "c",
+      UID.outside,
+      `curl -s -m 5 -o /dev/null -w '%{http_code}' http://${ADDRESS[host]}:${port}/`,
+    );
   const documents = wave.map(([name, host, port, client]) => {
     const env = { REFUSES: file(`${name}-refuses`) };
     mesh.hosts.spawn(host, ["node", apps, `${port}`], { uid: 55_000 + port, log: name, env });
