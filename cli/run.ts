@@ -109,8 +109,8 @@ const addResource = noun("resource", "validate, import or undo resources, and ma
 const addAccess = noun("access", "grant, list and revoke people's access to services", {
   Commands: [addAccessGrant, addAccessList, addAccessRevoke],
 });
-const addPolicy = noun("policy", "propose and test policies, and show the use of quotas", {
-  Commands: [addPolicySuggest, addPolicyTest, addQuota],
+const addPolicy = noun("policy", "propose and test policies, admit people, and show quotas", {
+  Commands: [addPolicySuggest, addPolicyTest, addAccess, addQuota],
 });
 
 /**
@@ -127,7 +127,6 @@ const GROUPS: Readonly<Record<string, Readonly<Record<string, AddCommand>>>> = {
     diff: addDiff,
     rollout: addRollout,
     policy: addPolicy,
-    access: addAccess,
     resource: addResource,
   },
   "Observe traffic": {

@@ -1,4 +1,4 @@
-// Tests `meshctl access` against a real config server. test/e2e/security/teams.test.ts has real traffic.
+// Tests `meshctl policy access` against a real config server. test/e2e/security/teams.test.ts has real traffic.
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { app, openRepository } from "#test/support/server/resource-repository.ts";
 import type { Grant } from "./grants.ts";
@@ -12,7 +12,7 @@ const policy = (name: string, spec: object, annotations = {}) => ({
 });
 const naming = (...principals: string[]) => ({ rules: [{ from: [{ source: { principals } }] }] });
 const listed = async (): Promise<Grant[]> =>
-  JSON.parse((await repo.writer("access list -o json")).out);
+  JSON.parse((await repo.writer("policy access list -o json")).out);
 
 beforeAll(async () => {
   repo = await openRepository();
@@ -22,7 +22,7 @@ beforeAll(async () => {
 afterAll(() => repo.close());
 
 test("a grant is refused while it would be the first ALLOW policy of any of the service's Workloads", async () => {
-  const grant = () => repo.writer("access grant user:bob db -n team --for 1h --yes");
+  const grant = () => repo.writer("policy access grant user:bob db -n team --for 1h --yes");
   await repo.mesh.apply([
     policy("tried", naming("*"), { "istio.io/dry-run": "true" }),
     policy("denying", { ...naming("user:eve"), action: "DENY" }),
@@ -40,7 +40,9 @@ test("a grant is refused while it would be the first ALLOW policy of any of the 
 
 test("a writer grants, renews, lists and revokes access", async () => {
   for (const time of ["1m", "1h"])
-    expect(await repo.writer(`access grant user:bob db 80 -n team --for ${time}`)).toMatchObject({
+    expect(
+      await repo.writer(`policy access grant user:bob db 80 -n team --for ${time}`),
+    ).toMatchObject({
       exitCode: 0,
       out: expect.stringContaining("user:bob may reach db until"),
     });
@@ -50,19 +52,25 @@ test("a writer grants, renews, lists and revokes access", async () => {
     { principals: ["user:bob"], targets: ["db"], ports: ["8080"], isExpired: false },
   ]);
   expect(Math.round((Date.parse(own?.expires ?? "") - Date.now()) / 3_600_000)).toBe(1);
-  expect((await repo.writer("access list")).out).toMatch(/group:dba .* never\n.* user:bob .*\(in /);
-  expect((await repo.writer("access revoke db -n team")).err).toContain(
+  expect((await repo.writer("policy access list")).out).toMatch(
+    /group:dba .* never\n.* user:bob .*\(in /,
+  );
+  expect((await repo.writer("policy access revoke db -n team")).err).toContain(
     "also admits other clients",
   );
-  expect(await repo.writer(`access revoke ${own?.policy} -n team`)).toMatchObject({ exitCode: 0 });
+  expect(await repo.writer(`policy access revoke ${own?.policy} -n team`)).toMatchObject({
+    exitCode: 0,
+  });
   expect(await repo.names()).not.toContain(own?.policy);
 });
 
 test("revoking the last ALLOW policy leaves the port closed", async () => {
-  await repo.writer("access grant user:bob db -n team --for 1h");
+  await repo.writer("policy access grant user:bob db -n team --for 1h");
   await repo.admin("delete ap db -n team --yes");
   const [{ policy: name = "" } = {}] = await listed();
-  expect((await repo.writer(`access revoke ${name} -n team`)).err).toContain("stays without rules");
+  expect((await repo.writer(`policy access revoke ${name} -n team`)).err).toContain(
+    "stays without rules",
+  );
   const left = (await repo.stored()).resources.find(({ metadata }) => metadata.name === name);
   expect([left?.spec, await listed()]).toEqual([{ targetRefs: [expect.anything()] }, []]);
 });
@@ -74,5 +82,5 @@ test.each([
   ["user:bob dv --for 1h -n team", "declares the service dv"],
   ["user:bob db 8080 --for 1h -n team", "has no TCP port 8080"],
 ])("`access grant %s` fails", async (words, reason) => {
-  expect((await repo.writer(`access grant ${words}`)).err).toContain(reason);
+  expect((await repo.writer(`policy access grant ${words}`)).err).toContain(reason);
 });

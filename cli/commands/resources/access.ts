@@ -1,4 +1,4 @@
-// Implements `meshctl access`: grants, lists and revokes people's access for `meshctl port-forward`.
+// Implements `meshctl policy access`: grants, lists and revokes people's access for `meshctl port-forward`.
 import { Option } from "commander";
 import { duration } from "#agent/api/options/duration-type.ts";
 import { readAuthorizationPolicy, titleOf } from "#agent/api/resource.ts";
@@ -39,7 +39,7 @@ function parsePort(text: string): number {
 
 export const addAccessGrant: AddCommand = (access, cli) => {
   const command = withChangeOptions(access.command("grant"))
-    .summary("let a person or a group reach a service for some time")
+    .summary("grant a person or a group access to a service for some time")
     .description(
       "Writes an AuthorizationPolicy that admits the person to `meshctl port-forward` until it expires. Repeating the command sets a new expiry. It fails for a service without an ALLOW policy, because the first one would deny all other clients.",
     )
@@ -81,8 +81,8 @@ export const addAccessGrant: AddCommand = (access, cli) => {
     });
   examples(
     command,
-    "meshctl access grant user:bob db --for 1h",
-    "meshctl access grant group:dba db 5432 -n shop --for 8h",
+    "meshctl policy access grant user:bob db --for 1h",
+    "meshctl policy access grant group:dba db 5432 -n shop --for 8h",
   );
 };
 
@@ -115,7 +115,7 @@ export const addAccessList: AddCommand = (access, cli) => {
         empty: "no policy admits a person",
       }));
     });
-  examples(command, "meshctl access list -n shop");
+  examples(command, "meshctl policy access list -n shop");
 };
 
 function expiryText({ expires, isExpired }: Grant, nowMs: number): string {
@@ -126,11 +126,11 @@ function expiryText({ expires, isExpired }: Grant, nowMs: number): string {
 export const addAccessRevoke: AddCommand = (access, cli) => {
   const command = access
     .command("revoke")
-    .summary("end a grant now, or remove an expired one")
+    .summary("revoke a grant now, or remove an expired one")
     .description(
       "Deletes a policy that admits only people, and so ends their open connections. It waits for no other change. If the deletion would open a port, the command empties the policy instead.",
     )
-    .argument("<policy>", "name of the policy, from `meshctl access list`")
+    .argument("<policy>", "name of the policy, from `meshctl policy access list`")
     .addOption(namespaceOption("policy"))
     .addOption(contextOption())
     .action(async (name, options) => {
@@ -141,7 +141,7 @@ export const addAccessRevoke: AddCommand = (access, cli) => {
       if (policy === undefined || grant === undefined)
         throw new CommandFailure(
           `the namespace ${namespace} has no grant ${name}`,
-          "`meshctl access list` shows the names and namespaces",
+          "`meshctl policy access list` shows the names and namespaces",
         );
       if (grant.isShared)
         throw new CommandFailure(
@@ -168,5 +168,5 @@ export const addAccessRevoke: AddCommand = (access, cli) => {
           "warning: it stays without rules, because a port would be open without it",
         );
     });
-  examples(command, "meshctl access revoke db-user-bob-5c0a91f3");
+  examples(command, "meshctl policy access revoke db-user-bob-5c0a91f3");
 };

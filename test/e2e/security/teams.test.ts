@@ -78,13 +78,17 @@ test("a team declares and protects its service, admits a person for a while, and
   await team.meshctl("delete", "workload", "checkout", "-n", "shop", "--now", "--yes");
   await addAccessGateway(mesh);
   const bob = await new Laptop(mesh, "bob").logIn("bob");
-  expect(await team.meshctl(...command("access grant"), "--wait")).toMatchObject({ code: 0 });
+  expect(await team.meshctl(...command("policy access grant"), "--wait")).toMatchObject({
+    code: 0,
+  });
   const { ports, child } = await bob.forward("cart", ":80", "-n", "shop");
   const forwarded = async () => (await bob.run([...CURL, `http://127.0.0.1:${ports[0]}/`])).stdout;
   expect([await forwarded(), await status(UID.unmanaged, DIRECT)]).toEqual(["200", "403"]);
-  const listed = (await team.meshctl(...command("access list"))).stdout;
+  const listed = (await team.meshctl(...command("policy access list"))).stdout;
   const [, policy = ""] = /^shop +(\S+) +user:bob +cart +8085 .*\(in /m.exec(listed) ?? [];
-  expect(await team.meshctl("access", "revoke", policy, "-n", "shop")).toMatchObject({ code: 0 });
+  expect(await team.meshctl("policy", "access", "revoke", policy, "-n", "shop")).toMatchObject({
+    code: 0,
+  });
   await eventually("the access ends", async () => (await forwarded()) !== "200");
   child.kill();
 
