@@ -1,9 +1,11 @@
 // Tests how config servers that share one store advance Rollouts, based on the figures that hosts
 // report.
+
 import { beforeEach, describe, expect, test } from "bun:test";
 import type { RolloutStatus } from "#agent/api/ironmesh/rollout-status.ts";
 import type { RolloutFigures } from "#agent/api/messages/rollout-report.ts";
 import { readResources } from "#agent/api/read-yaml.ts";
+import { rolloutStatusOf } from "#agent/api/schema/document.ts";
 import { SILENT_LOG } from "#agent/base/log.ts";
 import { GROUP_SIZE, latencyIndex } from "#agent/policy/rollout-analysis.ts";
 import { Mesh } from "#registry/changes/mesh.ts";
@@ -90,7 +92,9 @@ class Server {
   }
 
   get status(): RolloutStatus {
-    const found = this.#hub.latest?.resources.find(({ kind }) => kind === "Rollout")?.status;
+    const found = rolloutStatusOf(
+      this.#hub.latest?.resources.find(({ kind }) => kind === "Rollout"),
+    );
     if (found === undefined) throw new Error("there is no rollout");
     return found;
   }

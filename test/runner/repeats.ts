@@ -183,7 +183,7 @@ const OWN_SUITES: readonly Repeat[] = [
     "registry/spiffe/**",
   ),
   repeat(
-    ["e2e/security/federation-spiffe"],
+    ["e2e/security/federation-{spiffe,spire}"],
     "registry/{federation,spiffe}/**",
     "agent/{io/*-chain,os/tls/trust/partner-trust,proxy/inbound/sidecar}.ts",
   ),

@@ -17,7 +17,10 @@ export function partnerOf({
 }
 
 /** True if `trustDomains` has the name, or a principal begins with it. No wildcard counts. */
-export const namesPartner = ({ trustDomains, principals = [] }: SourceMatch, partner: string): boolean =>
+export const namesPartner = (
+  { trustDomains, principals = [] }: SourceMatch,
+  partner: string,
+): boolean =>
   trustDomains?.includes(partner) === true ||
   principals.some((principal) => isOf(principal, partner));
 
