@@ -3,6 +3,7 @@ import { afterAll, beforeAll, beforeEach, describe, expect, test } from "bun:tes
 import type { GrantsResponse } from "#agent/api/operator/operator-api.ts";
 import { parseResource } from "#agent/api/parse-resource.ts";
 import type { ResourceDocument } from "#agent/api/schema/document.ts";
+import { writerCheck } from "#registry/auth/writer-rules.ts";
 import { pendingOf } from "#registry/pending/current.ts";
 import { stagedIn, startStaged } from "#registry/staging/staged-changes.ts";
 import type { MeshState, StagedRecord } from "#registry/store/store.ts";
@@ -128,6 +129,32 @@ test("a team that has filled its share of the revocation list gets no new grant"
     "",
     expect.stringContaining("revoked grants"),
   ]);
+});
+
+test("a label that gets a port from an admin's ServiceEntry counts as a claim of that port", () => {
+  const spec = { workloadSelector: { labels: { app: "cart" } }, ports: [{ number: 9000 }] };
+  const entry = resource("ServiceEntry", "team/entry", spec, "networking.istio.io/v1");
+  const selected = { ...cart(), metadata: { ...cart().metadata, labels: { app: "cart" } } };
+  expect(exceededLimits(cart(), [delegation(), entry])).toEqual([]);
+  expect(exceededLimits(selected, [delegation(), entry])?.join()).toContain(
+    "port 9000 of ServiceEntry",
+  );
+});
+
+test("a writer extends an admin's Workload neither by a delegated grant nor into another's Delegation", () => {
+  const before = cart({ hosts: ["vm2"], process: { user: "db" } });
+  const after = cart({ hosts: ["vm2", "vm1"], process: { user: "db" } });
+  const refusals = (delegatedAccounts: string[], ...others: ResourceDocument[]) => {
+    const documents = [before, ...others];
+    const hosts = [{ name: "vm1", serviceAccounts: ["team/cart"], delegatedAccounts }];
+    const state = { resources: documents.map((document) => ({ document })), hosts };
+    const edits = [{ before, after, subject: after }];
+    const problems = writerCheck(["write:team"])?.(edits, documents, state as unknown as MeshState);
+    return problems?.map(({ reason }) => reason).join();
+  };
+  expect(refusals([])).toBe("");
+  expect(refusals(["team/cart"])).toContain("without its grant");
+  expect(refusals([], delegation({}, "bank/bank"))).toContain("of Delegation bank/bank on vm1");
 });
 
 describe("with a config server", () => {
