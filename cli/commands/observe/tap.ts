@@ -162,8 +162,8 @@ async function print(
   trustDomain: string | undefined,
 ): Promise<void> {
   const { terminal } = cli;
-  const lineOf = (call: AccessRecord): string =>
-    options.output === "json" ? jsonText(call) : textOf(call, trustDomain);
+  const asText = (call: AccessRecord): string => textOf(call, trustDomain);
+  const lineOf = options.output === "json" ? jsonText : asText;
   const untilMs = terminal.nowMs() + (options.for ?? Number.POSITIVE_INFINITY);
   for (let left = options.count ?? Number.POSITIVE_INFINITY; ; await terminal.sleep(POLL_MS)) {
     const round = await rounds.next();
