@@ -1,7 +1,7 @@
 // `nft -i` keeps every line in its history for ever, unless the line repeats the previous one. So a
 // command goes into a memory file of that process, and the line is always the same `include`.
 // Blank lines follow it. nft reads byte by byte, so an empty pipe proves that the command has ended.
-import { fstatSync, writeFileSync } from "node:fs";
+import { fstatSync, statSync, writeFileSync } from "node:fs";
 import { unlessThrown } from "#agent/base/errors.ts";
 import { namesIn, readLink, readText } from "#agent/io/host-files.ts";
 import { unreadBytes } from "#agent/os/loop/shared-socket.ts";
@@ -49,11 +49,17 @@ export async function sendByInclude(
 }
 
 function findIncludeFile(pipeFd: number): string | undefined {
+  const { uid, dev, ino } = fstatSync(pipeFd);
   // Root must not write to a file that the agent's user can choose.
-  if (fstatSync(pipeFd).uid !== process.getuid?.()) return undefined;
+  if (uid !== process.getuid?.()) return undefined;
   const pipe = readLink(`/proc/self/fd/${pipeFd}`) ?? "";
-  const isReader = (pid: string | undefined): boolean =>
-    readLink(`/proc/${pid}/fd/0`) === pipe && readText(`/proc/${pid}/comm`) === "nft\n";
+  const isReader = (pid: string | undefined): boolean => {
+    const input = `/proc/${pid}/fd/0`;
+    if (readLink(input) !== pipe || readText(`/proc/${pid}/comm`) !== "nft\n") return false;
+    // An agent in a container has another pipe at the same path.
+    const found = unlessThrown(() => statSync(input));
+    return found?.dev === dev && found.ino === ino;
+  };
   if (!isReader(lastReader)) lastReader = namesIn("/proc").find(isReader);
   const file = `/proc/${lastReader}/fd/${INCLUDE_FD}`;
   return readLink(file)?.startsWith("/memfd:") ? file : undefined;
