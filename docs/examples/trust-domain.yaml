@@ -1,6 +1,6 @@
 # A SPIRE trust domain as a partner, whose bundle endpoint has a web certificate.
+# To let it call a service, add `exports: [reviews.default]` and an ALLOW policy that names it.
 # For another mesh, `meshctl cluster partner connect` writes this resource.
-# Needs: workloads.yaml
 apiVersion: ironmesh.dev/v1
 kind: TrustDomain
 metadata:
@@ -9,4 +9,3 @@ metadata:
 spec:
   bundleEndpoint:
     url: https://spire.acme.example/
-  exports: [reviews.default]

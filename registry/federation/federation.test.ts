@@ -113,7 +113,10 @@ test("a rotation waits until the partner has had the new root for a minute", asy
 
 test("a compromised root needs a new `connect`, which retains the exports", async () => {
   await west.ca("rotate", "--compromised", "--yes");
-  expect((await polled(east, "west")).state).toBe("unreachable");
+  expect(await polled(east, "west")).toMatchObject({
+    state: "unreachable",
+    problem: expect.stringContaining("with its current hash"),
+  });
   await connect(east, "west", ...pinOf(west));
   expect(await polled(east, "west")).toMatchObject({
     state: "connected",

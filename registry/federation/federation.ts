@@ -142,7 +142,10 @@ export class Federation {
         ...(isCutOff && { severity: "error" }),
         code: "partner_unreachable",
         message: `cannot fetch its ${failure.of}: ${failure.message}`,
-        hint: `${isCutOff ? "its calls fail" : "calls continue with its last known roots and endpoints"}; after a missed rotation, run \`meshctl cluster partner connect\` again`,
+        hint:
+          failure.of === "exports"
+            ? "if it has disconnected this mesh, all calls fail: let it connect again, or run `meshctl cluster partner disconnect`"
+            : `${isCutOff ? "its calls fail" : "calls continue with its last known roots and endpoints"}; check its servers and the network to them`,
         sinceMs: failure.sinceMs,
       };
       return [lost, ...problems];

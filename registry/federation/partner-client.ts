@@ -13,6 +13,8 @@ import type { StoredPartner } from "#registry/model/partners.ts";
 import { partnerExports } from "./imports.ts";
 
 const LIMITS = { timeoutMs: 5_000, bytesMax: 4_194_304 };
+/** The words of Bun, and of Deno. */
+const UNTRUSTED_CHAIN = /self.signed cert|unable to (?:get|verify)|signature|UnknownIssuer/i;
 
 export interface Fetched {
   readonly bundle: SpiffeBundle;
@@ -35,7 +37,13 @@ export async function fetchPartner({ partner, url, own, signal }: FetchRequest):
   const identity = servers ? serverIdentity(partner.trustDomain) : bundleEndpoint?.spiffeId;
   const tls = identity === undefined ? {} : spiffeTls(partner.status.roots, identity);
   const bundleUrl = servers ? new URL(SPIFFE_PATHS.bundle, url) : new URL(url);
-  const bundle = readSpiffeBundle(await getText(bundleUrl, tls, signal));
+  const text = await getText(bundleUrl, tls, signal).catch((cause: unknown) => {
+    if (identity === undefined || !UNTRUSTED_CHAIN.test(messageOf(cause))) throw cause;
+    throw new Error(
+      "its server has none of the stored roots, as after a missed rotation: run `meshctl cluster partner connect` with its current hash or bundle",
+    );
+  });
+  const bundle = readSpiffeBundle(text);
   if (!bundle.ok) throw new Error(`the bundle ${bundle.error}`);
   if (servers === undefined) return { bundle: bundle.value };
   const mutual = { ...tls, ...(own && { cert: own.certificates.join(""), key: own.keyPem }) };

@@ -351,10 +351,10 @@ function rateLimitSetting({ name, requests, perMs, burst, ...limit }: RateLimit)
   };
 }
 
-/** Replay predicts the effect of the mTLS mode. */
+/** Replay predicts the effects of the mTLS mode and of the exports to partners. */
 const portSettings = ({ pool, ...port }: InboundPort, owner: string): Setting[] => [
   setting("calls", "port", owner, {
-    ...omit(port, "mtls", "mtlsBy", "services", "isExported", "isOpenWhileDown"),
+    ...omit(port, "mtls", "mtlsBy", "services", "exports", "isExported", "isOpenWhileDown"),
     ...(pool && { ...omit(pool, "slots", "endpoint", "limits"), ...pool.limits }),
   }),
 ];

@@ -131,6 +131,14 @@ test("the end of an export, a policy or a partner predicts the broken calls", as
   expect(await dryRun(allowing("hello", { trustDomains: ["acme"] }))).not.toContain("refuses");
 });
 
+test("another partner's export is no setting that the stages must verify", async () => {
+  const spec = { bundleEndpoint: { url: "https://127.0.0.1:1/" }, exports: ["hello.default"] };
+  const { metadata, ...type } = written(partner());
+  const output = await dryRun({ ...type, metadata: { ...metadata, name: "beta.example" }, spec });
+  expect(output).toContain("beta.example");
+  expect(output).not.toContain("changes settings");
+});
+
 test("policy suggest names a partner's client whole", async () => {
   expect(await run("policy suggest hello")).toContain("- acme/ns/default/sa/web");
 });

@@ -4,6 +4,7 @@
 import { partnerOfHost } from "#agent/api/security/federation.ts";
 import { PEER_FAULT } from "#agent/contracts/health/call-fault.ts";
 import { isDenied, type Outcome } from "#agent/contracts/health/call-outcome.ts";
+import { NO_ALLOW_POLICY } from "#agent/policy/authz/authorize.ts";
 import { isKeptOutBy, KEPT_OUT } from "#agent/policy/authz/kept-out.ts";
 import type { ReportedFault } from "./edge-record.ts";
 
@@ -85,6 +86,8 @@ function textsOf(fault: ReportedFault): Texts | undefined {
   const { reason, subject = "", error: code = "no reply", isToAgent, isToApp } = fault;
   const error = CERTIFICATE_ERROR.test(code) ? `certificate rejected: ${code}` : code;
   if (reason === "authorization" && isKeptOutBy(subject)) return [KEPT_OUT[subject]];
+  if (reason === "authorization" && subject === NO_ALLOW_POLICY)
+    return ["no ALLOW policy names them"];
   if (reason === "no_listener")
     return [
       `no endpoint ${code === "refused" ? "accepts connections" : "can be reached"} on port %s (${error})`,

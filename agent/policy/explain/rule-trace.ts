@@ -19,6 +19,7 @@ import {
   ruleTruth,
   splitClauses,
 } from "#agent/policy/authz/partial-call.ts";
+import { partnerOf } from "#agent/policy/authz/partners.ts";
 import type { Truth } from "#agent/policy/authz/truth.ts";
 import { attributeValue, type ExplainInput } from "./explain-input.ts";
 
@@ -53,7 +54,7 @@ function droppedMiss(
 ): ClauseMiss {
   if (why === "needs_http") return clauseMiss("", ["HTTP conditions"], "no HTTP");
   if (why === "expired")
-    return clauseMiss("", [`a user before ${new Date(expiresAtMs).toISOString()}`], "no such call");
+    return clauseMiss("", [`an expiry at ${new Date(expiresAtMs).toISOString()}`], "come after it");
   if (why === "unnamed_partner")
     return clauseMiss("from", ["no source that names the partner"], caller.identity ?? "");
   const named = from.flatMap(({ principals = [] }) => principals.filter(isUserPrincipal));
@@ -106,6 +107,9 @@ function actualValueOf(key: Attribute, input: ExplainInput): string {
   const value = attributeValue(key, input);
   const isThere = value !== undefined && (value !== "" || key.is === "header");
   if (isThere) return value;
+  const isLocalName = key.is === "source.namespace" || key.is === "source.serviceAccount";
+  if (isLocalName && partnerOf(input) !== undefined)
+    return "a partner's identity, and this field means the mesh's own";
   return key.is === "claim" && input.request?.user === undefined
     ? ABSENT_TEXTS["request.auth.principal"]
     : ABSENT_TEXTS[key.is];

@@ -50,7 +50,7 @@ export function trustDomainProblems(
       if ([ownDomain, "cluster.local"].includes(document.metadata.name))
         return error(
           "metadata.name",
-          "means this mesh in policies: give the partner another name, and put its own into `trustDomain`",
+          "means this mesh in policies: give the partner another name, such as its company's",
         );
       if (document.metadata.name.length > NAME_CHARS_MAX)
         return error("metadata.name", `must have at most ${NAME_CHARS_MAX} characters`);
