@@ -39,10 +39,8 @@ test("a grant is refused while it would be the first ALLOW policy of any of the 
 });
 
 test("a writer grants, renews, lists and revokes access", async () => {
-  for (const time of ["1m", "1h"])
-    expect(
-      await repo.writer(`policy access grant user:bob db 80 -n team --for ${time}`),
-    ).toMatchObject({
+  for (const more of ["80 --for 8h", "--for 1h"])
+    expect(await repo.writer(`policy access grant user:bob db ${more} -n team`)).toMatchObject({
       exitCode: 0,
       out: expect.stringContaining("user:bob may reach db until"),
     });
@@ -83,4 +81,11 @@ test.each([
   ["user:bob db 8080 --for 1h -n team", "has no TCP port 8080"],
 ])("`access grant %s` fails", async (words, reason) => {
   expect((await repo.writer(`policy access grant ${words}`)).err).toContain(reason);
+});
+
+test("a grant names another one of that person that lasts longer", async () => {
+  const targetRefs = [{ group: "", kind: "Service", name: "db" }];
+  await repo.mesh.apply([policy("standing", { ...naming("user:ann"), targetRefs })]);
+  const { out } = await repo.writer("policy access grant user:ann db -n team --for 1h --yes");
+  expect(out).toContain("standing admits it for longer, until it is revoked");
 });

@@ -47,7 +47,7 @@ const isAllowing = (one: ResourceDocument): boolean =>
   (readAuthorizationPolicy(one).action ?? "ALLOW") === "ALLOW" &&
   !isDryRun(one.metadata.annotations);
 
-/** The same request gives the same name, so it renews the grant. Throws if the policy would affect other clients. */
+/** A request for the same ports gives the same name, so it renews the grant. Throws if the policy would affect other clients. */
 export function policyFor(
   { principal, service, namespace, port, expiresAtMs }: GrantRequest,
   stored: readonly ResourceDocument[],
@@ -83,7 +83,9 @@ export function policyFor(
     .replace(/[^a-z0-9]+/g, "-")
     .slice(0, 40)
     .replace(/-$/, "");
-  const suffix = sha256Hex(JSON.stringify([principal, service, port])).slice(0, 8);
+  const suffix = sha256Hex(
+    JSON.stringify([principal, service, isFixed ? ports.toSorted() : []]),
+  ).slice(0, 8);
   const expires = new Date(expiresAtMs).toISOString().replace(/\.\d+/, "");
   return {
     ...typeOf("AuthorizationPolicy"),
@@ -131,6 +133,21 @@ function isRestricted(
     const policy = { namespace: one.metadata.namespace, spec: readAuthorizationPolicy(one) };
     return policyScopeOf(policy, target, ROOT_NAMESPACE) !== undefined;
   });
+}
+
+/** The other grants by which the same principal reaches the service after `policy` has expired. */
+export function outlasting(policy: ResourceDocument, stored: readonly ResourceDocument[]): Grant[] {
+  const endMs = parseExpiry(policy.metadata.annotations?.[EXPIRES] ?? "") ?? 0;
+  const own = grantOf(policy, endMs);
+  return stored
+    .flatMap((one) => grantOf(one, endMs) ?? [])
+    .filter(
+      ({ policy: name, isExpired, principals, targets }) =>
+        name !== own?.policy &&
+        !isExpired &&
+        own?.principals.some((one) => principals.includes(one)) &&
+        own.targets.some((one) => targets.includes(one)),
+    );
 }
 
 /** The grant that a resource is, if any. */

@@ -7,4 +7,8 @@ export function warnOfRevokedGroupTokens(terminal: Terminal, response: RevokedGr
     terminal.err(
       `warning: this revoked a token of group ${group}, so new hosts with that token cannot join. Run \`meshctl host token create --group ${group}\` and update the launch template`,
     );
+  for (const rule of response.removedRules ?? [])
+    terminal.err(
+      `warning: this removed the join rule ${rule}, so its new machines cannot join. \`meshctl auth audit\` shows the rule, and \`meshctl host rule set ${rule}\` creates it again`,
+    );
 }

@@ -139,7 +139,9 @@ export function accessRoutes({ store, mesh, clock, events }: ServerCore) {
       const left = before.filter((one) => one.name !== name && !isExpired(one, by.atMs));
       return reply<RevokeResponse>(c, {
         ...revokedGroupTokens(tokens, revoked.value),
-        uninvited: tokens.filter((one) => gone.has(one.secretSha256)).map(({ host }) => host),
+        uninvited: tokens.flatMap((one) =>
+          gone.has(one.secretSha256) && !one.rule ? one.host : [],
+        ),
         made: left.filter(({ createdBy }) => createdBy === name).map((one) => one.name),
         left: left.filter(({ roles }) => isAdmin(roles)).length,
       });

@@ -59,7 +59,7 @@ function strandedWorkloads(
   return untouched
     .filter((one) => one.kind === "Workload" && isDelegated(one, documents))
     .flatMap((one): Problem[] => {
-      const [limit] = exceededLimits(one, after) ?? [["kind"]];
+      const [limit] = exceededLimits(one, after) ?? [["spec"]];
       const reason = `would lie outside every Delegation of ${namespace} after this change`;
       return limit ? [{ document: titleOf(one), path: limit[0], reason, severity: "error" }] : [];
     });

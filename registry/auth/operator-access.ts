@@ -156,8 +156,12 @@ export function revokedGroupTokens(
   { removeTokens = [] }: AccessChange,
 ): RevokedGroupTokens {
   const revoked = tokens.filter(({ secretSha256 }) => removeTokens.includes(secretSha256));
-  const groups = new Set(revoked.flatMap(({ group }) => group?.name ?? []));
-  return groups.size === 0 ? {} : { groupsThatLostTokens: [...groups].sort() };
+  const groups = new Set(revoked.flatMap(({ group, rule }) => (rule ? [] : (group?.name ?? []))));
+  const rules = revoked.flatMap(({ rule }) => rule?.name ?? []);
+  return {
+    ...(groups.size > 0 && { groupsThatLostTokens: [...groups].sort() }),
+    ...(rules.length > 0 && { removedRules: rules.sort() }),
+  };
 }
 
 /** Ids of the usable group tokens that the operator created. */
@@ -188,5 +192,6 @@ export function ruleText({ rule, host, group, serviceAccounts, labels }: TokenRe
     all.length > 2_000 ? `${all.slice(0, 2_000)}... with the hash ${sha256Hex(all)}` : all;
   const machines = [method, issuer, ca && `CA file ${sha256Hex(ca)}`, bound];
   const grants = serviceAccounts.join(", ") || "-";
-  return `hosts ${host} of group ${group?.name}, labels ${labelsText(labels)}, grants ${grants}, for ${machines.filter(Boolean).join(" ")}`;
+  const from = group?.from === undefined ? "" : ` from ${group.from.join(", ")}`;
+  return `up to ${group?.hostsMax} hosts ${host} of group ${group?.name}${from}, labels ${labelsText(labels)}, grants ${grants}, for ${machines.filter(Boolean).join(" ")}`;
 }

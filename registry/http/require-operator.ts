@@ -151,7 +151,8 @@ async function identify(
 }
 
 function refuseRoles(c: Context, name: string, roles: readonly Role[], need: Need): ErrorResponse {
-  const needed = `this needs the role ${need === "write" || need === "tap" ? `${need}:NAMESPACE or admin` : need}`;
+  const subject = need === "admin" && c.req.query("force") === "1" ? "--force" : "this";
+  const needed = `${subject} needs the role ${need === "write" || need === "tap" ? `${need}:NAMESPACE or admin` : need}`;
   const hint = "use another context (`--context`), or ask an admin for the role";
   return meets(roles, "write") || !meets(roles, "read")
     ? refuse(c, 403, "forbidden", `${needed}, and ${name} has ${roles.join(", ")}`, { hint })

@@ -38,8 +38,10 @@ test("no accepted rule admits a stranger, unless the rule's own CA vouches for t
 });
 
 test.each<[MachineSelector, string]>([
-  [{ method: "aws", claims: { account: ["1"] } }, "bind role without"],
-  [{ method: "aws", claims: { acount: ["1"] } }, "aws has no claim acount"],
+  [{ method: "aws", claims: { account: ["1"] } }, "add --claim role=VALUE without"],
+  [{ method: "aws", claims: { account: ["1"], role: ["arn:aws:iam::1:role/web"] } }, "never match"],
+  [{ method: "tpm", claims: { key: ["9C1F"] } }, "never match"],
+  [{ method: "aws", claims: { acount: ["1"] } }, "have acount, which aws lacks"],
   [{ method: "aws", claims: {}, ca: "a CA" }, "has no effect for aws"],
   [{ method: "tpm", claims: { serial: ["01"] } }, "is required for the claim serial"],
   [

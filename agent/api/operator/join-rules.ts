@@ -103,17 +103,28 @@ export function selectorProblem(selector: MachineSelector): SelectorProblem | un
   }
   const unknown = Object.keys(claims).find((name) => known?.includes(name) === false);
   if (unknown !== undefined)
-    return ["claims", `${method} has no claim ${unknown}: use ${known?.join(", ")}`];
+    return ["claims", `have ${unknown}, which ${method} lacks: use ${known?.join(", ")}`];
   const loose = exactClaimsOf(selector).find(
     (name) => !Object.hasOwn(claims, name) || claims[name]?.some((value) => value.includes("*")),
   );
   if (loose !== undefined) {
     const other = method === "oidc" ? ", or name your account's claim with --account-claim" : "";
-    return ["claims", `would admit other people's machines: bind ${loose} without a *${other}`];
+    return [
+      "claims",
+      `would admit other people's machines: add --claim ${loose}=VALUE without a *${other}`,
+    ];
   }
   if (method === "tpm" && "serial" in claims && selector.ca === undefined)
     return ["ca", "is required for the claim serial, because anyone can invent a serial number"];
-  return method === "oidc" ? issuerProblem(selector) : undefined;
+  return method === "oidc" ? issuerProblem(selector) : spellingProblem(selector);
+}
+
+function spellingProblem({ method, claims }: MachineSelector): SelectorProblem | undefined {
+  if (claims["role"]?.some((value) => /[:/]/.test(value)))
+    return ["claims", "would never match: write only the role's name, without its ARN or path"];
+  return method === "tpm" && /[A-Z:]/.test(Object.values(claims).join())
+    ? ["claims", "would never match: write the digits in lower case, without colons"]
+    : undefined;
 }
 
 function exactClaimsOf({ method, claims, accountClaim = "sub" }: MachineSelector) {

@@ -259,6 +259,8 @@ export interface OperatorResponse extends RevokedGroupTokens {
 export interface RevokedGroupTokens {
   /** Names of the groups that lost a token. Absent: none. */
   readonly groupsThatLostTokens?: readonly string[];
+  /** Names of the join rules that ended with their author. Absent: none. */
+  readonly removedRules?: readonly string[];
 }
 
 /** PUT /v1/operators/:name/roles, as both request and response. */

@@ -59,7 +59,7 @@ export const addAccessGrant: AddCommand = (access, cli) => {
     .action(async (principal, service, port, options) => {
       const client = clientOf(cli, options);
       const { namespace } = options;
-      const { policyFor } = await loadGrants();
+      const { outlasting, policyFor } = await loadGrants();
       let outcome = "";
       const change: Change = {
         // The command may wait for another change, which could delete the service's other policies.
@@ -73,6 +73,8 @@ export const addAccessGrant: AddCommand = (access, cli) => {
           const policy = policyFor(request, [...own.resources, ...meshWide]);
           const until = policy.metadata.annotations?.[EXPIRES];
           outcome = `${principal} may reach ${service} until ${until}, by ${titleOf(policy)}`;
+          for (const other of outlasting(policy, own.resources))
+            outcome += `\n${other.policy} admits it for longer, until ${other.expires ?? "it is revoked"}`;
           return await client.v1.apply.$post({ json: { documents: [policy] }, query });
         },
         table: () => ({ columns: [], rows: [], empty: outcome }),

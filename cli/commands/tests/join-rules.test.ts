@@ -79,7 +79,9 @@ test("a rule that names no owner is refused with the field", async () => {
   const { err } = await mesh.admin(
     `host rule set x --max-hosts 1 --method gcp --issuer ${issuer.url} --claim project=s*`,
   );
-  expect(err).toMatch(/claims.*would admit other people's machines: bind project without a \*/);
+  expect(err).toMatch(
+    /claims.*would admit other people's machines: add --claim project=VALUE without a \*/,
+  );
 });
 
 test("another user of a member cannot join, not even after the host's removal, but its key can", async () => {

@@ -43,7 +43,7 @@ const claimValue = z
   .string()
   .regex(
     /^(?:\*?[\x20-\x29\x2b-\x7e]{1,256}|[\x20-\x29\x2b-\x7e]{1,256}\*)$/,
-    "must be printable ASCII, with at most one *, at its start or end",
+    "must be printable ASCII, which one * may precede or follow",
   );
 const ruleBody = tokenBody
   .pick({ serviceAccounts: true, labels: true, removeAfterSeconds: true })
