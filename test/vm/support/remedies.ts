@@ -82,6 +82,7 @@ export const BY_HAND: { readonly [check: string]: string } = {
     "needs systemd-resolved configured so that queries bypass the agent; tested manually",
   "names/resolvers": "an operator must configure a resolver",
   "networks/gateways": "the remedy changes a firewall between sites",
+  "networks/partner": "the remedy changes a firewall between two meshes",
   "networks/silent": "the remedy changes a firewall between sites",
   "ports/not-listening": "the fix depends on the cause in the log",
   "ports/port-conflict": "an operator must move the other program to another port",
