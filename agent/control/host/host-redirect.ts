@@ -17,6 +17,7 @@ import { DNS_MARK } from "#agent/os/sys/marks.ts";
 import { sendMarkedDatagram } from "#agent/os/udp/marked-datagram.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
 import { ConntrackRefresh } from "#agent/redirect/conntrack-refresh.ts";
+import { type DeferredPorts, withoutPorts } from "#agent/redirect/deferred-ports.ts";
 import { DnsLease } from "#agent/redirect/dns-lease.ts";
 import { DNS_CAPTURE_CHAIN } from "#agent/redirect/guard/rules/dns.ts";
 import { RedirectReconciler, type RedirectReconcilerDeps } from "#agent/redirect/reconciler.ts";
@@ -68,6 +69,9 @@ export class HostRedirect implements Subsystem {
   /** Set from closePorts() until the first version. */
   #closed: Snapshot | undefined;
   readonly #rulesCheck: PeriodicTask;
+  #deferred: DeferredPorts | undefined;
+  /** The newest snapshot, if its rules lack deferred ports. */
+  #incomplete: Snapshot | undefined;
 
   constructor(
     options: AgentOptions,
@@ -205,9 +209,11 @@ export class HostRedirect implements Subsystem {
   async update(snapshot: Snapshot): Promise<void> {
     if (!this.#isWanted) return;
     this.#closed = undefined;
+    this.#incomplete = this.#deferred && snapshot;
+    const redirected = withoutPorts(snapshot, this.#deferred);
     if (this.#lease === undefined) await this.#reconciler.chooseBackend(); // apply() logs a failure
     this.#takeOverLease();
-    const applied = await this.#reconciler.apply(snapshot);
+    const applied = await this.#reconciler.apply(redirected);
     this.#conntrackRefresh.start();
     if (applied.ok) {
       if (this.#isCapturing) this.#lease?.renewNow();
@@ -215,6 +221,17 @@ export class HostRedirect implements Subsystem {
       this.#startLease();
       if (this.#resolvers.length > 0) this.#resolved.update(snapshot);
     } else this.#deps.log.error("failed to apply the redirect rules", { reason: applied.error });
+  }
+
+  /** Leaves these ports out of the rules of later snapshots, until endDeferral(). */
+  defer(ports: DeferredPorts): void {
+    this.#deferred = ports;
+  }
+
+  /** Resolves when the rules have all ports of the newest snapshot. */
+  async endDeferral(): Promise<void> {
+    this.#deferred = undefined;
+    if (this.#incomplete !== undefined) await this.update(this.#incomplete);
   }
 
   /** Call when another program may have changed rules, routes, users or slices. */
@@ -302,6 +319,7 @@ export class HostRedirect implements Subsystem {
 
   /** Stops reconciling during an upgrade, because the successor may have different rules. */
   pause(): void {
+    this.#incomplete = undefined;
     this.#rulesCheck.stop();
     this.#selfTest.task.stop();
     this.#reconciler.stop();

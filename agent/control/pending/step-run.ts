@@ -19,12 +19,15 @@ import type { IssuedIdentity } from "#agent/control/identity/identity-files.ts";
 import type { TableView } from "#agent/observe/metrics/prometheus.ts";
 import type { TrustRoots } from "#agent/pki/trust-bundle.ts";
 import type { Snapshot } from "#agent/policy/snapshot.ts";
+import type { DeferredPorts } from "#agent/redirect/deferred-ports.ts";
 import type { RedirectSettings } from "#agent/redirect/redirect-input.ts";
 import type { HostChecks } from "./stage-outages.ts";
 
 export interface RedirectView {
   readonly settings: RedirectSettings;
   readonly status: Omit<AgentStatus["redirect"], "bridged">;
+  defer(ports: DeferredPorts): void;
+  endDeferral(): Promise<void>;
 }
 
 export interface StepDeps extends RuntimeDeps {

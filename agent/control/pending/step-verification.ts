@@ -8,6 +8,7 @@ import { err } from "#agent/base/result.ts";
 import { uidOf } from "#agent/os/host/host-facts.ts";
 import { listListening } from "#agent/os/host/listening.ts";
 import { hostRunner } from "#agent/os/process/exec.ts";
+import { undeclaredIn } from "#agent/redirect/deferred-ports.ts";
 import { withRedirectLock } from "#agent/redirect/lock.ts";
 import { guardOwnerConfigOf } from "#agent/redirect/redirect-input.ts";
 import { arm } from "#agent/redirect/undo-arming.ts";
@@ -31,6 +32,12 @@ import { type RedirectView, report, type StepDeps, StepOver, type StepRun } from
 import { StepTraffic } from "./step-traffic.ts";
 
 const UNDO_RECORD_POLL_MS = 200;
+/**
+ * A client's host that lacks the step still sends plaintext, which the policy would deny. So the
+ * clients get this share of the step's time before plaintext is captured: 3 s by default.
+ */
+const LEAD_SHARE = 0.05;
+const LEAD_MAX_MS = 5_000;
 const UNVERIFIED =
   "no probe got a response before the step, so only `meshctl adopt promote ID` keeps it";
 
@@ -53,6 +60,7 @@ export class StepVerification {
   readonly #deps: StepDeps;
   #record: UndoRecord | undefined;
   #problemBefore: string | undefined;
+  #defers = false;
   /** While `armed`, versions that contain the step may run but are not persisted. */
   state: "preparing" | "armed" | "confirmed" | "undone" = "preparing";
 
@@ -67,6 +75,7 @@ export class StepVerification {
     const { id } = this.#run.step;
     try {
       const notes = await this.#verify();
+      await this.#deps.redirect?.endDeferral(); // root may confirm the step earlier
       await this.#commit();
       log.info("confirmed a step of `meshctl adopt`", { id });
       await this.#run.sendReport("confirmed", notes);
@@ -100,6 +109,10 @@ export class StepVerification {
     while (!(await run.sendReport("ready")).mayProceed) await run.pause(UNDO_RECORD_POLL_MS * 2);
     const traffic = new StepTraffic(run.step, this.#deps.series);
     await this.#arm(redirect);
+    const [before, ports] = [this.#deps.snapshot(), run.step.ports.map(({ port }) => port)];
+    const deferred = before && undeclaredIn(before, { workload: run.step.workload, ports });
+    this.#defers = (deferred?.ports.length ?? 0) > 0;
+    if (deferred && this.#defers) redirect.defer(deferred);
     return await Promise.race([this.#watchUndoRecord(), this.#watch(probes, hostState, traffic)]);
   }
 
@@ -165,6 +178,8 @@ export class StepVerification {
     const { clock } = this.#deps;
     await run.sendReport("armed");
     await run.until(() => run.step.phase !== "preparing");
+    if (this.#defers) await run.pause(Math.min(LEAD_MAX_MS, LEAD_SHARE * run.step.withinMs));
+    await this.#deps.redirect?.endDeferral();
     const isUnverified = run.step.ports.length > 0 && probes.isEmpty;
     await run.sendReport("applied", isUnverified ? [...probes.notes, UNVERIFIED] : []);
     const check = async (comparisons: readonly Comparison[]): Promise<void> => {
@@ -206,7 +221,7 @@ export class StepVerification {
   async #undo(): Promise<void> {
     this.state = "undone";
     this.#run.isOver = true;
-    const isBack = await this.#deps.fallBack();
+    const isBack = await this.#deps.fallBack().finally(() => this.#deps.redirect?.endDeferral());
     const record = await this.#reread();
     // If the agent could not restore the rules, the watchdog retries until it succeeds.
     const isRestored =

@@ -94,6 +94,8 @@ const takesShop = async (): Promise<boolean> =>
   (await sh("b", 0, "nft -s list ruleset; iptables-save")).includes(`${SHOP}`);
 const untilPending = () =>
   eventually("the step is applied", async () => (await knowsShop()) && takesShop(), 20_000);
+const untilDenied = () =>
+  eventually("plaintext is denied", async () => (await status("c", UID.outside, SHOP)) === "403");
 
 /** Expects the host, its client and the config server to be as they were before the step. */
 async function expectUndone(): Promise<void> {
@@ -202,6 +204,21 @@ test("an app is probed at its own address, though another program has its port a
   expect(output).toContain(`port ${TWIN} for default/client on a: HTTP 200, as before`);
 });
 
+test("a step's host serves mTLS before it captures plaintext, so a late client's host loses no call", async () => {
+  const adopting = adoptShop("--confirm-within", "2m", "--stage-duration", "1m");
+  const byName = `curl -s -m 5 -o /dev/null -w '%{http_code}' http://shop.default.mesh:${SHOP}/`;
+  const isServed = async () => (await sh("a", UID.client, byName)) === "200";
+  await eventually("the client calls through the mesh", isServed, 20_000);
+  const open = sh("a", UID.client, `${byName}slow -m 30 -d once`);
+  // Without an identity, as a client whose host lacks the step.
+  expect(await status("c", UID.outside, SHOP)).toBe("200");
+  await untilDenied();
+  expect(await open).toBe("200");
+  await mesh.operate("adopt", "abort");
+  expect((await adopting).code).toBe(3);
+  await expectUndone();
+});
+
 test("a step is rolled back when the app rejects its clients", async () => {
   const output = await sabotaged(
     () => writeFileSync(file("refuses"), ""),
@@ -221,8 +238,7 @@ test("a step is rolled back when the route to a client is removed", async () => 
 });
 
 test("a step is rolled back when its policy denies a client that was not observed", async () => {
-  const call = async () => expect(await status("c", UID.outside, SHOP)).toBe("403");
-  expect(await sabotaged(call, () => {})).toContain("the policy denied 1 calls");
+  expect(await sabotaged(untilDenied, () => {})).toContain("the policy denied 1 calls");
 });
 
 test("a step is rolled back when a firewall blocks the mesh port for a client", async () => {

@@ -11,10 +11,11 @@ import { createServer } from "node:net";
 const [first, key, certificate] = process.argv.slice(2);
 const port = Number(first);
 
-createHttp(({ socket }, reply) => {
+createHttp(({ socket, url }, reply) => {
   const isOwn = socket.remoteAddress === socket.localAddress;
   reply.statusCode = !isOwn && existsSync(process.env["REFUSES"] ?? "") ? 403 : 200;
-  reply.end();
+  if (url === "/slow") setTimeout(() => reply.end(), 8_000);
+  else reply.end();
 }).listen({ port, host: process.env["BIND"] });
 
 if (key !== undefined && certificate !== undefined) {

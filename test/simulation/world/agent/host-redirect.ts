@@ -74,6 +74,8 @@ export class HostRedirect implements Pick<Real, keyof Real> {
   readonly stop = this.pause;
   readonly handOver = this.pause;
   closePorts(): void {}
+  defer(): void {}
+  async endDeferral(): Promise<void> {}
   hostChanged(): void {}
   containersChanged(): void {}
   onMembersChanged(): void {}
