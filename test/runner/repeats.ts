@@ -188,7 +188,7 @@ const OWN_SUITES: readonly Repeat[] = [
     "agent/{io/*-chain,os/tls/trust/partner-trust,proxy/inbound/sidecar}.ts",
   ),
   repeat(
-    ["e2e/attestation/*"],
+    ["e2e/attestation/*", "vm/join-rules"],
     "{registry/hosts,agent/control/identity}/attestation/**",
     "test/support/attestation/**",
   ),
