@@ -212,7 +212,8 @@ test("a hostile list of exports fits into a unit, compiles, and names only diala
     const dialled = endpoints.flatMap(({ mesh }) => mesh?.gateways ?? []);
     expect(dialled.filter(({ address }) => !/^(?:10\.|2001:db8)/.test(address))).toEqual([]);
   });
-  fc.assert(property, { numRuns: 15 });
+  const largest = { name: "a", protocol: "", count: 1_200, address: "10.0.0.1" } as const;
+  fc.assert(property, { numRuns: 15, examples: [[[{ ...largest, ports: [1] }]]] });
 });
 
 test("a partner cannot name a member's host, or use up the virtual IPs", () => {

@@ -19,8 +19,10 @@ import type { MeshState } from "#registry/store/store.ts";
 import { ADDRESSES_MAX } from "./exports.ts";
 
 const PORTS_MAX = 32;
-/** Each endpoint counts once for each of its ports. With the roots, they fit into one config unit. */
+/** Each endpoint counts once for each of its ports. */
 export const IMPORTED_ENDPOINTS_MAX = 1_000;
+/** With the roots, the list fits into one config unit. */
+const CHARS_MAX = 500_000;
 /** A removed service retains its virtual IP for a day, so a partner's churn could use up all. */
 export const IMPORTED_NAMES_MAX = 500;
 
@@ -85,15 +87,25 @@ export function boundedImports(
     );
     return [];
   });
-  const sizeOf = ({ ports, endpoints }: PartnerService) => ports.length * endpoints.length;
-  const shares = fairShares(admitted.map(sizeOf), IMPORTED_ENDPOINTS_MAX);
-  const services = admitted.map((service, at) => {
+  let services = withEndpoints(admitted, IMPORTED_ENDPOINTS_MAX);
+  const isTooLong = (): boolean => JSON.stringify(services).length > CHARS_MAX;
+  for (let max = IMPORTED_ENDPOINTS_MAX >> 1; max > 0 && isTooLong(); max >>= 1)
+    services = withEndpoints(admitted, max);
+  if (services.some((one, at) => sizeOf(one) < sizeOf(admitted[at] ?? one)))
+    notes.add(
+      `endpoints are left out: a partner has ${IMPORTED_ENDPOINTS_MAX}, counted by port, in ${CHARS_MAX / 1_000} KB`,
+    );
+  return { services, notes: [...notes] };
+}
+
+const sizeOf = ({ ports, endpoints }: PartnerService): number => ports.length * endpoints.length;
+
+function withEndpoints(services: readonly PartnerService[], max: number): PartnerService[] {
+  const shares = fairShares(services.map(sizeOf), max);
+  return services.map((service, at) => {
     const count = Math.floor((shares[at] ?? 0) / Math.max(1, service.ports.length));
-    if (count < service.endpoints.length)
-      notes.add(`endpoints are left out: a partner has ${IMPORTED_ENDPOINTS_MAX}, counted by port`);
     return { ...service, endpoints: service.endpoints.slice(0, count) };
   });
-  return { services, notes: [...notes] };
 }
 
 /** Leaves out the ports and addresses that no agent may dial, such as loopback and link-local ones. */
