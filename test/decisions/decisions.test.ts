@@ -19,7 +19,10 @@ describe.each(readdirSync(HERE).filter((name) => name.endsWith(".md") && name !=
         const outcome = await host.outcomeOf(one, tables);
         if (outcome !== one.expected)
           wrong.push(`${file}:${one.line} ${one.name}: ${outcome} instead of ${one.expected}`);
-        if (passesInReplay(host.lastCall.take()) === !["200", "passed"].includes(outcome))
+        const passes = passesInReplay(host.lastCall.take());
+        // The tables skip TLS, which admits another trust domain only to the ports exported to it.
+        const isForeign = one.caller.split("/").length > 2;
+        if (passes === (isForeign || !["200", "passed"].includes(outcome)))
           wrong.push(`${file}:${one.line} ${one.name}: replay contradicts ${outcome}`);
       }
       expect(wrong).toEqual([]);

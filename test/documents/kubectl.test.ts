@@ -41,7 +41,7 @@ function read(text: string) {
       ...rest,
       metadata: { ...metadata, annotations },
     })),
-    problems: problems.map(({ severity, path, reason }) => `${severity} ${path} ${reason}`),
+    problems: problems.map(({ severity, path, reason }) => `${severity} ${path} ${reason}`).sort(),
   };
 }
 

@@ -93,6 +93,7 @@ const COMMANDS = [
   "host redirect status --state-dir $STATE",
   "cluster list",
   "cluster partner list",
+  "policy access list",
   "ca revocations",
   "server list",
   "server backup $BACKUP --state-dir $SERVER_STATE --recipient $RECIPIENT",
@@ -216,8 +217,10 @@ export const UNMEASURED: Readonly<Record<string, readonly string[]>> = {
     "ca move-root-key",
     "ca renew",
   ],
-  "needs a provider, a cluster, another mesh or a denied call": [
+  "needs a provider, a gateway, a cluster, another mesh or a denied call": [
     "port-forward",
+    "policy access grant",
+    "policy access revoke",
     "auth oidc show",
     "GET /v1/oidc",
     "resource import",

@@ -20,7 +20,7 @@ const WITHIN_MS = 90_000;
 /** On a busy host a request counts as slow only after seconds, and a verdict needs five samples. */
 const STAGE = "5s";
 const HANGS = "fault: { delay: { fixedDelay: 60s, percentage: { value: 100 } } }";
-const FAILS = "rewrite: { uri: /status/500 }";
+const FAILS = "rewrite: { uri: /status/500/ }";
 const CART = `
 apiVersion: ironmesh.dev/v1
 kind: Workload
